@@ -29,6 +29,7 @@ x-node: &node
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  logging: &logging {driver: json-file, options: {max-size: 10m, max-file: "5"}}
   environment: # for `docker compose exec n1 kvraft status`
     KVRAFT_ENDPOINTS: n1:4379,n2:4389,n3:4399
     KVRAFT_CLUSTER: ${COMPOSE_PROJECT_NAME} # also makes the nodes reject peers from other Compose projects
@@ -91,6 +92,7 @@ services:
     profiles: [chaos]
     image: ghcr.io/shopify/toxiproxy:2.12.0
     hostname: toxiproxy
+    logging: *logging
     command: [-host=0.0.0.0, -config=/etc/toxiproxy/proxies.json, -seed=1]
     ports:
       - "127.0.0.1:8474:8474"

@@ -34,6 +34,7 @@ x-settings: &settings
   KVRAFT_REQUIRE_ACCESS_CONTROL: "true"
   KVRAFT_AUDIT_LOG: stderr
   KVRAFT_CLIENT_TLS_AUTH: none # clients identify themselves with tokens or passwords
+  KVRAFT_CLIENT_TLS_CA: /etc/kvraft/client-tls/ca.crt # so that the nodes warn before this CA expires
   KVRAFT_CLIENT_TLS_CERT: /etc/kvraft/client-tls/tls.crt
   KVRAFT_CLIENT_TLS_KEY: /etc/kvraft/client-tls/tls.key
   KVRAFT_PEER_TLS_CA: /etc/kvraft/peer-tls/ca.crt
@@ -64,10 +65,14 @@ x-client: &client
   KVRAFT_ENDPOINTS: n1:4379,n2:4379,n3:4379
   KVRAFT_TLS_CA: /etc/kvraft/ca/ca.crt
 
+x-issuer: &issuer
+  CERTIFICATE_LIFETIME_S: ${CERTIFICATE_LIFETIME_S:-} # of the nodes' certificates; a year by default
+
 services:
-  certificates: # creates the CAs and certificates on the first start
+  certificates: # creates the CAs and certificates on the first start, and renews expired certificates
     <<: *container
     entrypoint: [kvraft-deploy, hook, before]
+    environment: *issuer
     network_mode: none
     volumes: *secrets
   n1:
@@ -93,13 +98,13 @@ services:
     profiles: [five]
     environment: {<<: *joining, KVRAFT_NAME: n5, KVRAFT_PEER_ADVERTISE: "n5:4380"}
     volumes: ["n5:/var/lib/kvraft", *client-tls, *peer-tls]
-  admin: # bootstraps and closes the cluster on the first start, and then waits for `docker compose exec`
+  admin: # bootstraps and closes the cluster on the first start, renews certificates, and serves `docker compose exec`
     <<: *container
-    entrypoint: [sh, -c, "kvraft-deploy hook after && touch /tmp/ready && exec sleep infinity"]
+    entrypoint: [sh, -c, "kvraft-deploy hook after && touch /tmp/ready && exec kvraft-deploy maintain"]
     init: true
     restart: unless-stopped
     healthcheck: {test: [CMD, test, -e, /tmp/ready], interval: 5s, start_period: 10m}
-    environment: {<<: *client, KVRAFT_TOKEN_FILE: /etc/kvraft/private/admin/token, KVRAFT_STATUS_ALL: "true"}
+    environment: {<<: [*client, *issuer], KVRAFT_TOKEN_FILE: /etc/kvraft/private/admin/token, KVRAFT_STATUS_ALL: "true"}
     volumes: *secrets
     depends_on:
       certificates: {condition: service_completed_successfully}

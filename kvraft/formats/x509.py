@@ -9,11 +9,12 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
-_VERSION, _UTC_TIME = 0xA0, 0x17
+_VERSION, _EXTENSIONS, _BOOLEAN, _UTC_TIME = 0xA0, 0xA3, 0x01, 0x17
 _ISSUER, _VALIDITY, _SUBJECT, _KEY = 2, 3, 4, 5
 """Field positions in tbsCertificate, not counting the optional version."""
 _BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
 _EC = bytes.fromhex("2a8648ce3d0201")
+_BASIC_CONSTRAINTS = bytes.fromhex("551d13")
 _TYPES = {
     bytes.fromhex("2a864886f70d010101"): "RSA",
     bytes.fromhex("2b81040021"): "P-224",
@@ -30,6 +31,8 @@ AUTHORITIES_FOR_GRPC = (*FOR_GRPC, "P-224", "P-521", "Ed25519")
 
 
 MONTH = timedelta(days=30)
+CA_NOTICE = timedelta(days=180)
+"""Replacing a CA takes longer than renewing a certificate, because it involves every client."""
 
 
 class Certificate(NamedTuple):
@@ -41,10 +44,11 @@ class Certificate(NamedTuple):
     """The key type, or "another type" if it is not recognised."""
     issuer: bytes = b""
     subject: bytes = b""
+    is_ca: bool = False
 
     def is_due(self, now: datetime) -> bool:
-        """Return whether the time to expiry is under 30 days and under 1/3 of the lifetime."""
-        return now > self.end - min(MONTH, (self.end - self.begin) / 3)
+        """Return whether less than 1/3 of the lifetime, and less than the notice period, remain."""
+        return now > self.end - min(CA_NOTICE if self.is_ca else MONTH, (self.end - self.begin) / 3)
 
 
 def certificates_in(pem: bytes) -> Iterator[Certificate]:
@@ -76,7 +80,18 @@ def _read(data: bytes) -> Certificate:
     if name == _EC and parameters:
         name = parameters[0]
     names = fields[_ISSUER][1], fields[_SUBJECT][1]
-    return Certificate(begin, end, _TYPES.get(name, "another type"), *names)
+    return Certificate(begin, end, _TYPES.get(name, "another type"), *names, is_ca=_is_ca(fields))
+
+
+def _is_ca(fields: Sequence[tuple[int, bytes]]) -> bool:
+    """Return whether the basic constraints mark a certificate as a CA (RFC 5280, 4.2.1.9)."""
+    for _, extensions in _parts(dict(fields).get(_EXTENSIONS, b"")):
+        for _, extension in _parts(extensions):
+            (_, name), *_, (_, value) = _parts(extension)
+            if name == _BASIC_CONSTRAINTS:
+                ((_, constraints),) = _parts(value)
+                return any(dict(_parts(constraints)).get(_BOOLEAN, b""))
+    return False
 
 
 def _time(kind: int, text: bytes) -> datetime:

@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
-from kvraft_client.errors import KvraftError
+from kvraft.problems import Code
+from kvraft_client.errors import KvraftError, cause_of
 from kvraft_client.values import NodeStatus
 
 if TYPE_CHECKING:
@@ -22,6 +23,17 @@ def members_told(nodes: Iterable[NodeStatus]) -> NodeStatus | None:
     )
 
 
+def certificate_problem(nodes: Iterable[NodeStatus]) -> str | None:
+    """Return why a node's certificate keeps clients or peers from connecting, or None."""
+    for node in nodes:
+        if node.error and "CERTIFICATE_VERIFY_FAILED" in node.error:  # gRPC has no code for this
+            return f"{node.endpoint}: {cause_of(node.error)}"
+        for warning in node.warnings:
+            if warning.code == Code.CERTIFICATE_EXPIRED.name:
+                return f"{node.name}: {warning.fact}; {warning.advice}"
+    return None
+
+
 def voter_problem(
     nodes: Sequence[NodeStatus],
     connect: Callable[[str], "AbstractContextManager[Client]"],
@@ -34,19 +46,22 @@ def voter_problem(
     `nodes` are the statuses of all members, and `connect` opens a client for one endpoint.
     """
     informed = members_told(nodes)
+    cause = certificate_problem(nodes)
+    because = f" ({cause})" if cause else ""
     if informed is None:
-        return next((it.error for it in nodes if it.error), "no node knows the members")
+        return cause or next((it.error for it in nodes if it.error), "no node knows the members")
     voters = sorted(set(informed.voters) - {leaving})
     up = {node.name: node for node in nodes if node.cluster_id == informed.cluster_id}
     if down := [name for name in voters if name not in up]:
-        return f"these voters do not respond, or have no data: {', '.join(down)}"
+        state = "are unavailable" if cause else "do not respond, or have no data"
+        return f"these voters {state}: {', '.join(down)}{because}"
     for name in voters:
         node = up[name]
         if node.role == "rejoining" or not node.quorum_reachable:
-            return f"{name} is not part of a quorum"
+            return f"{name} is not part of a quorum{because}"
         connected = {name, *(peer.name for peer in node.peers if peer.connected)}
         if missing := [each for each in voters if each not in connected]:
-            return f"{name} is not connected to {', '.join(missing)}"
+            return f"{name} is not connected to {', '.join(missing)}{because}"
         try:
             with connect(node.endpoint) as kv:
                 kv.limits(timeout=READ_S)  # a linearizable read that needs no grant

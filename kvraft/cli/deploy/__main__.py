@@ -7,12 +7,12 @@ from argparse import ArgumentParser, Namespace
 from collections.abc import Sequence
 from pathlib import Path
 
-from kvraft.cli.deploy import certificates, setup
+from kvraft.cli.deploy import certificates, renewal, setup
 from kvraft.cli.deploy.compose import Compose
 from kvraft.cli.deploy.kubernetes import Kubernetes
 from kvraft.cli.deploy.kubernetes_api import Api
 from kvraft.cli.deploy.restore import stage
-from kvraft.cli.deploy.site import DeployError
+from kvraft.cli.deploy.site import DeployError, Site
 from kvraft.cli.ui.exit_status import tell
 from kvraft.cli.ui.output import count_of_keys
 from kvraft_client.errors import KvraftError
@@ -30,6 +30,7 @@ def _parser() -> ArgumentParser:
     add = commands.add_parser
     add("rotate-token", help="replace a token").add_argument("name", choices=[*setup.USERS])
     add("renew", help="replace the nodes' certificates")
+    add("maintain", help="the admin container's process: renew the certificates when they are due")
     add("ca", help="replace the CAs in three steps").add_argument("step", choices=[*CA_STEPS])
     add("restore", help="in a node's container: restore the backup on stdin at the next start")
     add("recover", help="Compose: replace invalid tokens, and switch access control on")
@@ -45,14 +46,20 @@ def _restore() -> None:
     tell(f"the node restores {count_of_keys(keys)} at its next start")
 
 
-def _run(given: Namespace) -> None:
+def _site() -> Site:
     values = os.environ.get("CHART_VALUES")
-    site = Kubernetes(Api(), json.loads(values)) if values else Compose()
+    return Kubernetes(Api(), json.loads(values)) if values else Compose()
+
+
+def _run(given: Namespace) -> None:
+    site = _site()
     match given.command, site:
         case "restore", _:
             _restore()
         case "hook", _:
             (site.before if given.time == "before" else site.after)()
+        case "maintain", _ if site.is_secure:
+            renewal.run(_site)
         case _ if not site.is_secure or not site.read("peer-tls"):
             raise DeployError("this command runs only in the admin container of a closed cluster")
         case "recover", Compose() as project:

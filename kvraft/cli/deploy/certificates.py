@@ -1,4 +1,4 @@
-"""Issues, checks and rotates the nodes' certificates, with the `openssl` program of the image.
+"""Issues, checks, renews and rotates the nodes' certificates, with the image's `openssl`.
 
 The client port and the peer port each have their own CA. A CA's secret holds the signing key and
 certificate (`ca.pem`), the CA that will replace it (`next.pem`), and the certificates that are
@@ -12,28 +12,118 @@ import socket
 import ssl
 import subprocess
 from collections.abc import Callable, Mapping
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
 from kvraft.cli.deploy.site import CLIENT_PORT, PEER_PORT, STATUS_S, DeployError, Secret, Site, wait
+from kvraft.cli.ui.exit_status import tell
+from kvraft.formats.x509 import Certificate, certificates_in, in_force
 
 PORTS: Final = {"client": CLIENT_PORT, "peer": PEER_PORT}
 CA_DAYS: Final = 3_650
-NODE_DAYS: Final = 365
+CLOCK_SKEW: Final = timedelta(hours=1)
+"""A certificate is backdated by this time for slow clocks, but by at most 5 % of its lifetime."""
 TLS_FILES: Final = ("ca.crt", "tls.key", "tls.crt")
-_NEW_KEY: Final = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - -out -"
+"""The certificate is written last, so an interrupted renewal is still due."""
+_NEW_KEY: Final = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - -out -"
+_SIGNING: Final = """
+[signing]
+database = issued
+new_certs_dir = .
+rand_serial = yes
+default_md = sha256
+policy = subject
+x509_extensions = extensions
+[subject]
+commonName = supplied
+[extensions]
+basicConstraints = critical,CA:FALSE
+subjectKeyIdentifier = hash
+authorityKeyIdentifier = keyid
+extendedKeyUsage = {usage}
+subjectAltName = {names}
+"""
+"""Settings of `openssl ca`, the only command of OpenSSL 3.0 that takes a start and an end time."""
 
 
 def provide(site: Site) -> None:
-    """Create the CAs and certificates that do not exist yet."""
-    for port in site.issued_ports:
-        if site.read(f"{port}-tls"):
-            continue
-        if not site.read(f"{port}-ca"):
-            ca = _new_ca(port)
-            site.write(f"{port}-ca", {"ca.pem": ca, "trusted.crt": _certificates(ca)[0]})
-        _issue(site, port)
+    """Create the missing CAs and certificates, and replace the certificates that are outdated."""
+    with site.certificate_lock():
+        for port in site.issued_ports:
+            if site.read(f"{port}-tls").get("tls.crt"):
+                continue
+            if not site.read(f"{port}-ca"):
+                ca = _new_ca(port)
+                site.write(f"{port}-ca", {"ca.pem": ca, "trusted.crt": _certificates(ca)[0]})
+            _issue(site, port)
+    renew_due(site, compare_names=True)
+    for warning in expiry_warnings(site):
+        tell(warning)
+
+
+def renew_due(site: Site, *, compare_names: bool = False) -> None:
+    """Renew each certificate issued here of whose lifetime at most a third remains.
+
+    This needs no running node. With `compare_names`, a certificate is also renewed if the site's
+    host names have changed.
+    """
+    renewed = []
+    with site.certificate_lock():
+        for port in site.issued_ports:
+            pem = site.read(f"{port}-tls").get("tls.crt", "")
+            if not _is_issued_here(site, port, pem):
+                continue
+            if _is_due(site, _parsed(pem)[0]) or (compare_names and _names_differ(site, pem)):
+                _issue(site, port)
+                renewed.append(port)
+    if renewed:
+        tell(f"renewed the nodes' certificates for these ports: {', '.join(renewed)}")
+        site.deliver()
+
+
+def expiry_warnings(site: Site) -> list[str]:
+    """Return a warning for each CA of the installation that an operator must replace."""
+    now = datetime.now(UTC)
+    return [
+        f"warning: the {port} port's CA {'expires' if ca.end > now else 'expired'} on "
+        f"{ca.end.date()}, and is never replaced automatically; start with `kvraft-deploy ca add`"
+        for port in site.issued_ports
+        for ca in _parsed(site.read(f"{port}-ca").get("ca.pem", ""))
+        if ca.is_due(now)
+    ]
+
+
+def _is_issued_here(site: Site, port: str, pem: str) -> bool:
+    """Return whether `_issue` has made a certificate, rather than the user."""
+    cas = {each.subject for each in _parsed(site.read(f"{port}-ca").get("trusted.crt", ""))}
+    name = f"kvraft-{port}".encode()
+    return any(each.issuer in cas and each.subject.endswith(name) for each in _parsed(pem)[:1])
+
+
+def _is_due(site: Site, found: Certificate) -> bool:
+    """A certificate is also due if it was issued while the clock was far ahead."""
+    lifetime = max(found.end - found.begin, timedelta(seconds=site.certificate_lifetime_s))
+    return not found.begin <= datetime.now(UTC) < found.end - lifetime / 3
+
+
+def _names(site: Site) -> list[str]:
+    return [*map(_alternative_name, (*site.host_names(), "localhost", "127.0.0.1"))]
+
+
+def _alternative_name(host: str) -> str:
+    try:
+        return f"IP:{ip_address(host)}"
+    except ValueError:
+        return f"DNS:{host}"
+
+
+def _names_differ(site: Site, pem: str) -> bool:
+    shown = _openssl("x509 -in crt -noout -ext subjectAltName", {"crt": pem})
+    hosts = re.findall(r"(?:DNS|IP Address):([^,\s]+)", shown)
+    return {*map(_alternative_name, hosts)} != {*_names(site)}
 
 
 def check(client: Secret, peer: Secret, host: str) -> None:
@@ -52,9 +142,7 @@ def check(client: Secret, peer: Secret, host: str) -> None:
                 "nodes; name a Secret with a certificate that the CA has issued"
             )
         if not _is_trusted(secret["tls.crt"], secret["ca.crt"]):
-            raise DeployError(
-                f"the {port} port's certificate has expired, or is not signed by its ca.crt"
-            )
+            raise DeployError(f"the {port} port's {_distrust(secret)}")
     if _is_trusted(client["tls.crt"] + client["ca.crt"], peer["ca.crt"]) or (
         _public_keys(client["ca.crt"]) & _public_keys(peer["ca.crt"])
     ):
@@ -64,6 +152,17 @@ def check(client: Secret, peer: Secret, host: str) -> None:
         )
     if not _is_trusted(client["tls.crt"], client["ca.crt"], f"-verify_hostname {host}"):
         raise DeployError(f"the client port's certificate must have a name that matches {host}")
+
+
+def _distrust(secret: Secret) -> str:
+    """Return why a secret's certificate fails verification, and the remedy."""
+    chain, now = _parsed(secret["tls.crt"]), datetime.now(UTC)
+    cas = in_force(_parsed(secret["ca.crt"]), chain[-1]) if chain else ()
+    for each in (*chain, *cas):
+        kind = "CA" if each.is_ca else "certificate"
+        if each.end < now:
+            return f"{kind} expired on {each.end.date()}; put a renewed {kind} into the Secret"
+    return "certificate is not valid yet, or is not signed by its ca.crt"
 
 
 def renew(site: Site) -> None:
@@ -112,16 +211,23 @@ def _change(site: Site, change: Callable[[str, Secret], Secret]) -> None:
     A node loads its CA file together with its certificate. A node that presents the new certificate
     has therefore loaded the changed CAs too.
     """
-    present = {port: site.read(f"{port}-ca") for port in site.issued_ports}
-    if not site.is_secure or not present or not all(present.values()):
-        raise DeployError("this installation has no CA of its own: use your certificates' issuer")
-    for port, ca in {port: change(port, ca) for port, ca in present.items()}.items():
-        site.write(f"{port}-ca", ca)
-        _issue(site, port)
-    wanted = {port: site.read(f"{port}-tls") for port in present}
+    with site.certificate_lock():
+        present = {
+            port: site.read(f"{port}-ca")
+            for port in site.issued_ports
+            if _is_issued_here(site, port, site.read(f"{port}-tls").get("tls.crt", ""))
+        }
+        if not present:
+            raise DeployError(
+                "no certificate comes from a CA of this installation: use your certificates' issuer"
+            )
+        for port, ca in {port: change(port, ca) for port, ca in present.items()}.items():
+            site.write(f"{port}-ca", ca)
+            _issue(site, port)
 
     def obstacle() -> str | None:
         site.deliver()
+        wanted = {port: site.read(f"{port}-tls") for port in present}  # a renewal may intervene
         own_ca = os.environ.get("KVRAFT_TLS_CA")
         if own_ca and "client" in wanted and Path(own_ca).read_text() != wanted["client"]["ca.crt"]:
             return "this container has not received the CA file yet"
@@ -137,25 +243,27 @@ def _change(site: Site, change: Callable[[str, Secret], Secret]) -> None:
 def _new_ca(port: str) -> str:
     """Return a new CA's key and certificate. The name is unique, as two CAs may be trusted."""
     return _openssl(
-        f"{_NEW_KEY} -days {CA_DAYS} -subj /CN=kvraft-{port}-ca-{secrets.token_hex(4)} "
+        f"req -x509 {_NEW_KEY} -days {CA_DAYS} -subj /CN=kvraft-{port}-ca-{secrets.token_hex(4)} "
         "-addext basicConstraints=critical,CA:TRUE -addext keyUsage=critical,keyCertSign,cRLSign"
     )
 
 
 def _issue(site: Site, port: str) -> None:
     ca = site.read(f"{port}-ca")
-    names = ",".join(f"DNS:{name}" for name in (*site.host_names(), "localhost"))
     usage = "serverAuth" if port == "client" else "serverAuth,clientAuth"
-    issued = _openssl(
-        f"{_NEW_KEY} -days {NODE_DAYS} -subj /CN=kvraft-{port} -CA ca -CAkey ca "
-        f"-addext basicConstraints=critical,CA:FALSE -addext extendedKeyUsage={usage} "
-        f"-addext subjectAltName={names},IP:127.0.0.1",
-        {"ca": ca["ca.pem"]},
+    lifetime = timedelta(seconds=site.certificate_lifetime_s)
+    begin = datetime.now(UTC) - min(CLOCK_SKEW, lifetime / 20)
+    request = _openssl(f"req -new {_NEW_KEY} -subj /CN=kvraft-{port}")
+    key = request.partition("-----BEGIN CERTIFICATE REQUEST-----")[0]
+    settings = _SIGNING.format(usage=usage, names=",".join(_names(site)))
+    certificate = _openssl(
+        "ca -batch -notext -config settings -name signing -cert ca -keyfile ca -in request "
+        f"-startdate {begin:%Y%m%d%H%M%SZ} -enddate {begin + lifetime:%Y%m%d%H%M%SZ}",
+        {"settings": settings, "ca": ca["ca.pem"], "request": request, "issued": ""},
     )
-    (certificate,) = _certificates(issued)
     if port == "client":
         site.write("ca", {"ca.crt": ca["trusted.crt"]})
-    files = (ca["trusted.crt"], issued.replace(certificate, ""), certificate)
+    files = (ca["trusted.crt"], key, certificate)
     site.write(f"{port}-tls", dict(zip(TLS_FILES, files, strict=True)))
 
 
@@ -179,6 +287,13 @@ def _presented(host: str, port: int) -> bytes | None:
 def _certificates(pem: str) -> list[str]:
     found = re.findall(f"{ssl.PEM_HEADER}.*?{ssl.PEM_FOOTER}", pem, re.DOTALL)
     return [f"{each}\n" for each in found]
+
+
+def _parsed(pem: str) -> list[Certificate]:
+    try:
+        return [*certificates_in("".join(_certificates(pem)).encode())]
+    except (ValueError, IndexError) as error:
+        raise DeployError(f"a stored certificate is malformed: {error}") from error
 
 
 def _public_keys(pem: str) -> set[str]:

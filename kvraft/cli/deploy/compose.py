@@ -18,6 +18,7 @@ from kvraft.cli.deploy.site import (
     INITIAL_MEMBERS,
     MAX_MEMBERS,
     STATUS_S,
+    DeployError,
     Secret,
     Site,
     wait,
@@ -27,11 +28,26 @@ NODES: Final = tuple(f"n{number}" for number in range(1, MAX_MEMBERS + 1))
 SHARED: Final = ("ca", "client-tls", "peer-tls", "setup", "backup")
 """The secrets with a volume of their own. All others are on the volume `private`."""
 PROBE_PORT: Final = 4382
+LIFETIME: Final = "CERTIFICATE_LIFETIME_S"
+LIFETIMES_S: Final = range(180, certificates.CA_DAYS * 86_400 + 1)
 
 
 class Compose(Site):
     def __init__(self, root: Path = Path("/etc/kvraft")) -> None:
         self._root = root
+        if given := os.environ.get(LIFETIME):
+            if not given.isdecimal() or int(given) not in LIFETIMES_S:
+                raise DeployError(
+                    f"{LIFETIME} is {given!r}, but must be a number of seconds from "
+                    f"{LIFETIMES_S[0]} to {LIFETIMES_S[-1]}"
+                )
+            self.certificate_lifetime_s = int(given)
+
+    def _lock_file(self) -> Path:
+        """Return a file that the containers `certificates` and `admin` share."""
+        folder = self._root / "private"
+        folder.mkdir(parents=True, exist_ok=True)
+        return folder / ".lock"
 
     def _folder(self, name: str) -> Path:
         return self._root / name if name in SHARED else self._root / "private" / name
@@ -75,7 +91,7 @@ class Compose(Site):
         """Do nothing: the first node's container restarts the node when the token file changes."""
 
     def before(self) -> None:
-        """Create the certificates. On the project's first start, also plan the setup."""
+        """Create or renew the certificates. On the project's first start, also plan the setup."""
         if not self.read("peer-tls"):  # which is created last
             setup.plan(self, "bootstrap")
         certificates.provide(self)
@@ -83,6 +99,7 @@ class Compose(Site):
     def after(self) -> None:
         """Finish the setup, if any remains."""
         if self.read("setup"):
+            certificates.renew_due(self)  # Docker restarts the containers without `before`
             setup.finish(self)
             wait(self._unready_node)
 

@@ -11,6 +11,7 @@ import os
 from pathlib import Path
 from typing import Final, Literal
 
+from kvraft.cli.admin.voters import certificate_problem
 from kvraft.cli.deploy.site import STATUS_S, Site, wait
 from kvraft.cli.ui.exit_status import tell
 from kvraft.formats.tokens import new_token
@@ -89,7 +90,7 @@ def _await_recovery_token(site: Site, token: str, *, is_accepted: bool) -> None:
         with site.connect(site.endpoint(0), token) as kv:
             (node,) = kv.status(timeout=STATUS_S)
         if node.error is not None and not node.access_denied:
-            return f"{node.endpoint} does not respond: {node.error}"
+            return certificate_problem([node]) or f"{node.endpoint} does not respond: {node.error}"
         if node.access_denied != is_accepted:
             return None
         site.reload_recovery_token()

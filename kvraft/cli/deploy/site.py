@@ -1,11 +1,15 @@
 """What the deployment steps need from Kubernetes or Compose, and how the steps wait."""
 
+import fcntl
+import tempfile
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
 from typing import Final
 
-from kvraft.cli.admin.voters import voter_problem
+from kvraft.cli.admin.voters import certificate_problem, voter_problem
 from kvraft.cli.ui.exit_status import tell
 from kvraft_client import Client
 from kvraft_client.errors import OutcomeUnknown, Unavailable, UpgradePending
@@ -28,9 +32,9 @@ class DeployError(Exception):
     """A step has failed or was refused. The message says why, and what to do."""
 
 
-def wait(obstacle: Callable[[], str | None]) -> None:
+def wait(obstacle: Callable[[], str | None], limit_s: float = WAIT_S) -> None:
     """Poll until `obstacle` returns None, and print each new obstacle that it returns."""
-    end, shown = time.monotonic() + WAIT_S, None
+    end, shown = time.monotonic() + limit_s, None
     while True:
         try:
             reason = obstacle()
@@ -39,7 +43,7 @@ def wait(obstacle: Callable[[], str | None]) -> None:
         if reason is None:
             return
         if time.monotonic() >= end:
-            raise DeployError(f"gave up after {WAIT_S:g} s: {reason}")
+            raise DeployError(f"gave up after {limit_s:g} s: {reason}")
         if reason != shown:
             tell(f"waiting: {reason}")
         shown = reason
@@ -61,6 +65,7 @@ class Site(ABC):
     is_secure: bool = True
     issued_ports: Sequence[str] = ("client", "peer")
     """The ports whose certificates are issued automatically. The user supplies any others."""
+    certificate_lifetime_s: int = 365 * 86_400
 
     @abstractmethod
     def read(self, name: str) -> Secret:
@@ -98,6 +103,16 @@ class Site(ABC):
     def after(self) -> None:
         """Bring the cluster into the wanted state, after the nodes were started or changed."""
 
+    def _lock_file(self) -> Path:
+        return Path(tempfile.gettempdir(), "kvraft-certificates.lock")
+
+    @contextmanager
+    def certificate_lock(self) -> Iterator[None]:
+        """Keep the automatic renewal from overwriting an operator's change of the CAs."""
+        with self._lock_file().open("a") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            yield
+
     def connect(self, endpoints: str | None = None, token: str | None = None) -> Client:
         """Return a client, by default for the initial members and as the administrator."""
         endpoints = endpoints or ",".join(map(self.endpoint, range(INITIAL_MEMBERS)))
@@ -110,9 +125,15 @@ class Site(ABC):
         return Client(endpoints, ca=ca, token=token, sessions=False)
 
     def statuses(self, count: int) -> list[NodeStatus]:
-        """Return the statuses of the first `count` nodes."""
+        """Return the statuses of the first `count` nodes.
+
+        Raises Unavailable if an expired or untrusted certificate may hide the cluster's data.
+        """
         with self.connect(",".join(map(self.endpoint, range(count)))) as kv:
-            return kv.status(timeout=STATUS_S)
+            nodes = kv.status(timeout=STATUS_S)
+        if not any(node.cluster_id for node in nodes) and (problem := certificate_problem(nodes)):
+            raise Unavailable(problem)
+        return nodes
 
     def voter_problem(self, count: int, leaving: str = "") -> str | None:
         """Return why the cluster of `count` nodes cannot spare the node `leaving`, or None."""

@@ -661,6 +661,7 @@ class PeerListenError(Exception):
 
 
 _NOT_YET_VALID = 9  # X509_V_ERR_CERT_NOT_YET_VALID
+_EXPIRED = 10  # X509_V_ERR_CERT_HAS_EXPIRED
 _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 """The OpenSSL errors (before and since 3.2) that mean that the peer does not use TLS."""
 
@@ -674,6 +675,10 @@ def cause(error: OSError) -> str:
         return f"the peer closed the TLS handshake, and probably does not use TLS; {SAME_ON_ALL}"
     if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _NOT_YET_VALID:
         return "the peer's certificate is not valid yet: compare the clocks of both machines"
+    if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _EXPIRED:
+        return "the peer's certificate has expired, or its CA has: renew it on the peer"
+    if isinstance(error, ssl.SSLError) and error.reason == "SSLV3_ALERT_CERTIFICATE_EXPIRED":
+        return "this node's peer certificate has expired, or its CA has: renew it"
     if isinstance(error, ssl.SSLError) or not error.errno:
         return str(error) or type(error).__name__  # a failed handshake may have no text
     return os.strerror(error.errno) if error.errno > 0 else str(error.strerror)

@@ -1,0 +1,34 @@
+"""The loop in which the admin container renews the nodes' certificates."""
+
+import time
+from collections.abc import Callable
+from typing import Final, NoReturn
+
+from kvraft.cli.deploy import certificates
+from kvraft.cli.deploy.site import DeployError, Site
+from kvraft.cli.ui.exit_status import tell
+
+POLL_S: Final = 10.0
+"""Allows several attempts in the last third of the shortest lifetime. The loop polls, because one
+long sleep would miss a suspended machine, a corrected clock or a restored secret.
+"""
+
+
+def run(make_site: Callable[[], Site], sleep: Callable[[float], None] = time.sleep) -> NoReturn:
+    """Renew the certificates whenever they are due. A failed attempt is logged and repeated.
+
+    Each attempt gets a new site, because the CA of the Kubernetes API can change over the years.
+    """
+    shown: list[str] = []
+    while True:
+        try:
+            site = make_site()
+            certificates.renew_due(site)
+            lines = certificates.expiry_warnings(site)
+        except (DeployError, OSError) as error:
+            lines = [f"error: cannot renew certificates: {error}; retrying every {POLL_S:g} s"]
+        for line in lines:
+            if line not in shown:
+                tell(line)
+        shown = lines
+        sleep(POLL_S)
