@@ -162,7 +162,7 @@ class Services:
                 row.function, row.response, gateway, traffic, counter, self.calls.slices
             )
             return Method.of(row, data.handle, data)
-        checked = self.authorizing(row.right, gateway.admitting(row.function))
+        checked = self.authorizing(row.right, gateway.admitting(row.function), gateway)
         if row.kind is TASK:
             return Method.of(row, counted(checked, traffic, counter))
 
@@ -175,7 +175,9 @@ class Services:
 
         return Method.of(row, stream)
 
-    def authorizing(self, right: Requirement | Unchecked, handler: Handler) -> Handler:
+    def authorizing(
+        self, right: Requirement | Unchecked, handler: Handler, gateway: Gateway
+    ) -> Handler:
         """Wrap a handler so that it runs only if the caller has the permission `right`. That
         permission also becomes the default requirement of the reads that the handler makes.
         """
@@ -183,7 +185,7 @@ class Services:
             return handler
 
         async def handle(request: Any, context: RequestContext, *send: Any) -> Any:
-            await self.access_controller.require(context, right)
+            await gateway.require(context, right)
             return await handler(request, context._replace(requirement=right), *send)
 
         return handle

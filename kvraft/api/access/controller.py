@@ -6,6 +6,7 @@ therefore catches up with a read barrier, and checks again.
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from functools import partial
 from math import inf
@@ -125,26 +126,33 @@ class AccessController:
             advice = "use another node, or this node's recovery token"
             raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, advice=advice)
 
-    async def require(self, context: RequestContext, requirement: Requirement) -> None:
+    async def require(
+        self,
+        context: RequestContext,
+        requirement: Requirement,
+        wait_for_quorum: Callable[[], Awaitable[RequestFailure | None]] | None = None,
+    ) -> None:
         """Raise CallError unless the caller meets `requirement`. This check is for calls that do
         not otherwise need a quorum.
 
         A required grant is checked against the cluster's latest permissions if a quorum confirms
         them promptly. Otherwise it is checked against this node's state, provided that the node has
-        caught up at least once.
+        caught up at least once. `wait_for_quorum` replaces `catch_up` if the node cannot decide
+        without a quorum.
         """
-        node = self.node
+        node, wait_for_quorum = self.node, wait_for_quorum or self.catch_up
         is_exempt = requirement in (ANY_USER, PUBLIC, START) or context.credential.is_recovery
         if not (is_exempt or node.serving.has_caught_up):
-            if (failure := await self.catch_up()) is not None:
+            if (failure := await wait_for_quorum()) is not None:
                 raise failure_error(not_caught_up(node.name, failure))
         elif node.machine.access.revision or self.mode is Mode.ON:
             is_refused = self.would_refuse(context, requirement)
-            if is_refused or (isinstance(requirement, Grant) and node.quorum_reachable()):
-                failure = await self.catch_up()
-                may_be_user = context.credential.proofs or requirement is PUBLIC  # such as a login
-                if failure is not None and is_refused and may_be_user:
+            may_be_user = context.credential.proofs or requirement is PUBLIC  # such as a login
+            if is_refused and may_be_user:
+                if (failure := await wait_for_quorum()) is not None:
                     raise failure_error(unverified(failure))
+            elif is_refused or (isinstance(requirement, Grant) and node.quorum_reachable()):
+                await self.catch_up()
         self.check(context, requirement)
 
     async def catch_up(self) -> RequestFailure | None:

@@ -129,10 +129,10 @@ class ClusterService:
         self, request: cluster_pb2.MemberListRequest, context: RequestContext
     ) -> Any:
         """List the members. Like the `Status` call, a serializable listing works without a quorum,
-        even after a restart.
+        even after a restart. Only a node that has never caught up waits for a leader.
         """
         calls, options = self._calls, LINEARIZABLE
-        if not request.linearizable:
+        if not request.linearizable and self._node.serving.has_caught_up:
             calls, options = self._once, ReadOptions(serializable=True)
         configuration = await calls.view(context, lambda state: state.configuration, options)
         return self._listing(cluster_pb2.MemberListResponse(), configuration, context)

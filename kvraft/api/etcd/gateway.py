@@ -8,13 +8,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from kvraft.api.access.controller import AccessController
+from kvraft.api.access.controller import CATCH_UP_S, AccessController
 from kvraft.api.common.context import FENCE_KEY, RequestContext
 from kvraft.api.common.errors import CallError, invalid, require, status_error
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions, fences_in
 from kvraft.api.etcd.errors import NO_LEADER
-from kvraft.api.execution.gateway import Gateway, GetState, Handler
+from kvraft.api.execution.gateway import Gateway, GetState, Handler, future_of
 from kvraft.core.checks.validation import fences_refusal, shown
 from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.core.format.commands import Command, Fence, Mutation, Outcome, Reason, Request
@@ -100,6 +100,18 @@ class EtcdGateway(Gateway):
                 raise
 
         return handle
+
+    async def require(self, context: RequestContext, requirement: Requirement) -> None:
+        """Authorize a new call, and wait for a leader if the node cannot decide without one."""
+        wait = partial(self._wait_for_quorum, context)
+        await self.access_controller.require(context, requirement, wait)
+
+    async def _wait_for_quorum(self, context: RequestContext) -> RequestFailure | None:
+        self._admit(context)
+        deadline = context.deadline(self._limits)
+        if self._serving.is_current:  # the credential is probably wrong, so hold the call briefly
+            deadline = min(deadline, self.now() + CATCH_UP_S)
+        return await future_of(lambda done: self._retries.read_barrier(deadline, done))
 
     def rejects_write(self, left_s: float, coming: int) -> bool:
         # The node's own deadline for a call is somewhat earlier than the client's.

@@ -136,6 +136,10 @@ class Gateway:
         """
         return handler
 
+    async def require(self, context: RequestContext, requirement: Requirement) -> None:
+        """Raise CallError unless the caller of a new call meets `requirement`."""
+        await self.access_controller.require(context, requirement)
+
     def submit(self, context: RequestContext, command: Command, done: Done) -> Cancellable | None:
         """Replicate and apply a command, then call `done` with the result.
 

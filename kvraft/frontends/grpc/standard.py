@@ -35,7 +35,7 @@ def all_methods(services: Services) -> Mapping[str, Method]:
     }
     # These methods do not count towards the limits, so that an overloaded node answers its probes.
     standard = {
-        path: Method.of(each, services.authorizing(each.right, each.function))
+        path: Method.of(each, services.authorizing(each.right, each.function, services.gateway))
         for path, each in rows.items()
     }
     return {**services.methods, **etcd, **standard}

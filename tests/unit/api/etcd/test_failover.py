@@ -13,7 +13,7 @@ from kvraft.api.common.requests import ReadOptions
 from kvraft.api.etcd.gateway import EtcdGateway
 from kvraft.core.format.commands import LeaseKeepAlive
 from kvraft.core.format.results import LeaseResult
-from kvraft.etcd import kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc
+from kvraft.etcd import auth_pb2, auth_pb2_grpc, kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc
 from kvraft.replica.outcomes import Answer
 from tests.harness.waiting import eventually
 
@@ -64,6 +64,16 @@ async def test_calls_wait_for_the_next_leader(etcd, metadata):
     set_quorum(etcd, is_reachable=True)
     await calls
     assert etcd.node.machine.get(b"k").version == 1
+
+
+async def test_a_credential_that_the_node_cannot_check_waits_for_the_next_leader(etcd):
+    etcd.node.serving.requires_access = True
+    set_quorum(etcd, is_reachable=False)
+    auth, token = auth_pb2_grpc.AuthStub(etcd.channel), [("token", "unknown")]
+    call = auth.RoleList(auth_pb2.AuthRoleListRequest(), metadata=token, timeout=30)
+    await eventually(lambda: etcd.node.retries.others.waiting or call.done())
+    set_quorum(etcd, is_reachable=True)
+    assert await call.code() is grpc.StatusCode.UNAUTHENTICATED
 
 
 @pytest.mark.parametrize("limits", [ServiceLimits(deadline_ms=100)])
