@@ -33,6 +33,7 @@ GRPC_CLIENTS = (
     *("grpc-java-netty", "grpc-java-okhttp"),
 )
 OLD_ETCD_CLIENTS = ("3.4", "3.5.0")
+OLD_PATRONIS = ("3.0.2", "4.1.1")
 
 
 def require(program: str) -> Path:
@@ -140,6 +141,13 @@ def patroni() -> Path:
     return programs
 
 
+def old_patroni(release: str) -> list[str | Path]:
+    """Return the command of a Python that imports one of OLD_PATRONIS."""
+    python = patroni() / "python"
+    install = str(python), *PIP, "--no-deps", "--target=.", f"patroni=={release}", "six"
+    return ["env", f"PYTHONPATH={_installed(f'patroni-{release}', install)}", python]
+
+
 def _java(name: str, folder: str, main: str, *maven_options: str) -> list[str | Path]:
     javac = "javac", *(f"-J{each}" for each in JVM_OPTIONS), "-cp", "jars/*", f"{main}.java"
     sources = f"{folder}/pom.xml", f"{folder}/{main}.java"
@@ -197,6 +205,7 @@ def main() -> int:
         *((etcd_client, name) for name in ("failover", "logins")),
         *((etcd_library, name) for name in ("etcd3", "jetcd")),
         *((old_etcd_client, release) for release in OLD_ETCD_CLIENTS),
+        *((old_patroni, release) for release in OLD_PATRONIS),
         *((grpc_client, name) for name in GRPC_CLIENTS),
     ):
         began = time.monotonic()

@@ -209,7 +209,7 @@ class ClosedNode:
         if "reason" in content:  # kvraft's own API
             by_status = {401: "UNAUTHENTICATED", 403: "PERMISSION_DENIED"}
             return Reply(by_status.get(status, content["reason"]), content["detail"])
-        content = content.get("error", content)
+        content = content if "code" in content else content["error"]
         return Reply(StatusCode(content["code"]).name, content["message"])
 
     @asynccontextmanager

@@ -89,9 +89,15 @@ def error_response(error: CallError | HttpError) -> Response:
 
 
 def _failure(status: Status, *details: object, in_stream: bool = False) -> Response:
-    content = {"code": status.code, "message": status.message}
-    body = to_json({**content, "details": details} if details else content)
+    """Return an error with the fields of current etcd, and also those of etcd 3.4 and 3.5."""
     code = HTTP_STATUS.get(status.code, 500)
+    content = {"code": status.code, "message": status.message}
+    if in_stream:
+        phrase = HTTPStatus(code).phrase
+        content |= {"grpc_code": status.code, "http_code": code, "http_status": phrase}
+    else:
+        content["error"] = status.message
+    body = to_json({**content, "details": details} if details else content)
     return Response(code, _AS_JSON, b'{"error":%b}\n' % body if in_stream else body)
 
 

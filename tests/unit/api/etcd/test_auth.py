@@ -64,7 +64,8 @@ class Store:
             headers = {"Authorization": token} if token else {}
             answer = await self.http.ask("POST", f"/v3/{path}", json.dumps(fields), **headers)
             first = json.loads(answer.body.splitlines()[0])
-            first = first.get("result") or first.get("error") or first
+            if "code" not in first:
+                first = first.get("result") or first.get("error") or first
             return (first["code"], first["message"]) if "code" in first else first
         request = ParseDict(fields, method.request()).SerializeToString()
         call = self.channel.unary_stream(name)(request, metadata=[("token", token)])

@@ -104,7 +104,7 @@ async def test_a_waiting_node_is_added_as_a_learner_and_gets_a_new_id_when_added
     http.node.apply(replace(before, generation=3, peers=(*before.peers, again)))
     repeated = await call(http, "cluster/member/remove", ID=first["ID"])
 
-    assert repeated == {"code": 5, "message": "etcdserver: member not found"}
+    assert (repeated["code"], repeated["message"]) == (5, "etcdserver: member not found")
     assert "n4" in await ids(http)
 
 
@@ -144,7 +144,7 @@ async def test_a_promotion_succeeds_only_for_a_voter(http, monkeypatch):
     monkeypatch.setattr(cluster, "RETRY_FOR_S", 0)
     added = (await call(http, "cluster/member/add", **NEW))["member"]
     early = await call(http, "cluster/member/promote", ID=added["ID"])
-    assert early == {"code": 9, "message": cluster.NOT_IN_SYNC.message}
+    assert (early["code"], early["message"]) == (9, cluster.NOT_IN_SYNC.message)
 
     http.node.apply(promoted(http.node.machine.configuration, "n4"))
     members = (await call(http, "cluster/member/promote", ID=added["ID"]))["members"]

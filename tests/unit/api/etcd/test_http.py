@@ -86,8 +86,8 @@ async def test_a_put_and_a_range_with_any_content_type(http):
 )
 async def test_errors_have_etcds_format(http, method, path, body, status, code, message):
     answer = await http.ask(method, f"/v3/{path}", body)
-    assert (answer.status, list(answer.json)) == (status, ["code", "message"])
-    assert answer.json["code"] == code
+    assert (answer.status, list(answer.json)) == (status, ["code", "message", "error"])
+    assert (answer.json["code"], answer.json["error"]) == (code, answer.json["message"])
     assert answer.json["message"].startswith(message)
 
 
@@ -138,6 +138,7 @@ async def test_a_watch_sends_each_message_as_one_line_in_its_own_chunk(http):
 
         http.grpc.services.stop()
         error = {"code": 14, "message": "etcdserver: server stopped"}
+        error |= {"grpc_code": 14, "http_code": 503, "http_status": "Service Unavailable"}
         assert (json.loads(await chunk(reader)), await chunk(reader)) == ({"error": error}, b"")
 
 
