@@ -53,7 +53,7 @@ nav:
           - recipes/transfer.md
           - recipes/work_queue.md
   - Operations:
-      - Deployment: [operations.md, nodes.md, compose.md, kubernetes.md, kubernetes-manifest.md, tls.md, security.md, members.md]
+      - Deployment: [operations.md, nodes.md, compose.md, kubernetes.md, kubernetes-platforms.md, kubernetes-manifest.md, tls.md, security.md, members.md]
       - Incidents: [monitoring.md, troubleshooting.md, recovery.md, performance.md]
   - Reference:
       - Python:

@@ -57,26 +57,35 @@ spec:
     matchLabels: {app.kubernetes.io/name: kvraft}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: kvraft}
+      labels:
+        app.kubernetes.io/name: kvraft
     spec:
       enableServiceLinks: false # service links would inject KVRAFT_ variables that collide with the node's settings
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 30
       affinity:
-        podAntiAffinity: # not required, so that the cluster also starts on a single machine
+        podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {app.kubernetes.io/name: kvraft}
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: kvraft
+              topologyKey: kubernetes.io/hostname
+            weight: 100
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: kvraft
+              topologyKey: topology.kubernetes.io/zone
+            weight: 100
       containers:
         - name: kvraft
           image: kvraft:local # build this image from the Dockerfile, and put your registry's name here
@@ -162,7 +171,7 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError # `kubectl describe pod` shows why a node exited
           resources:
             requests: {cpu: 500m, memory: 1Gi}
-            limits: {memory: 1Gi} # also limits the size of the store
+            limits: {memory: 1Gi} # the memory also limits the size of the store
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

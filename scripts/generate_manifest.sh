@@ -9,7 +9,7 @@ manifest() {
     echo "# Generated from deploy/chart by scripts/generate_manifest.sh."
     helm template kvraft deploy/chart --set secure=false --show-only templates/cluster.yaml |
         awk '
-            NR == 1 || /^# Source:/ || /^$/ { next }
+            NR == 1 || /^# Source:/ || /^  namespace:/ || /^$/ { next }
             /^  replicas:/ {
                 print "  # `replicas` is left out on purpose; set it with `kubectl scale`. With a number here, applying this file again would"
                 print "  # stop the additional members of a cluster that has grown."

@@ -1,20 +1,28 @@
 # See docs/kubernetes.md.
 
+enabled: true # only for the `condition` of a parent chart
+
 image: kvraft:local # build this image from the Dockerfile, and put your registry's name here
 imagePullSecret: ""
 
 replicas: 3 # 3, 5 or 7
 scaleGuard: true # refuses `kubectl scale` to fewer replicas; needs the right to create cluster-wide admission policies
 cpu: 500m # requested for each node
+cpuLimit: "" # of every container; empty for no limit
 memory: 1Gi # of each node; also limits the size of the store
 storage:
   size: 4Gi
   className: "" # empty for the default class
+settings: {} # of the nodes, such as state_mib
 
 secure: true # TLS and access control; cannot change while the cluster runs
 tls: # existing Secrets with tls.crt, tls.key and ca.crt; if empty, the chart creates a CA and a certificate
   clientSecret: ""
   peerSecret: "" # needs a CA of its own
+  lifetimeSeconds: 31536000 # of the nodes' certificates that the chart issues
+  clientAuth: none # with `optional`, a client certificate can identify a user
+  clientCaSecret: "" # its ca.crt verifies client certificates; if empty, that of the client port does
+extraHosts: [] # further DNS names and IP addresses under which clients reach the nodes
 
 backup:
   schedule: "" # in cron's syntax; empty for no backups
@@ -28,3 +36,18 @@ apiServer: "" # HOST:PORT of the Kubernetes API, if its certificate lacks the ad
 prometheus: # needs the Prometheus Operator
   enabled: false
   labels: {} # by which your Prometheus selects monitors and rules
+
+# These values apply to every pod of the chart, including hooks and backup jobs.
+podLabels: {}
+podAnnotations: {}
+podSecurityContext: # set an ID to null if the platform assigns it
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+affinity: {} # podAffinity and podAntiAffinity apply only to the nodes
+topologySpreadConstraints: [] # apply only to the nodes
+
+valuesVersion: 2 # do not set; the templates recognize the reused values of chart 0.5 by its absence

@@ -63,7 +63,7 @@ def secrets_of(kube):
     return {
         f"{each['metadata']['name']}/{file}": base64.b64decode(text).decode()
         for each in found
-        for file, text in each["data"].items()
+        for file, text in each.get("data", {}).items()
     }
 
 
@@ -120,7 +120,7 @@ class TestClosedCluster:
     def installed(tmp_path_factory, show):
         with namespace(63, tmp_path_factory.mktemp("chart")) as kube:
             with diagnosed(kube), ThreadPoolExecutor() as pool:
-                installing = pool.submit(kube.run, INSTALL)
+                installing = pool.submit(kube.run, INSTALL.replace("--set scaleGuard=false", ""))
                 watch_strangers(kube)
                 recovery = until(
                     lambda: secrets_of(kube).get("kvraft-setup/recovery"), LIMIT_S, "the token"
@@ -244,6 +244,7 @@ class TestClosedCluster:
         assert "replicas" in kube.attempt(f"{SET} replicas=2").stderr
         assert "secure=false is refused" in refusal(kube, f"{SET} secure=false")
         assert "cannot change" in refusal(kube, f"{SET} tls.peerSecret=other")
+        assert "storage.size" in refusal(kube, f"{SET} replicas=5,storage.size=8Gi")
         for replicas in (0, 2):
             scaled = kube.attempt(f"kubectl scale statefulset kvraft --replicas {replicas}")
             assert "would stop voters" in scaled.stderr

@@ -16,6 +16,7 @@ from typing import Any
 
 from writer_checks import Application
 
+from tests.harness.releases import commit_of
 from tests.harness.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -86,10 +87,20 @@ class Namespace:
             (folder / tool).chmod(0o755)
         self._environment = {**os.environ, "PATH": f"{folder}{os.pathsep}{os.environ['PATH']}"}
         shutil.copytree(ROOT / "deploy", folder / "deploy")
-        values = folder / "deploy/chart/values.yaml"
+        self._adapt_values("deploy/chart")
+
+    def _adapt_values(self, chart: str) -> None:
+        values = self.folder / chart / "values.yaml"
         values.write_text(
             smaller(values.read_text()).replace('apiServer: ""', f'apiServer: "{API}"')
         )
+
+    def unpack_chart(self, release: str) -> str:
+        """Put the chart of a release into the folder, and return its path."""
+        words = ["git", "-C", str(ROOT), "archive", f"--prefix={release}/", commit_of(release)]
+        self.run(f"{shlex.join(words)} deploy/chart monitoring | tar -x")
+        self._adapt_values(chart := f"{release}/deploy/chart")
+        return chart
 
     def write_manifest(self, image: str = IMAGE, text: str | None = None) -> None:
         """Put an image into the manifest, or into the `text` of another manifest."""
@@ -213,7 +224,8 @@ class Namespace:
         done = self.attempt(
             "kubectl get pods,pvc -o wide\n"
             f"kubectl logs {SELECTOR} --prefix --tail 60 --ignore-errors\n"
-            "kubectl logs --selector app.kubernetes.io/name=kvraft-hook --prefix --tail 30"
+            "kubectl logs --selector 'app.kubernetes.io/name in (kvraft-hook, kvraft-admin)' "
+            "--prefix --tail 30 --ignore-errors"
         )
         return done.stdout + done.stderr
 

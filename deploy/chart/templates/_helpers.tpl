@@ -1,12 +1,64 @@
+{{/*
+The values with their defaults, as JSON. `helm upgrade --reuse-values` replaces values.yaml with that of the installed
+chart, so every value that chart 0.5 lacks can be missing.
+*/}}
+{{- define "kvraft.values" -}}
+{{- $values := deepCopy (omit .Values "global") -}}
+{{- $_ := merge $values.tls (dict "lifetimeSeconds" 31536000 "clientAuth" "none") -}}
+{{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
+{{- if not $values.valuesVersion -}}
+{{- $context = merge $context (dict "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001) -}}
+{{- end -}}
+{{- range $field, $value := $values.podSecurityContext -}}
+{{- $context = kindIs "invalid" $value | ternary (omit $context $field) (set $context $field $value) -}}
+{{- end -}}
+{{- $settings := dict -}}
+{{- range $name, $value := $values.settings -}}
+{{- if not (kindIs "invalid" $value) -}}
+{{- $_ := set $settings $name (kindIs "string" $value | ternary $value (toJson $value)) -}}
+{{- end -}}
+{{- end -}}
+{{- $_ := set $values "podSecurityContext" $context -}}
+{{- $_ := set $values "settings" $settings -}}
+{{- toJson $values -}}
+{{- end -}}
+
 {{/* Refuses combinations of values that the schema cannot explain. */}}
 {{- define "kvraft.check" -}}
 {{- $tls := .Values.tls -}}
 {{- if and $tls.peerSecret (eq $tls.peerSecret $tls.clientSecret) -}}
 {{- fail "tls.clientSecret and tls.peerSecret share a CA, so any client certificate could act as a node; issue the peers' certificate from a CA of its own" -}}
 {{- end -}}
-{{- if and (not .Values.secure) (or $tls.peerSecret $tls.clientSecret) -}}
-{{- fail "the Secrets in `tls` would not be used, because secure=false switches TLS off; set secure=true" -}}
+{{- $verifiesClients := eq (toString $tls.clientAuth) "optional" -}}
+{{- if and (not .Values.secure) (or $tls.peerSecret $tls.clientSecret $verifiesClients) -}}
+{{- fail "the values in `tls` would not be used, because secure=false switches TLS off; set secure=true" -}}
 {{- end -}}
+{{- if and $tls.clientCaSecret (not $verifiesClients) -}}
+{{- fail "tls.clientCaSecret would not be used, because the nodes request no certificates; set tls.clientAuth=optional" -}}
+{{- end -}}
+{{- $allowed := list "client_tls_close_expired" "etcd_progress_ms" "grpc_server" "login_ttl_s" "state_mib" -}}
+{{- range $name, $_ := .Values.settings -}}
+{{- if not (has $name $allowed) -}}
+{{- fail (printf "settings.%s is refused, because it is unknown or managed by the chart; use only %s" $name (join ", " $allowed)) -}}
+{{- end -}}
+{{- end -}}
+{{- range $name, $_ := .Values.podLabels -}}
+{{- if has $name (list "app.kubernetes.io/name" "controller-revision-hash" "pod-template-hash" "statefulset.kubernetes.io/pod-name") -}}
+{{- fail (printf "the label %s is refused, because the chart identifies its pods by it; remove it from podLabels" $name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The metadata of every pod. The arguments are the root context and the pod's name label. */}}
+{{- define "kvraft.podMetadata" -}}
+labels:
+  app.kubernetes.io/name: {{ last . }}
+  {{- with (first .).Values.podLabels }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- with (first .).Values.podAnnotations }}
+annotations: {{ toJson . }}
+{{- end }}
 {{- end -}}
 
 {{/* The settings of every pod. */}}
@@ -15,13 +67,37 @@ enableServiceLinks: false # service links would inject KVRAFT_ variables that co
 {{- with .Values.imagePullSecret }}
 imagePullSecrets: [{name: {{ quote . -}} }]
 {{- end }}
+{{- range $field, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
+{{- if $value }}
+{{ $field }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
 securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+  {{- (include "kvraft.values" . | fromJson).podSecurityContext | toYaml | nindent 2 }}
+{{- end -}}
+
+{{/* The settings of a pod that is not a node, and has no affinity of its own. */}}
+{{- define "kvraft.toolPod" -}}
+{{ include "kvraft.pod" . }}
+{{- with (.Values.affinity).nodeAffinity }}
+affinity: {nodeAffinity: {{ toJson . -}} }
+{{- end }}
+{{- end -}}
+
+{{/* The nodes' affinity. Separation is only preferred, so that the cluster also starts on a single machine. */}}
+{{- define "kvraft.nodesAffinity" -}}
+{{- $terms := list -}}
+{{- $nodes := dict "matchLabels" (dict "app.kubernetes.io/name" "kvraft") -}}
+{{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" -}}
+{{- $terms = append $terms (dict "weight" 100 "podAffinityTerm" (dict "topologyKey" . "labelSelector" $nodes)) -}}
+{{- end -}}
+{{- $default := dict "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" $terms) -}}
+{{- mergeOverwrite $default (.Values.affinity | default dict) | toYaml -}}
+{{- end -}}
+
+{{/* The resource limits of every container. */}}
+{{- define "kvraft.limits" -}}
+limits: { {{- with .Values.cpuLimit }}cpu: {{ quote . }}, {{ end }}memory: {{ .Values.memory -}} }
 {{- end -}}
 
 {{/* The settings of every container. */}}
@@ -39,7 +115,7 @@ image: {{ .Values.image | quote }}
 terminationMessagePolicy: FallbackToLogsOnError
 resources:
   requests: {cpu: 50m, memory: 64Mi}
-  limits: {memory: {{ .Values.memory -}} }
+  {{ include "kvraft.limits" . }}
 {{- end -}}
 
 {{/* The Secret whose key ca.crt lets clients verify the nodes. */}}
@@ -87,22 +163,27 @@ resources:
     defaultMode: 0440
     sources:
       - secret: {name: {{ include "kvraft.caSecret" $root | quote }}, items: [{key: ca.crt, path: ca.crt}]}
-      - secret: {name: {{ last . }}, optional: true} # created after the bootstrap
+      - secret: {name: {{ last . }}, optional: true} # filled after the bootstrap
 {{- end }}
 {{- if $root.Values.backup.schedule }}
 - {name: backups, persistentVolumeClaim: {claimName: kvraft-backups}}
 {{- end }}
 {{- end -}}
 
-{{/* The rules that let `kvraft-deploy` read and change its Secrets, and hasten their delivery to the pods. */}}
-{{- define "kvraft.secretRules" -}}
+{{/* The rules that the admin pod shares with the hooks. Every rule that allows a change names its objects. */}}
+{{- define "kvraft.rules" -}}
+{{- $nodes := "[kvraft-0, kvraft-1, kvraft-2, kvraft-3, kvraft-4, kvraft-5, kvraft-6]" -}}
 - apiGroups: [""]
   resources: [secrets]
   resourceNames:
     [kvraft-admin, kvraft-backup, kvraft-ca, kvraft-client-ca, kvraft-client-tls, kvraft-peer-ca, kvraft-peer-tls]
   verbs: [get, update]
+- {apiGroups: [""], resources: [secrets], resourceNames: [kvraft-setup], verbs: [get, update, delete]}
 {{- with compact (list .Values.tls.clientSecret .Values.tls.peerSecret) }}
 - {apiGroups: [""], resources: [secrets], resourceNames: {{ toJson . }}, verbs: [get]}
 {{- end }}
-- {apiGroups: [""], resources: [pods], verbs: [list, patch]}
+- {apiGroups: [""], resources: [pods], verbs: [list]}
+- {apiGroups: [""], resources: [pods], resourceNames: {{ $nodes }}, verbs: [get, patch, delete]}
+- {apiGroups: [""], resources: [pods/eviction], resourceNames: {{ $nodes }}, verbs: [create]}
+- {apiGroups: [apps], resources: [statefulsets], resourceNames: [kvraft], verbs: [get]}
 {{- end -}}

@@ -1,8 +1,11 @@
-# An idle pod for `kubectl exec`. It holds the administrator's token, which the nodes' pods never get.
+{{- $values := include "kvraft.values" . | fromJson -}}
+# This pod finishes the setup, renews the certificates, and runs the commands of `kubectl exec`. It holds the
+# administrator's token, which the nodes' pods never get.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: kvraft-admin
+  namespace: {{ quote $.Release.Namespace }}
   labels: {app.kubernetes.io/name: kvraft-admin}
 spec:
   strategy: {type: Recreate} # the claim for backups can be attached to only one machine
@@ -10,42 +13,50 @@ spec:
     matchLabels: {app.kubernetes.io/name: kvraft-admin}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: kvraft-admin}
+      {{- include "kvraft.podMetadata" (list $ "kvraft-admin") | nindent 6 }}
     spec:
-      {{- include "kvraft.pod" . | nindent 6 }}
-      {{- if .Values.secure }}
+      {{- include "kvraft.toolPod" . | nindent 6 }}
       serviceAccountName: kvraft-admin
-      {{- else }}
-      automountServiceAccountToken: false
-      {{- end }}
       terminationGracePeriodSeconds: 1
       containers:
         - name: admin
           {{- include "kvraft.tool" . | nindent 10 }}
-          command: [sleep, infinity]
+          command:
+            - bash
+            - -c
+            - |
+              kvraft-deploy maintain
+              # An image of kvraft 0.5 lacks that command, and its hooks do the whole setup.
+              (($? == 2)) || exit 1
+              echo "warning: this image renews no certificates; set the value image to kvraft 0.6 or newer" >&2
+              exec sleep infinity
           env:
             {{- include "kvraft.clientEnv" . | nindent 12 }}
             - {name: KVRAFT_STATUS_ALL, value: "true"}
-            {{- include "kvraft.deployEnv" (list . (pick .Values "secure" "tls")) | nindent 12 }}
+            {{- include "kvraft.deployEnv" (list . (pick $values "secure" "tls" "extraHosts")) | nindent 12 }}
           volumeMounts:
             {{- include "kvraft.clientMounts" . | nindent 12 }}
       volumes:
         {{- include "kvraft.clientVolumes" (list . "kvraft-admin") | nindent 8 }}
-{{- if .Values.secure }}
 ---
 apiVersion: v1
 kind: ServiceAccount
-metadata: {name: kvraft-admin}
+metadata:
+  name: kvraft-admin
+  namespace: {{ quote $.Release.Namespace }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {name: kvraft-admin}
+metadata:
+  name: kvraft-admin
+  namespace: {{ quote $.Release.Namespace }}
 rules:
-  {{- include "kvraft.secretRules" . | nindent 2 }}
+  {{- include "kvraft.rules" . | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {name: kvraft-admin}
+metadata:
+  name: kvraft-admin
+  namespace: {{ quote $.Release.Namespace }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: kvraft-admin}
 subjects: [{kind: ServiceAccount, name: kvraft-admin, namespace: {{ quote .Release.Namespace -}} }]
-{{- end }}

@@ -3,6 +3,7 @@ apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: kvraft-backup
+  namespace: {{ quote $.Release.Namespace }}
   labels: {app.kubernetes.io/name: kvraft-backup}
 spec:
   schedule: {{ .Values.backup.schedule | quote }}
@@ -13,12 +14,15 @@ spec:
       activeDeadlineSeconds: 3600 # a job that hangs would block all later ones
       template:
         metadata:
-          labels: {app.kubernetes.io/name: kvraft-backup}
+          {{- include "kvraft.podMetadata" (list $ "kvraft-backup") | nindent 10 }}
         spec:
           {{- include "kvraft.pod" . | nindent 10 }}
           automountServiceAccountToken: false
           restartPolicy: Never
           affinity:
+            {{- with (.Values.affinity).nodeAffinity }}
+            nodeAffinity: {{ toJson . }}
+            {{- end }}
             podAffinity: # the claim is attached to the machine of the admin pod
               requiredDuringSchedulingIgnoredDuringExecution:
                 - topologyKey: kubernetes.io/hostname

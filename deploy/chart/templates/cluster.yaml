@@ -1,36 +1,42 @@
 {{- /* deploy/kubernetes.yaml is generated from this file, with secure=false. */ -}}
 {{- include "kvraft.check" . -}}
+{{- $values := include "kvraft.values" . | fromJson -}}
+{{- /* Without appProtocol, a service mesh concludes from the ports' names that they speak plain text. */ -}}
+{{- $protocol := ternary ", appProtocol: tls" "" .Values.secure -}}
 {{- $liveness := ternary "httpGet: {port: 4382, path: /livez}" "grpc: {port: 4379, service: liveness}" .Values.secure -}}
 {{- $readiness := ternary "httpGet: {port: 4382, path: /readyz}" "grpc: {port: 4379}" .Values.secure -}}
 apiVersion: v1
 kind: Service
 metadata:
   name: kvraft-peers # gives each pod a DNS name, such as kvraft-0.kvraft-peers
+  namespace: {{ quote $.Release.Namespace }}
   labels: {app.kubernetes.io/name: kvraft}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true # the nodes must resolve each other before they can become ready
   selector: {app.kubernetes.io/name: kvraft}
   ports:
-    - {name: grpc, port: 4379}
-    - {name: peer, port: 4380}
-    - {name: http, port: 4381}
+    - {name: grpc, port: 4379{{ $protocol -}} }
+    - {name: peer, port: 4380{{ $protocol -}} }
+    - {name: http, port: 4381{{ $protocol -}} }
 ---
 apiVersion: v1
 kind: Service
 metadata:
   name: kvraft # routes clients to the voters that are ready
+  namespace: {{ quote $.Release.Namespace }}
   labels: {app.kubernetes.io/name: kvraft}
 spec:
   selector: {app.kubernetes.io/name: kvraft}
   ports:
-    - {name: grpc, port: 4379}
-    - {name: http, port: 4381}
+    - {name: grpc, port: 4379{{ $protocol -}} }
+    - {name: http, port: 4381{{ $protocol -}} }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: kvraft
+  namespace: {{ quote $.Release.Namespace }}
   labels: {app.kubernetes.io/name: kvraft}
 spec:
   maxUnavailable: 1
@@ -41,6 +47,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: kvraft
+  namespace: {{ quote $.Release.Namespace }}
   labels: {app.kubernetes.io/name: kvraft}
 spec:
   replicas: {{ .Values.replicas }}
@@ -58,19 +65,16 @@ spec:
     matchLabels: {app.kubernetes.io/name: kvraft}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: kvraft}
+      {{- include "kvraft.podMetadata" (list $ "kvraft") | nindent 6 }}
     spec:
       {{- include "kvraft.pod" . | nindent 6 }}
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 30
       affinity:
-        podAntiAffinity: # not required, so that the cluster also starts on a single machine
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {app.kubernetes.io/name: kvraft}
+        {{- include "kvraft.nodesAffinity" . | nindent 8 }}
+      {{- with .Values.topologySpreadConstraints }}
+      topologySpreadConstraints: {{ toJson . }}
+      {{- end }}
       containers:
         - name: kvraft
           image: {{ .Values.image | quote }}
@@ -96,7 +100,7 @@ spec:
                 set -- "$@" --restore /dev/fd/3
               fi
               {{- if .Values.secure }}
-              # This token exists only until the hook has created an administrator. The hook then replaces this pod.
+              # This token exists only until the admin pod has created an administrator. It then replaces this pod.
               if [[ $KVRAFT_NAME == kvraft-0 && -e /etc/kvraft/setup/recovery ]]; then
                 set -- "$@" --recovery-token-file /etc/kvraft/setup/recovery
               fi
@@ -129,11 +133,16 @@ spec:
               value: >-
                 kvraft, kvraft.$(NAMESPACE), kvraft.$(NAMESPACE).svc, kvraft.$(NAMESPACE).svc.cluster.local,
                 $(KVRAFT_NAME).kvraft-peers.$(NAMESPACE), $(KVRAFT_NAME).kvraft-peers.$(NAMESPACE).svc.cluster.local
+                {{- range .Values.extraHosts }}{{ if not (contains ":" .) }}, {{ . }}{{ end }}{{ end }}
+            {{- range $name, $value := $values.settings }}
+            - {name: KVRAFT_{{ upper $name }}, value: {{ quote $value -}} }
+            {{- end }}
             {{- if .Values.secure }}
             - {name: KVRAFT_REQUIRE_ACCESS_CONTROL, value: "true"}
             - {name: KVRAFT_AUDIT_LOG, value: stderr}
             - {name: KVRAFT_METRICS_LISTEN, value: "[::]:4382"}
-            - {name: KVRAFT_CLIENT_TLS_AUTH, value: none} # clients identify themselves with tokens or passwords
+            - {name: KVRAFT_CLIENT_TLS_AUTH, value: {{ $values.tls.clientAuth -}} }
+            - {name: KVRAFT_CLIENT_TLS_CA, value: /etc/kvraft/{{ empty .Values.tls.clientCaSecret | ternary "client-tls" "users-ca" }}/ca.crt}
             - {name: KVRAFT_CLIENT_TLS_CERT, value: /etc/kvraft/client-tls/tls.crt}
             - {name: KVRAFT_CLIENT_TLS_KEY, value: /etc/kvraft/client-tls/tls.key}
             - {name: KVRAFT_PEER_TLS_CA, value: /etc/kvraft/peer-tls/ca.crt}
@@ -177,7 +186,7 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError # `kubectl describe pod` shows why a node exited
           resources:
             requests: {cpu: {{ .Values.cpu }}, memory: {{ .Values.memory -}} }
-            limits: {memory: {{ .Values.memory -}} } # also limits the size of the store
+            {{ include "kvraft.limits" . }} # the memory also limits the size of the store
           {{- include "kvraft.container" . | nindent 10 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvraft}
@@ -186,6 +195,9 @@ spec:
             - {name: client-tls, mountPath: /etc/kvraft/client-tls}
             - {name: peer-tls, mountPath: /etc/kvraft/peer-tls}
             - {name: setup, mountPath: /etc/kvraft/setup}
+            {{- end }}
+            {{- if .Values.tls.clientCaSecret }}
+            - {name: users-ca, mountPath: /etc/kvraft/users-ca}
             {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
@@ -203,6 +215,10 @@ spec:
             optional: true
             defaultMode: 0440
             items: [{key: recovery, path: recovery}]
+        {{- end }}
+        {{- with .Values.tls.clientCaSecret }}
+        - name: users-ca
+          secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}
         {{- end }}
   volumeClaimTemplates:
     - metadata:

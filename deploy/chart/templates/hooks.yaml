@@ -1,6 +1,10 @@
 {{- define "kvraft.hookAccount" -}}
 name: kvraft-hook
+namespace: {{ quote $.Release.Namespace }}
 annotations:
+  argocd.argoproj.io/hook: PreSync,Sync
+  argocd.argoproj.io/sync-wave: "-1"
+  argocd.argoproj.io/hook-delete-policy: BeforeHookCreation,HookSucceeded
   helm.sh/hook: pre-install,post-install,pre-upgrade,post-upgrade,pre-rollback,post-rollback
   helm.sh/hook-weight: "-1"
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -16,14 +20,17 @@ kind: Role
 metadata:
   {{- include "kvraft.hookAccount" . | nindent 2 }}
 rules:
-  {{- include "kvraft.secretRules" . | nindent 2 }}
+  {{- include "kvraft.rules" . | nindent 2 }}
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
-  - {apiGroups: [""], resources: [secrets], resourceNames: [kvraft-setup], verbs: [get, update, delete]}
+  {{- with .Values.tls.clientCaSecret }}
+  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ quote . }}], verbs: [get]}
+  {{- end }}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, create]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [kvraft-backups], verbs: [patch]}
   - {apiGroups: [""], resources: [services], resourceNames: [kvraft], verbs: [get]}
-  - {apiGroups: [""], resources: [pods], verbs: [get, delete]}
-  - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
-  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [kvraft], verbs: [get]}
+  - {apiGroups: [""], resources: [pods], verbs: [patch]} # delivers the token to the admin pod, whose name is random
+  - {apiGroups: [apps], resources: [deployments], resourceNames: [kvraft-admin], verbs: [get]}
+  - {apiGroups: [apps], resources: [replicasets/scale], resourceNames: [kvraft-backup-volume], verbs: [patch]}
   - {apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [kvraft], verbs: [patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -38,8 +45,12 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: kvraft-{{ $time }}
+  namespace: {{ quote $.Release.Namespace }}
   labels: {app.kubernetes.io/name: kvraft-hook}
   annotations:
+    {{- /* PostSync would wait for ready pods, but new members and broken pods need the hook to become ready. */}}
+    argocd.argoproj.io/hook: {{ eq $event "pre" | ternary "PreSync" "Sync" }}
+    argocd.argoproj.io/hook-delete-policy: BeforeHookCreation,HookSucceeded
     helm.sh/hook: {{ $event }}-install,{{ $event }}-upgrade,{{ $event }}-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
@@ -49,9 +60,9 @@ spec:
     rules: [{action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}]
   template:
     metadata:
-      labels: {app.kubernetes.io/name: kvraft-hook}
+      {{- include "kvraft.podMetadata" (list $ "kvraft-hook") | nindent 6 }}
     spec:
-      {{- include "kvraft.pod" $ | nindent 6 }}
+      {{- include "kvraft.toolPod" $ | nindent 6 }}
       serviceAccountName: kvraft-hook
       restartPolicy: Never
       terminationGracePeriodSeconds: 1
@@ -60,7 +71,7 @@ spec:
           {{- include "kvraft.tool" $ | nindent 10 }}
           command: [kvraft-deploy, hook, {{ $time }}]
           env:
-            {{- include "kvraft.deployEnv" (list $ (omit $.Values "global")) | nindent 12 }}
+            {{- include "kvraft.deployEnv" (list $ (include "kvraft.values" $ | fromJson)) | nindent 12 }}
           volumeMounts: [{name: tmp, mountPath: /tmp}]
       volumes: [{name: tmp, emptyDir: {medium: Memory}}]
 {{- end }}

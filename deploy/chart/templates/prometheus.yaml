@@ -4,6 +4,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: kvraft
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{ toJson $labels }}
 spec:
   selector:
@@ -18,6 +19,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: kvraft
+  namespace: {{ quote $.Release.Namespace }}
   labels: {{ toJson $labels }}
 spec:
   {{- .Files.Get "files/alerts.yml" | nindent 2 }}

@@ -7,12 +7,12 @@ from argparse import ArgumentParser, Namespace
 from collections.abc import Sequence
 from pathlib import Path
 
-from kvraft.cli.deploy import certificates, renewal, setup
+from kvraft.cli.deploy import admin_pod, certificates, renewal, setup
 from kvraft.cli.deploy.compose import Compose
 from kvraft.cli.deploy.kubernetes import Kubernetes
 from kvraft.cli.deploy.kubernetes_api import Api
 from kvraft.cli.deploy.restore import stage
-from kvraft.cli.deploy.site import DeployError, Site
+from kvraft.cli.deploy.site import DeployError
 from kvraft.cli.ui.exit_status import tell
 from kvraft.cli.ui.output import count_of_keys
 from kvraft_client.errors import KvraftError
@@ -46,20 +46,27 @@ def _restore() -> None:
     tell(f"the node restores {count_of_keys(keys)} at its next start")
 
 
-def _site() -> Site:
-    values = os.environ.get("CHART_VALUES")
-    return Kubernetes(Api(), json.loads(values)) if values else Compose()
+def _kubernetes() -> Kubernetes:
+    return Kubernetes(Api(), json.loads(os.environ["CHART_VALUES"]))
 
 
 def _run(given: Namespace) -> None:
-    site = _site()
+    site = _kubernetes() if os.environ.get("CHART_VALUES") else Compose()
     match given.command, site:
         case "restore", _:
             _restore()
         case "hook", _:
             (site.before if given.time == "before" else site.after)()
-        case "maintain", _ if site.is_secure:
-            renewal.run(_site)
+        case "maintain", Kubernetes():
+            admin_pod.run(_kubernetes)
+        case "maintain", _:
+            renewal.run(Compose)
+        case _:
+            _change_credentials(given, site)
+
+
+def _change_credentials(given: Namespace, site: Kubernetes | Compose) -> None:
+    match given.command, site:
         case _ if not site.is_secure or not site.read("peer-tls"):
             raise DeployError("this command runs only in the admin container of a closed cluster")
         case "recover", Compose() as project:

@@ -4,12 +4,10 @@ The admin pod mounts this claim, and could not start while the claim is unbound.
 therefore binds the claim first, and fails if it cannot.
 """
 
-import re
 from collections.abc import Mapping
-from decimal import Decimal
 from typing import Any, Final
 
-from kvraft.cli.deploy.kubernetes_api import Api
+from kvraft.cli.deploy.kubernetes_api import Api, quantity
 from kvraft.cli.deploy.site import DeployError, wait
 from kvraft.cli.ui.exit_status import tell
 
@@ -20,11 +18,6 @@ CONSUMER: Final = "replicasets/kvraft-backup-volume/scale"
 BIND_S: Final = 120.0
 """Shorter than Helm's default timeout, so that Helm shows the reason of a failure."""
 _START_AGAIN: Final = f"delete the unbound claim with `kubectl delete pvc {NAME}`, and try again"
-_UNITS: Final = {
-    "m": Decimal("0.001"),
-    **{unit: Decimal(1000**power) for power, unit in enumerate(("", *"kMGTPE"))},
-    **{f"{unit}i": Decimal(1024**power) for power, unit in enumerate("KMGTPE", 1)},
-}
 
 
 def provide(api: Api, values: Mapping[str, Any]) -> None:
@@ -41,7 +34,7 @@ def provide(api: Api, values: Mapping[str, Any]) -> None:
         }
         claim = api.request("POST", "persistentvolumeclaims", body)
     present, phase = claim["spec"]["resources"]["requests"]["storage"], claim["status"]["phase"]
-    growth = _bytes(size) - _bytes(present)
+    growth = quantity(size) - quantity(present)
     if "deletionTimestamp" in claim["metadata"] or phase == "Lost":
         raise DeployError(
             f"the claim {NAME} is being deleted, or has lost its volume; upgrade with an empty "
@@ -76,9 +69,3 @@ def _bind(api: Api) -> None:
         ) from error
     finally:
         api.request("PATCH", CONSUMER, {"spec": {"replicas": 0}})
-
-
-def _bytes(quantity: str) -> Decimal:
-    """Convert a Kubernetes quantity, which the API may have rewritten with another unit."""
-    number = re.sub(r"[A-Za-z]+$", "", quantity)
-    return Decimal(number) * _UNITS[quantity.removeprefix(number)]

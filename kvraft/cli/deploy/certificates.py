@@ -154,6 +154,20 @@ def check(client: Secret, peer: Secret, host: str) -> None:
         raise DeployError(f"the client port's certificate must have a name that matches {host}")
 
 
+def check_users_ca(users: Secret, peer: Secret) -> None:
+    """Raise DeployError if the CA that verifies client certificates is unsafe or unusable."""
+    cas, trusted = users["ca.crt"], peer.get("ca.crt", "")
+    if not _certificates(cas) or "PRIVATE KEY" in cas:
+        raise DeployError("ca.crt of tls.clientCaSecret must hold PEM certificates, and no key")
+    if _public_keys(cas) & _public_keys(trusted) or any(
+        _is_trusted(each + cas, trusted) for each in _certificates(cas)
+    ):
+        raise DeployError(
+            "tls.clientCaSecret and the peer port share a CA, so any client certificate could act "
+            "as a node; issue client certificates from another CA"
+        )
+
+
 def _distrust(secret: Secret) -> str:
     """Return why a secret's certificate fails verification, and the remedy."""
     chain, now = _parsed(secret["tls.crt"]), datetime.now(UTC)

@@ -1,7 +1,8 @@
 """The hooks of the Helm chart, which run before and after each install, upgrade and rollback.
 
 The hooks create the credentials and the volume claim for backups. Those objects are therefore not
-part of the release, and Helm never stores, reverts or deletes them.
+part of the release, and Helm never stores, reverts or deletes them. The hook `before` plans the
+setup, the admin pod carries it out, and the hook `after` waits for the result.
 """
 
 import re
@@ -13,7 +14,7 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from kvraft.cli.admin.voters import members_told
-from kvraft.cli.deploy import certificates, setup
+from kvraft.cli.deploy import backup_claim, certificates, chart_checks, setup
 from kvraft.cli.deploy.kubernetes_api import Api, Object
 from kvraft.cli.deploy.site import (
     CLIENT_PORT,
@@ -29,7 +30,8 @@ from kvraft.cli.ui.exit_status import tell
 
 SET: Final = "statefulsets/kvraft"
 NAME_LABEL: Final = "app.kubernetes.io/name"
-BACKUP_CLAIM: Final = "kvraft-backups"
+NODES: Final = tuple(f"kvraft-{number}" for number in range(MAX_MEMBERS))
+"""The pods that the chart's roles name."""
 GONE_OR_CHANGED: Final = (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT)
 
 
@@ -61,6 +63,19 @@ class Pod(NamedTuple):
         )
 
 
+def _secret_object(name: str, secret: Secret) -> Object:
+    return {
+        "metadata": {"name": name, "labels": {"app.kubernetes.io/part-of": "kvraft"}},
+        "data": {file: b64encode(text.encode()).decode() for file, text in secret.items()},
+    }
+
+
+def _is_observed(workload: Object) -> bool:
+    """Return whether a workload exists, and its status describes its latest change."""
+    observed = workload.get("status", {}).get("observedGeneration")
+    return bool(workload) and observed == workload["metadata"]["generation"]
+
+
 class Kubernetes(Site):
     def __init__(self, api: Api, values: Mapping[str, Any]) -> None:
         """`values` are the values of the chart."""
@@ -68,6 +83,7 @@ class Kubernetes(Site):
         self._given = {port: values["tls"][f"{port}Secret"] for port in certificates.PORTS}
         self.is_secure = values["secure"]
         self.issued_ports = [port for port, name in self._given.items() if not name]
+        self.certificate_lifetime_s = values["tls"]["lifetimeSeconds"]
 
     # -- Site
 
@@ -76,31 +92,37 @@ class Kubernetes(Site):
         return given.get(name) or f"kvraft-{name}"
 
     def read(self, name: str) -> Secret:
-        data = self._api.get(f"secrets/{self._secret_name(name)}").get("data", {})
+        return self._read_secret(self._secret_name(name))
+
+    def _read_secret(self, name: str) -> Secret:
+        data = self._api.get(f"secrets/{name}").get("data", {})
         # A Secret of cert-manager can also hold binary key stores, which nothing here reads.
         return {file: b64decode(text).decode(errors="replace") for file, text in data.items()}
 
     def write(self, name: str, secret: Secret) -> None:
         api, name, missing = self._api, self._secret_name(name), (HTTPStatus.NOT_FOUND,)
-        body = {
-            "metadata": {"name": name, "labels": {"app.kubernetes.io/part-of": "kvraft"}},
-            "data": {file: b64encode(text.encode()).decode() for file, text in secret.items()},
-        }
+        body = _secret_object(name, secret)
         if not secret:
             api.request("DELETE", f"secrets/{name}", tolerated=missing)
         elif not api.request("PUT", f"secrets/{name}", body, missing):
             api.request("POST", "secrets", body)
 
     def deliver(self) -> None:
+        self._deliver_to([pod.name for pod in self._pods()])
+
+    def _deliver_to_admin(self) -> None:
+        """Only a hook may do this, because no role can name the pod of a Deployment."""
+        pods = self._api.labelled("pods", f"{NAME_LABEL}=kvraft-admin")
+        self._deliver_to([pod["metadata"]["name"] for pod in pods])
+
+    def _deliver_to(self, pods: Sequence[str]) -> None:
         """Annotate the pods, so that the kubelet updates their secret volumes immediately.
 
         Otherwise the update can take a minute.
         """
         change = {"metadata": {"annotations": {"kvraft/secrets-delivered": str(time.time())}}}
-        for name in ("kvraft", "kvraft-admin"):
-            for pod in self._api.labelled("pods", f"{NAME_LABEL}={name}"):
-                path = f"pods/{pod['metadata']['name']}"
-                self._api.request("PATCH", path, change, GONE_OR_CHANGED)
+        for name in pods:
+            self._api.request("PATCH", f"pods/{name}", change, GONE_OR_CHANGED)
 
     def endpoint(self, number: int) -> str:
         return f"{self._host(number)}:{CLIENT_PORT}"
@@ -112,9 +134,10 @@ class Kubernetes(Site):
         space = self._api.namespace
         suffixes = ("", f".{space}", f".{space}.svc", f".{space}.svc.cluster.local")
         # TLS libraries reject a wildcard before a single label, so the short names are listed.
-        short = [f"kvraft-{number}.kvraft-peers" for number in range(MAX_MEMBERS)]
+        short = [f"{name}.kvraft-peers" for name in NODES]
         wildcards = [f"*.kvraft-peers{suffix}" for suffix in suffixes[1:]]
-        return [*(f"kvraft{suffix}" for suffix in suffixes), *short, *wildcards]
+        extra = self._values.get("extraHosts", ())
+        return [*(f"kvraft{suffix}" for suffix in suffixes), *short, *wildcards, *extra]
 
     def running_hosts(self) -> Sequence[str]:
         return [pod.address for pod in self._pods() if pod.is_running]
@@ -130,96 +153,138 @@ class Kubernetes(Site):
         """Refuse unsafe chart values, create what the pods need, and remove any surplus members."""
         present = self._api.get(SET)
         claims = self._api.labelled("persistentvolumeclaims", f"{NAME_LABEL}=kvraft")
-        # Unlike Helm's event, this includes the upgrade after an installation that has failed.
-        is_install = not self._api.get("services/kvraft")
-        if is_install and claims and self._values["restore"]:
+        # Helm's event cannot tell: an upgrade can follow a failed installation, and Argo CD renders
+        # every sync as an installation.
+        is_install = not present and not self._api.get("services/kvraft")
+        steps = self.read("setup")
+        has_members = bool(present) and not steps.keys() & {"bootstrap", "restore"}
+        shrinks = has_members and present["spec"]["replicas"] > self._values["replicas"]
+        lacks_token = self.is_secure and not self.read("admin")
+
+        chart_checks.check_values(self._values)
+        if claims:
+            self._check_claims(is_install=is_install)
+        if present:
+            chart_checks.check_change(present, self._values)
+            self._check_order(present)
+        if shrinks and lacks_token:
             raise DeployError(
-                "restore=true is refused, because the namespace has claims of an earlier cluster; "
-                "set restore=false to use them, or delete them to restore a backup"
+                "cannot remove members without the administrator's token; upgrade with "
+                f"replicas={present['spec']['replicas']} first, which replaces the token"
             )
-        self._check_change(present, has_data=bool(claims))
+        wait(self._missing_secret)
+        if users_ca := self._values["tls"].get("clientCaSecret"):
+            certificates.check_users_ca(self._read_secret(users_ca), self.read("peer-tls"))
+
+        backup_claim.provide(self._api, self._values)
         if self.is_secure:
-            certificates.provide(self)
-            if any(self._given.values()):
-                certificates.check(self.read("client-tls"), self.read("peer-tls"), self._host(0))
-        self._provide_backup_claim()
+            self._provide_secrets()
         if is_install and not claims:
             setup.plan(self, "restore" if self._values["restore"] else "bootstrap")
-        elif self.is_secure and not self.read("admin") and "recovery" not in self.read("setup"):
+        elif lacks_token and "recovery" not in steps:
             setup.plan(self)
-        if present and present["spec"]["replicas"] > self._values["replicas"]:
+        if shrinks:
             self._remove_members()
         if present:  # Helm then finds the number that it applies, and reports no conflict
             self._scale(self._values["replicas"])
 
+    def finish_setup(self) -> None:
+        """In the admin pod: carry out the setup that the hook `before` has planned, if any."""
+        if self.read("setup"):
+            # Pods of a failed installation may have values with which they cannot start.
+            wait(lambda: self._start_pods() or self._starting_pod(INITIAL_MEMBERS))
+            setup.finish(self)
+
     def after(self) -> None:
-        """Finish the setup, replace the outdated pods, and add the missing members."""
+        """Await the setup, replace the outdated pods, and add the missing members."""
+        self._check_order(self._api.get(SET))
         wait(self._start_pods)
-        steps = dict(self.read("setup"))
-        if steps.pop("restore", None) and self._values["restore"]:
-            wait(lambda: None if self._pods()[0].is_started else "kvraft-0 is starting")
-            self.write("setup", steps)
+        if self._values["restore"] and "restore" in self.read("setup"):
+            wait(partial(self._starting_pod, 1))
             tell("the nodes wait for a backup")
             return
-        setup.finish(self)
+        wait(self._unfinished_setup)
+        self._deliver_to_admin()
         self._remove_members()
         while self._outdated() != []:
             wait(self._replace_next_pod)
         wait(self._add_members)
+        wait(self._unready_admin)
         self.deliver()
         tell("all pods are up to date, and all voters are ready")
 
-    def _check_change(self, present: Object, *, has_data: bool) -> None:
-        if not self.is_secure and has_data and any(map(self.read, setup.USERS)):
+    def _check_claims(self, *, is_install: bool) -> None:
+        if is_install and self._values["restore"]:
+            raise DeployError(
+                "restore=true is refused, because the namespace has claims of an earlier cluster; "
+                "set restore=false to use them, or delete them to restore a backup"
+            )
+        if not self.is_secure and any(map(self.read, setup.USERS)):
             raise DeployError(
                 "secure=false is refused, because the volumes hold a closed cluster, whose "
                 "tokens and data would travel without TLS; set secure=true"
             )
-        if not present:
-            return
-        spec = present["spec"]
-        volumes = {each["name"]: each for each in spec["template"]["spec"]["volumes"]}
-        if self.is_secure != ("peer-tls" in volumes):
-            raise DeployError(
-                "the value `secure` cannot change while the cluster runs, because nodes with and "
-                "without TLS cannot form a quorum; see docs/kubernetes.md"
-            )
-        for port in certificates.PORTS if self.is_secure else ():
-            if volumes[f"{port}-tls"]["secret"]["secretName"] != self._secret_name(f"{port}-tls"):
-                raise DeployError(
-                    f"the value tls.{port}Secret cannot change while the cluster runs, because the "
-                    "old and the new pods would not trust the same CA; uninstall the release, and "
-                    "install it with the new value"
-                )
-        claim, wanted = spec["volumeClaimTemplates"][0]["spec"], self._values["storage"]
-        if claim.get("storageClassName", "") != wanted["className"]:
-            raise DeployError("Kubernetes cannot change storage.className of a StatefulSet")
 
-    def _provide_backup_claim(self) -> None:
-        backup = self._values["backup"]
-        if backup["schedule"] and not self._api.get(f"persistentvolumeclaims/{BACKUP_CLAIM}"):
-            spec = {
-                "accessModes": ["ReadWriteOnce"],
-                "resources": {"requests": {"storage": backup["size"]}},
-                "storageClassName": self._values["storage"]["className"] or None,
-            }
-            metadata = {"name": BACKUP_CLAIM, "labels": {"app.kubernetes.io/part-of": "kvraft"}}
-            body = {"metadata": metadata, "spec": spec}
-            self._api.request("POST", "persistentvolumeclaims", body)
+    def _check_order(self, present: Object) -> None:
+        """Refuse a StatefulSet that was created before the hook `before` had created any Secret."""
+        if not present or not self.is_secure or present.get("status", {}).get("readyReplicas"):
+            return
+        if not any(map(self.read, ("setup", *setup.USERS, "client-ca", "peer-ca"))):
+            raise DeployError(
+                "the StatefulSet exists without the chart's Secrets, as after `helm template | "
+                "kubectl apply`, which ignores the order of hooks; delete the chart's objects, and "
+                "install with Helm or with the plain manifest deploy/kubernetes.yaml"
+            )
+
+    def _missing_secret(self) -> str | None:
+        """Name a Secret of the user that an issuer such as cert-manager has yet to fill."""
+        needed = {self._values["tls"].get("clientCaSecret"): "ca.crt"}
+        needed |= dict.fromkeys(self._given.values(), "tls.crt")
+        for name, file in needed.items():
+            if name and not self._read_secret(name).get(file):
+                return f"the Secret {name} does not exist, or lacks {file}"
+        return None
+
+    def _provide_secrets(self) -> None:
+        certificates.provide(self)
+        if any(self._given.values()):
+            certificates.check(self.read("client-tls"), self.read("peer-tls"), self._host(0))
+        # The admin pod only fills these, because a role cannot limit a creation to certain names.
+        for name in map(self._secret_name, setup.USERS):
+            if not self._api.get(f"secrets/{name}"):
+                self._api.request("POST", "secrets", _secret_object(name, {}))
+
+    def _unfinished_setup(self) -> str | None:
+        if not (steps := self.read("setup")):
+            return None
+        if "retired" in steps:  # pods that are not members would prevent the eviction of kvraft-0
+            self._add_members()
+        return self._unready_admin() or "the setup runs; see `kubectl logs deploy/kvraft-admin`"
 
     # -- Pods
 
     def _pods(self) -> list[Pod]:
         selector = f"{NAME_LABEL}=kvraft,statefulset.kubernetes.io/pod-name"
-        return sorted(map(Pod.of, self._api.labelled("pods", selector)))
+        pods = map(Pod.of, self._api.labelled("pods", selector))
+        return sorted(pod for pod in pods if pod.name in NODES)
+
+    def _starting_pod(self, count: int) -> str | None:
+        starting = {*NODES[:count]} - {pod.name for pod in self._pods() if pod.is_started}
+        return f"{min(starting)} is starting" if starting else None
+
+    def _unready_admin(self) -> str | None:
+        admin = self._api.get("deployments/kvraft-admin")
+        status = admin.get("status", {})
+        if _is_observed(admin) and status.get("updatedReplicas") and status.get("readyReplicas"):
+            return None
+        return "the pod of the Deployment kvraft-admin does not run"
 
     def _outdated(self) -> list[Pod] | None:
         """Return the outdated pods, or None until Kubernetes has seen the latest template."""
-        present = self._api.request("GET", SET)
-        status = present["status"]
-        if status.get("observedGeneration") != present["metadata"]["generation"]:
+        present = self._api.get(SET)
+        if not _is_observed(present):
             return None
-        return [pod for pod in self._pods() if pod.revision != status["updateRevision"]]
+        return [pod for pod in self._pods() if pod.revision != present["status"]["updateRevision"]]
 
     def _replace(self, pod: Pod) -> bool:
         """Try to stop a pod so that Kubernetes recreates it, and return whether that succeeded.
@@ -237,8 +302,6 @@ class Kubernetes(Site):
             done = self._api.request("DELETE", path, options, GONE_OR_CHANGED)
         if done:
             tell(f"replacing {pod.name}")
-        elif pod.is_ready and "recovery" not in self.read("setup"):
-            self._add_members()  # pods that are not members are unready, and exhaust the budget
         return bool(done)
 
     def _start_pods(self) -> str | None:
@@ -250,7 +313,7 @@ class Kubernetes(Site):
             if not pod.is_running and not pod.is_terminating:
                 self._replace(pod)
         running = {pod.name for pod in self._pods() if pod.is_running and not pod.is_terminating}
-        missing = sorted({f"kvraft-{number}" for number in range(INITIAL_MEMBERS)} - running)
+        missing = sorted({*NODES[:INITIAL_MEMBERS]} - running)
         return f"these pods do not run: {', '.join(missing)}" if missing else None
 
     def _replace_next_pod(self) -> str | None:
@@ -264,7 +327,11 @@ class Kubernetes(Site):
         pod = min(outdated, key=lambda each: each.is_ready)
         if obstacle := self.voter_problem(self._values["replicas"], pod.name):
             return obstacle
-        return None if self._replace(pod) else f"the disruption budget protects {pod.name}"
+        if self._replace(pod):
+            return None
+        if pod.is_ready:
+            self._add_members()  # pods that are not members are unready, and exhaust the budget
+        return f"the disruption budget protects {pod.name}"
 
     # -- Members
 
@@ -317,7 +384,7 @@ class Kubernetes(Site):
         return None
 
     def _add_members(self) -> str | None:
-        names = [f"kvraft-{number}" for number in range(self._values["replicas"])]
+        names = NODES[: self._values["replicas"]]
         with self.connect() as kv:
             members = {each.name: each for each in kv.members()}
             new = {it: f"{it}.kvraft-peers:{PEER_PORT}" for it in names if it not in members}

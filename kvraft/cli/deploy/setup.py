@@ -2,7 +2,7 @@
 
 The secret `setup` has one file for each remaining step, so an interrupted setup can be repeated,
 and a finished one does nothing. The file `bootstrap` permits one bootstrap. The file `restore`
-makes the chart's hook pause once, so that a backup can be restored. The file `recovery` holds the
+makes the setup wait until the first node has restored a backup. The file `recovery` holds the
 first node's recovery token, with which the setup creates the users. That file is then renamed to
 `retired`, and deleted once the node no longer accepts the token.
 """
@@ -46,6 +46,9 @@ def finish(site: Site) -> None:
     if steps.pop("bootstrap", None):
         wait(lambda: _bootstrap(site, token))
         site.write("setup", steps)
+    if steps.pop("restore", None):
+        wait(lambda: None if _has_data(site, token) else "the nodes wait for a backup")
+        site.write("setup", steps)
     if token:
         wait(lambda: _create_users(site, token))
         wait(lambda: _switch_on(site, token))
@@ -64,7 +67,6 @@ def rotate_token(site: Site, name: str) -> None:
     token, own_file = site.read(name)["token"], os.environ.get("KVRAFT_TOKEN_FILE")
 
     def obstacle() -> str | None:
-        site.deliver()
         is_stale = name == "admin" and own_file and Path(own_file).read_text() != token
         return "this container has not received the new token yet" if is_stale else None
 
@@ -99,11 +101,16 @@ def _await_recovery_token(site: Site, token: str, *, is_accepted: bool) -> None:
     wait(obstacle)
 
 
-def _bootstrap(site: Site, token: str | None) -> str | None:
+def _has_data(site: Site, token: str | None) -> bool:
     with site.connect(site.endpoint(0), token) as kv:
         (node,) = kv.status(timeout=STATUS_S)
-        if node.cluster_id:
-            return None
+    return bool(node.cluster_id)
+
+
+def _bootstrap(site: Site, token: str | None) -> str | None:
+    if _has_data(site, token):
+        return None
+    with site.connect(site.endpoint(0), token) as kv:
         try:
             kv.begin_cluster()
         except InvalidRequest as error:  # a member is absent, or has data

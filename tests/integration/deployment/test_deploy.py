@@ -12,7 +12,7 @@ import trustme
 import yaml
 
 from kvraft.cli.admin.voters import voter_problem
-from kvraft.cli.deploy import certificates
+from kvraft.cli.deploy import certificates, chart_checks
 from kvraft.cli.deploy.compose import Compose
 from kvraft.cli.deploy.kubernetes import Kubernetes
 from kvraft.cli.deploy.restore import stage
@@ -25,6 +25,7 @@ from kvraft_client.values import NodeStatus, PeerStatus
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
 VALUES = yaml.safe_load((DEPLOY / "chart/values.yaml").read_text())
 *_, OPEN_SET = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+OPEN_SET["spec"]["replicas"] = 3
 HOST = "kvraft-0.kvraft-peers.shop.svc"
 
 
@@ -40,7 +41,7 @@ class MemoryApi:
         return self.service if path == "services/kvraft" else self.objects.get(path, {})
 
     def labelled(self, kind, _selector):
-        return {"persistentvolumeclaims": self.claims}[kind]
+        return {"persistentvolumeclaims": self.claims, "pods": []}[kind]
 
     def request(self, method, path, body=None, tolerated=()):
         if method == "DELETE":
@@ -117,6 +118,79 @@ def test_a_running_open_cluster_is_not_given_tls():
     with pytest.raises(DeployError, match="cannot change while the cluster runs"):
         hook(api, is_install=False)
     assert [*api.objects] == ["statefulsets/kvraft"]
+
+
+@pytest.fixture
+def running():
+    """The namespace of an open cluster with three ready nodes."""
+    api = MemoryApi()
+    api.objects["statefulsets/kvraft"] = copy.deepcopy(OPEN_SET) | {"status": {"readyReplicas": 3}}
+    return api
+
+
+def scheduled(schedule):
+    return {"backup": VALUES["backup"] | {"schedule": schedule}}
+
+
+@pytest.mark.parametrize(
+    ("name", "values"),
+    [
+        ("storage.size", {"storage": {"size": "8Gi", "className": ""}}),
+        ("storage.className", {"storage": {"size": "4Gi", "className": "fast"}}),
+        ("cpuLimit", {"cpuLimit": 0.4}),
+        ("state_mib", {"settings": {"state_mib": "1Gi"}}),
+        ("clientAuth", {"settings": {"client_tls_close_expired": "true"}}),
+        ("fsGroup", {"podSecurityContext": {"runAsUser": 5, "fsGroup": 10001}}),
+        *(
+            ("backup.schedule", scheduled(each))
+            for each in ("daily", "0 24 * * *", "0 0 3 * * *", "*/0 * * * *", "0 3 * * fri-mon")
+        ),
+    ],
+)
+def test_a_wrong_value_is_refused_before_the_first_change(running, name, values):
+    with pytest.raises(DeployError, match=name):
+        hook(running, is_install=False, secure=False, replicas=5, **values)
+    assert [*running.objects] == ["statefulsets/kvraft"]
+
+
+@pytest.mark.parametrize("schedule", ["@daily", "@every 1h30m", "*/15 0-6,23 ? JAN-dec mon-5/2"])
+def test_valid_schedules_are_accepted(schedule):
+    assert chart_checks.check_values(VALUES | scheduled(schedule)) is None
+
+
+def test_a_size_in_another_unit_is_no_change(running):
+    storage = {"size": "4096Mi", "className": ""}
+    hook(running, is_install=False, secure=False, replicas=5, storage=storage)
+
+    assert running.objects["statefulsets/kvraft/scale"] == {"spec": {"replicas": 5}}
+
+
+def test_a_lost_service_and_lost_claims_cause_no_bootstrap(running):
+    assert hook(running, is_install=True, secure=False).read("setup") == {}
+
+
+def test_the_hook_waits_for_a_certificate_of_the_user(monkeypatch):
+    api, tls = MemoryApi(), VALUES["tls"] | {"clientSecret": "issued"}
+    site = Kubernetes(api, VALUES | {"tls": tls})
+
+    def issue(_seconds):
+        assert not api.objects
+        site.write("client-tls", secret_of(trustme.CA()))
+
+    monkeypatch.setattr("kvraft.cli.deploy.site.time", Mock(sleep=issue, monotonic=lambda: 0))
+    site.before()
+
+    assert "bootstrap" in site.read("setup")
+
+
+def test_the_ca_of_the_peers_cannot_issue_client_certificates():
+    ours, other = trustme.CA(), trustme.CA()
+    certificates.check_users_ca(secret_of(other), secret_of(ours))
+    certificates.check_users_ca(secret_of(other), {})
+
+    for trusted in ([ours], [other, ours.create_child_ca()]):
+        with pytest.raises(DeployError, match="share a CA"):
+            certificates.check_users_ca(secret_of(other, trusted=trusted), secret_of(ours))
 
 
 def secret_of(ca, name="*.kvraft-peers.shop.svc", trusted=None):

@@ -1,0 +1,34 @@
+"""The process of the chart's admin pod, which finishes the setup and renews the certificates.
+
+The setup runs here, because deployment tools may delay a hook until all pods are ready. Those pods
+include applications that need the store.
+"""
+
+import time
+from collections.abc import Callable
+from threading import Thread
+from typing import Final, NoReturn
+
+from kvraft.cli.deploy import renewal
+from kvraft.cli.deploy.kubernetes import Kubernetes
+from kvraft.cli.deploy.site import DeployError
+from kvraft.cli.ui.exit_status import tell
+from kvraft_client.errors import KvraftError
+
+POLL_S: Final = 5.0
+"""A hook can plan a setup while this pod runs, to replace the administrator's lost token."""
+
+
+def run(make_site: Callable[[], Kubernetes]) -> NoReturn:
+    """Run until the pod stops. Each attempt gets a new site, as in `renewal.run`."""
+    # The renewal must not wait for the setup, which cannot finish with expired certificates.
+    renewing = Thread(target=renewal.run, args=(make_site,), daemon=True)
+    if is_secure := make_site().is_secure:
+        renewing.start()
+    while renewing.is_alive() or not is_secure:
+        try:
+            make_site().finish_setup()
+        except (DeployError, KvraftError, OSError) as error:
+            tell(f"error: {error}; retrying in {POLL_S:g} s")
+        time.sleep(POLL_S)
+    raise DeployError("the renewal of certificates has crashed, so this container restarts")

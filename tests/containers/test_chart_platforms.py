@@ -1,0 +1,215 @@
+"""docs/kubernetes-platforms.md and the upgrade from a released chart, on a real Kubernetes."""
+
+import json
+from contextlib import contextmanager
+
+import argo_cd
+import pytest
+import trustme
+import yaml
+from doc_examples import blocks
+from kubernetes_namespace import (
+    CONTEXT,
+    IMAGE,
+    LIMIT_S,
+    MANIFEST,
+    ROOT,
+    container_of,
+    diagnosed,
+    is_ready,
+    namespace,
+    uids,
+)
+from writer_checks import Writer
+
+from tests.containers.test_chart import (
+    ADD_APPLICATION,
+    APPLICATION,
+    HOOK_LOG,
+    OLD_IMAGE,
+    kvraft,
+    secrets_of,
+)
+from tests.harness.waiting import until
+
+pytestmark = [
+    pytest.mark.skipif(not CONTEXT, reason="KVRAFT_TEST_KUBE_CONTEXT names no Kubernetes context"),
+    pytest.mark.timeout(1_800),
+]
+
+PAGE = (ROOT / "docs/kubernetes-platforms.md").read_text()
+INSTALL_PARENT, COPY_CA = blocks(PAGE, "sh")
+SETTINGS, CLIENT_CERTIFICATES, EXTRA_HOSTS, DEPENDENCY, PARENT_VALUES = map(
+    yaml.safe_load, blocks(PAGE, "yaml")
+)
+SHOP = """
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: shop}
+spec:
+  selector: {matchLabels: {app: shop}}
+  template:
+    metadata: {labels: {app: shop}}
+    spec:
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 1
+      tolerations: {{ toJson .Values.kvraft.tolerations }}
+      securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
+      volumes: [{name: ca, secret: {secretName: kvraft-ca}}]
+      containers:
+        - name: shop
+          image: {{ .Values.kvraft.image }}
+          command:
+            - bash
+            - -c
+            - |
+              until kvraft put state new && kvraft cas state open --expect-value new
+              do sleep 1; done
+              touch /tmp/ready && sleep infinity
+          readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, periodSeconds: 2}
+          env:
+            - {name: KVRAFT_ENDPOINTS, value: "kvraft:4379"}
+            - {name: KVRAFT_TLS_CA, value: /ca/ca.crt}
+            - {name: KVRAFT_TOKEN, valueFrom: {secretKeyRef: {name: kvraft-admin, key: token}}}
+          volumeMounts: [{name: ca, mountPath: /ca}]
+          resources: {requests: {cpu: 50m}, limits: {cpu: 1}}
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+"""
+READ_WITH_CERTIFICATE = """
+import http.client, pathlib, socket, ssl
+pathlib.Path("/tmp/user.pem").write_bytes({pem!r})
+context = ssl.create_default_context(cafile="/etc/kvraft/client/ca.crt")
+context.load_cert_chain("/tmp/user.pem")
+connection = http.client.HTTPConnection({host!r})
+plain = socket.create_connection(("kvraft", 4381), 60)
+connection.sock = context.wrap_socket(plain, server_hostname={host!r})
+connection.request("GET", "/v1/kv/greeting")
+print(connection.getresponse().status)
+"""
+
+
+@pytest.fixture
+def kube(tmp_path):
+    with namespace(0, tmp_path) as created, diagnosed(created):
+        yield created
+
+
+@contextmanager
+def tainted(kube):
+    kube.run("kubectl taint nodes --all pool=db:NoSchedule")
+    try:
+        yield
+    finally:
+        kube.run("kubectl taint nodes --all pool=db:NoSchedule-")
+
+
+def cluster_id(kube):
+    (only,) = {node["cluster_id"] for node in json.loads(kvraft(kube, "status -o json"))["nodes"]}
+    return only
+
+
+def test_a_namespace_administrator_installs_a_parent_chart_under_restrictions(kube, tmp_path):
+    parent, values = tmp_path / "shop", PARENT_VALUES["kvraft"] | {"image": IMAGE}
+    (parent / "templates").mkdir(parents=True)
+    chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", **DEPENDENCY}
+    (parent / "Chart.yaml").write_text(yaml.safe_dump(chart))
+    (parent / "values.yaml").write_text(yaml.safe_dump({"kvraft": values}))
+    (parent / "templates/shop.yaml").write_text(SHOP)
+    kube.run(f"kubectl label namespace {kube.name} pod-security.kubernetes.io/enforce=restricted")
+    kube.run("kubectl create quota cpu --hard limits.cpu=13")
+    kube.run("kubectl create rolebinding owner --clusterrole admin --user owner")
+
+    with tainted(kube):
+        kube.run(f"{INSTALL_PARENT.strip()} --kube-as-user owner")
+
+    assert kvraft(kube, "get state").strip() == "open"
+    assert kube.run("kubectl exec kvraft-0 -- id -u").strip() == "1000680000"
+    assert "runAsGroup" not in kube.pods()["kvraft-0"]["spec"]["securityContext"]
+    assert "kvraft-setup" not in kube.run("kubectl get secrets")
+    assert kube.run("kubectl get roles -o name").split() == [
+        "role.rbac.authorization.k8s.io/kvraft-admin"
+    ]
+
+    kube.run(ADD_APPLICATION)
+    (tmp_path / "other").mkdir()
+    with namespace(0, tmp_path / "other") as other:
+        kube.run(COPY_CA.replace("--namespace shop", f"--namespace {other.name}"))
+        other.run("kubectl create secret generic shop-kvraft --from-file token=../shop.token")
+        spec = json.dumps(APPLICATION).replace("kvraft:4379", f"kvraft.{kube.name}.svc:4379")
+        other.start_pod("shop", json.loads(spec), ["kvraft", "put", "shop/other", "yes"])
+        other.run("kubectl wait pod shop --for jsonpath={.status.phase}=Succeeded --timeout 240s")
+    assert kvraft(kube, "get shop/other").strip() == "yes"
+
+
+def test_syncs_in_the_order_of_argo_cd_give_one_cluster(kube, tmp_path):
+    def state():
+        return cluster_id(kube), uids(kube.claims()), kvraft(kube, "get greeting")
+
+    values = {"image": IMAGE}
+    argo_cd.sync(kube, values)
+    kvraft(kube, "put greeting hello")
+    first, secrets, pods = state(), secrets_of(kube), uids(kube.pods())
+
+    argo_cd.sync(kube, values)
+    assert (state(), secrets_of(kube), uids(kube.pods())) == (first, secrets, pods)
+
+    users = trustme.CA()
+    users.cert_pem.write_to_path(tmp_path / "ca.crt")
+    kube.run("kubectl create secret generic users-ca --from-file ca.crt")
+    values |= SETTINGS | CLIENT_CERTIFICATES
+    values["podSecurityContext"] = {"runAsUser": 2000, "fsGroup": 2000}
+    objects = argo_cd.sync(kube, values)
+    assert (state(), secrets_of(kube)) == (first, secrets)
+    assert not pods.items() & uids(kube.pods()).items()
+
+    argo_cd.delete(kube, objects)  # as a prune of the whole application does
+    kube.await_pods(0)
+    assert secrets_of(kube) == secrets
+    argo_cd.sync(kube, values := values | EXTRA_HOSTS)
+    assert state() == first
+    kvraft(kube, "user add ann --role admin --certificate ann.example.com")
+    pem = users.issue_cert("ann.example.com").private_key_and_cert_chain_pem.bytes()
+    code = READ_WITH_CERTIFICATE.format(pem=pem, host=EXTRA_HOSTS["extraHosts"][0])
+    assert kube.run("kubectl exec -i deploy/kvraft-admin -- python -", code).strip() == "200"
+
+    secrets = secrets_of(kube)
+    kube.run(f"kubectl delete pvc --all --wait=false && kubectl delete pod {' '.join(pods)}")
+    argo_cd.sync(kube, values, phases=("PreSync",))  # the phase Sync would time out
+    empty = kube.await_pods(3, lambda pod: container_of(pod).get("started"))
+    assert secrets_of(kube) == secrets, "the hook has planned a setup"
+    assert not any(map(is_ready, empty.values()))
+
+
+def test_kubectl_apply_fails_and_names_the_plain_manifest(kube):
+    done = kube.attempt(
+        f"helm template kvraft deploy/chart --set image={IMAGE} | kubectl apply -f -"
+    )
+
+    assert done.returncode
+    assert MANIFEST in done.stderr
+    until(lambda: MANIFEST in kube.attempt(HOOK_LOG).stdout, LIMIT_S, "the hook's refusal")
+    assert not secrets_of(kube)
+
+
+@pytest.mark.parametrize(
+    "upgrades",
+    [
+        pytest.param([f"--reset-then-reuse-values --set image={IMAGE}"], id="new-defaults"),
+        pytest.param(["--reuse-values", f"--reuse-values --set image={IMAGE}"], id="reused-values"),
+    ],
+)
+def test_the_chart_of_0_5_is_upgraded_under_load(kube, show, upgrades):
+    """With reused values, the first upgrade even keeps the old image."""
+    kube.run(f"helm install kvraft {kube.unpack_chart('0.5')} --set image={OLD_IMAGE}")
+    kube.run(ADD_APPLICATION)
+    writer = Writer(kube.start_writer(APPLICATION, "shop/"), show, http=True)
+    before = secrets_of(kube), uids(kube.claims()), cluster_id(kube)
+
+    for options in upgrades:
+        with writer.undisturbed(f"upgrade {options}"):
+            kube.run(f"helm upgrade kvraft deploy/chart {options}")
+        assert (secrets_of(kube), uids(kube.claims()), cluster_id(kube)) == before
+
+    for pod in kube.pods().values():
+        assert pod["spec"]["containers"][0]["image"] == IMAGE
+        assert pod["spec"]["securityContext"]["fsGroup"] == 10001

@@ -1,0 +1,131 @@
+"""What the chart renders for a platform's values. `make release` installs it on a real cluster."""
+
+import json
+import shutil
+import subprocess
+
+import pytest
+import yaml
+from argo_cd import hook_phases
+
+from tests.harness.releases import ROOT, text_of
+
+pytestmark = pytest.mark.skipif(not shutil.which("helm"), reason="helm is not installed")
+
+CHART = ROOT / "deploy/chart"
+IDS = ("runAsUser", "runAsGroup", "fsGroup")
+REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+SCHEDULING = {
+    "nodeSelector": {"pool": "db"},
+    "tolerations": [{"key": "pool", "operator": "Exists"}],
+    "priorityClassName": "high",
+}
+AFFINITY = {
+    "nodeAffinity": {REQUIRED: {"nodeSelectorTerms": []}},
+    "podAntiAffinity": {REQUIRED: [{"topologyKey": "rack"}]},
+}
+PLATFORM = SCHEDULING | {
+    "affinity": AFFINITY,
+    "podLabels": {"team": "7"},
+    "podAnnotations": {"note": "a: b"},
+    "podSecurityContext": {"runAsUser": 1000680000, "runAsGroup": None},
+    "cpuLimit": 2,
+    "settings": {"login_ttl_s": 31536000},
+    "backup": {"schedule": "@daily"},
+    "prometheus": {"enabled": True},
+}
+
+
+def helm(values, chart=CHART):
+    words = ["helm", "template", "kvraft", chart, "--namespace", "shop", "-f", "-"]
+    return subprocess.run(
+        words, input=json.dumps(values), capture_output=True, text=True, check=False
+    )
+
+
+def render(values, chart=CHART):
+    done = helm(values, chart)
+    assert done.returncode == 0, done.stderr
+    return [each for each in yaml.safe_load_all(done.stdout) if each]
+
+
+def pods(objects):
+    specs = ((each["metadata"]["name"], each.get("spec", {})) for each in objects)
+    specs = ((name, spec.get("jobTemplate", {}).get("spec", spec)) for name, spec in specs)
+    return {name: spec["template"] for name, spec in specs if "template" in spec}
+
+
+@pytest.fixture(scope="module")
+def objects():
+    return render(PLATFORM)
+
+
+def test_platform_settings_reach_every_pod(objects):
+    assert len(pods(objects)) >= 5
+    for name, pod in pods(objects).items():
+        spec, metadata = pod["spec"], pod["metadata"]
+        assert {field: spec[field] for field in SCHEDULING} == SCHEDULING
+        assert spec["affinity"]["nodeAffinity"] == AFFINITY["nodeAffinity"]
+        assert ("podAntiAffinity" in spec["affinity"]) == (name == "kvraft")
+        assert (metadata["labels"]["team"], metadata["annotations"]) == ("7", {"note": "a: b"})
+        ids = [spec["securityContext"].get(each, "omitted") for each in IDS]
+        assert ids == [1000680000, "omitted", 10001]
+        assert {each["resources"]["limits"]["cpu"] for each in spec["containers"]} == {"2"}
+
+
+def test_nodes_prefer_separate_zones_and_take_their_settings(objects):
+    spec = pods(objects)["kvraft"]["spec"]
+    apart = spec["affinity"]["podAntiAffinity"]
+
+    assert apart[REQUIRED] == AFFINITY["podAntiAffinity"][REQUIRED]
+    assert "topology.kubernetes.io/zone" in json.dumps(apart)
+    assert {"name": "KVRAFT_LOGIN_TTL_S", "value": "31536000"} in spec["containers"][0]["env"]
+
+
+def test_tls_ports_declare_their_protocol(objects):
+    ports = [port for it in objects if it["kind"] == "Service" for port in it["spec"]["ports"]]
+
+    assert {(it["name"], it["appProtocol"]) for it in ports} == {
+        (name, "tls") for name in ("grpc", "peer", "http")
+    }
+
+
+def test_a_sync_owns_no_data_and_needs_no_post_sync_hook(objects):
+    for each in objects:
+        assert each["kind"] not in ("Secret", "PersistentVolumeClaim")
+        assert each["metadata"]["namespace"] == "shop"
+        assert "PostSync" not in hook_phases(each)
+
+
+def test_permanent_roles_change_only_named_objects(objects):
+    (role,) = (each for each in objects if "rules" in each and not hook_phases(each))
+
+    for rule in role["rules"]:
+        if (rule["resources"], rule["verbs"]) != (["pods"], ["list"]):
+            assert {name.split("-")[0] for name in rule["resourceNames"]} == {"kvraft"}
+
+
+@pytest.mark.parametrize(
+    ("values", "named"),
+    [
+        ({"settings": {"rejoin": False}}, "settings.rejoin"),
+        ({"settings": {"require_access_control": False}}, "settings.require_access_control"),
+        ({"podLabels": {"app.kubernetes.io/name": "shop"}}, "podLabels"),
+        ({"extraHosts": ["a\n- b"]}, "extraHosts"),
+        ({"tls": {"clientCaSecret": "users"}}, "tls.clientAuth"),
+    ],
+)
+def test_unsafe_values_are_refused(values, named):
+    done = helm(values)
+
+    assert done.returncode
+    assert named in done.stderr
+
+
+def test_the_reused_values_of_0_5_get_the_new_defaults(tmp_path):
+    """`--reuse-values` replaces the chart's values.yaml with the installed one."""
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    (chart / "values.yaml").write_text(text_of("0.5", "deploy/chart/values.yaml"))
+    values = {"backup": {"schedule": "@daily"}, "podSecurityContext": {"runAsUser": 5}}
+
+    assert pods(render(values, chart))["kvraft"] == pods(render(values))["kvraft"]
