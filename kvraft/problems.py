@@ -287,6 +287,11 @@ class Code(Enum):
     """The leader throttles writes so that a lagging follower can catch up."""
 
     # -- Disk, memory and limits
+    DISK_HUNG = (
+        "the disk of {node} hangs: a {operation} has not finished for {seconds} s",
+        "check the disk or its volume; the node recovers by itself once the disk responds",
+    )
+    """A read or write has been running for 2 s, or a step of background work for 10 s."""
     FILE_DAMAGED = "{node} is replacing a damaged file: {detail}", "do not restart the node now"
     """A running node has found a damaged file, and is rewriting it from memory."""
     DATA_SET_ASIDE = (

@@ -26,7 +26,7 @@ from benchmarks.work.operations import OPERATIONS
 from kvraft import config, platforms
 from kvraft.etcd.maintenance_pb2 import StatusRequest, StatusResponse
 from kvraft.node import server
-from kvraft.storage import writer
+from kvraft.storage import worker, writer
 
 HOST = "127.0.0.1"
 START_S, CONNECT_S, APPLY_S, CALL_S = 5.0, 0.1, 0.01, 5.0
@@ -67,6 +67,17 @@ class _Loop(asyncio.SelectorEventLoop):
 
     def add_signal_handler(self, *_: object) -> None:
         """Keep the default handlers, so that a signal ends the process."""
+
+
+class _InlineWorker:
+    def __init__(self, _name: str) -> None:
+        """Start no thread."""
+
+    def call(self, fn: Callable[[], Any], wait_s: float = 0.0) -> worker.Call[Any]:
+        call = worker.Call(fn)
+        call.run()
+        call.wait(wait_s)
+        return call
 
 
 class _InlineWriter(writer.LogWriter):
@@ -169,7 +180,8 @@ def count(name: str, ports: list[int], directory: str) -> list[dict[str, float]]
     with (
         patch.object(platforms, "suspend_aware_clock", lambda: clock.now),
         patch.object(server, "LogWriter", _InlineWriter),
-        # With these values, the event loop writes the whole log itself, as on a fast disk.
+        patch.object(writer, "Worker", _InlineWorker),
+        # With these values, the event loop waits for every write of the log, as on a fast disk.
         patch.multiple(writer, UNKNOWN_MS=0.0, IDLE_MARK_S=math.inf, QUICK_BYTES=math.inf),
     ):
         cluster = _Lockstep(ports, directory)

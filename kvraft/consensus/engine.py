@@ -30,6 +30,7 @@ from kvraft.consensus.membership.identity import Directory, NodeIdentity
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.peer_set import PeerSet
 from kvraft.consensus.quorum import Configuration
+from kvraft.consensus.raft.disk_watch import DiskWatch
 from kvraft.consensus.raft.dispatch import Dispatcher
 from kvraft.consensus.raft.elections import Elections, FollowerContact
 from kvraft.consensus.raft.leader import Leadership, LeaderState
@@ -46,8 +47,7 @@ from kvraft.storage.wal import WriteAheadLog
 
 # The PySyncObj library elects leaders, and commits and applies entries. The components around the
 # library correct its defects (see docs/pysyncobj.md). All components run on one thread, and any
-# failure stops the node. The only blocking call is the log's fsync, which is moved to another
-# thread unless the disk is fast.
+# failure stops the node. Disk calls run on other threads (see `log/disk_queue.py`).
 
 
 APPLY_PAUSE_S: Final = 0.001
@@ -108,9 +108,6 @@ class RaftEngine:
         """Whether a log write is in progress; a follower applies no entries during that write."""
         self._apply_at = float("-inf")  # time at which a follower next applies entries
         self._timers_at = float("-inf")  # time of the next timer check
-        self._stalled_since: float | None = None
-        """Time at which this node began to wait for the fsync that is still pending."""
-        self._stalled_at = 0
         self._reported: str | None = None  # the leader last reported to the application
         self._could_vote = True
         self._build_parts(identity, directory)
@@ -297,11 +294,13 @@ class RaftEngine:
             snapshot_index=current.index if current is not None else 0,
             peers=tuple(self._peer_status(peer, now) for peer in shared.peers),
             disk_id=identity.disk_id,
-            counters=dict(shared.counters),
+            counters={**shared.counters, "disk_hung_ms": int(self._disk_watch.hung_s * 1000)},
             voters=tuple(sorted(shared.configuration.voters)),
             learners=tuple(sorted(shared.configuration.learners)),
             bootstrap_size=identity.bootstrap_size,
+            is_floor_saved=membership.local.is_floor_saved,
             problems=(
+                *self._disk_watch.problems(),
                 *membership.diagnostics.problems(membership.facts, leader),
                 *membership.cluster.lacking(self._links.hellos().values()),
                 *self._links.refusals().values(),
@@ -334,6 +333,10 @@ class RaftEngine:
         return Role.CANDIDATE if state == CANDIDATE else Role.FOLLOWER
 
     # -- for the connections
+    @property
+    def may_greet(self) -> bool:
+        return not self._shared.disk.queue.is_saving
+
     def hello(self) -> Hello:
         return self._membership.hello()
 
@@ -487,6 +490,7 @@ class RaftEngine:
         self._retention = LogRetention(shared, self._current_lagging)
         self._reads = Reads(shared, self._links, self._leadership, identity.boot_id)
         self._transfer = Transfer(shared, self._links, self._leadership)
+        self._disk_watch = DiskWatch(shared, lambda: self._transfer.start(None, lambda _: None))
         self._dispatcher = Dispatcher(
             shared,
             self._links,
@@ -568,7 +572,8 @@ class RaftEngine:
             self._peer_set.poll(now, is_led=self._elections.leader is not None)
         if now >= self._repair.poll_at:
             self._repair.poll(now)
-        if self._membership.committed_history.keep(now):
+        # Writes of the commit index would pile up behind a hung disk.
+        if not self._disk_watch.hung_s and self._membership.committed_history.keep(now):
             for peer in self._shared.peers:
                 self._compare_history(peer)
         if leader := self._leadership.current:
@@ -653,21 +658,10 @@ class RaftEngine:
             runtime.wake_in(APPLY_PAUSE_S)
 
     def _watch_disk(self, now: float) -> None:
-        """Detect a hanging disk; a leader then stops sending, so that another node is elected."""
-        journal = self._shared.journal
-        if journal.durable:
-            self._stalled_since, self._shared.disk_stalled = None, False
-            return
-        if self._stalled_since is None or self._stalled_at <= journal.durable_sequence:
-            self._stalled_since, self._stalled_at = now, journal.sequence
-        limit = self._shared.timing.disk_stall_ms / 1000
-        stalled = now - self._stalled_since > limit
-        if stalled and not self._shared.disk_stalled:
-            self._shared.counters["disk_stalls"] += 1
-            self._shared.runtime.event(
-                f"a log write has hung for {limit:.1f} s: this node cannot lead until it completes"
-            )
-        self._shared.disk_stalled = stalled
+        queue = self._shared.disk.queue
+        if queue.is_saving and queue.poll():
+            self._links.release(self._shared.journal.durable_sequence)
+        self._disk_watch.poll(now)
 
     # -- SyncObj
     def _on_send(self, peer: str, message: dict[str, Any]) -> bool:

@@ -97,6 +97,8 @@ class ConsensusStatus:
     """Number of initial members with which this node would bootstrap a cluster automatically if its
     disk were empty; 0 with `rejoin = true`.
     """
+    is_floor_saved: bool = True
+    """Whether the serving floor is durable. It is not while a slow disk is still writing it."""
 
 
 class Committed(NamedTuple):
@@ -199,7 +201,10 @@ class SnapshotSource(Protocol):
         """Term of the last entry that the snapshot covers."""
 
     def read(self, offset: int, size: int) -> bytes:
-        """Return up to `size` bytes of the serialized state, or no bytes at its end."""
+        """Return up to `size` bytes of the serialized state, or no bytes at its end.
+
+        Raises ReadPending if the disk is slow. The engine then repeats the step of the load.
+        """
 
 
 class SnapshotSink(Protocol):
@@ -363,6 +368,10 @@ class Runtime(Protocol):
 class LinkListener(Protocol):
     """The callbacks from the peer transport to consensus."""
 
+    @property
+    def may_greet(self) -> bool:
+        """Whether `hello` is durable, and so may be sent. If not, the connection is closed."""
+
     def hello(self) -> Hello:
         """Return the handshake message (HELLO) that describes this node to its peers."""
 
@@ -435,7 +444,7 @@ class Consensus(LinkListener, Protocol):
         """
 
     def raise_floor(self, index: int, *, is_caught_up: bool, is_closed: bool) -> None:
-        """Store the applied entry `index` as the new `serving_floor`; block until it is durable."""
+        """Store the applied entry `index` as the new `serving_floor`; see `is_floor_saved`."""
 
     def status(self) -> ConsensusStatus:
         """Return the current consensus status; the call is cheap."""

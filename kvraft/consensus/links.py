@@ -22,6 +22,10 @@ from kvraft.problems import Problem
 
 _WAITING_MESSAGES = 256
 """Maximum number of messages buffered per peer while our outbound connection to it is not up."""
+_HELD_MESSAGES = 4_096
+"""Maximum number of messages that wait for the disk. Only a hung disk reaches it. The oldest
+messages are then dropped, as their requests have long been repeated.
+"""
 
 
 @dataclass(slots=True)
@@ -86,7 +90,8 @@ class Links:
         self._disk_of = disk_of
         self._on_epoch = on_epoch
         self._of = defaultdict(Link, {peer: Link() for peer in shared.peers})
-        self._held: deque[_Held] = deque()
+        self._held: deque[_Held] = deque(maxlen=_HELD_MESSAGES)
+        self._disk = shared.disk.queue
 
     def __getitem__(self, peer: str) -> Link:
         return self._of[peer]
@@ -132,19 +137,19 @@ class Links:
         )
 
     def send_durable(self, peer: str, message: Message, *, hold: bool = True) -> None:
-        """Send a message once the log is fsynced; drop it if the peer reconnects before then."""
+        """Send a message once the log and the metadata are fsynced, unless the peer reconnects."""
         link, journal = self._of[peer], self._shared.journal
         if not link.outbound:
             return
         data = messages.encode(message)
-        if journal.durable or not hold:
+        if (journal.durable and not self._disk.is_saving) or not hold:
             self._shared.runtime.send(peer, data, bulk=False)
         else:
             self._held.append(_Held(journal.sequence, peer, link.epoch, data))
 
     def release(self, sequence: int) -> None:
         """Send the messages that waited for the fsync of the log records up to `sequence`."""
-        while self._held and self._held[0].sequence <= sequence:
+        while self._held and self._held[0].sequence <= sequence and not self._disk.is_saving:
             held = self._held.popleft()
             link = self._of[held.peer]
             if link.outbound and link.epoch == held.epoch:
@@ -203,7 +208,8 @@ class Links:
         if self._shared.switches.link_epochs:
             link.epoch += 1
             if self._held:
-                self._held = deque(held for held in self._held if held.peer != peer)
+                others = (held for held in self._held if held.peer != peer)
+                self._held = deque(others, _HELD_MESSAGES)
         self._on_epoch(peer)
 
     # -- disk IDs

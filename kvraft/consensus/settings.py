@@ -38,6 +38,10 @@ class Timing:
     """
     disk_stall_ms: int = 2_000
     """A leader whose fsync takes longer than this stops sending, which forces an election."""
+    disk_task_stall_ms: int = 10_000
+    """A disk counts as hung if one step of its background work takes longer than this. The longest
+    step, deleting a large snapshot, takes a few seconds.
+    """
     tick_ms: int = 20
     """Interval at which an idle node runs its consensus timers."""
     redial_ms: int = 50

@@ -64,7 +64,9 @@ class Shared:
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
 
     disk_stalled: bool = False
-    """Whether an fsync is hanging. If so, the node stops campaigning and sending heartbeats."""
+    """Whether a write of the log or of metadata hangs. If so, the node takes no part in elections,
+    and sends no heartbeats.
+    """
     round_trip_s: float = 0.0
     """The round trip to a majority, as this node last measured it as the leader."""
     last_heartbeat: int = 0

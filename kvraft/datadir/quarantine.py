@@ -149,6 +149,10 @@ class _PeerProbe:
         if address := self._book.address(peer):
             self._transport.dial_at(peer, address)
 
+    @property
+    def may_greet(self) -> bool:
+        return True
+
     def hello(self) -> Hello:
         return self._hello
 

@@ -36,6 +36,8 @@ SLOW_FSYNC_MS = 200.0
 """An fsync that takes at least this long is logged, because it delays all writes."""
 GOES_ON = "KVRAFT_GOES_ON"
 """A node sets this environment variable when it restarts itself, to skip a second --restore."""
+EXIT_WAIT_S = 3.0
+"""Longest wait for the disk after a fatal error."""
 SETTLED_S = 60.0
 """Delay after startup before the memory used for loading (about 30 MiB) is returned to the OS."""
 
@@ -181,7 +183,8 @@ class Driver:
         if failure is not None and not isinstance(failure, StorageError):  # needs no traceback
             logger.error("unexpected exception:", exc_info=failure)
         logger.critical("stopping: %s", reason)
-        self._disk.prepare_for_the_next_start()
+        # This call follows any unfinished metadata write, which may record why the node stops.
+        self._writer.call(self._disk.prepare_for_the_next_start, EXIT_WAIT_S)
         logging.shutdown()
         os._exit(1)
 

@@ -9,11 +9,13 @@ import traceback
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TextIO
 
 from kvraft import platforms
 from kvraft.formats.printable import printable
+from kvraft.storage.worker import Call, Worker
 
 # -- Load, over the last minute
 
@@ -100,6 +102,12 @@ def ends_the_node(error: BaseException | None) -> bool:
 # -- Log
 
 
+LINE_WAIT_S = 0.02
+"""Longest wait for a log line to reach its file. With the wait, a kill normally loses no line."""
+LAST_LINES_WAIT_S = 2.0
+"""Longest wait for the queued log lines when the process ends."""
+QUEUED_LINES = 1_000
+"""Maximum number of log lines that wait for a hung disk."""
 _CLIENT_GONE = "ExecuteBatchError raised in core by servicer method"
 """The error that grpcio's server logs if a client disconnects before its response."""
 
@@ -112,7 +120,8 @@ class LogHandler(logging.StreamHandler[TextIO]):
     """A log handler that drops lines instead of blocking when the stream is full.
 
     The stream fills up after Ctrl-S, in a pipe to `less`, or when a container's log driver hangs. A
-    node that blocked on its log would respond neither to clients nor to SIGTERM.
+    node that blocked on its log would respond neither to clients nor to SIGTERM. A regular file has
+    no non-blocking mode, so a thread writes to it.
     """
 
     def __init__(self, stream: TextIO) -> None:
@@ -120,7 +129,9 @@ class LogHandler(logging.StreamHandler[TextIO]):
         self.addFilter(_is_about_this_node)
         self._dropped = 0
         number = stream.fileno()
-        if not Path(f"/dev/fd/{number}").is_file():
+        self._worker = Worker("kvraft-output") if Path(f"/dev/fd/{number}").is_file() else None
+        self._last_line: Call[int] | None = None
+        if self._worker is None:
             # Reopen the stream in non-blocking mode. Setting O_NONBLOCK on the inherited descriptor
             # would affect other processes. Checking with `select` is not enough, because a write to
             # a nearly full pipe or terminal can still block.
@@ -131,10 +142,27 @@ class LogHandler(logging.StreamHandler[TextIO]):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Write the record, or count it as dropped if the stream is full."""
-        if select.select((), (self.stream,), (), 0)[1]:
+        if self._worker is None and select.select((), (self.stream,), (), 0)[1]:
             super().emit(record)
+        elif self._worker is not None and self._worker.backlog < QUEUED_LINES:
+            self._queue(self._worker, record)
         else:
             self._dropped += 1
+
+    def _queue(self, worker: Worker, record: logging.LogRecord) -> None:
+        try:
+            line = f"{self.format(record)}\n".encode(self.stream.encoding, "backslashreplace")
+        except Exception:  # noqa: BLE001 - as in every handler, a bad record must not raise
+            self.handleError(record)
+            return
+        wait_s = LINE_WAIT_S if self._last_line is None or self._last_line.is_done else 0.0
+        self._last_line = worker.call(partial(os.write, self.stream.fileno(), line), wait_s)
+
+    def close(self) -> None:
+        """Write the queued lines, unless the disk hangs."""
+        if self._worker is not None:
+            self._worker.close(LAST_LINES_WAIT_S)
+        super().close()
 
     def format(self, record: logging.LogRecord) -> str:
         """Format a log line, and append the number of lines dropped before it."""

@@ -106,8 +106,10 @@ class MemoryWatchdog:
         self._over.set()
 
     def _watch(self) -> None:
+        allowed = allowed_bytes()
         while not self._over.wait(POLL_S):
-            allowed, used = allowed_bytes(), resident_bytes()
+            if (used := resident_bytes()) > allowed // 2:  # reading the limit takes a millisecond
+                allowed = allowed_bytes()
             if allowed and used > allowed - allowed // LAST_SHARE:
                 self._end(too_large(allowed))
 

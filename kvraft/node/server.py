@@ -28,6 +28,7 @@ from kvraft.api.services import Services
 from kvraft.config import GrpcServerKind, ServerConfig, parse_address
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.interface import Application, NotHandedOver, Role
+from kvraft.consensus.log.disk_queue import READ_WAIT_S
 from kvraft.consensus.log.journal import JournalError, NodeDisk, RecordError
 from kvraft.consensus.log.syncobj import UntestedLibraryError
 from kvraft.consensus.membership.identity import NodeIdentity
@@ -78,6 +79,7 @@ from kvraft.storage.errors import (
     StorageError,
 )
 from kvraft.storage.set_aside import folders_set_aside
+from kvraft.storage.worker import Call
 from kvraft.storage.writer import LogWriter
 
 if TYPE_CHECKING:
@@ -138,6 +140,7 @@ class Server:
         self._config = config
         self._disk = disk
         self._set_aside = folders_set_aside(disk.disk, disk.directory.path)
+        self._set_aside_check: Call[None] | None = None
         self._stop = asyncio.Event()
         self._starts_again = False
         """Whether the node restarts itself after this shutdown."""
@@ -276,9 +279,19 @@ class Server:
         self._warnings.append(problem)
         logger.warning("%s", problem)
 
+    def _still_set_aside(self) -> list[str]:
+        """Return the folders of damaged data that existed when the disk last responded."""
+
+        def check() -> None:
+            self._set_aside = [folder for folder in self._set_aside if Path(folder).exists()]
+
+        if self._set_aside and (self._set_aside_check is None or self._set_aside_check.is_done):
+            self._set_aside_check = self._writer.call(check, READ_WAIT_S)
+        return self._set_aside
+
     def _problems(self) -> Iterator[Problem]:
         yield from self._warnings
-        yield from (Code.DATA_SET_ASIDE.of(path=it) for it in self._set_aside if Path(it).exists())
+        yield from (Code.DATA_SET_ASIDE.of(path=it) for it in self._still_set_aside())
         yield from self._settings.problems()
         yield from self._certificates.problems()
         yield from self._served.problems()
@@ -463,20 +476,24 @@ class Server:
         self._engine.stop()
         self._driver.stop()
         await self._transport.close()
-        closing = threading.Thread(target=self._writer.close, daemon=True)
+        closing = threading.Thread(target=self._close_disk, daemon=True)
         closing.start()
         await self._until(lambda: not closing.is_alive(), CLOSE_WAIT_S)
         if closing.is_alive():  # exiting is safe, because the pending write was not acknowledged
             self._driver.fatal(f"the disk did not finish a write within {CLOSE_WAIT_S:.0f} s")
-        self._disk.close()
         if self._audit is not None:
             self._audit.close(GRACE_S)
         logger.info("stopped")
+        logging.shutdown()
         if self._disk.directory.facts.metadata.is_removed:
             os._exit(REMOVED_STATUS)
         if self._starts_again:
             start_again(has_data=bool(self._replica.machine.cluster_id))
         os._exit(0)  # a normal exit would wait for DNS lookups, which can take minutes
+
+    def _close_disk(self) -> None:
+        self._writer.close()
+        self._disk.close()
 
     async def _until(self, condition: Callable[[], bool], limit_s: float) -> None:
         loop = asyncio.get_running_loop()

@@ -307,6 +307,8 @@ class Replica:
         self.leader_term = 0
         self._leader_lost_at = -inf
         self._leading: LeaderState | None = None
+        self._hung_disk = ""
+        """The description of this node's hung disk, as of its last report; empty if none."""
         self._stopping = False
         self._has_accepted = False
         """Whether a request has passed the quorum check since the last tick. The check runs only
@@ -634,6 +636,7 @@ class Replica:
             self.is_peer_port_open,
         )
         self.reports.tell(report, self.now())
+        self._hung_disk = next((it.fact for it in report.problems if it.code is Code.DISK_HUNG), "")
         self._confirmations.tell(self.machine)
         self._hashes.report_progress(self.now())
         self._snapshotter.report_progress()
@@ -683,7 +686,8 @@ class Replica:
             self._leading.propose(self._batcher, self.machine, now, keepalives.expiry_ms)
         if self._readers.waiting:
             self._readers.flush()
-        is_led = self.leader is not None
+        # A follower with a hung disk gets no more entries, so its streams must move elsewhere.
+        is_led = self.leader is not None and (not self._hung_disk or self.leader == self.name)
         self.watches.tick(now, is_led=is_led)
         self.locks.tick(now, is_led=is_led)
         if not self._snapshotter.is_idle:
@@ -898,7 +902,7 @@ class Replica:
         """Return why this node cannot serve requests that need a quorum, or None if it can."""
         denied = self._denied_locally()
         if denied is None and not self.consensus.quorum_reachable():
-            return self._no_quorum("no majority of the nodes is reachable")
+            return self._no_quorum(self._hung_disk or "no majority of the nodes is reachable")
         return denied
 
     def _denied_locally(self) -> RequestFailure | None:

@@ -3,7 +3,7 @@
 Rules for threads:
 - Only the event loop's thread may call `append` and `take`.
 - Any thread may call `write` and `mark`, but only one thread at a time.
-- One other thread may call `drop_before`.
+- One other thread may call `drop_before`, and any thread may call `read`.
 - Crash recovery requires that each batch is fully written before `take` is called again.
 """
 
@@ -66,6 +66,8 @@ class WriteAheadLog:
         They repeat any state that is still needed from older segments, so that those can be
         deleted. The callback runs on the event loop, before the next record is appended.
         """
+        self.is_held = False
+        """Whether the buffered records must wait for the write of another file."""
         self.fsyncs = 0
         self.bytes_written = 0
         self.bytes_appended = 0
@@ -131,8 +133,8 @@ class WriteAheadLog:
         return first
 
     def take(self) -> Batch | None:
-        """Remove and return the buffered records as a batch, or None if the buffer is empty."""
-        if not self._chunks:
+        """Remove and return the buffered records as a batch, or None if none can be written."""
+        if not self._chunks or self.is_held:
             return None
         size, self._bytes_taken = self.bytes_appended - self._bytes_taken, self.bytes_appended
         batch = Batch(self._taken + 1, self.sequence, size, tuple(self._chunks))

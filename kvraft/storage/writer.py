@@ -1,23 +1,24 @@
-"""Writes the log on a background thread. On a fast disk, small batches are written inline."""
+"""The threads that make a node's disk calls. The event loop waits for them only briefly."""
 
-import threading
 import time
 from collections.abc import Callable
-from queue import SimpleQueue
-from typing import Literal, TypeVar
+from functools import partial
+from typing import TypeVar
 
 from kvraft.storage.errors import DiskFailed, StorageError
 from kvraft.storage.wal import Batch, WriteAheadLog
+from kvraft.storage.worker import Call, Worker
 
 IDLE_MARK_S = 0.05
 """After this much idle time, a marker is appended to the WAL to record that it is fully synced."""
 QUICK_MS = 2.0
-"""If the mean write latency is below this, the WAL is written directly on the event loop. Handing
-the write to a thread costs each node four more system calls, and lowers the rate of sequential puts
-by an eighth.
+"""If the mean write latency is below this, the event loop waits for a write of the log. Waiting
+saves the system calls and the loop iteration that a callback from the thread would cost.
 """
+QUICK_WAIT_S = 0.005
+"""Limit of that wait. After it, the loop goes on, and gets the result through a callback."""
 UNKNOWN_MS = 10.0
-"""Initial estimate of the write latency, high enough that the first writes use the thread."""
+"""Initial estimate of the write latency, high enough that the first writes are not awaited."""
 MEAN_WRITES = 16
 """Window, in writes, of the exponential moving average of the write latency."""
 HICCUP_MS = 5.0
@@ -26,13 +27,14 @@ STALL_MS = 50.0
 delays often come from a busy CPU, and should not make a fast disk appear slow.
 """
 QUICK_BYTES = 16 << 10
-"""Largest batch that is written directly on the event loop."""
+"""Largest batch for which the event loop waits."""
 
 _T = TypeVar("_T")
 
 
 class LogWriter:
-    """Writes the log with group commit. A second thread runs other disk tasks, such as snapshots.
+    """Writes the log with group commit. A second thread runs background tasks, such as snapshots,
+    and a third runs the reads and metadata writes that must not wait behind those tasks.
 
     All methods and callbacks run on the event loop's thread. The first failure is reported to
     `on_error`; after that, nothing more is written or reported.
@@ -60,14 +62,9 @@ class LogWriter:
         self._recent_ms = 0.0
         self._on_written = on_written
         """Called after each batch with the write's duration in seconds."""
-        self._batches: SimpleQueue[Batch | Literal["mark"] | None] = SimpleQueue()
-        self._tasks: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self._threads = (
-            threading.Thread(target=self._write_batches, name="kvraft-log", daemon=True),
-            threading.Thread(target=self._run_tasks, name="kvraft-snapshot", daemon=True),
-        )
-        for thread in self._threads:
-            thread.start()
+        self._log = Worker("kvraft-log")
+        self._tasks = Worker("kvraft-snapshot")
+        self._calls = Worker("kvraft-disk")
 
     @property
     def fsyncs(self) -> int:
@@ -98,10 +95,12 @@ class LogWriter:
         if batch is None:
             return
         self._started_at = time.monotonic()
-        if self._mean_ms < QUICK_MS and batch.bytes <= QUICK_BYTES:
-            self._write_here(batch)
+        is_quick = self._mean_ms < QUICK_MS and batch.bytes <= QUICK_BYTES
+        write = self._log.call(partial(self._write, batch), QUICK_WAIT_S if is_quick else 0.0)
+        if is_quick and write.is_done:
+            self._finish(write, self._batch_written)
         else:
-            self._batches.put(batch)
+            self._when_done(self._log, write, self._batch_written)
 
     def mark_if_idle(self) -> None:
         """If the log is idle, append a marker that proves it was synced. Call this periodically."""
@@ -109,54 +108,37 @@ class LogWriter:
             now = time.monotonic()
             if now - self._ended_at >= IDLE_MARK_S:
                 self._started_at, self._marked = now, True
-                self._batches.put("mark")
+                self._when_done(self._log, self._log.call(self._wal.mark), self._log_marked)
 
     def submit(self, fn: Callable[[], _T], done: Callable[[_T], None]) -> None:
         """Run `fn` on a background thread, and then call `done(result)` on the event loop.
 
         An exception is reported as a storage failure, as a node that cannot snapshot must stop.
         """
-
-        def task() -> None:
-            try:
-                result = fn()
-            except Exception as error:  # noqa: BLE001 - a thread must not die silently
-                self._report(error)
-            else:
-                self._tell(self._finish, done, result)
-
         if not self._stopped:
-            self._tasks.put(task)
+            self._when_done(self._tasks, self._tasks.call(fn), done)
+
+    def call(self, fn: Callable[[], _T], wait_s: float) -> Call[_T]:
+        """Run `fn` after the earlier calls, and wait for it for at most `wait_s` seconds."""
+        return self._calls.call(fn, wait_s)
 
     def close(self) -> None:
         """Wait for pending writes and tasks, and stop the threads. No more callbacks are made."""
         self._stopped = True
-        self._batches.put(None)
-        self._tasks.put(None)
-        for thread in self._threads:
-            thread.join()
+        for worker in self._log, self._tasks, self._calls:
+            worker.close()
 
-    def _write_batches(self) -> None:
-        while (batch := self._batches.get()) is not None:
-            try:
-                if batch == "mark":
-                    self._wal.mark()
-                    self._tell(self._log_marked)
-                else:
-                    self._tell(self._batch_written, *self._write(batch))
-            except Exception as error:  # noqa: BLE001 - a thread must not die silently
-                self._report(error)
-                return
+    def _when_done(self, worker: Worker, call: Call[_T], done: Callable[[_T], None]) -> None:
+        """Pass the result of the worker's newest call to `done` on the event loop."""
+        worker.call(partial(self._tell, self._finish, call, done))
+
+    # The following two methods run on the other threads.
 
     def _write(self, batch: Batch) -> tuple[int, float]:
         """Write a batch; return the durable sequence number and the duration in milliseconds."""
         began = time.monotonic()
         durable = self._wal.write(batch)
         return durable, (time.monotonic() - began) * 1000
-
-    def _run_tasks(self) -> None:
-        while (task := self._tasks.get()) is not None:
-            task()
 
     def _tell(self, callback: Callable[..., None], *arguments: object) -> None:
         try:
@@ -165,20 +147,19 @@ class LogWriter:
             # The event loop has been closed, so no callback can be delivered.
             self._stopped = True
 
-    def _report(self, error: Exception) -> None:
-        self._tell(self._fail, error)
-
     # The following methods run on the event loop's thread.
 
-    def _write_here(self, batch: Batch) -> None:
+    def _finish(self, call: Call[_T], done: Callable[[_T], None]) -> None:
         try:
-            written = self._write(batch)
-        except Exception as error:  # noqa: BLE001 - reported like a failure on the thread
+            result = call.result()
+        except Exception as error:  # noqa: BLE001 - any failure stops the node
             self._fail(error)
         else:
-            self._batch_written(*written)
+            if not self._stopped:
+                done(result)
 
-    def _batch_written(self, durable: int, took_ms: float) -> None:
+    def _batch_written(self, written: tuple[int, float]) -> None:
+        durable, took_ms = written
         self._started_at, self._ended_at = None, time.monotonic()
         self._marked = False
         counted_ms = took_ms if took_ms >= STALL_MS else min(took_ms, HICCUP_MS)
@@ -191,14 +172,9 @@ class LogWriter:
         if not self._stopped:  # the write that was just started may already have failed
             self._on_durable(durable)
 
-    def _log_marked(self) -> None:
+    def _log_marked(self, _: None) -> None:
         self._started_at = None
-        if not self._stopped:
-            self.kick()
-
-    def _finish(self, done: Callable[[object], None], result: object) -> None:
-        if not self._stopped:
-            done(result)
+        self.kick()
 
     def _fail(self, error: Exception) -> None:
         if not isinstance(error, StorageError):

@@ -20,6 +20,10 @@ class Recorder:
         self.heard = []
         self.refuse = None
 
+    @property
+    def may_greet(self) -> bool:
+        return True
+
     def hello(self):
         return Hello(7, 0, self.name, 1, 1, 1, 1, 1, "")
 

@@ -39,6 +39,10 @@ class Recorder:
         self.lines.append(text)
         self._changed.set()
 
+    @property
+    def may_greet(self) -> bool:
+        return True
+
     def hello(self) -> Hello:
         return Hello(
             cluster_id=self.cluster_id,

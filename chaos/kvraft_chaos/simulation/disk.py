@@ -4,12 +4,13 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from kvraft.storage.disk import FileId
 from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageError, UnreadableFile
 from kvraft.storage.set_aside import is_set_aside
 from kvraft.storage.wal import Batch, WriteAheadLog
+from kvraft.storage.worker import Call
 from kvraft_chaos.simulation.chance import Chance
 
 # -- Files and directories, with cached and durable state
@@ -595,6 +596,8 @@ class DiskSpeed:
     """Injected latency that is added to every disk operation."""
     hangs: bool = False
     """Injected fault: while this flag is set, a new fsync never returns."""
+    is_frozen: bool = False
+    """Injected fault: disk operations wait until this flag is cleared."""
 
     def draw(self, chance: Chance, bounds: tuple[float, float]) -> float:
         """Return a random disk latency within `bounds`, plus any injected latency or stall."""
@@ -627,6 +630,7 @@ class SimulatedWriter:
         self._batch: Batch | None = None
         self._tasks: list[tuple[Callable[[], object], Callable[[object], None]]] = []
         self._results: deque[tuple[Callable[[object], None], object]] = deque()
+        self._calls: deque[Call[Any]] = deque()
 
     def kick(self) -> None:
         """Start writing the buffered log records. If a batch is already being written, the records
@@ -643,6 +647,21 @@ class SimulatedWriter:
         self._tasks.append((fn, done))  # type: ignore[arg-type]  # the pair belongs together
         if len(self._tasks) == 1:
             self._after(self._speed.draw(self._chance, self._speed.task), self._run_task)
+
+    def call(self, fn: Callable[[], _T], wait_s: float) -> Call[_T]:
+        """Run `fn` at once, or on a frozen disk as soon as the disk works again."""
+        del wait_s
+        self._calls.append(call := Call(fn))
+        if len(self._calls) == 1:
+            self._run_calls()
+        return call
+
+    def _run_calls(self) -> None:
+        if self._speed.is_frozen:
+            self._after(0.01, self._run_calls)
+            return
+        while self._calls:
+            self._calls.popleft().run()
 
     def crash(self, disk: SimulatedDisk) -> None:
         """Simulate a process crash in the middle of the pending writes, so that only a random

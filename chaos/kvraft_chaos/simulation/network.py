@@ -443,7 +443,8 @@ class Network:
         engine, wanted = host.engine(), host.address_of(ANY_MEMBER).lower()
         for name, other in self.hosts.items():
             is_there = other.address_of(name) == wanted and other.reach() is Reach.SERVING
-            if is_there and name != source and self.is_whole(source, name):
+            may_greet = is_there and engine.may_greet and other.engine().may_greet
+            if may_greet and name != source and self.is_whole(source, name):
                 other.post(partial(self._answer_joiner, name, source, engine, engine.hello()))
                 break
         else:
@@ -496,7 +497,8 @@ class Network:
         hello = self.hosts[source].engine().hello()
         limit = self._timing.handshake_ms / 1000.0
         self._scheduler.after(limit, partial(self._on_handshake_limit, connection))
-        self.streams.later(connection, partial(self._on_dial_arrives, connection, hello))
+        if self.hosts[source].engine().may_greet:
+            self.streams.later(connection, partial(self._on_dial_arrives, connection, hello))
 
     def send(self, source: str, target: str, message: bytes, *, bulk: bool) -> bool:
         """Send a message. Return False if the connection is down or its queue is full."""
@@ -668,6 +670,8 @@ class Network:
             fail = partial(self._fail, connection, str(refused), refused=bool(told), told=told)
             self.streams.later(connection, fail)
             return
+        if not target.engine().may_greet:
+            return  # The attempt ends at the handshake's time limit.
         # If the peer has reconnected, its old connection is obsolete.
         self._drop_inbound(link.target, link.source_node)
         self._boot_seen(link.target, link.source_node, hello)

@@ -203,6 +203,10 @@ class Machine:
         """Return the member name under which this node accepted a machine's connection."""
         return next((name for name, (at, _) in self._inbound.items() if at == machine), None)
 
+    @property
+    def may_greet(self) -> bool:
+        return self._consensus.may_greet
+
     def hello(self) -> Hello:
         return self._consensus.hello()
 

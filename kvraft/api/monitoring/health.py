@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.format.commands import Outcome, Reason
+from kvraft.problems import Code
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import RequestFailure
 
@@ -111,14 +112,18 @@ class Health:
         """Return why the node is not ready, judging only by its local state; otherwise None."""
         node = self._node
         seen = node.status().consensus
+        if hung := [it.fact for it in seen.problems if it.code is Code.DISK_HUNG]:
+            return hung[0]
         if node.name in seen.learners:
             return f"{node.name} is a learner, not a voter; `kvraft member list` shows why"
         if seen.voters and node.name not in seen.voters:
             return f"{node.name} is not among the members ({', '.join(seen.voters)})"
-        if not node.machine.cluster_id and not seen.voters:
-            return f"{node.name} knows no members yet: it waits for `kvraft member add`"
         if not node.machine.cluster_id:
-            return f"{node.name} belongs to no cluster yet: it is waiting for the other nodes"
+            return (
+                f"{node.name} belongs to no cluster yet: it is waiting for the other nodes"
+                if seen.voters
+                else f"{node.name} knows no members yet: it waits for `kvraft member add`"
+            )
         if not node.quorum_reachable():
             return "no majority of the nodes is reachable"
         return "no leader is known" if node.leader is None else None

@@ -8,13 +8,15 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from operator import attrgetter
 from struct import Struct
 from struct import error as struct_error
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple
 from zlib import crc32
 
 from kvraft.consensus.interface import Committed, TermStart
+from kvraft.consensus.log.disk_queue import DiskQueue, DiskReader, Writer
 from kvraft.consensus.settings import Flow
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.errors import AdvisedError
@@ -578,10 +580,29 @@ class Journal:
                 entries[at] = Entry(b"", index, term)
         self._recent = len(self._sizes)
 
-    def with_commands(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Return the entries with evicted commands read from disk; may raise StorageError."""
-        at = entries[0].log_index - self.entries[0].log_index
-        return entries if at >= self._recent else list(self.whole(at, at + len(entries)))
+    def with_commands(
+        self, entries: Sequence[Entry], reader: DiskReader[dict[int, Entry]]
+    ) -> Sequence[Entry]:
+        """Return the entries with evicted commands read from disk.
+
+        Raises StorageError or ReadPending.
+        """
+        first = entries[0].log_index - self.entries[0].log_index
+        if first >= self._recent:
+            return entries
+        positions = range(first, first + len(entries))
+        evicted = tuple(self._sequences[at] for at in positions if not self.entries[at].command)
+        found = reader.read(evicted, partial(self._read, evicted)) if evicted else {}
+        return [found.get(self._sequences[at]) or self.entries[at] for at in positions]
+
+    def _read(self, sequences: Sequence[int]) -> dict[int, Entry]:
+        """Read the entries of these records, and some that follow (blocking, on any thread)."""
+        found: dict[int, Entry] = {}
+        for sequence in sequences:
+            if sequence not in found:
+                records = self._log.read(sequence)
+                found |= {it.sequence: unpack_add(it.payload) for it in records if it.kind == ADD}
+        return found
 
     def begin_segment(self, records: Sequence[tuple[int, int, bytes]] = ()) -> int:
         """Start a new log segment; return its first sequence number."""
@@ -613,17 +634,12 @@ class Journal:
         return True
 
     def whole(self, at: int, stop: int) -> Iterator[Entry]:
-        """Yield a range of log entries, and read from disk the commands that are not in memory."""
-        stop = min(stop, len(self.entries))
-        while at < stop:
-            if self.entries[at].command:
-                yield self.entries[at]
-                at += 1
-                continue
-            for record in self._log.read(self._sequences[at]):
-                if at < stop and record.sequence == self._sequences[at]:
-                    yield unpack_add(record.payload)
-                    at += 1
+        """Yield a range of log entries with their commands. Reading evicted commands blocks."""
+        found: dict[int, Entry] = {}
+        for entry, sequence in zip(self.entries[at:stop], self._sequences[at:stop], strict=True):
+            if not entry.command and sequence not in found:
+                found = self._read([sequence])
+            yield entry if entry.command else found[sequence]
 
     def _set_vote(self, vote: Vote) -> int:
         self._append(TERM, pack_vote(vote))
@@ -642,19 +658,6 @@ class Journal:
 
 
 # -- The disk: log writer and snapshot store, without blocking
-
-
-T = TypeVar("T")
-
-
-class Writer(Protocol):
-    """The background disk writer: `storage.writer.LogWriter`, or the simulator's substitute."""
-
-    def kick(self) -> None:
-        """Write and fsync the buffered log records."""
-
-    def submit(self, fn: Callable[[], T], done: Callable[[T], None]) -> None:
-        """Queue `fn` for the worker thread, and pass its result to `done` on the event loop."""
 
 
 class QueuedSnapshot:
@@ -693,7 +696,7 @@ class QueuedSnapshot:
 
 
 class NodeDisk:
-    """Disk operations for consensus. Only the inline fsync on a fast disk blocks the caller."""
+    """Disk operations for consensus. None of them blocks the caller without a limit."""
 
     def __init__(
         self, wal: WriteAheadLog, store: SnapshotStore, directory: DataDirectory, writer: Writer
@@ -702,7 +705,7 @@ class NodeDisk:
         self._store = store
         self._metadata = directory.facts
         self._scrubber = Scrubber(directory, wal, store)
-        self._writer = writer
+        self._writer = self.queue = DiskQueue(wal, writer)
 
     @property
     def current(self) -> SnapshotFile | None:
@@ -717,7 +720,7 @@ class NodeDisk:
         self._store.unpin(snapshot)
 
     def kick(self) -> None:
-        """Write and fsync the buffered log records: inline on a fast disk, else on a thread."""
+        """Write and fsync the buffered log records. A fast disk is done when this returns."""
         self._writer.kick()
 
     def create(self, index: int, term: int) -> QueuedSnapshot:

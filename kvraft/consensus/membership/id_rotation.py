@@ -97,8 +97,10 @@ class DiskIdRotation:
         self._announce()
 
     def _announce(self) -> None:
-        for peer in self._shared.peers:
-            self._links.send(peer, NextDisk(self._shared.term, self._local.identity.next_disk_id))
+        shared = self._shared
+        message = NextDisk(shared.term, self._local.identity.next_disk_id)
+        for peer in shared.peers:
+            self._links.send_durable(peer, message, hold=shared.disk.queue.is_saving)
 
     def poll(self, now: float, *, leading: bool) -> None:
         """Propose the new disk IDs once all reachable members have announced theirs."""

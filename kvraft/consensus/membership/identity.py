@@ -2,9 +2,11 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final, Protocol
 
 from kvraft.consensus.interface import Committed, Frontends, TermStart
+from kvraft.consensus.log.disk_queue import DiskQueue
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.storage.node_metadata import NodeMetadata
 from kvraft.storage.serving_floor import ServingFloor
@@ -66,10 +68,15 @@ class Directory(Protocol):
 
 
 class LocalNode:
-    """Holds this node's `NodeIdentity`, and writes every change to the data directory."""
+    """Holds this node's `NodeIdentity`, and writes every change to the data directory.
 
-    def __init__(self, identity: NodeIdentity, directory: Directory) -> None:
-        self._directory = directory
+    A change takes effect in memory at once. If the disk is slow, `DiskQueue.is_saving` keeps the
+    change from peers until it is durable.
+    """
+
+    def __init__(self, identity: NodeIdentity, directory: Directory, queue: DiskQueue) -> None:
+        self._directory, self._save = directory, queue.save
+        self._saved_floor = identity.floor
         self.original_disk_id = identity.disk_id
         self.identity = identity
         self._adopt(identity.metadata)
@@ -87,14 +94,25 @@ class LocalNode:
 
     def save_metadata(self, metadata: NodeMetadata) -> None:
         self._adopt(metadata)
-        self._directory.save_metadata(metadata)
+        self._save(partial(self._directory.save_metadata, metadata))
 
     def save_cluster(self, cluster_id: int, *, rejoining: bool) -> None:
         self.identity = replace(self.identity, cluster_id=cluster_id, rejoining=rejoining)
-        self._directory.save_identity(cluster_id, rejoining)
+        self._save(partial(self._directory.save_identity, cluster_id, rejoining))
+
+    def save_name(self, name: str) -> None:
+        self._save(partial(self._directory.save_name, name))
+
+    @property
+    def is_floor_saved(self) -> bool:
+        return self._saved_floor == self.identity.floor
 
     def save_floor(self, floor: ServingFloor) -> None:
-        self._directory.save_floor(floor)
+        def write() -> None:
+            self._directory.save_floor(floor)
+            self._saved_floor = floor
+
+        self._save(write)
         self.identity = replace(self.identity, floor=floor)
 
     def _adopt(self, metadata: NodeMetadata) -> None:

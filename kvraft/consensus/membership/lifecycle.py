@@ -45,8 +45,8 @@ class Membership:
         self._shared = shared
         self._reconfigured = reconfigured
         self._links = links
-        self.local = local = LocalNode(identity, directory)
-        self.cluster = ClusterName(identity.cluster_name, directory.save_name)
+        self.local = local = LocalNode(identity, directory, shared.disk.queue)
+        self.cluster = ClusterName(identity.cluster_name, local.save_name)
         self.cluster_version = 0
         """The command format version used in the cluster's log. All members must support it."""
         # Create `CommittedHistory` before `DiskTable`. The latter can restore a log index that is

@@ -25,7 +25,7 @@ class ClusterName:
     """
 
     def __init__(self, name: str, save: Callable[[str], None]) -> None:
-        """Start with the given cluster name. `save` writes a name to disk, and blocks."""
+        """Start with the given cluster name. `save` writes a name to disk."""
         self.name = name
         self._save = save
         self._is_agreed = False

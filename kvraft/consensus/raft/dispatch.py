@@ -144,9 +144,11 @@ class Dispatcher:
         """Start an election because the leader is transferring leadership to this node.
 
         If this node has had no recent contact with the leader, ignore the request. It must have
-        been delayed in transit, and the leader has given up the transfer.
+        been delayed in transit, and the leader has given up the transfer. A node whose disk is
+        stalled ignores it too, because its new term would only depose the leader.
         """
-        if not self._follower_contact.is_heard(self._shared.runtime.now()):
+        shared = self._shared
+        if shared.disk_stalled or not self._follower_contact.is_heard(shared.runtime.now()):
             return
         if message.term == self._shared.term and peer == self._elections.leader:
             self._elections.campaign_for_transfer()

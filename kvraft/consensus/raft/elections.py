@@ -340,6 +340,7 @@ class Elections:
             message.term >= self._shared.term
             and not (leader_alive and self._shared.switches.stickiness)
             and self._is_up_to_date(message.last_index, message.last_term)
+            and not self._shared.disk_stalled  # the real vote could not be stored
         )
         self._links.send(peer, PreVoteAnswer(self._shared.term, message.round, granted))
 

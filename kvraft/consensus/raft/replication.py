@@ -1,14 +1,16 @@
 """Log replication: proposals and appends on the leader, and their handling on followers."""
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from functools import partial
 from typing import Any
 
 from kvraft.consensus import messages
 from kvraft.consensus.interface import Applied, Failure, ProposeDone
 from kvraft.consensus.links import Links
+from kvraft.consensus.log.disk_queue import DiskReader, ReadPending
 from kvraft.consensus.log.journal import NO_OP, OVERHEAD, Entry
 from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.lifecycle import Membership
@@ -245,6 +247,7 @@ class Pause(Enum):
     PROBE = "a probe is unanswered"
     WINDOW = "too many appends are unanswered"
     LINK = "the follower's connection is full"
+    DISK = "the next entries are being read from disk"
     SNAPSHOT = "the follower is receiving a snapshot"
 
 
@@ -299,6 +302,10 @@ class Replication:
         self._membership = membership
         self._handshake = handshake
         self._sender = sender
+        self._disk = shared.disk.queue
+        self._readers: dict[str, DiskReader[dict[int, Entry]]] = defaultdict(
+            partial(DiskReader, self._disk)
+        )
         self.sent_at = 0.0
         """Time at which the last append was sent to any follower."""
         self._reported = 0
@@ -371,7 +378,7 @@ class Replication:
         shared, follower = self._shared, self.followers[peer]
         if message["term"] != shared.term:
             return False
-        if self._shared.disk_stalled:
+        if shared.disk_stalled or self._disk.is_saving:
             follower.missed = True
             return False
         if follower.paused is not None or not self._links[peer].outbound:
@@ -397,7 +404,11 @@ class Replication:
         shared = self._shared
         if len(entries) > 1 or (entries and not entries[0].command):
             try:
-                entries = shared.journal.with_commands(entries)
+                entries = shared.journal.with_commands(entries, self._readers[peer])
+            except ReadPending:
+                follower.next = previous + 1
+                self._pause(peer, Pause.DISK)
+                return
             except StorageError as error:
                 self._pause(peer, Pause.SNAPSHOT)
                 # The log is unreadable, so send a snapshot that includes the damaged entries.
@@ -594,7 +605,13 @@ class Replication:
 
     # -- time limits
     def poll(self, now: float) -> None:
-        """Probe followers whose response is overdue, as the append or the response may be lost."""
+        """Probe followers whose response is overdue, as the append or the response may be lost.
+
+        Also resume sending to the followers whose entries have been read from disk.
+        """
+        for peer, follower in self.followers.items():
+            if follower.paused is Pause.DISK and not self._readers[peer].is_waiting:
+                self._resume(peer, follower)
         if not self._shared.switches.ask_again:
             return
         timing = self._shared.timing
@@ -605,7 +622,7 @@ class Replication:
                 # Use a longer timeout for appends, because their acks wait for an fsync.
                 oldest = follower.in_flight[0][1] if follower.in_flight else now
                 overdue = now - oldest > 2 * timing.election_max_ms / 1000
-            missed = follower.missed and not self._shared.disk_stalled
+            missed = follower.missed and not (self._shared.disk_stalled or self._disk.is_saving)
             if (overdue or missed) and follower.paused is not Pause.SNAPSHOT:
                 follower.missed = False
                 self._shared.counters["asked_again"] += 1

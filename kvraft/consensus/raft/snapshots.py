@@ -3,9 +3,12 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
+from typing import Final
 
 from kvraft.consensus.interface import Loading, SnapshotSink
 from kvraft.consensus.links import Links
+from kvraft.consensus.log.disk_queue import DiskQueue, DiskReader, ReadPending
 from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import Progress, SnapshotAck, SnapshotChunk
@@ -24,6 +27,9 @@ class Outgoing:
     """A snapshot that is being sent to a follower."""
 
     snapshot: SnapshotFile
+    reader: DiskReader[bytes]
+    awaits_read: bool = False
+    """Whether sending has paused until the next chunk has been read from disk."""
     acked: int = 0
     sent: int = 0
     asked_at: float = 0.0
@@ -60,7 +66,9 @@ class SnapshotSender:
         self._shared.counters["snapshots_sent"] += 1
         self._shared.runtime.event(f"sending snapshot {snapshot.index} to {peer}")
         patience_s = self._shared.timing.election_min_ms / 1000
-        self._to[peer] = Outgoing(snapshot, patience_s=patience_s)
+        self._to[peer] = Outgoing(
+            snapshot, DiskReader(self._shared.disk.queue), patience_s=patience_s
+        )
         self.pump(peer)
 
     def replace_entries(self, peer: str, last: int, error: StorageError) -> None:
@@ -91,8 +99,12 @@ class SnapshotSender:
         limit = out.acked + flow.snapshot_window * flow.snapshot_chunk_bytes
         total = out.snapshot.state_bytes
         while out.sent < min(limit, total) or out.sent == total == 0:
+            read = partial(out.snapshot.read, out.sent, flow.snapshot_chunk_bytes)
             try:
-                data = out.snapshot.read(out.sent, flow.snapshot_chunk_bytes)
+                data = out.reader.read(out.sent, read)
+            except ReadPending:
+                out.awaits_read = True
+                return
             except StorageError as error:
                 self._repair.snapshot_damaged(out.snapshot, error)
                 self.start(peer, out.snapshot.index)
@@ -129,10 +141,11 @@ class SnapshotSender:
         """Start sending newly taken snapshots, and resend chunks whose acks are overdue."""
         for peer, least in list(self._waiting.items()):
             self.start(peer, least)
-        if not self._to or not self._shared.switches.ask_again:
-            return
         for peer, out in list(self._to.items()):
-            if now - out.asked_at > out.patience_s:
+            if out.awaits_read:
+                out.awaits_read = False
+                self.pump(peer)
+            elif now - out.asked_at > out.patience_s and self._shared.switches.ask_again:
                 self._shared.counters["asked_again"] += 1
                 out.asked_at, out.patience_s = now, 2 * out.patience_s
                 out.sent = min(out.acked, max(out.snapshot.state_bytes - 1, 0))
@@ -144,6 +157,27 @@ class SnapshotSender:
 # the states, and then informs PySyncObj. PySyncObj's own snapshot transfer has three bugs, so it is
 # not used: it advances the commit index with every chunk, loses chunks after a reconnect, and
 # ignores a failed load.
+
+
+READ_AHEAD_BYTES: Final = 1 << 20
+"""Size of the reads that load a received snapshot. Each read costs two switches of the thread."""
+
+
+class _Source:
+    """A `SnapshotSource` that raises ReadPending instead of blocking."""
+
+    def __init__(self, snapshot: SnapshotFile, queue: DiskQueue) -> None:
+        self.index, self.term = snapshot.index, snapshot.term
+        self._snapshot = snapshot
+        self._reader: DiskReader[bytes] = DiskReader(queue)
+        self._start, self._data = 0, b""
+
+    def read(self, offset: int, size: int) -> bytes:
+        if not 0 <= offset - self._start < len(self._data):
+            read = partial(self._snapshot.read, offset, READ_AHEAD_BYTES)
+            self._start, self._data = offset, self._reader.read(offset, read)
+        at = offset - self._start
+        return self._data[at : at + size]
 
 
 class _Stage(Enum):
@@ -263,6 +297,8 @@ class SnapshotReceiver:
         try:
             if not incoming.loading.step():
                 return True
+        except ReadPending:
+            pass  # the next timer tick repeats the step
         except StorageError as error:
             self._unreadable(error)
         else:
@@ -304,7 +340,8 @@ class SnapshotReceiver:
         if self._is_known(incoming.index, incoming.snapshot_term):
             self._finish(incoming)
             return
-        incoming.loading = self._shared.application.begin_load(current)
+        source = _Source(current, self._shared.disk.queue)
+        incoming.loading = self._shared.application.begin_load(source)
         incoming.stage = _Stage.LOADING
         self._shared.runtime.wake()
 

@@ -145,6 +145,9 @@ class InboundConnection(asyncio.Protocol):
             who = hello.name if hello.name in self._plane.peers else "an unknown host"
             self._refuse(refused, who, with_code=hello.reads_codes)
             return
+        if not self._plane.consensus.may_greet:
+            self.abort()
+            return
         assert self._transport is not None
         self._transport.write(encode_ack(self._plane.consensus.hello()))
         self.hello = hello
@@ -222,6 +225,9 @@ class OutboundConnection(asyncio.Protocol):
         self._transport = transport
         if self._dead:
             transport.abort()
+            return
+        if not self._plane.consensus.may_greet:
+            self.abort("this node is waiting for its disk")
             return
         tune(transport, self._plane.timing, self._plane.flow)
         # Buffer at most one write in asyncio, because heartbeats must wait behind buffered data.

@@ -512,9 +512,15 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
         Metric(
             "disk_stalls_total",
             COUNTER,
-            "Number of times a disk write exceeded the stall timeout. A leader with a stalled "
+            "Number of times a disk call exceeded the stall timeout. A leader with a stalled "
             "disk stops sending heartbeats, so that another node takes over.",
             lambda seen: seen.counter("disk_stalls"),
+        ),
+        Metric(
+            "disk_hung_seconds",
+            GAUGE,
+            "Age of the disk call that has exceeded the stall timeout, or 0 if there is none.",
+            lambda seen: seen.counter("disk_hung_ms") / 1000,
         ),
         Metric(
             "damaged_files_total",

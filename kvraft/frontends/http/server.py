@@ -196,6 +196,7 @@ class HttpServer:
         self._listeners: list[ClientListener] = []
         self._reported: dict[str, ClientListener] = {}
         self._is_stopping = False
+        pages()  # read the files now, so that no request waits for a disk
         metrics = Metrics(services, self._connections, self._reported)
         rpcs = Rpcs(services)
         watches = Watches(services, rpcs)

@@ -29,9 +29,9 @@ class Confirmations:
     def tell(self, machine: StateMachine) -> None:
         """Tell the peers that this node enforces access control, if it is on.
 
-        The mode must already be saved on disk (in the serving floor), so that it survives a crash.
+        The mode must first be saved on disk (in the serving floor), so that it survives a crash.
         """
-        if machine.access.mode is not Mode.ON:
+        if machine.access.mode is not Mode.ON or not self._consensus.status().is_floor_saved:
             return
         message = encode(Enforcing(machine.index, self._requires_access))
         for peer, hello in self._consensus.known_peers().items():
@@ -54,12 +54,13 @@ class Confirmations:
         hellos, added = self._consensus.known_peers(), _added_since(machine, mode_index)
         # The engine drops a member when it appends the removal, which may never be committed.
         members = self._peers() | {peer.name for peer in machine.configuration.peers}
-        return sorted(
+        others = [
             name
             for name in members - added - {self._name}
             if name not in self._newest or self._newest[name].index < mode_index
             if self.saw_switch or name not in hellos or _confirms(hellos[name])
-        )
+        ]
+        return sorted(others if self._consensus.status().is_floor_saved else [*others, self._name])
 
     def requiring(self) -> list[str]:
         """Return the members that last ran with `--require-access-control`, this node included."""

@@ -55,6 +55,11 @@ class Log:
         return self.found[sequence - 1 : sequence + 4]
 
 
+class Reader:
+    def read(self, key, fn):
+        return fn()
+
+
 def command(text):
     return wrap(text.encode())
 
@@ -327,7 +332,7 @@ def test_every_slice_is_whole_wherever_its_commands_are():
         for stop in (start + 1, start + 2, start + 30, 290, None):
             found = journal[start:stop]
             assert not journal._log.reads
-            whole = found and journal.with_commands(found)
+            whole = found and journal.with_commands(found, Reader())
             assert whole == entries[start:stop][: Flow().apply_batch]
             journal._log.reads = 0
 
@@ -342,8 +347,8 @@ def test_old_commands_are_compared_without_the_disk():
 
 def test_slices_from_disk_are_bounded_and_never_too_short():
     journal, entries = grown(300, apply_bytes=1)
-    assert journal.with_commands(journal[10:20]) == entries[10:11]
-    assert journal.with_commands(journal[10:]) == entries[10:12], (
+    assert journal.with_commands(journal[10:20], Reader()) == entries[10:11]
+    assert journal.with_commands(journal[10:], Reader()) == entries[10:12], (
         "SyncObj cuts the tail only where it sees one"
     )
 

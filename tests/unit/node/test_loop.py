@@ -54,6 +54,7 @@ def test_a_disconnected_client_of_grpcio_is_not_logged(tmp_path):
         for text in ("ExecuteBatchError raised in core", "Unexpected [KeyError] raised"):
             record = {"msg": f"{text} by servicer method [%s]", "args": ("/Status",)}
             handler.handle(logging.makeLogRecord(record))
+        handler.close()
 
     logged = (tmp_path / "log").read_text()
     assert logged == "Unexpected [KeyError] raised by servicer method [/Status]\n"
@@ -107,6 +108,7 @@ def test_text_in_a_log_line_makes_no_line_of_its_own(tmp_path):
             int("k")
         except ValueError:
             handler.emit(logging.makeLogRecord({"msg": "a\n\x1b[31mb", "exc_info": sys.exc_info()}))
+        handler.close()
     first, *trace = (tmp_path / "log").read_text().splitlines()
     assert (first, trace[0][:9], trace[-1][:10]) == (r"a\n\x1b[31mb", "Traceback", "ValueError")
 

@@ -277,37 +277,38 @@ def test_a_slow_batch_is_reported_once_while_it_lasts(gated):
 def quick(node, monkeypatch):
     """A quick disk, whatever the machine's is like."""
     monkeypatch.setattr(writer, "QUICK_MS", 1000 * LIMIT_S)
-    node.threads = []
-    honest = node.wal.write
-
-    def write(batch):
-        node.threads.append(threading.current_thread())
-        return honest(batch)
-
-    monkeypatch.setattr(node.wal, "write", write)
+    monkeypatch.setattr(writer, "QUICK_WAIT_S", LIMIT_S)
     return node
 
 
-def test_on_a_fast_disk_the_event_loop_writes_itself(quick):
+def test_the_event_loop_waits_for_a_fast_disk(quick):
     quick.append(2)
 
     assert quick.durable == [2, 3]
-    assert quick.threads == [threading.main_thread()] * 2
+    assert quick.loop.calls.empty()
+
+
+def test_a_fast_disk_that_hangs_does_not_block_the_event_loop(gated, monkeypatch):
+    monkeypatch.setattr(writer, "QUICK_MS", 1000 * LIMIT_S)
+
+    gated.append()
+
+    assert gated.durable == gated.errors == []
+    gated.disk.gate.release()
+    gated.loop.run_one()
+    assert gated.durable == [2]
 
 
 @pytest.mark.parametrize("took", [[5.0] * 12, [60.0]], ids=["several slow ones", "a stall"])
 def test_the_mean_duration_decides_whether_a_disk_is_fast(node, monkeypatch, took):
     took_ms = iter([0.1] * 60 + [40.0] * 2 + [0.1] * 16 + took + [0.1] * 90)
     ways = []
-
-    def write(batch):
-        ways.append("loop" if threading.current_thread() is threading.main_thread() else "thread")
-        return batch.last, next(took_ms)
-
-    monkeypatch.setattr(node.writer, "_write", write)
+    monkeypatch.setattr(writer, "QUICK_WAIT_S", LIMIT_S)
+    monkeypatch.setattr(node.writer, "_write", lambda batch: (batch.last, next(took_ms)))
     for _ in range(168 + len(took)):
         done = len(node.durable)
         node.append()
+        ways.append("thread" if len(node.durable) == done else "loop")
         if len(node.durable) == done:
             node.loop.run_one()
 
@@ -319,15 +320,16 @@ def test_the_mean_duration_decides_whether_a_disk_is_fast(node, monkeypatch, too
     assert ways[-1] == "loop"
 
 
-def test_a_large_batch_goes_to_the_thread(quick):
+def test_the_event_loop_does_not_wait_for_a_large_batch(quick):
     quick.wal.append(7, 1, bytes(writer.QUICK_BYTES))
     quick.writer.kick()
+    assert quick.durable == []
     quick.loop.run_one()  # told by the thread
 
-    assert quick.threads != [threading.main_thread()]
+    assert quick.durable == [2]
 
 
-def test_a_write_on_the_loop_that_fails_stops_the_node(quick, monkeypatch):
+def test_an_awaited_write_that_fails_stops_the_node(quick, monkeypatch):
     monkeypatch.setattr(quick.wal, "write", lambda _batch: 1 // 0)
 
     quick.append()
@@ -345,6 +347,7 @@ def test_after_a_failed_write_not_even_the_previous_batch_is_reported(node, monk
     node.wal.append(7, 1, b"y")
     told, arguments = node.loop.calls.get(timeout=LIMIT_S)
     monkeypatch.setattr(writer, "QUICK_MS", 1000 * LIMIT_S)
+    monkeypatch.setattr(writer, "QUICK_WAIT_S", LIMIT_S)
     monkeypatch.setattr(node.wal, "write", lambda _batch: 1 // 0)
 
     told(*arguments)
@@ -365,7 +368,8 @@ def test_close_waits_for_the_batch_in_flight_and_calls_nothing_back(gated):
 
     assert gated.wal.durable == 2
     assert gated.durable == gated.errors == []
-    assert not any(thread.is_alive() for thread in gated.writer._threads)
+    assert not gated.writer._log._thread.is_alive()
+    assert not gated.writer._tasks._thread.is_alive()
 
 
 def test_a_closed_event_loop_is_no_error(node):

@@ -8,6 +8,7 @@ from typing import Any
 
 from kvraft.consensus.interface import BarrierDone, Committed, Failure
 from kvraft.consensus.links import Links
+from kvraft.consensus.log.disk_queue import Writer
 from kvraft.consensus.log.journal import (
     NO_OP,
     Entry,
@@ -15,7 +16,6 @@ from kvraft.consensus.log.journal import (
     Members,
     NodeDisk,
     QueuedSnapshot,
-    Writer,
 )
 from kvraft.consensus.log.syncobj import LEADER, SyncObjNode
 from kvraft.consensus.membership.disks import DiskTable
