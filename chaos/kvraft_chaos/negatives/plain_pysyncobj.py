@@ -292,6 +292,10 @@ class PlainEngine:
 
     serving_floor = ServingFloor(is_caught_up=True)
 
+    @property
+    def may_greet(self) -> bool:
+        return True
+
     def raise_floor(self, index: int, **_flags: bool) -> None:
         """Do nothing, because these nodes serve reads regardless of how stale their state is."""
 
