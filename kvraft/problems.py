@@ -33,6 +33,8 @@ _BOOTSTRAP = (
     "for a new store, run `kvraft bootstrap` once all members are running. If the store had data, "
     "mount its volumes and check --data-dir on every node instead"
 )
+_MAKE_ROOM = "free up disk space, delete keys, or lower history_bytes (`kvraft limits`)"
+_FREE_DISK = "free up disk space; no restart is needed"
 _STOP_NONE = "do not stop another node now, or writes may stall"
 _CATCHING_UP = "{peer} is catching up, and is {lag_mib} MiB behind"
 _STALLED = "{peer} is {lag_mib} MiB behind, and is not catching up"
@@ -309,17 +311,39 @@ class Code(Enum):
         "put it on a volume, unless the data is disposable",
     )
     """A node's data directory is in the writable layer of its container."""
+    DISK_FILLING = (
+        "this node's disk has {free_mib} MiB free, but {recommended_mib} MiB are recommended for "
+        "the store's snapshots and log; below {needed_mib} MiB, the store cannot grow on this disk",
+        _MAKE_ROOM,
+    )
+    """A node's disk is smaller than the sizing rule requires. Nothing is refused yet."""
     DISK_LOW = (
         "this node's disk has {free_mib} MiB free: with less than {needed_mib} MiB it cannot lead, "
-        "and it exits when the disk is full",
-        "free up space on that disk",
+        "and its next snapshot may not fit",
+        _MAKE_ROOM,
     )
     """A follower has too little free disk space to become leader."""
     LEADER_DISK_LOW = (
         "the leader's disk has {free_bytes} bytes free, but needs {needed_bytes}",
-        "free up space on that disk",
+        _MAKE_ROOM,
     )
     """The leader has too little free disk space, and accepts only deletes."""
+    QUORUM_DISK_LOW = (
+        "disk space is low on {members}, and the other reachable voters are no majority",
+        _MAKE_ROOM,
+    )
+    """The leader accepts only deletes, because its quorum needs a follower with little space."""
+    DISK_FULL = (
+        "the node has stopped appending to its log, because its disk has {free_mib} MiB free and "
+        "it needs {needed_mib} MiB",
+        _FREE_DISK,
+    )
+    """A node has no room for further log entries, or for the leader's snapshot."""
+    QUORUM_DISK_FULL = (
+        "no write can be committed, because the disk is full on {members}",
+        _FREE_DISK,
+    )
+    """The leader accepts no writes at all, because its quorum needs a follower with a full disk."""
     MEMORY_LIMIT = (
         "a node needs {needed_mib} MiB of memory for the store's data, but {member} may use "
         "{limit_mib} MiB",

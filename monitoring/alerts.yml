@@ -267,13 +267,17 @@ groups:
             Give the smallest node more memory, or delete keys. At 100%, the store rejects writes but accepts deletes.
           manual: 'docs/nodes.md, section "Memory and disk"'
 
+      # Nodes of releases before 0.6 recommend no size.
       - alert: KvraftDiskLow
-        expr: kvraft_disk_free_bytes < 1024 * 1024 * 1024
+        expr: >-
+          kvraft_disk_free_bytes < kvraft_disk_recommended_bytes
+          or (kvraft_disk_free_bytes < 1024 * 1024 * 1024 unless kvraft_disk_recommended_bytes)
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space left."
-          description: "Free disk space. A leader with less than 256 MiB free rejects writes but accepts deletes."
+          description: >-
+            Free disk space, or delete keys. The store rejects writes before its next snapshot stops fitting on the disk.
           manual: 'docs/recovery.md, section "Running out of space"'
 
       - alert: KvraftLeasesNearLimit

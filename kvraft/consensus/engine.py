@@ -10,6 +10,7 @@ from kvraft.consensus.interface import (
     Applying,
     BarrierDone,
     ConsensusStatus,
+    DiskUsage,
     Failure,
     Hello,
     Listed,
@@ -30,6 +31,7 @@ from kvraft.consensus.membership.identity import Directory, NodeIdentity
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.peer_set import PeerSet
 from kvraft.consensus.quorum import Configuration
+from kvraft.consensus.raft.disk_room import DiskRoom
 from kvraft.consensus.raft.disk_watch import DiskWatch
 from kvraft.consensus.raft.dispatch import Dispatcher
 from kvraft.consensus.raft.elections import Elections, FollowerContact
@@ -254,6 +256,7 @@ class RaftEngine:
             elections.leader is not None
             and now - elections.leader_seen <= limit_ms / 1000
             and self._follower_contact.is_heard(now)
+            and not self._room.awaited_bytes
         )
 
     @entry_point
@@ -264,6 +267,15 @@ class RaftEngine:
         assert term is not None, "the applied entry is in the log"
         sink = shared.disk.create(index, term)
         return index, OwnSnapshot(shared, self._receiver, self._retention.trim, index, sink)
+
+    def disk_usage(self) -> DiskUsage | None:
+        return self._shared.disk.gauge.usage()
+
+    def awaited_disk_bytes(self) -> int:
+        return self._room.awaited_bytes
+
+    def keep_disk_free(self, size: int) -> None:
+        self._room.keep_free(size)
 
     def keep_log(self, limit_bytes: int) -> None:
         self._retention.limit_bytes = limit_bytes
@@ -484,8 +496,9 @@ class RaftEngine:
         self._elections = Elections(shared, self._links, self._membership)
         self._append_receiver = AppendReceiver(shared, self._links, self._membership)
         self._repair = Repair(shared)
+        self._room = DiskRoom(shared)
         self._receiver = SnapshotReceiver(
-            shared, self._links, self._membership, self._handshake, self._repair
+            shared, self._links, self._membership, self._handshake, self._repair, room=self._room
         )
         self._retention = LogRetention(shared, self._current_lagging)
         self._reads = Reads(shared, self._links, self._leadership, identity.boot_id)
@@ -500,6 +513,7 @@ class RaftEngine:
             follower_contact=self._follower_contact,
             append_receiver=self._append_receiver,
             receiver=self._receiver,
+            room=self._room,
             reads=self._reads,
             rotation=self._rotation,
             handshake=self._handshake,
@@ -566,6 +580,8 @@ class RaftEngine:
     # -- periodic work
     def _watch_time(self, now: float) -> None:
         self._watch_disk(now)
+        if now >= self._room.poll_at:
+            self._room.poll(now)
         if now >= self._retention.poll_at:
             self._retention.poll(now)
         if now >= self._peer_set.poll_at:
@@ -722,6 +738,7 @@ class RaftEngine:
             )
         self._reads.restart()
         if new == LEADER:
+            self._room.clear()
             shared.counters["terms_led"] += 1
             shared.counters["leader_changes"] += 1
             # Do not change the start of this log line: `kvraft chaos` parses it to track leaders.

@@ -10,6 +10,7 @@ from enum import Enum, StrEnum
 from typing import Final, NamedTuple, NoReturn, Protocol
 
 from kvraft.problems import Problem
+from kvraft.storage.gauge import DiskUsage as DiskUsage  # noqa: PLC0414 - for the replica
 from kvraft.storage.serving_floor import ServingFloor as ServingFloor  # noqa: PLC0414 - for the replica
 
 ANY_MEMBER: Final = "the node of --join"
@@ -209,6 +210,10 @@ class SnapshotSource(Protocol):
 
 class SnapshotSink(Protocol):
     """A snapshot that another thread writes to disk; no method blocks the caller."""
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the snapshot was discarded for lack of space. `commit` still calls `done`."""
 
     def write(self, block: bytes) -> None:
         """Queue one block of the serialized state for writing."""
@@ -491,6 +496,15 @@ class Consensus(LinkListener, Protocol):
 
     def begin_snapshot(self) -> tuple[int, SnapshotSink]:
         """Start a snapshot of the applied state; return its log index and a writer for its data."""
+
+    def disk_usage(self) -> DiskUsage | None:
+        """Return the space on the node's disk, or None if it is unknown; the call is cheap."""
+
+    def awaited_disk_bytes(self) -> int:
+        """Return the free space that this follower needs to resume replication, or 0 if it runs."""
+
+    def keep_disk_free(self, size: int) -> None:
+        """Make this node, as a follower, drop the entries that would leave less free space."""
 
     def keep_log(self, limit_bytes: int) -> None:
         """Set how many bytes of log may be retained for a lagging follower; initially 0."""

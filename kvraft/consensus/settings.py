@@ -42,6 +42,10 @@ class Timing:
     """A disk counts as hung if one step of its background work takes longer than this. The longest
     step, deleting a large snapshot, takes a few seconds.
     """
+    measure_disk_ms: int = 200
+    """Interval between measurements of the free disk space, which other programs can take."""
+    full_disk_retry_ms: int = 5_000
+    """Delay before a follower accepts a snapshot again after the disk had no room for a write."""
     tick_ms: int = 20
     """Interval at which an idle node runs its consensus timers."""
     redial_ms: int = 50
@@ -129,6 +133,10 @@ class Flow:
     """Maximum number of unacknowledged appends per follower."""
     log_tail_bytes: int = 16 << 20
     """Bytes of log kept before the newest snapshot, so that a slow follower needs no snapshot."""
+    disk_floor_bytes: int = 4 << 20
+    """Free disk space that a follower keeps for votes and metadata. It drops the entries and
+    snapshots that would leave less. The leader stops earlier, at `disk_reserve_bytes`.
+    """
     snapshot_chunk_bytes: int = 256 << 10
     """Size of a snapshot chunk; the follower acknowledges each chunk."""
     snapshot_window: int = 4

@@ -139,7 +139,7 @@ class Driver:
         self._snapshot_index = self._snapshot_at = 0
         self._disk, self._writer, self._transport = disk, writer, transport
         self.leave = leave
-        self.free_disk_bytes, self.open_backup = disk.free_bytes, disk.open_current
+        self.open_backup = disk.open_current
         self.memory_limit, self.memory_used = allowed_bytes, resident_bytes
         self.send, self.flush, self.reset = transport.send, transport.flush, transport.reset
         self.dial_at, self.dial_now = transport.dial_at, transport.dial_now
@@ -202,6 +202,8 @@ class Driver:
             "memory_limit_bytes": limit,
             "memory_used_bytes": self.memory_used(),
             "memory_needed_bytes": memory.needed_bytes(machine, limit),
+            "disk_needed_bytes": self.replica.disk.needed_bytes,
+            "disk_recommended_bytes": self.replica.disk.recommended_bytes,
             "store_used_permille": int(self.replica.admission.fullness(machine) * 1000),
             **self._transport.counters,
             "fsyncs": self._writer.fsyncs,

@@ -76,6 +76,8 @@ CHANGES: Final = Request | Put | Delete | DeleteRange | CompareAndSet | Update |
 
 
 class _Snapshot:
+    has_failed = False
+
     def __init__(self, log: "Log", revision: int) -> None:
         self.index, self.revision = log.index, revision
         self._log = log
@@ -170,6 +172,9 @@ class Log:
 
     def quorum_reachable(self) -> bool:
         return True
+
+    def disk_usage(self) -> None:
+        """Return None, because this node has no disk."""
 
     def begin_snapshot(self) -> tuple[int, _Snapshot]:
         return self.index, _Snapshot(self, self._replica.machine.revision)

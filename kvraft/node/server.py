@@ -316,7 +316,7 @@ class Server:
                 limits, etcd_progress_ms=config.etcd_progress_ms, login_ttl_s=config.login_ttl_s
             ),
             host_status=HostStatus(
-                lambda: self._replica.admission.free_disk_bytes,
+                lambda: self._replica.disk.free_bytes,
                 self._certificates.ends,
                 Audit(self._audit),
                 self._plain_passwords.on_password,

@@ -2,6 +2,7 @@
 
 from typing import NoReturn, Protocol
 
+from kvraft.problems import Code
 from kvraft.replica.replica import Replica
 
 SPARE_SHARE = 5
@@ -17,10 +18,6 @@ class Host(Protocol):
 
     def event(self, text: str, *, warning: bool = False) -> None:
         """Write one line to the node's log."""
-        ...
-
-    def free_disk_bytes(self) -> int | None:
-        """Return the free space of the data directory's disk, or None if unknown."""
         ...
 
     def memory_limit(self) -> int:
@@ -45,6 +42,7 @@ class Housekeeping:
         self.memory_limit = memory_limit
         """The last known memory limit of this process in bytes; 0 if unknown."""
         self._is_short = self._has_checked = self._has_warned = False
+        self._disk_code: Code | None = None  # of the last warning about disk space in the log
 
     def check(self) -> None:
         """Check disk space and memory, and send the peers a status report. Runs every second."""
@@ -56,12 +54,15 @@ class Housekeeping:
         self._replica.free_deleted(self.memory_limit)
 
     def _watch_disk(self) -> None:
-        free = self._host.free_disk_bytes()
-        self._replica.admission.set_free_disk(free)
-        if free is None:
-            return
-        to = self._replica.handover.watch_disk(free)
-        if to is not None:
+        replica = self._replica
+        worst = next(iter(replica.check_disk()), None)
+        if worst is not None and worst.code is not self._disk_code:
+            self._host.event(str(worst), warning=True)
+        elif worst is None and self._disk_code is not None:
+            self._host.event("there is enough disk space again")
+        self._disk_code = None if worst is None else worst.code
+        if (to := replica.handover.watch_disk()) is not None:
+            free = replica.disk.free_bytes or 0
             text = f"only {free >> 20} MiB of disk space left: handing leadership over to {to}"
             self._host.event(text, warning=True)
 

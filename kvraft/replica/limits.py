@@ -147,8 +147,16 @@ class ReplicaLimits:
     """Maximum amount of snapshot data that is encoded but not yet written to disk."""
     entry_overhead_bytes: int = 200
     """Bytes added to each log entry's payload when measuring log growth for the next snapshot."""
-    free_disk_bytes: int = 256 << 20
-    """Free disk space below which the leader rejects commands that add data."""
+    snapshot_retry_ms: int = 5_000
+    """Delay before a snapshot is tried again after it was abandoned for lack of disk space."""
+    disk_reserve_bytes: int = 16 << 20
+    """Free disk space below which the leader appends nothing to its log."""
+    disk_log_bytes: int = 32 << 20
+    """Disk space reserved for the deletes and keepalives that are logged during a snapshot."""
+    disk_old_log_bytes: int = 96 << 20
+    """Disk space reserved for the log that snapshots do not remove: the part retained for slow
+    followers, the rest of its oldest file, and the entries that are too few for another snapshot.
+    """
     bootstrap_wait_ms: int = 1_000
     """Time that the first leader waits for all members to connect before it bootstraps the cluster.
     A member that connects later cannot vote until the leader has registered it.

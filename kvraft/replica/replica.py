@@ -82,6 +82,7 @@ from kvraft.replica.cluster.learners import Learners, not_about
 from kvraft.replica.cluster.reconfiguration import BUSY, Reconfiguration
 from kvraft.replica.cluster.reports import Reports
 from kvraft.replica.cluster.upgrades import Upgrades, too_early, waits_for
+from kvraft.replica.disk_space import DiskSpace, Level
 from kvraft.replica.interface import BackupReader, NodeStatus, StateHash
 from kvraft.replica.large_commands import LargeCommands
 from kvraft.replica.leader_state import LeaderState
@@ -94,6 +95,7 @@ from kvraft.replica.outcomes import (
     Expiring,
     RequestFailure,
     bucket_of,
+    denied_by,
     expire,
 )
 from kvraft.replica.snapshots import Hashes, Snapshotter, StateLoading
@@ -318,7 +320,9 @@ class Replica:
         self.serving = Serving(consensus, lambda: self.machine, requires_access=requires_access)
         self._confirmations = Confirmations(consensus, name, requires_access=requires_access)
         limits = self._limits
-        self.admission = SpaceGuard(self._request_limits, limits)
+        self.reports = Reports(consensus, self.name)
+        self.disk = DiskSpace(consensus, self.reports, limits)
+        self.admission = SpaceGuard(self._request_limits, limits, self.disk)
         self.watches = WatchHub(environment, limits, lambda: self.machine, self.unix_ms)
         self.locks = LockHub(environment, limits, lambda: self.machine, self.submit, self.unix_ms)
         self.retries = Retries(self, limits, validate=self._validate, wake=environment.wake)
@@ -344,7 +348,7 @@ class Replica:
         self._keepalives = KeepAlives(
             limits, lambda: self.machine, renew, lambda: self._leading is not None
         )
-        self.handover = LeadershipTransfer(consensus, lambda: self.leader, limits.free_disk_bytes)
+        self.handover = LeadershipTransfer(consensus, lambda: self.leader, self.disk)
         self._snapshotter = Snapshotter(consensus, limits, self.name, self.now)
         self._hashes = Hashes(consensus, limits, self.name)
         scheduler, should_yield = self.scheduler, self.scheduler.should_yield
@@ -355,7 +359,6 @@ class Replica:
             lambda: not large.is_applying and self._snapshotter.step(self.machine, should_yield),
         )
         self._hashing = Job(scheduler, Priority.BACKGROUND, lambda: self._hashes.step(should_yield))
-        self.reports = Reports(consensus, self.name)
         self._expiring: tuple[Expiring, ...] = (
             self._batcher,
             self._throttle,
@@ -376,7 +379,7 @@ class Replica:
             consensus,
             self.reports,
             self.handover,
-            free_disk_bytes=limits.free_disk_bytes,
+            disk=self.disk,
             too_small=self._too_small,
             host_problems=self._host_problems,
         )
@@ -607,10 +610,8 @@ class Replica:
 
     def problems(self) -> tuple[Problem, ...]:
         """Return the node's warnings for operators."""
-        admission = self.admission
-        short = (
-            admission.problems(self.machine) if self._leading else admission.problems_of_follower()
-        )
+        short = self.admission.problems(self.machine) if self._leading else []
+        short += self.disk.problems(leads=self._leading is not None)
         listed, status = self.machine.configuration, self.consensus.status()
         learners = self._leading.reconfiguration.problems(listed) if self._leading else ()
         of_leader = (*self._throttle.problems(), *learners)
@@ -631,7 +632,7 @@ class Replica:
             state_limit,
             self.quorum_reachable(),
             self.problems(),
-            self.admission.free_disk_bytes,
+            self.disk.free_bytes,
             tuple(self._waits().items()) if self._leading else (),
             self.is_peer_port_open,
         )
@@ -644,10 +645,23 @@ class Replica:
         if report.reaches_majority:
             self._majority_at = self.now()
 
+    def check_disk(self) -> list[Problem]:
+        """Update the estimate of disk space, and return its warnings. Called once per second."""
+        self.disk.update_peers(self.now())
+        self._update_disk()
+        self._snapshotter.reconsider(self.machine)
+        return self.disk.problems(leads=self._leading is not None)
+
+    def _update_disk(self) -> None:
+        disk, before = self.disk, self.disk.level
+        disk.update(self.machine, self._batcher.queue_bytes)
+        if disk.level is not before and max(disk.level, before) >= Level.LOW:
+            self.reports.amend(self.problems(), disk.free_bytes)
+
     def help_lagging_followers(self, memory_limit: int) -> None:
         """Update the log retention and the write throttle for lagging followers."""
-        state, free = self.machine.state_bytes, self.admission.free_disk_bytes
-        self.consensus.keep_log(log_room(self._limits, state, memory_limit, free))
+        room = log_room(self.machine.state_bytes, memory_limit)
+        self.consensus.keep_log(room if self.disk.may_retain_log else 0)
         self._throttle.adjust()
 
     def free_deleted(self, memory_limit: int) -> None:
@@ -681,13 +695,18 @@ class Replica:
         keepalives = self._keepalives
         if keepalives.ready:
             keepalives.flush(now)
-        # Cluster time stands still during a large command, as no keepalive can be applied either.
+        # Cluster time stands still during a large command and on a full disk, as no keepalive can
+        # be applied either.
         if self._leading and not self._large.is_applying:
-            self._leading.propose(self._batcher, self.machine, now, keepalives.expiry_ms)
+            if (no_room := self.disk.stops_log) is None:
+                self._leading.propose(self._batcher, self.machine, now, keepalives.expiry_ms)
+            elif self._batcher.queued:
+                self._batcher.refuse_queued(denied_by(no_room, Reason.NO_QUORUM))
         if self._readers.waiting:
             self._readers.flush()
-        # A follower with a hung disk gets no more entries, so its streams must move elsewhere.
-        is_led = self.leader is not None and (not self._hung_disk or self.leader == self.name)
+        # A follower with a hung or full disk gets no entries, so its streams must move elsewhere.
+        is_stale = self._hung_disk or self.disk.drops_entries
+        is_led = self.leader is not None and (not is_stale or self.leader == self.name)
         self.watches.tick(now, is_led=is_led)
         self.locks.tick(now, is_led=is_led)
         if not self._snapshotter.is_idle:
@@ -699,6 +718,8 @@ class Replica:
         """Fail the requests whose deadline has passed. Called at each timer tick."""
         now = self.now()
         self._batcher.clear_overload()
+        if self.disk.is_near_limit:
+            self._update_disk()
         expire(self._expiring, now)
         if self._leading:
             self._leading.upgrades.expire(now)
@@ -727,6 +748,7 @@ class Replica:
             "forwarded": self._forwarder.forwarded,
             "writes_slowed": self._throttle.slowed,
             "snapshots": self._snapshotter.taken,
+            "snapshots_abandoned": self._snapshotter.abandoned,
             "watches": len(self.watches),
             "watches_fallen_behind": self.watches.fell_behind,
             "lock_streams": len(self.locks),
@@ -823,6 +845,7 @@ class Replica:
         self._large.is_applying = False
         loading.machine().may_pause = self.machine.may_pause
         self.machine = loading.machine()
+        self._snapshotter.room.on_loaded(self.machine.amounts())
         assert self.machine.index <= index, "a snapshot holds nothing newer than its index"
         self._follow_mode()
         self.watches.replaced()
@@ -888,9 +911,14 @@ class Replica:
             case HasRoom():
                 self.handover.on_room(peer)
             case Report():
-                self.reports.take(peer, message, self.now())
+                self._on_report(peer, message)
             case Enforcing():
                 self._confirmations.take(peer, message)
+
+    def _on_report(self, peer: str, report: Report) -> None:
+        self.reports.take(peer, report, self.now())
+        if report.problems or self.disk.stops_growth:
+            self.disk.update_peers(self.now())
 
     def on_peer_lost(self, peer: str) -> None:
         self._forwarder.on_peer_lost(peer)
@@ -902,6 +930,8 @@ class Replica:
         """Return why this node cannot serve requests that need a quorum, or None if it can."""
         denied = self._denied_locally()
         if denied is None and not self.consensus.quorum_reachable():
+            if self.disk.drops_entries:
+                return self._no_quorum(f"{self.name} cannot follow the leader: its disk is full")
             return self._no_quorum(self._hung_disk or "no majority of the nodes is reachable")
         return denied
 

@@ -12,6 +12,7 @@ from kvraft.core.snapshot import StateLoader
 from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits, snapshot_due_bytes
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, RequestFailure
+from kvraft.replica.snapshot_room import NO_ROOM, SnapshotRoom
 from kvraft.replica.snapshot_turns import SnapshotTurns
 from kvraft.replica.writes.forwarding import HashReport, StillHashing, encode
 
@@ -36,6 +37,8 @@ class Snapshotter:
         self._limits = limits
         self._now = now
         self.turns = SnapshotTurns(consensus, limits, name)
+        self.room = SnapshotRoom(consensus, limits)
+        self._lacked_room = False
         self._log_bytes = self._covered_bytes = 0
         self._was_postponed = False
         self._asked: list[_Asker] = []
@@ -47,7 +50,7 @@ class Snapshotter:
         self._index = 0
         self.is_idle = True
         """Whether no snapshot is in progress, due or requested."""
-        self.taken = 0
+        self.taken = self.abandoned = 0
         self.longest_slice_ms = 0.0
 
     def report_progress(self) -> None:
@@ -60,6 +63,16 @@ class Snapshotter:
         self._log_bytes += payload_bytes + self._limits.entry_overhead_bytes
         if self._log_bytes >= self._limits.snapshot_log_bytes:
             self.is_idle = False
+
+    def reconsider(self, machine: StateMachine) -> None:
+        """Check whether disk space allows or requires a snapshot now. Called once per second."""
+        amounts, room = machine.amounts(), self.room
+        if (
+            self._lacked_room
+            or room.has_shrunk(amounts)
+            or room.is_urgent(amounts, self._log_bytes)
+        ):
+            self.is_idle = self._lacked_room = False
 
     def ask(self, deadline: float, done: SnapshotDone) -> None:
         """Request a new snapshot, and call `done` with its log index once it is durable."""
@@ -97,9 +110,28 @@ class Snapshotter:
         """
         if self._frozen is not None and not self._was_postponed:
             self._was_postponed = True
-            log_bytes = self._log_bytes + self._covered_bytes
-            self.abort()
-            self._log_bytes = log_bytes
+            self._discard()
+
+    def _discard(self) -> None:
+        """Abort the snapshot in progress, and leave it due."""
+        log_bytes = self._log_bytes + self._covered_bytes
+        self.abort()
+        self._log_bytes = log_bytes
+
+    def _abandon(self) -> None:
+        """Give up a snapshot for lack of disk space."""
+        self._discard()
+        self.abandoned += 1
+        self.room.on_abandoned(self._now())
+        self._wait_for_room()
+
+    def _wait_for_room(self) -> None:
+        asked, self._asked = self._asked, []
+        self.is_idle = self._lacked_room = True
+        self.turns.stop_waiting()
+        for asker in asked:
+            self.deadlines.discard(asker)
+            asker.finish(NO_ROOM)
 
     def _ask_again(self, askers: list[_Asker]) -> None:
         self.is_idle = False
@@ -107,24 +139,35 @@ class Snapshotter:
 
     def step(self, machine: StateMachine, should_yield: Callable[[], bool]) -> bool:
         """Work on the snapshot for one time slice, and return whether more work is ready."""
-        if self._frozen is None:
-            if self._sink is not None:  # the previous snapshot is not durable yet
-                return False
-            amounts = machine.amounts()
-            due = snapshot_due_bytes(self._limits, amounts.state_bytes, amounts.history_bytes)
-            if self._log_bytes < due and not self._asked:
-                self.is_idle = True
-                self.turns.stop_waiting()
-                return False
-            if not (self._asked or self.turns.may_begin(self._now(), self._log_bytes, due)):
+        if self._sink is None:
+            if not self._should_begin(machine):
                 return False
             self._begin(machine)
+        elif self._frozen is None:  # the previous snapshot is not durable yet
+            return False
+        elif self._sink.has_failed or not self.room.may_continue(self._sink.backlog_bytes()):
+            self._abandon()
+            return False
         return self._encode(should_yield)
+
+    def _should_begin(self, machine: StateMachine) -> bool:
+        amounts, now = machine.amounts(), self._now()
+        due = snapshot_due_bytes(self._limits, amounts.state_bytes, amounts.history_bytes)
+        is_urgent = bool(self._asked) or self.room.is_urgent(amounts, self._log_bytes)
+        if self._log_bytes < due and not (is_urgent or self.room.has_shrunk(amounts)):
+            self.is_idle = True
+            self.turns.stop_waiting()
+            return False
+        if not self.room.may_begin(amounts, now):
+            self._wait_for_room()
+            return False
+        return is_urgent or self.turns.may_begin(now, self._log_bytes, due)
 
     def _begin(self, machine: StateMachine) -> None:
         self._index, self._sink = self._consensus.begin_snapshot()
         self.turns.stop_waiting()
         self.turns.announce()
+        self.room.on_begun(machine.amounts())
         self._frozen = machine.freeze()
         self._blocks = self._frozen.blocks()
         self._serving, self._asked = self._asked, []
@@ -142,6 +185,7 @@ class Snapshotter:
                 return False
             if block:  # the encoder yields empty blocks so that the time can be checked
                 sink.write(block)
+                self.room.left_bytes -= len(block)
             if should_yield():
                 self.longest_slice_ms = max(self.longest_slice_ms, (self._now() - start) * 1000)
                 return True
@@ -157,10 +201,15 @@ class Snapshotter:
 
         def done() -> None:
             self._sink = None
+            if sink.has_failed:
+                self._ask_again(serving)
+                self._abandon()
+                return
             current = self._consensus.status().snapshot_index
             if current < index:  # our snapshot was discarded in favour of one from the leader
                 self._ask_again(serving)
                 return
+            self.room.on_stored()
             self.taken += current == index
             for asker in serving:
                 self.deadlines.discard(asker)

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Sequence
 
 from kvraft.storage.disk import TEMPORARY, Disk
-from kvraft.storage.errors import DamagedSnapshot
+from kvraft.storage.errors import DamagedSnapshot, DiskFull
 from kvraft.storage.small_file import SmallFile
 from kvraft.storage.snapshot_file import SnapshotEncoder, SnapshotFile, verify_backup
 
@@ -23,27 +23,45 @@ the log's fsyncs by 0.1 to 0.2 s (measured on ext4).
 
 
 class SnapshotWriter:
-    """A snapshot being written. All methods block and must run on the snapshot thread."""
+    """A snapshot being written. All methods block and must run on the snapshot thread.
+
+    If the disk is full, a method deletes the unfinished file before it raises DiskFull.
+    """
 
     def __init__(self, store: "SnapshotStore", path: str, encoder: SnapshotEncoder) -> None:
         self._store = store
         self._path = path
         self._encoder = encoder
         self._file = store.disk.create(path)
-        self._file.write(encoder.header())
-        self._unsynced = 0
+        self._size = self._unsynced = 0
+        self._put(encoder.header())
 
     def write(self, data: bytes) -> None:
         """Append a piece of the encoded state, of any size."""
         if framed := self._encoder.feed(data):
-            self._file.write(framed)
-            self._unsynced += len(framed)
-        if self._unsynced >= SYNC_BYTES:
-            self._file.sync()
-            self._unsynced = 0
+            self._put(framed)
+
+    def _put(self, data: bytes, *, is_last: bool = False) -> None:
+        self._size += len(data)
+        self._unsynced += len(data)
+        self._store.bytes_written += len(data)
+        self._store.unfinished_bytes += len(data)
+        try:
+            self._file.write(data)
+            if is_last or self._unsynced >= SYNC_BYTES:
+                self._file.sync()
+                self._unsynced = 0
+        except DiskFull:
+            self.abort()
+            raise
 
     def commit(self, expected_digest: bytes | None = None) -> SnapshotFile:
         """Durably make this snapshot current. Raises DamagedSnapshot on a digest mismatch."""
+        self.finish(expected_digest)
+        return self.install()
+
+    def finish(self, expected_digest: bytes | None = None) -> None:
+        """Complete and sync the file, which is the first half of `commit`."""
         digest = self._encoder.digest
         if expected_digest is not None and digest != expected_digest:
             self.abort()
@@ -53,12 +71,16 @@ class SnapshotWriter:
                 f"the received snapshot has the digest {digest.hex()}, not {expected_digest.hex()}",
                 "transfer it again",
             )
-        self._file.write(self._encoder.finish())
-        self._file.sync()
+        self._put(self._encoder.finish(), is_last=True)
         self._file.close()
+
+    def install(self) -> SnapshotFile:
+        """Make the finished file the current snapshot. After an error, either may be current."""
+        self._store.unfinished_bytes -= self._size
         return self._store.install(self._path, self._encoder)
 
     def abort(self) -> None:
+        self._store.unfinished_bytes -= self._size
         self._file.close()
         self._store.disk.remove(self._path)
 
@@ -72,6 +94,9 @@ class SnapshotStore:
         self.current: SnapshotFile | None = None
         self.pointer = SmallFile(disk, directory, _CURRENT, _CURRENT_KIND)
         """The CURRENT file, which names the current snapshot."""
+        self.bytes_written = 0
+        self.unfinished_bytes = 0
+        """Total size of the snapshots that are being written."""
         self._started = 0
         self._pins: dict[str, int] = {}
         self._lock = threading.Lock()  # protects `current` and `_pins` across threads
@@ -104,7 +129,7 @@ class SnapshotStore:
             return self.current
 
     def unpin(self, snapshot: SnapshotFile) -> None:
-        """Stop protecting a snapshot file. Saving the next snapshot will then delete it."""
+        """Stop protecting a snapshot file, so that `remove_superseded` can delete it."""
         with self._lock:
             self._pins[snapshot.path] -= 1
             if not self._pins[snapshot.path]:
@@ -121,11 +146,17 @@ class SnapshotStore:
         snapshot = encoder.described(self.disk, path)
         with self._lock:
             self.current = snapshot
-            kept = {*self._pins, path}
+        self.remove_superseded()
+        return snapshot
+
+    def remove_superseded(self) -> None:
+        """Remove the snapshots that are neither current nor pinned (blocking)."""
+        with self._lock:
+            assert self.current is not None, "only a current snapshot supersedes others"
+            kept = {*self._pins, self.current.path}
         for name in self.disk.listdir(self.directory):
             if name.endswith(_SNAPSHOT) and f"{self.directory}/{name}" not in kept:
                 self.disk.remove(f"{self.directory}/{name}")
-        return snapshot
 
     def _read_current(self, names: Sequence[str]) -> SnapshotFile:
         assert self.pointer.payload is not None

@@ -139,6 +139,8 @@ class _NoSnapshot:
     These nodes need no snapshots, because PySyncObj's log compaction can lose data and is disabled.
     """
 
+    has_failed = False
+
     def write(self, block: bytes) -> None:
         """Ignore the block."""
 
@@ -298,6 +300,15 @@ class PlainEngine:
 
     def raise_floor(self, index: int, **_flags: bool) -> None:
         """Do nothing, because these nodes serve reads regardless of how stale their state is."""
+
+    def disk_usage(self) -> None:
+        """Return None, because these nodes do not watch their disks."""
+
+    def awaited_disk_bytes(self) -> int:
+        return 0
+
+    def keep_disk_free(self, size: int) -> None:
+        """Do nothing."""
 
     def keep_log(self, limit_bytes: int) -> None:
         """Do nothing, because PySyncObj manages its own log."""

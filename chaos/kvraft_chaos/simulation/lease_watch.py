@@ -85,8 +85,10 @@ class Availability:
 
     def _stuck(self, leader: SimulatedNode) -> bool:
         """Whether the leader has uncommitted entries, and its commit index has not advanced since
-        the previous sample.
+        the previous sample, or whether a full disk keeps it from appending entries.
         """
+        if isinstance(leader.ledger, Store) and leader.ledger.disk.stops_log:
+            return True
         return leader.log.last_index > leader.commit_index == self._commit
 
 

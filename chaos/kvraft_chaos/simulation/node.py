@@ -48,7 +48,6 @@ from kvraft_chaos.simulation.application import WIDE, Bounds, Ledger, Release, S
 from kvraft_chaos.simulation.applied_log import AppliedLog
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.disk import (
-    UNLIMITED_BYTES,
     Crash,
     DiskSpeed,
     Loss,
@@ -146,6 +145,10 @@ class _WatchedDisk(NodeDisk):
     def create(self, index: int, term: int) -> QueuedSnapshot:
         self._begun()
         return super().create(index, term)
+
+    def measure(self) -> None:
+        """Measure at once, because a measurement takes far less time than a simulated task."""
+        self.gauge.measure()
 
 
 class Process:
@@ -330,13 +333,7 @@ class Process:
         if isinstance(self.ledger, Store) and not self.ledger.is_applying:
             self.ledger.compare_state()
 
-    # -- `Host`: the machine's disk and memory
-    def free_disk_bytes(self) -> int:
-        """Return the free disk space in bytes."""
-        disk = self._node.disk
-        limited = disk.capacity_bytes < UNLIMITED_BYTES
-        return disk.free_bytes("/") if limited else UNLIMITED_BYTES
-
+    # -- `Host`: the machine's memory
     def memory_limit(self) -> int:
         """Return the memory limit of this process in bytes, or 0 if it is unknown."""
         return self._node.memory_limit

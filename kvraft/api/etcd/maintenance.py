@@ -42,7 +42,8 @@ def lacks_space(status: NodeStatus) -> bool:
         return True
     heard = status.heard.get(status.consensus.leader or "")
     problems = status.problems if heard is None else heard.report.problems
-    return any(each.code in (Code.MEMORY_LIMIT, Code.LEADER_DISK_LOW) for each in problems)
+    codes = Code.MEMORY_LIMIT, Code.LEADER_DISK_LOW, Code.QUORUM_DISK_LOW
+    return any(each.code in codes for each in problems)
 
 
 class MaintenanceService:

@@ -19,7 +19,8 @@ from kvraft.consensus.interface import Committed, TermStart
 from kvraft.consensus.log.disk_queue import DiskQueue, DiskReader, Writer
 from kvraft.consensus.settings import Flow
 from kvraft.storage.directory import DataDirectory
-from kvraft.storage.errors import AdvisedError
+from kvraft.storage.errors import AdvisedError, DiskFull
+from kvraft.storage.gauge import DiskGauge
 from kvraft.storage.record import Record
 from kvraft.storage.scrub import Damage, Progress, Scrubber
 from kvraft.storage.snapshot_file import SnapshotFile
@@ -663,11 +664,24 @@ class Journal:
 class QueuedSnapshot:
     """A snapshot file whose blocks are queued, and written in order by a background thread."""
 
+    has_failed = False
+    """Whether the disk was full. The file has then been deleted, and further blocks are dropped."""
+
     def __init__(self, store: SnapshotStore, writer: Writer, index: int, term: int) -> None:
         self._writer = writer
         self._file: SnapshotWriter | None = None
         self._backlog = 0
-        writer.submit(lambda: self._create(store, index, term), lambda _: None)
+        self._submit(lambda: self._create(store, index, term), lambda _: None)
+
+    def _submit(self, step: Callable[[], None], done: Callable[[None], None]) -> None:
+        self._writer.submit(lambda: self._attempt(step), done)
+
+    def _attempt(self, step: Callable[[], None]) -> None:
+        try:
+            if not self.has_failed:
+                step()
+        except DiskFull:
+            self.has_failed = True
 
     def _create(self, store: SnapshotStore, index: int, term: int) -> None:
         # This runs on the writer thread, so that the file is set before the first queued write.
@@ -679,16 +693,21 @@ class QueuedSnapshot:
         def written(_: None) -> None:
             self._backlog -= len(block)
 
-        self._writer.submit(lambda: self._opened().write(block), written)
+        self._submit(lambda: self._opened().write(block), written)
 
     def backlog_bytes(self) -> int:
         return self._backlog
 
     def commit(self, done: Callable[[], None]) -> None:
-        self._writer.submit(lambda: self._opened().commit(), lambda _: done())
+        self._writer.submit(self._commit, lambda _: done())
+
+    def _commit(self) -> None:
+        self._attempt(lambda: self._opened().finish())
+        if not self.has_failed:
+            self._opened().install()
 
     def abort(self) -> None:
-        self._writer.submit(lambda: self._opened().abort(), lambda _: None)
+        self._submit(lambda: self._opened().abort(), lambda _: None)
 
     def _opened(self) -> SnapshotWriter:
         assert self._file is not None, "the writer thread creates the file first"
@@ -706,6 +725,8 @@ class NodeDisk:
         self._metadata = directory.facts
         self._scrubber = Scrubber(directory, wal, store)
         self._writer = self.queue = DiskQueue(wal, writer)
+        self.gauge = DiskGauge(directory, wal, store)
+        self._is_measuring = False
 
     @property
     def current(self) -> SnapshotFile | None:
@@ -717,7 +738,24 @@ class NodeDisk:
         return self._store.pin()
 
     def unpin(self, snapshot: SnapshotFile) -> None:
+        """Stop protecting a snapshot, and delete its file if a newer snapshot exists."""
         self._store.unpin(snapshot)
+        if snapshot is not self._store.current:
+            self._writer.submit(self._store.remove_superseded, lambda _: None)
+
+    def measure(self) -> None:
+        """Update `gauge` in the background, unless a measurement is still pending."""
+
+        def measured(_: None) -> None:
+            self._is_measuring = False
+
+        if not self._is_measuring:
+            self._is_measuring = True
+            self._writer.submit(self.gauge.measure, measured)
+
+    def has_segment_before(self, sequence: int) -> bool:
+        """Return whether `drop_before` would delete a segment."""
+        return any(first <= sequence for first in self._wal.segments()[1:2])
 
     def kick(self) -> None:
         """Write and fsync the buffered log records. A fast disk is done when this returns."""

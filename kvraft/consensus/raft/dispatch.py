@@ -10,6 +10,7 @@ from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.id_rotation import DiskIdRotation
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.peer_set import PeerSet
+from kvraft.consensus.raft.disk_room import DiskRoom
 from kvraft.consensus.raft.elections import Elections, FollowerContact
 from kvraft.consensus.raft.leader import Leadership, LeaderState
 from kvraft.consensus.raft.read_index import Reads
@@ -51,6 +52,7 @@ class Dispatcher:
         follower_contact: FollowerContact,
         append_receiver: AppendReceiver,
         receiver: SnapshotReceiver,
+        room: DiskRoom,
         reads: Reads,
         rotation: DiskIdRotation,
         handshake: Handshake,
@@ -65,6 +67,7 @@ class Dispatcher:
         self._follower_contact = follower_contact
         self._append_receiver = append_receiver
         self._receiver = receiver
+        self._room = room
         self._reads = reads
         self._follows = follows
         self._routes: dict[type[m.Message], Callable[[str, Any], None]] = {
@@ -128,7 +131,7 @@ class Dispatcher:
         return True
 
     def _append(self, peer: str, message: m.Append) -> None:
-        if self._from_leader(peer, message):
+        if self._from_leader(peer, message) and self._room.admits_append(message):
             self._append_receiver.on_append(peer, message)
 
     def _heartbeat(self, peer: str, message: m.Heartbeat) -> None:

@@ -164,6 +164,7 @@ class LogRetention:
         self._shared = shared
         self._lagging = lagging
         self._untrimmed = 0  # snapshot index up to which the log still has to be trimmed; 0 if none
+        self._dropped = 0  # sequence number below which the deletion of segments was requested
         self.poll_at = -inf
         self.limit_bytes = 0
         """Maximum bytes of log retained for a lagging follower; depends on free disk space."""
@@ -176,6 +177,11 @@ class LogRetention:
         if index and self._needed(index) == index:
             self._untrimmed = 0
             self._drop(index)
+        # A restart or a received snapshot also leaves segments that the log no longer needs.
+        journal = self._shared.journal
+        sequence = journal.trim(journal.first_index, 0)
+        if sequence > self._dropped and self._shared.disk.has_segment_before(sequence):
+            self._drop(journal.first_index)
 
     def trim(self, index: int) -> None:
         """Drop the entries that the snapshot at `index` covers, unless a follower needs them."""
@@ -192,6 +198,6 @@ class LogRetention:
 
     def _drop(self, index: int) -> None:
         shared = self._shared
-        sequence = shared.journal.trim(index, shared.flow.log_tail_bytes)
+        self._dropped = sequence = shared.journal.trim(index, shared.flow.log_tail_bytes)
         shared.disk.keep_term_starts(shared.journal.older_starts)
         shared.disk.drop_before(sequence)

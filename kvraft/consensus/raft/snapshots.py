@@ -12,6 +12,7 @@ from kvraft.consensus.log.disk_queue import DiskQueue, DiskReader, ReadPending
 from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import Progress, SnapshotAck, SnapshotChunk
+from kvraft.consensus.raft.disk_room import DiskRoom
 from kvraft.consensus.raft.repair import Repair
 from kvraft.consensus.shared import Shared
 from kvraft.storage.errors import StorageError
@@ -20,6 +21,11 @@ from kvraft.storage.snapshot_file import SnapshotFile
 # -- Leader: sending
 # Chunks are pipelined up to a window size, while writes continue. If a connection with the follower
 # closes or acks are overdue, the sender resumes from the last acknowledged offset.
+
+IGNORED_S = 3.0
+"""A superseded snapshot of which a follower has taken nothing for this long is replaced by the
+current one. That frees the leader's disk, and the new snapshot may fit on the follower's.
+"""
 
 
 @dataclass(slots=True)
@@ -142,9 +148,12 @@ class SnapshotSender:
         for peer, least in list(self._waiting.items()):
             self.start(peer, least)
         for peer, out in list(self._to.items()):
+            is_ignored = not out.acked and now - out.asked_at > IGNORED_S
             if out.awaits_read:
                 out.awaits_read = False
                 self.pump(peer)
+            elif is_ignored and out.snapshot is not self._shared.disk.current:
+                self.start(peer)
             elif now - out.asked_at > out.patience_s and self._shared.switches.ask_again:
                 self._shared.counters["asked_again"] += 1
                 out.asked_at, out.patience_s = now, 2 * out.patience_s
@@ -215,8 +224,11 @@ class SnapshotReceiver:
         membership: Membership,
         handshake: Handshake,
         repair: Repair,
+        *,
+        room: DiskRoom,
     ) -> None:
         self._shared = shared
+        self._room = room
         self._repair = repair
         self._links = links
         self._membership = membership
@@ -250,9 +262,11 @@ class SnapshotReceiver:
                 f"the snapshot of {peer} contradicts entry {message.index} (its term "
                 f"{message.snapshot_term}, ours {ours}), which is committed here"
             )
-        if not self._handshake.may_replace(peer):
-            return
-        incoming = self.incoming
+        if self._handshake.may_replace(peer):
+            self._receive(peer, message)
+
+    def _receive(self, peer: str, message: SnapshotChunk) -> None:
+        shared, incoming = self._shared, self.incoming
         if incoming is not None and incoming.stage is not _Stage.RECEIVING:
             incoming.peer, incoming.term = peer, message.term
             return  # all chunks have arrived; the ack is sent once the snapshot is installed
@@ -288,10 +302,7 @@ class SnapshotReceiver:
             self._finish(incoming)
             return False
         if incoming.stage is _Stage.RECEIVING:
-            self._acknowledge(incoming)
-            if incoming.offset == incoming.total and not self.disk_busy:
-                incoming.stage = _Stage.COMMITTING
-                incoming.sink.commit(lambda: self._durable(incoming))
+            self._continue_receiving(incoming)
             return False
         assert incoming.loading is not None
         try:
@@ -305,6 +316,21 @@ class SnapshotReceiver:
             self._adopt(incoming, incoming.loading)
         return False
 
+    def _continue_receiving(self, incoming: _Incoming) -> None:
+        if self._lacks_room(incoming):
+            self.drop(incoming.peer)
+            return
+        self._acknowledge(incoming)
+        if incoming.offset == incoming.total and not self.disk_busy:
+            incoming.stage = _Stage.COMMITTING
+            incoming.sink.commit(lambda: self._durable(incoming))
+
+    def _lacks_room(self, incoming: _Incoming) -> bool:
+        if incoming.sink.has_failed:
+            self._room.snapshot_failed()
+        written = incoming.offset - incoming.sink.backlog_bytes()
+        return not self._room.admits_snapshot(incoming.peer, incoming.total, written)
+
     def _unreadable(self, error: StorageError) -> None:
         """Give up loading a received snapshot that is unreadable. The leader will resend it."""
         current = self._shared.disk.current
@@ -313,9 +339,12 @@ class SnapshotReceiver:
         self.incoming = None
         self.notify_waiting()
 
-    def _begin(self, peer: str, message: SnapshotChunk) -> _Incoming:
+    def _begin(self, peer: str, message: SnapshotChunk) -> _Incoming | None:
+        """Start receiving a snapshot. Return None if it does not fit on the disk."""
         if self.incoming is not None:
-            self.incoming.sink.abort()
+            self.drop(self.incoming.peer)
+        if not self._room.admits_snapshot(peer, message.total):
+            return None
         sink = self._shared.disk.create(message.index, message.snapshot_term)
         self._shared.runtime.event(f"receiving snapshot {message.index} from {peer}")
         self.incoming = _Incoming(
@@ -335,6 +364,10 @@ class SnapshotReceiver:
             self._links.send(incoming.peer, ack)
 
     def _durable(self, incoming: _Incoming) -> None:
+        if incoming.sink.has_failed:
+            incoming.stage = _Stage.RECEIVING  # the next poll drops the snapshot
+            self.notify_waiting()
+            return
         current = self._shared.disk.current
         assert current is not None
         if self._is_known(incoming.index, incoming.snapshot_term):
@@ -401,6 +434,10 @@ class OwnSnapshot:
     index: int
     sink: SnapshotSink
 
+    @property
+    def has_failed(self) -> bool:
+        return self.sink.has_failed
+
     def write(self, block: bytes) -> None:
         self.sink.write(block)
 
@@ -425,8 +462,10 @@ class OwnSnapshot:
     def _committed(self, done: Callable[[], None]) -> None:
         self.receiver.disk_busy = False
         shared = self.shared
-        shared.counters["snapshots_taken"] += 1
-        self.trim(self.index)
+        if not self.has_failed:
+            shared.counters["snapshots_taken"] += 1
+            self.trim(self.index)
+        shared.disk.measure()
         done()
         self.receiver.notify_waiting()
         shared.runtime.wake()

@@ -537,6 +537,19 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             alerts=True,
         ),
         Metric(
+            "disk_recommended_bytes",
+            GAUGE,
+            "Free disk space below which the node warns. It depends on the size of the store.",
+            lambda seen: seen.counter("disk_recommended_bytes"),
+            alerts=True,
+        ),
+        Metric(
+            "disk_needed_bytes",
+            GAUGE,
+            "Free disk space below which the node, as the leader, rejects writes that add data.",
+            lambda seen: seen.counter("disk_needed_bytes"),
+        ),
+        Metric(
             "log_written_bytes_total",
             COUNTER,
             "Bytes written to the Raft log.",

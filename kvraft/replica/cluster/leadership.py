@@ -17,6 +17,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import Refused
 from kvraft.core.machine import StateMachine
+from kvraft.replica.disk_space import DiskSpace, Level
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Done, RequestFailure
 from kvraft.replica.writes.forwarding import HasRoom, encode
@@ -222,12 +223,12 @@ class LeadershipTransfer:
     """Transfers leadership, preferably to a peer with enough free disk space."""
 
     def __init__(
-        self, consensus: Consensus, leader: Callable[[], str | None], free_disk_bytes: int
+        self, consensus: Consensus, leader: Callable[[], str | None], disk: DiskSpace
     ) -> None:
-        """`leader` returns the leader's name. `free_disk_bytes` is the space needed to lead."""
+        """`leader` returns the leader's name."""
         self._consensus = consensus
         self._leader = leader
-        self._least_free = free_disk_bytes
+        self._disk = disk
         self._have_space: set[str] = set()
         """Peers that have reported enough free disk space to lead, within the last second."""
         self._had_space: set[str] = set()
@@ -265,28 +266,29 @@ class LeadershipTransfer:
         """Return whether a peer has recently reported enough disk space to lead."""
         return peer in self._have_space | self._had_space
 
-    def watch_disk(self, free_bytes: int) -> str | None:
+    def watch_disk(self) -> str | None:
         """Transfer leadership if the leader's disk is nearly full, and return the chosen successor.
 
         The successor must be fully caught up, because writes are blocked during the transfer. It
-        also needs twice the minimum free space, so that it can remain leader for a while. Call this
-        once per second.
+        also needs enough space to remain leader for a while. A leader that cannot append at all
+        settles for a successor that can. Call this once per second.
         """
         roomy = self._had_space = self._have_space
         self._have_space = set()
         leader, role = self._leader(), self._consensus.role
-        if role is Role.FOLLOWER and leader is not None and free_bytes >= 2 * self._least_free:
+        if role is Role.FOLLOWER and leader is not None and self._disk.may_lead:
             self._consensus.send_to_peer(leader, encode(HasRoom()))
-        if role is not Role.LEADER or free_bytes >= self._least_free:
+        if role is not Role.LEADER or self._disk.level < Level.LOW:
             return None
         status = self._consensus.status()
-        able = [
+        current = [
             peer.name
             for peer in status.peers
-            if peer.name in roomy
-            and not peer.is_learner
-            and peer.match_index >= status.commit_index
+            if peer.connected and not peer.is_learner and peer.match_index >= status.commit_index
         ]
+        able = [name for name in current if name in roomy]
+        if self._disk.level is Level.FULL:
+            able += [name for name in current if self._disk.can_append(name)]
         if not able:
             return None
         to = able[0]

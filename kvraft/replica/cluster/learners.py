@@ -10,6 +10,7 @@ from kvraft.consensus.interface import Consensus, ConsensusStatus
 from kvraft.problems import Code, Problem
 from kvraft.replica.cluster.leadership import LeadershipTransfer
 from kvraft.replica.cluster.reports import Reports, reports_disk
+from kvraft.replica.disk_space import DiskSpace
 
 NOT_THERE: Final = "the node has not answered yet"
 ADVICE: Final = {
@@ -47,20 +48,19 @@ class Learners:
         reports: Reports,
         handover: LeadershipTransfer,
         *,
-        free_disk_bytes: int,
+        disk: DiskSpace,
         too_small: Callable[[str], str | None],
         host_problems: Callable[[], Iterable[Problem]],
     ) -> None:
         """Create the checks.
 
-        - `free_disk_bytes`: the free space that a voter needs.
         - `too_small`: takes a member's name, and returns an error if it has too little memory.
         - `host_problems`: returns this node's warnings, which include failed connection attempts.
         """
         self._consensus = consensus
         self._reports = reports
         self._handover = handover
-        self._least_free = free_disk_bytes
+        self._disk = disk
         self._too_small = too_small
         self._host_problems = host_problems
 
@@ -77,9 +77,12 @@ class Learners:
         if shortage := self._too_small(name):
             return Code.PROMOTION_NEEDS_MEMORY.of(detail=shortage)
         report = self._reports.received_since(name, -inf)
-        free = None if report is None else report.free_disk_bytes
-        if free is not None and free < self._least_free:
-            return self._needs_disk(f"has {free >> 20} MiB")
+        if report is None or (free := report.free_disk_bytes) is None:
+            return None
+        # Only the learner knows the size of its files, but older releases ignore the store's size.
+        own = [int(it.fields["needed_mib"]) for it in report.problems if it.code is Code.DISK_LOW]
+        if own or free < self._disk.snapshot_room_bytes:
+            return self._needs_disk(f"has {free >> 20} MiB", max(own, default=0))
         return None
 
     def _cause(self, name: str, status: ConsensusStatus) -> Problem | None:
@@ -106,5 +109,6 @@ class Learners:
             return None
         return self._needs_disk("has not reported how much it has")
 
-    def _needs_disk(self, detail: str) -> Problem:
-        return Code.PROMOTION_NEEDS_DISK.of(needed_mib=self._least_free >> 20, detail=detail)
+    def _needs_disk(self, detail: str, least_mib: int = 0) -> Problem:
+        needed_mib = max((self._disk.snapshot_room_bytes >> 20) + 1, least_mib)
+        return Code.PROMOTION_NEEDS_DISK.of(needed_mib=needed_mib, detail=detail)

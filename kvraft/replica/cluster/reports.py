@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from kvraft.consensus.interface import Consensus, Hello
 from kvraft.core.format.limits import RequestLimits
+from kvraft.problems import Problem
 from kvraft.replica.stats.activity import ClusterActivity
 from kvraft.replica.writes.forwarding import Report, encode
 
@@ -64,6 +65,16 @@ class Reports:
                 older = report if reports_disk(hello) else plain
                 told = full if hello.command_version >= ACTIVITY_SINCE_VERSION else older
                 self._consensus.send_to_peer(peer, encode(told, with_codes=hello.reads_codes))
+
+    def amend(self, problems: tuple[Problem, ...], free_disk_bytes: int | None) -> None:
+        """Repeat this node's last report ahead of time, because its disk space has changed."""
+        if self._name not in self._newest:
+            return
+        _, last = self._newest[self._name]
+        report = shortened(replace(last, problems=problems, free_disk_bytes=free_disk_bytes))
+        for peer, hello in self._consensus.known_peers().items():
+            if peer != self._name and reports_disk(hello):
+                self._consensus.send_to_peer(peer, encode(report, with_codes=hello.reads_codes))
 
     def _forget_removed(self, members: set[str]) -> None:
         for said in (self._newest, self._known_since):

@@ -22,17 +22,11 @@ limit is high so that the log can hold all writes that arrive during a slow snap
 """
 
 
-def log_room(
-    limits: ReplicaLimits, state_bytes: int, memory_limit: int, free_disk_bytes: int | None
-) -> int:
-    """Return how many bytes of log may be retained for a lagging follower.
+def log_room(state_bytes: int, memory_limit: int) -> int:
+    """Return how many bytes of log may be retained for a lagging follower, if the disk has room.
 
-    The result is 0 if disk space is low, because a full disk would stop all writes. Pass 0 as
-    `memory_limit` if the limit is unknown.
+    Pass 0 as `memory_limit` if the limit is unknown.
     """
-    needed = 2 * (limits.free_disk_bytes + state_bytes)
-    if free_disk_bytes is not None and free_disk_bytes < needed:
-        return 0
     most = max(LOG_BYTES, 2 * state_bytes)
     return min(most, memory_limit // MEMORY_SHARE) if memory_limit else most
 

@@ -15,13 +15,14 @@ from kvraft.core.format.versions import LONG_HISTORY_SINCE
 from kvraft.core.machine import StateMachine
 from kvraft.core.tables.history import EVENT_BYTES
 from kvraft.problems import Code, Problem
+from kvraft.replica.disk_space import DiskSpace
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes, log_tail_bytes
 from kvraft.replica.outcomes import RequestFailure, denied_by
-from kvraft.replica.writes.traits import takes_space
+from kvraft.replica.writes.traits import may_pass, takes_space
 
 # -- Admission control, based on available space
 #
-# Commands that add no data, such as deletes and keepalives, are always accepted.
+# Commands that add no data, such as deletes and keepalives, are accepted while the log has room.
 
 RESERVED_LOCKS = 20_000
 """Number of lock requests that a full store accepts, so that clients can lock and then delete."""
@@ -35,12 +36,11 @@ itself.
 class SpaceGuard:
     """Rejects commands if the store is full, a member lacks memory, or disk space is low."""
 
-    def __init__(self, requests: RequestLimits, limits: ReplicaLimits) -> None:
-        self._least_free = limits.free_disk_bytes
+    def __init__(self, requests: RequestLimits, limits: ReplicaLimits, disk: DiskSpace) -> None:
+        self._disk = disk
+        self._retry_ms = limits.retry_ms
         self.state_limit = requests.state_bytes
         """The cluster's limit on the total size of keys and values, as far as this node knows."""
-        self.free_disk_bytes: int | None = None
-        """Free space on this node's disk, or None if unknown. If unknown, writes are allowed."""
         self.memory = MemoryMonitor(limits)
         self._limits_met: ApplyLimits | None = None
         """The last limits that the store's usage was found to be within. Usage cannot grow beyond
@@ -51,13 +51,16 @@ class SpaceGuard:
         self.state_limit = state_bytes
         self.memory.update(memory)
 
-    def set_free_disk(self, free_bytes: int | None) -> None:
-        self.free_disk_bytes = free_bytes
-
     def check(self, command: Command, machine: StateMachine) -> RequestFailure | None:
         """Return a NO_SPACE error if a command needs space that is not available, else None."""
         if command.__class__ is As:
             command = command.command
+        lack_of_disk = self._disk.stops_growth
+        if lack_of_disk is not None and (no_room := self._disk.stops_log):
+            # Clients give up after NO_SPACE, but must keep trying to renew and to release.
+            if may_pass(command):
+                return denied_by(no_room, Reason.NO_QUORUM, self._retry_ms)
+            return denied_by(no_room, Reason.NO_SPACE)
         if isinstance(command, SetLimits):
             excess = too_low(command, machine) or self.memory.excess(command, machine)
             return (
@@ -66,13 +69,10 @@ class SpaceGuard:
                 else RequestFailure(Reason.NO_SPACE, Outcome.NOT_APPLIED, excess)
             )
         full = self.full(machine)
-        if (full is None and self._has_disk) or not (
-            takes_space(command) or _is_surplus_lock(command, machine)
-        ):
+        problem = full or lack_of_disk
+        if problem is None or not (takes_space(command) or _is_surplus_lock(command, machine)):
             return None
-        if full is None:
-            return denied_by(self._lack_of_disk, Reason.NO_SPACE)
-        return denied_by(full, Reason.NO_SPACE, retry_after_ms=0)
+        return denied_by(problem, Reason.NO_SPACE, retry_after_ms=None if full is None else 0)
 
     def full(self, machine: StateMachine) -> Problem | None:
         """Return a warning if the store has reached its size limit or memory limit, else None."""
@@ -84,18 +84,9 @@ class SpaceGuard:
         """Return the used share of the store's capacity, by its size limit or by memory."""
         return max(machine.state_bytes / self.state_limit, self.memory.fullness(machine))
 
-    def problems_of_follower(self) -> list[Problem]:
-        """Return a warning if this follower has too little free disk space to become leader."""
-        if self._has_disk:
-            return []
-        free, least = ((each or 0) >> 20 for each in (self.free_disk_bytes, self._least_free))
-        return [Code.DISK_LOW.of(free_mib=free, needed_mib=least)]
-
     def problems(self, machine: StateMachine) -> list[Problem]:
-        """Return a warning for each limit at which the leader currently rejects requests."""
+        """Return a warning for each limit of the store at which the leader rejects requests."""
         full = self.full(machine)
-        if full is None and not self._has_disk:
-            full = self._lack_of_disk
         found = [] if full is None else [full.after("only deletes are accepted: ")]
         if machine.outcomes_are_full:
             found.append(Code.OUTCOME_LIMIT.of(used_bytes=machine.amounts().outcome_bytes))
@@ -113,16 +104,6 @@ class SpaceGuard:
         ]
         self._limits_met = None if found else machine.limits
         return found
-
-    @property
-    def _has_disk(self) -> bool:
-        free = self.free_disk_bytes
-        return free is None or free >= self._least_free
-
-    @property
-    def _lack_of_disk(self) -> Problem:
-        free, least = self.free_disk_bytes, self._least_free
-        return Code.LEADER_DISK_LOW.of(free_bytes=free, needed_bytes=least)
 
 
 def _is_surplus_lock(command: Command, machine: StateMachine) -> bool:

@@ -180,7 +180,7 @@ def test_so_is_a_node_with_an_empty_disk(cluster):
 
 def test_without_room_for_the_log_it_goes_from_one_snapshot_to_the_next(cluster):
     disk = cluster.world["A"].disk
-    disk.capacity_bytes = 2 * ReplicaLimits().free_disk_bytes
+    disk.capacity_bytes = 180 << 20  # enough to lead
     with pytest.raises(AssertionError, match="not within"):
         come_back(cluster, link=2, copies=3)
     assert cluster.status("C").counters["snapshots_installed"] > 1

@@ -116,7 +116,7 @@ def test_leaders_without_room_refuse_writes_for_the_lack_of_space(world, nemesis
     for name in "ABC":
         nemesis.schedule(fault("disk_full", name, seconds=3.0, amount=49_000.0))
     world.run(1.5)
-    assert world["A"].ledger.admission.free_disk_bytes <= 50_000
+    assert world["A"].ledger.disk.free_bytes <= 50_000
     outcome = world.write("A", "999999999")
     world.until(lambda: outcome.done)
     assert not outcome.acknowledged
@@ -124,7 +124,7 @@ def test_leaders_without_room_refuse_writes_for_the_lack_of_space(world, nemesis
 
 
 def test_a_leader_without_room_hands_over_to_a_node_that_has_some(world, nemesis):
-    nemesis.schedule(fault("disk_full", "A", seconds=5.0, amount=50_000.0))
+    nemesis.schedule(fault("disk_full", "A", seconds=5.0, amount=50e6))
     world.until(lambda: world["A"].ledger.leader in ("B", "C"), 4.0)
     assert world["A"].process is not None
     outcome = world.write("A")

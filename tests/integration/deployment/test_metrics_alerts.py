@@ -211,7 +211,12 @@ CASES: dict[str, tuple[dict[str, str], str, str]] = {
         "20m",
         "22m",
     ),
-    "KvraftDiskLow": (gauge("disk_free_bytes", 1 << 29), "4m", "6m"),
+    "KvraftDiskLow": (
+        gauge("disk_free_bytes", 3 << 30) | gauge("disk_recommended_bytes", 4 << 30),
+        "4m",
+        "6m",
+    ),
+    "KvraftDiskLow, an older release": (gauge("disk_free_bytes", 1 << 29), "4m", "6m"),
     "KvraftNearLimit": (used("node", "streams"), "4m", "6m"),
     "KvraftLeasesNearLimit": (full("leases", "leases_limit"), "4m", "6m"),
     "KvraftSessionsNearLimit": (full("sessions", "sessions_limit"), "4m", "6m"),
@@ -266,6 +271,8 @@ ALSO = {
 QUIET: dict[str, dict[str, str]] = {
     "an import, and then the usual growth": gauge("state_limit_bytes", 536_870_912)
     | {'kvraft_state_bytes{job="kv",instance="a"}': "160000000+0x60 240000000+9000x120"},
+    "a small store on a small disk": gauge("disk_free_bytes", 1 << 29)
+    | gauge("disk_recommended_bytes", 300 << 20),
     "three voters become five": told("quorum_reachable", {"a": 1})
     | {
         'kvraft_voters{job="kv",instance="a"}': "3x20 4x5 5x100",

@@ -1,5 +1,7 @@
 """A store that is full says so at once."""
 
+from unittest.mock import Mock
+
 import grpc
 import pytest
 from fake_node import deny
@@ -7,6 +9,7 @@ from fake_node import deny
 from kvraft.api.common.errors import failure_error, status_of
 from kvraft.core.format.commands import Put
 from kvraft.core.format.limits import RequestLimits
+from kvraft.problems import Code
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.writes.space import SpaceGuard
 from kvraft.v1 import error_pb2
@@ -15,8 +18,9 @@ from kvraft_client import NoSpace
 
 def hint(state_bytes, free_bytes):
     """What the store says about trying again, where it has no room."""
-    admission = SpaceGuard(RequestLimits(state_bytes=10), ReplicaLimits())
-    admission.free_disk_bytes = free_bytes
+    low = Code.LEADER_DISK_LOW.of(free_bytes=free_bytes, needed_bytes=1)
+    disk = Mock(stops_growth=None if free_bytes is None else low, stops_log=None)
+    admission = SpaceGuard(RequestLimits(state_bytes=10), ReplicaLimits(), disk)
     denied = admission.check(Put(b"k", b"v"), type("State", (), {"state_bytes": state_bytes})())
     (detail,) = status_of(failure_error(denied), {}).details
     return error_pb2.ErrorInfo.FromString(detail.value).metadata.get("retry_after_ms")

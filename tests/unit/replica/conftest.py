@@ -27,6 +27,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.limits import ApplyLimits, RequestLimits
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.replica import Replica
+from kvraft.storage.gauge import DiskUsage
 
 
 class FakeSink:
@@ -38,7 +39,7 @@ class FakeSink:
         self.backlog = consensus.backlog
         self.committed: Callable[[], None] | None = None
         self.dropped: Callable[[], None] | None = None
-        self.aborted = False
+        self.aborted = self.has_failed = False
 
     def write(self, block: bytes) -> None:
         self.blocks.append(block)
@@ -79,7 +80,8 @@ class FakeConsensus:
         self.applied_index = 1
         self.snapshot_index = 0
         self.backlog = 0
-        self.log_room = 0
+        self.log_room = self.awaited = self.kept_free = 0
+        self.usage: DiskUsage | None = None
         self.lacking: dict[str, int] = {}
         self.known = {name: self.hello(name)}
         self.transfers: list[tuple[str | None, Callable]] = []
@@ -140,6 +142,15 @@ class FakeConsensus:
 
     def known_peers(self):
         return self.known
+
+    def disk_usage(self):
+        return self.usage
+
+    def awaited_disk_bytes(self):
+        return self.awaited
+
+    def keep_disk_free(self, size: int) -> None:
+        self.kept_free = size
 
     def keep_log(self, limit_bytes: int) -> None:
         self.log_room = limit_bytes
@@ -233,6 +244,10 @@ class Rig:
         index = self.consensus.applied_index
         entry = Entry(None, (Bootstrap(42, members, ApplyLimits()),))
         self.replica.apply(index, encode_entry(entry))
+
+    def set_disk(self, free_mib: int, files_mib: int = 0) -> None:
+        self.consensus.usage = DiskUsage(free_mib << 20, files_mib << 20)
+        self.replica.check_disk()
 
     def submit(self, command) -> list:
         """Submit a command; return a list that gets the outcome."""

@@ -145,13 +145,7 @@ def test_a_leader_that_ends_gives_the_answers_that_wait(rig, waiting, end) -> No
 
 
 @pytest.mark.parametrize(
-    ("state", "memory", "disk", "room"),
-    [
-        (300, 0, None, LOG_BYTES // MIB),
-        (2_000, 0, None, 4_000),
-        (300, 1_200, 2_000, 400),
-        (300, 1_200, 1_100, 0),
-    ],
+    ("state", "memory", "room"), [(300, 0, LOG_BYTES // MIB), (2_000, 0, 4_000), (300, 1_200, 400)]
 )
-def test_the_log_has_the_room_that_memory_and_disk_leave(state, memory, disk, room) -> None:
-    assert log_room(ReplicaLimits(), state * MIB, memory * MIB, disk and disk * MIB) == room * MIB
+def test_the_log_has_the_room_that_memory_leaves(state, memory, room) -> None:
+    assert log_room(state * MIB, memory * MIB) == room * MIB

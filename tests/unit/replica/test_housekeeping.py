@@ -4,6 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from kvraft.problems import Code
 from kvraft.replica.housekeeping import Housekeeping
 
 MIB = 1 << 20
@@ -12,16 +13,13 @@ MIB = 1 << 20
 class Host:
     """A machine that does what a test says."""
 
-    def __init__(self, free=None, limit=1024 * MIB, used=0):
-        self.free, self.limit, self.used = free, limit, used
+    def __init__(self, limit=1024 * MIB, used=0):
+        self.limit, self.used = limit, used
         self.lines = []
         self.started_again = 0
 
     def event(self, text, *, warning=False):
         self.lines.append(text)
-
-    def free_disk_bytes(self):
-        return self.free
 
     def memory_limit(self):
         return self.limit
@@ -34,7 +32,9 @@ class Host:
 
 
 def fake_replica(**attributes):
-    return Mock(access_problem=Mock(return_value=None), **attributes)
+    replica = Mock(access_problem=Mock(return_value=None), **attributes)
+    replica.check_disk.return_value, replica.handover.watch_disk.return_value = [], None
+    return replica
 
 
 def test_a_peer_port_that_bypasses_access_control_is_logged_once_each_time():
@@ -72,11 +72,20 @@ def test_a_leader_says_once_that_it_accepts_only_what_frees_memory():
 
 
 def test_a_leader_whose_disk_is_nearly_full_says_to_whom_it_hands_over():
-    host, replica = Host(free=5 * MIB), fake_replica(leader="n2")
+    host, replica = Host(), fake_replica(leader="n2", disk=Mock(free_bytes=5 * MIB))
     replica.handover.watch_disk.return_value = "n3"
     Housekeeping(replica, host, host.limit).check()
     assert host.lines == ["only 5 MiB of disk space left: handing leadership over to n3"]
-    replica.admission.set_free_disk.assert_called_once_with(5 * MIB)
+
+
+def test_each_change_of_the_disk_warning_is_logged_once():
+    host, replica = Host(), fake_replica(leader="n2")
+    low, full = (code.of(free_mib=1, needed_mib=2) for code in (Code.DISK_LOW, Code.DISK_FULL))
+    replica.check_disk.side_effect = [[], [low], [low], [full, low], [], []]
+    housekeeping = Housekeeping(replica, host, host.limit)
+    for _ in range(6):
+        housekeeping.check()
+    assert host.lines == [str(low), str(full), "there is enough disk space again"]
 
 
 @pytest.mark.parametrize(
@@ -86,7 +95,6 @@ def test_a_leader_whose_disk_is_nearly_full_says_to_whom_it_hands_over():
 def test_a_process_without_memory_for_a_second_state_starts_again(used, limit, starts_again):
     host = Host(limit=limit * MIB, used=used * MIB)
     replica = fake_replica()
-    replica.handover.watch_disk.return_value = None
     housekeeping = Housekeeping(replica, host, host.limit)
     housekeeping.make_room()
     assert not host.started_again, "the first state is loaded before the first check"

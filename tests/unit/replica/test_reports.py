@@ -82,16 +82,6 @@ def test_a_limit_that_an_operator_has_set_counts_more_than_all_settings(make_rig
     assert rig.replica.status().state_limit_bytes == 2 * MIB
 
 
-def test_a_follower_warns_of_its_disk_before_it_is_full(make_rig):
-    rig = make_rig()
-    rig.replica.admission.free_disk_bytes = 300 * MIB
-    assert rig.replica.problems() == ()
-
-    rig.replica.admission.free_disk_bytes = 20 * MIB
-    (told,) = rig.replica.problems()
-    assert (told.code, told.fields) == (Code.DISK_LOW, {"free_mib": "20", "needed_mib": "256"})
-
-
 def test_only_peers_that_know_reports_get_them(rig):
     know(rig, SINCE_VERSION, "n2")
     know(rig, SINCE_VERSION - 1, "n3")

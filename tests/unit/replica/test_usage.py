@@ -15,11 +15,9 @@ from kvraft.core.format.commands import (
     Request,
     SetInvariant,
 )
-from kvraft.core.format.limits import CHANGEABLE, RequestLimits
+from kvraft.core.format.limits import CHANGEABLE
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Code
-from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.writes.space import SpaceGuard
 
 MIB = 1 << 20
 KEYS = (b"a", b"b", b"c")
@@ -41,8 +39,8 @@ def machine():
 
 
 @pytest.fixture
-def admission():
-    return SpaceGuard(RequestLimits(), ReplicaLimits())
+def admission(rig):
+    return rig.replica.admission
 
 
 def below_use(admission, machine, **limits):

@@ -251,7 +251,7 @@ def another_member_dies_after_the_new_one_votes(world: World) -> Findings:
 def a_learner_has_too_little_disk_space(world: World) -> Findings:
     cluster = bootstrapped(world, "ABC")
     cluster.join("D", "A")
-    roomy, world["D"].disk.capacity_bytes = world["D"].disk.capacity_bytes, 1 << 20
+    roomy, world["D"].disk.capacity_bytes = world["D"].disk.capacity_bytes, 40 << 20
     cluster.add("A", "D")
     world.restart("D")
     world.run(SETTLE_S + 1.0)
@@ -271,8 +271,8 @@ def a_learner_restarts_and_does_not_report_its_disk(world: World) -> Findings:
     world["D"].memory_limit = 1 << 50
     world.restart("D")
     world.until(lambda: world["D"].process is not None)
-    application(world["D"]).admission.set_free_disk = lambda free_bytes: None  # type: ignore[method-assign]  # noqa: ARG005
-    application(world["D"]).admission.free_disk_bytes = None
+    world["D"].engine().disk_usage = lambda: None  # type: ignore[method-assign]
+    application(world["D"]).disk.free_bytes = None
     world.run(SETTLE_S)
     return findings(promoted="D" in cluster.voters or not _warns(world, Code.PROMOTION_NEEDS_DISK))
 

@@ -7,7 +7,8 @@ from kvraft.cli.data.migration.comparison import Comparison, Step
 from kvraft.cli.data.migration.plan import Keys, Plan
 from kvraft.cli.data.migration.reading import Entry
 from kvraft.cli.ui.output import count_of_keys
-from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.limits import Amounts, RequestLimits
+from kvraft.replica.disk_estimate import disk_size, planned_snapshot_bytes
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.values import NodeStatus
@@ -15,8 +16,8 @@ from kvraft_client.values import NodeStatus
 if TYPE_CHECKING:
     from kvraft_client import Client
 
-DISK_FACTOR = 2
-"""While a node takes a snapshot, its disk holds the data at least this many times."""
+OLD_DISK_NEEDED_BYTES = 256 << 20
+"""The free disk space that a leader of a release before 0.6 needs, whatever the store's size."""
 _LIMITS = RequestLimits()
 
 
@@ -69,7 +70,7 @@ class Demand:
                     f"raise it, for example with `kvraft limits set state_bytes={2 * needed}`"
                 )
             for node in kv.status(timeout=DEFAULT_TIMEOUT_S):
-                yield from self._node_obstacles(node, plan)
+                yield from self._node_obstacles(node, plan, limits["history_bytes"].value)
 
     def _lease_obstacles(self, room: int, plan: Plan) -> Iterator[str]:
         leases = self._comparison.leases
@@ -86,7 +87,7 @@ class Demand:
                 "raise the limit with `kvraft limits set leases=NUMBER`"
             )
 
-    def _node_obstacles(self, node: NodeStatus, plan: Plan) -> Iterator[str]:
+    def _node_obstacles(self, node: NodeStatus, plan: Plan, history_limit: int) -> Iterator[str]:
         """Check the memory and the disk of a node, with the estimate that the leader will use."""
         limits, growth = ReplicaLimits(), self._peak_growth
         allowed = node.counters.get("memory_limit_bytes", 0)
@@ -98,7 +99,11 @@ class Demand:
                 f"{node.name} would need about {(needed >> 20) + 1} MiB of memory, but may use "
                 f"{allowed >> 20} MiB: give every node more memory"
             )
-        free, needed = node.disk_free_bytes, limits.free_disk_bytes + DISK_FACTOR * growth
+        added = Amounts(plan.new, growth, 0, 0, 0, 0, events=0, history_bytes=0)
+        empty = disk_size(limits, 0).needed_bytes
+        more = disk_size(limits, planned_snapshot_bytes(added, history_limit)).needed_bytes - empty
+        free = node.disk_free_bytes
+        needed = node.counters.get("disk_needed_bytes", OLD_DISK_NEEDED_BYTES) + more
         if free is not None and needed > free:
             yield (
                 f"{node.name} would need at least {(needed >> 20) + 1} MiB of free disk space, but "
