@@ -40,7 +40,7 @@ prometheus: # needs the Prometheus Operator
 # These values apply to every pod of the chart, including hooks and backup jobs.
 podLabels: {}
 podAnnotations: {}
-podSecurityContext: # set an ID to null if the platform assigns it
+podSecurityContext: # set an ID to "" if the platform assigns it
   runAsUser: 10001
   runAsGroup: 10001
   fsGroup: 10001

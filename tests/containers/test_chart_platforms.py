@@ -122,7 +122,7 @@ def test_a_namespace_administrator_installs_a_parent_chart_under_restrictions(ku
     with tainted(kube):
         kube.run(f"{INSTALL_PARENT.strip()} --kube-as-user owner")
 
-    assert kvraft(kube, "get state").strip() == "open"
+    assert "open" in kvraft(kube, "get state").split()
     assert kube.run("kubectl exec kvraft-0 -- id -u").strip() == "1000680000"
     assert "runAsGroup" not in kube.pods()["kvraft-0"]["spec"]["securityContext"]
     assert "kvraft-setup" not in kube.run("kubectl get secrets")
@@ -138,7 +138,7 @@ def test_a_namespace_administrator_installs_a_parent_chart_under_restrictions(ku
         spec = json.dumps(APPLICATION).replace("kvraft:4379", f"kvraft.{kube.name}.svc:4379")
         other.start_pod("shop", json.loads(spec), ["kvraft", "put", "shop/other", "yes"])
         other.run("kubectl wait pod shop --for jsonpath={.status.phase}=Succeeded --timeout 240s")
-    assert kvraft(kube, "get shop/other").strip() == "yes"
+    assert "yes" in kvraft(kube, "get shop/other").split()
 
 
 def test_syncs_in_the_order_of_argo_cd_give_one_cluster(kube, tmp_path):

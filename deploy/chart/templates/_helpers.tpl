@@ -10,7 +10,11 @@ chart, so every value that chart 0.5 lacks can be missing.
 {{- $context = merge $context (dict "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001) -}}
 {{- end -}}
 {{- range $field, $value := $values.podSecurityContext -}}
-{{- $context = kindIs "invalid" $value | ternary (omit $context $field) (set $context $field $value) -}}
+{{- if has $value (list "" nil) -}}
+{{- $_ := unset $context $field -}}
+{{- else -}}
+{{- $_ := set $context $field $value -}}
+{{- end -}}
 {{- end -}}
 {{- $settings := dict -}}
 {{- range $name, $value := $values.settings -}}

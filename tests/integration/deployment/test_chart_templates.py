@@ -28,7 +28,7 @@ PLATFORM = SCHEDULING | {
     "affinity": AFFINITY,
     "podLabels": {"team": "7"},
     "podAnnotations": {"note": "a: b"},
-    "podSecurityContext": {"runAsUser": 1000680000, "runAsGroup": None},
+    "podSecurityContext": {"runAsUser": 1000680000, "runAsGroup": None, "fsGroup": ""},
     "cpuLimit": 2,
     "settings": {"login_ttl_s": 31536000},
     "backup": {"schedule": "@daily"},
@@ -69,7 +69,7 @@ def test_platform_settings_reach_every_pod(objects):
         assert ("podAntiAffinity" in spec["affinity"]) == (name == "kvraft")
         assert (metadata["labels"]["team"], metadata["annotations"]) == ("7", {"note": "a: b"})
         ids = [spec["securityContext"].get(each, "omitted") for each in IDS]
-        assert ids == [1000680000, "omitted", 10001]
+        assert ids == [1000680000, "omitted", "omitted"]
         assert {each["resources"]["limits"]["cpu"] for each in spec["containers"]} == {"2"}
 
 
