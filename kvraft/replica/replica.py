@@ -453,7 +453,13 @@ class Replica:
                 deadline=deadline,
                 done=done,
                 is_urgent=is_renewal,
+                overtakes=is_renewal and self._knows_leases(command),
             )
+
+    def _knows_leases(self, renewal: Command) -> bool:
+        """Return whether this node has applied the grants of all leases that a command renews."""
+        bare = renewal.command if isinstance(renewal, As) else renewal
+        return all(map(self.machine.has_lease, renewed_by(bare)))
 
     def follow_up(self, command: Command, deadline: float, done: Done) -> None:
         """Submit a valid command that completes an earlier request, even during a shutdown."""

@@ -20,7 +20,7 @@ from kvraft.core.format.commands import (
     encode_command,
 )
 from kvraft.core.format.layouts import CodecError, Reader, value
-from kvraft.core.format.results import Refused, decode_result, encode_result
+from kvraft.core.format.results import Refused, RenewalResult, decode_result, encode_result
 from kvraft.core.format.versions import records_replacements
 from kvraft.problems import Problem
 from kvraft.replica.limits import ReplicaLimits
@@ -332,9 +332,14 @@ class Answers:
         self._held: dict[str, deque[_Held]] = {}
 
     def send(self, peer: str, reply: ForwardReply, until: float) -> None:
-        """Send a response now, or queue it until the connection has buffer space."""
-        message = encode(reply)
-        if len(message) <= self._small_bytes:
+        """Send a response now, or queue it until the connection has buffer space.
+
+        Small responses and those to keepalives overtake the log entries on the connection.
+        """
+        message, outcome = encode(reply), reply.outcome
+        if len(message) <= self._small_bytes or (
+            isinstance(outcome, Answer) and isinstance(outcome.result, RenewalResult)
+        ):
             self._consensus.send_to_peer(peer, message)
         elif peer in self._held or not self._consensus.send_to_peer(peer, message, bulk=True):
             self._held.setdefault(peer, deque()).append(_Held(reply, until))
@@ -412,10 +417,12 @@ class Forwarder:
         deadline: float,
         done: Done,
         is_urgent: bool = False,
+        overtakes: bool = False,
     ) -> None:
         """Forward a command to the leader. It fails as NOT_APPLIED if it cannot be sent.
 
-        Other commands cannot use up the room for an urgent one, which may overtake them.
+        Other commands cannot use up the room for an urgent one, which may overtake them if the send
+        buffer is full. With `overtakes`, it always does.
         """
         beyond = len(self._sent) - self._limits.forwarded
         if (
@@ -439,7 +446,7 @@ class Forwarder:
         # Send commands on the low-priority queue, which keeps their order and delays no heartbeat.
         send = self._consensus.send_to_peer
         if self._is_broken(leader) or not (
-            send(leader, message, bulk=True) or (is_urgent and send(leader, message))
+            send(leader, message, bulk=not overtakes) or (is_urgent and send(leader, message))
         ):
             text = f"the leader {leader} cannot be reached, or the send buffer for it is full"
             done(RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))

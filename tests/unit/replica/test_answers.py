@@ -2,7 +2,9 @@
 
 import pytest
 
-from kvraft.core.format.commands import Delete, Get, Put, Txn
+from kvraft.core.format.commands import Delete, Get, Put, RenewLeases, Txn
+from kvraft.core.format.versions import NEWEST_VERSION
+from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.writes.forwarding import Forward, decode, encode
 
 LARGE = Txn(None, (Get(b"k"),))
@@ -53,3 +55,11 @@ def test_a_lost_peer_gets_no_more_answers(overloaded):
     overloaded.consensus.full = False
     overloaded.tick()
     assert answered(overloaded) == []
+
+
+def test_the_answer_to_many_keepalives_does_not_wait_for_the_link(overloaded):
+    overloaded.replica.machine.version = NEWEST_VERSION
+    ask(overloaded, LARGE, RenewLeases(tuple(range(1, 501))))
+
+    assert answered(overloaded) == [2]
+    assert len(overloaded.consensus.sent[0][1]) > ReplicaLimits().small_answer_bytes
