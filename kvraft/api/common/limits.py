@@ -38,9 +38,9 @@ class ServiceLimits:
     all values, so that the response fits into a gRPC message.
     """
     etcd_response_bytes: int = 64 << 20
-    """Maximum size of the keys and values in a response of the etcd API. At this size, a range
-    request with a limit gets fewer keys, and other requests fail. A node that knows its memory
-    limit allows half of `buffer_bytes`, which is 1/32 of its memory, but at most 1 GiB.
+    """Maximum size of the keys and values in a response of the etcd API. A larger page of a
+    range in key order is encoded as the client reads it, and other requests fail. A node that knows
+    its memory limit allows half of `buffer_bytes`, which is 1/32 of its memory, but at most 1 GiB.
     """
     etcd_message_bytes: int = 2 << 20
     """Maximum size of a gRPC request message of the etcd API, as in etcd."""

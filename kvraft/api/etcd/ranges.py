@@ -10,8 +10,15 @@ from operator import itemgetter
 from typing import Any, Final
 
 from kvraft.api.common.errors import CallError, Status, StatusCode, require, status_error
+from kvraft.api.common.limits import RESPONSE_MOST_BYTES
 from kvraft.api.etcd.errors import etcd_status
-from kvraft.api.execution.long_responses import LARGE_BYTES, Building, EncodedResponse, Workspace
+from kvraft.api.execution.long_responses import (
+    LARGE_BYTES,
+    Building,
+    Deferred,
+    EncodedResponse,
+    Workspace,
+)
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.machine import StateMachine
 from kvraft.core.tables.etcd_reads import RangeRead, Row
@@ -46,7 +53,7 @@ def too_large(max_bytes: int) -> CallError:
     """Return the error for a response that exceeds the node's limit."""
     text = (
         f"kvraft: the response is larger than this node's limit of {max_bytes} bytes; "
-        "set a limit in the request, and read the range in pages"
+        "set a limit in the request, or a lower one, and read the range in pages"
     )
     status = Status(StatusCode.RESOURCE_EXHAUSTED, text)
     return CallError(Reason.TOO_LARGE, Outcome.NOT_APPLIED, text, limit=max_bytes, status=status)
@@ -178,10 +185,10 @@ class Selection:
                 for part in self._merged(runs):
                     best += part
                     kept += self._bytes_of(part)
-                    if kept > max_bytes:
-                        self._left = min(self._left, len(best) - 1)
                     if len(best) > self._left:
                         break
+                    if kept > max_bytes:
+                        raise too_large(max_bytes)
                     yield []
                 best.reverse()
                 runs, held, space.other_bytes = [best], kept, len(best) * SORTED_ROW_BYTES
@@ -233,27 +240,45 @@ def build_range(
 ) -> Building:
     """Answer a range request. `response` holds the header.
 
-    If the keys exceed the size limit, a request with a limit gets fewer keys, and others fail.
+    A page in key order may exceed the size limit. It is then only measured here, and read a second
+    time while the frontend sends it. Other requests fail, because clients take a shortened page for
+    the last one.
     """
-    selection, with_values = Selection(space, request, point), not request.keys_only
-    encoded, max_bytes = EncodedResponse(), space.limits.largest_etcd_response()
+    selection, encoded, size = Selection(space, request, point), EncodedResponse(), 0
+    before, max_bytes = space.response_bytes, space.limits.largest_etcd_response()
     for rows in selection.batches():
         if rows:
-            if not encoded.size:
-                space.expected_bytes = space.response_bytes + selection.expected_bytes(rows)
+            if not size:
+                space.expected_bytes = before + selection.expected_bytes(rows)
                 yield
-            part = kv_pb2.RangeResponse()
-            add_rows(part.kvs.add, rows, with_values=with_values)
-            data = part.SerializeToString()
-            if space.response_bytes + len(data) > max_bytes:
-                if request.limit <= 0 or not encoded.size:
-                    raise too_large(max_bytes)
-                selection.more = True
-                break
-            space.response_bytes += len(data)
-            encoded.add(data)
+            size += len(data := _encoded(request, rows))
+            if before + size <= max_bytes:
+                encoded.add(data)
+            elif not (space.may_defer and request.limit > 0 and is_in_key_order(request)):
+                raise too_large(max_bytes)
+            elif before + space.deferred_bytes + size > RESPONSE_MOST_BYTES:
+                raise too_large(RESPONSE_MOST_BYTES)
+            else:
+                encoded = EncodedResponse()
+            space.response_bytes = before + encoded.size
         yield
+    if size > encoded.size:
+        space.deferred_bytes += size
+        encoded.defer(Deferred(size, _read_again(space, request, point)))
     space.other_bytes = 0
     response.count, response.more = selection.count, selection.more
     encoded.add(response.SerializeToString())
     return encoded
+
+
+def _read_again(space: Workspace, request: _Range, point: HistoryPoint) -> Iterator[bytes]:
+    space.machine = space.get_state()
+    for rows in Selection(space, request, point).batches():
+        yield _encoded(request, rows)
+        space.machine = space.get_state()
+
+
+def _encoded(request: _Range, rows: list[Row]) -> bytes:
+    part = kv_pb2.RangeResponse()
+    add_rows(part.kvs.add, rows, with_values=not request.keys_only)
+    return part.SerializeToString()

@@ -1,12 +1,12 @@
 """Responses that are too large to build or to serialize in one event loop iteration."""
 
 import sys
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from math import inf
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
@@ -27,14 +27,37 @@ JOINED_BYTES: Final = 16 << 10
 _EXPECTED_BYTES: Final = attrgetter("expected_bytes")
 
 
+class Deferred(NamedTuple):
+    """Fields that are too large for the memory budget, and are encoded as the client reads them."""
+
+    size: int
+    pieces: Iterator[bytes]
+    """Yields `size` bytes in total, in steps of bounded work. It can raise CallError."""
+
+
 class EncodedResponse:
     """A serialized protobuf message in parts, which need not be copied into one buffer."""
 
-    __slots__ = ("parts", "size")
+    __slots__ = ("deferred", "parts", "size")
 
     def __init__(self, parts: Iterable[bytes] = ()) -> None:
         self.parts = list(parts)
         self.size = sum(map(len, self.parts))
+        self.deferred: dict[int, Deferred] = {}
+        """Deferred fields, by the index of the part that they precede."""
+
+    def defer(self, fields: Deferred) -> None:
+        """Append fields that are encoded later. Only `pieces` can then produce the message."""
+        self.deferred[len(self.parts)] = fields
+        self.parts.append(b"")
+        self.size += fields.size
+
+    def pieces(self) -> Iterator[bytes]:
+        """Yield the whole message, including its deferred fields."""
+        for number, part in enumerate(self.parts):
+            if number in self.deferred:
+                yield from self.deferred[number].pieces
+            yield part
 
     def add(self, data: bytes) -> None:
         """Append encoded fields."""
@@ -53,10 +76,13 @@ class EncodedResponse:
             size >>= 7
         head.append(size)
         self.add(bytes(head))
-        for part in message.parts:
+        for index, part in enumerate(message.parts):
+            if index in message.deferred:
+                self.defer(message.deferred[index])
             self.add(part)
 
     def SerializeToString(self) -> bytes:
+        assert not self.deferred, "only an owner that has set `may_defer` gets deferred fields"
         return b"".join(self.parts)
 
 
@@ -78,6 +104,9 @@ class Workspace:
     """Memory in addition to the response itself, such as keys that are being sorted."""
     expected_bytes: int = 0
     """An estimate of the final size."""
+    may_defer: bool = False
+    """Whether the frontend can send `Deferred` fields."""
+    deferred_bytes: int = 0
 
 
 Building = Generator[Any, None, Any]
@@ -117,6 +146,11 @@ class LongResponse:
     @property
     def is_large(self) -> bool:
         return self.expected_bytes >= LARGE_BYTES
+
+    def allow_deferring(self) -> None:
+        """Declare, after the first slice, that the owner can send `Deferred` fields."""
+        if self._running is not None:
+            self._running[0].may_defer = True
 
     def begin(self, get_state: GetState, queue: "SliceQueue", on_slice: Callable[[], None]) -> None:
         """Prepare the response, so that `take` can build its first slice. `on_slice` is called

@@ -18,6 +18,9 @@ from kvraft.core.format.commands import Entry, Put
 from kvraft.core.format.etcd_commands import EtcdDelete
 from kvraft.etcd.kv_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse
 from kvraft.etcd.kv_pb2_grpc import KVStub
+from kvraft.frontends.grpc.grpcio_server import GrpcioServer
+from kvraft.frontends.grpc.nghttp2.stream import Stream
+from kvraft.frontends.grpc.server import Nghttp2Server
 from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
@@ -191,16 +194,39 @@ async def test_the_size_limit_is_at_most_half_of_the_buffer_budget():
 
 
 @pytest.mark.parametrize("limits", [SMALL_NODE])
-@pytest.mark.parametrize("target", ["KEY", "CREATE"])
-async def test_at_the_size_limit_only_a_request_with_a_limit_is_shortened(etcd, kv, target):
-    keys = fill(etcd, 400, 10_000)
-    page = await kv.Range(RangeRequest(**ALL, sort_target=target, limit=500))
-    code, _ = await failure(kv.Range(RangeRequest(**ALL, sort_target=target)))
+async def test_a_page_above_the_memory_budget_is_sent_whole(etcd, kv):
+    keys, request = sorted(fill(etcd, 400, 10_000)), RangeRequest(**ALL, limit=350)
+    page = await kv.Range(request)
+    written = await kv.Txn(then(then(request), PutRequest(key=keys[349]), RangeRequest(key=b"x")))
 
-    assert 70 < len(page.kvs) <= 105
-    assert keys_of(page) == (sorted(keys) if target == "KEY" else keys)[: len(page.kvs)]
-    assert (page.more, page.count) == (True, 400)
-    assert code == "RESOURCE_EXHAUSTED"
+    assert (keys_of(page), page.more, page.count) == (keys[:350], True, 400)
+    assert written.responses[0].response_txn.responses[0].response_range.kvs == page.kvs
+    assert (len(written.responses), etcd.services.buffers.evictions) == (3, 0)
+
+
+@pytest.mark.parametrize("limits", [SMALL_NODE])
+async def test_a_partly_sent_page_fails_if_its_history_is_trimmed(etcd, kv, monkeypatch):
+    fill(etcd, 3_000, 1_000)
+    write = Stream.write_piece
+    monkeypatch.setattr(Stream, "write_piece", lambda *it: (write(*it), forget_history(etcd)))
+
+    assert (await failure(kv.Range(RangeRequest(**ALL, limit=5_000))))[0] == "INTERNAL"
+
+
+@pytest.mark.parametrize("limits", [SMALL_NODE])
+@pytest.mark.parametrize(
+    ("frontend", "fields"),
+    [
+        (Nghttp2Server, {}),
+        (Nghttp2Server, {"sort_target": "CREATE"}),
+        (Nghttp2Server, {"sort_target": "CREATE", "limit": 500}),
+        (GrpcioServer, {"limit": 500}),
+    ],
+)
+async def test_other_ranges_fail_at_the_size_limit(etcd, kv, fields):
+    fill(etcd, 400, 10_000)
+
+    assert (await failure(kv.Range(RangeRequest(**ALL, **fields))))[0] == "RESOURCE_EXHAUSTED"
 
 
 @pytest.mark.parametrize("limits", [SMALL_NODE])

@@ -42,6 +42,7 @@ from kvraft.frontends.metadata import (
     status_for,
     token_credential,
 )
+from kvraft.scheduling.scheduler import Priority
 
 logger = logging.getLogger("kvraft")
 
@@ -253,7 +254,7 @@ def is_grpc(fields: dict[bytes, bytes]) -> bool:
 
 
 class _Call:
-    """The base class of `_DataCall` and `_TaskCall`."""
+    """The base class of all calls."""
 
     __slots__ = (
         "_caller",
@@ -338,12 +339,18 @@ class _DataCall(_Call):
             if (response := self._call.respond(self._method.response())) is None:
                 if (long := self._call.long) is not None:
                     self._stream.is_large = long.is_large
+                    long.allow_deferring()
                     long.is_held_back = self._stream.is_held_back
                     self._stream.retain(long.built_bytes - self._stream.retained)
-            elif type(response) is EncodedResponse:
-                self._stream.reply_in_parts(response.parts)
-            else:
+            elif type(response) is not EncodedResponse:
                 self._stream.reply(response.SerializeToString())
+            elif response.deferred:
+                sending = _Sending(self._router, self._stream, self._method, self._caller)
+                sending.start(response)
+                self._stream.call = sending
+                self.close()
+            else:
+                self._stream.reply_in_parts(response.parts)
         except Exception as error:  # noqa: BLE001
             self._stream.end(self._status_of(error))
 
@@ -354,6 +361,47 @@ class _DataCall(_Call):
     def close(self) -> None:
         if self._is_started:
             self._call.close()
+
+
+class _Sending(_Call):
+    """Replaces a `_DataCall` whose response is encoded as the client reads it."""
+
+    __slots__ = ("_task",)
+
+    def start(self, response: EncodedResponse) -> None:
+        router, self._is_started = self._router, True
+        self._task = router.loop.create_task(self._run(response))
+        router.tasks.add(self._task)
+        self._task.add_done_callback(router.tasks.discard)
+
+    async def _run(self, response: EncodedResponse) -> None:
+        stream, scheduler = self._stream, self._router.scheduler
+
+        async def send() -> None:
+            stream.begin_message(response.size)
+            for piece in response.pieces():
+                stream.write_piece(piece)
+                await stream.drain()
+                await scheduler.turn(Priority.BULK)
+            stream.end()
+
+        try:
+            await scheduler.pace(send(), stream.origin(self._caller.address))
+        except asyncio.CancelledError:
+            pass
+        except Exception as error:  # noqa: BLE001 - a status cannot follow half of a message
+            stream.reset(f"a partly sent response failed with {self._status_of(error).code.name}")
+
+    def on_messages(self, messages: Sequence[bytes]) -> None:
+        """Ignore further requests, as a `_DataCall` does."""
+
+    def respond(self) -> None:
+        """Do nothing, because the task sends the response."""
+
+    read_bytes = respond
+
+    def close(self) -> None:
+        self._task.cancel()
 
 
 class _TaskCall(_Call, Bursts):

@@ -304,6 +304,16 @@ class Stream:
             self._write(sum(map(len, parts)), b"", parts)
             self.end()
 
+    def begin_message(self, size: int) -> None:
+        """Queue the prefix of a message, whose `size` bytes follow through `write_piece`."""
+        self._write(size, b"", ())
+
+    def write_piece(self, data: bytes) -> None:
+        if data and not self.has_ended:
+            self._link.engine.send_data(self.id, data)
+            self._link.written.append(self)
+            self._largest = len(data)
+
     async def drain(self, *, is_in_burst: bool = False) -> None:
         """Send the queued messages, and wait while the client is not reading them.
 
