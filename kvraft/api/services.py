@@ -9,6 +9,7 @@ from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requirements import Unchecked
+from kvraft.api.common.response_gate import ResponseGate
 from kvraft.api.execution.calls import Calls
 from kvraft.api.execution.gateway import Gateway, Handler
 from kvraft.api.execution.long_responses import SliceQueue
@@ -37,6 +38,7 @@ from kvraft.replica.access.credentials import Credential, Requirement
 from kvraft.replica.interface import Node, NodeStatus
 from kvraft.replica.stats.contention import Contention
 from kvraft.replica.stats.timings import Timings
+from kvraft.scheduling.reserve import Reserve
 from kvraft.v1 import (
     access_pb2,
     backlog_pb2,
@@ -120,6 +122,8 @@ class Services:
         self.health = Health(node, limits)
         self.strangers = strangers = Strangers(self.gateway, limits)
         self.buffers = BufferBudget(limits.buffer_bytes, node.now, lambda: strangers.buffers.used)
+        self.watch_gate = ResponseGate(self.buffers, node.scheduler)
+        self._stream_reserve = Reserve()
         self.unary_calls = CallCounter("calls", limits.calls, strangers.calls)
         self._streams = CallCounter("streams", limits.all_streams(), strangers.calls)
         self.capacity = Capacity(node, strangers)
@@ -141,7 +145,7 @@ class Services:
             sessions=SessionService(calls),
             cluster=cluster,
             backups=self.backups,
-            watches=WatchService(calls),
+            watches=WatchService(calls, self.watch_gate),
             access=AccessService(calls, node, self.logins),
             backlog=BacklogService(calls, self.backlog),
         )
@@ -167,11 +171,15 @@ class Services:
             return Method.of(row, counted(checked, traffic, counter))
 
         async def stream(request: Any, context: RequestContext, send: Handler) -> None:
+            reserve = self._stream_reserve
+            beyond = reserve.beyond(self.limits.all_streams(), context.caller)
+            reserve.add(context.caller, 1)
             try:
-                self._streams.admit(request)
+                self._streams.admit(request, beyond)
                 await checked(request, context, send)
             finally:
                 self._streams.count -= 1
+                reserve.add(context.caller, -1)
 
         return Method.of(row, stream)
 

@@ -44,7 +44,7 @@ class _Held:
 class LargeCommands:
     def __init__(self, scheduler: Scheduler, consensus: Consensus, watches: WatchHub) -> None:
         self._should_yield, self._watches = scheduler.should_yield, watches
-        self._applying = Job(scheduler, Priority.HEAVY, lambda: consensus.continue_applying())  # noqa: PLW0108 - a consensus that never pauses lacks the method
+        self._applying = Job(scheduler, Priority.APPLY, lambda: consensus.continue_applying())  # noqa: PLW0108 - a consensus that never pauses lacks the method
         self._freeing = Job(scheduler, Priority.BULK, self._free)
         self.is_applying = False
         """Whether a log entry is partly applied. No snapshot may begin in that state."""
@@ -110,12 +110,14 @@ class LargeCommands:
         when the keys were deleted, the records are still kept for the watches, as long as the store
         does not grow.
         """
-        if not self._held:
+        oversized = self._watches.oversized_bytes
+        if not self._held and not oversized:
             self._least_spare = inf
             return
         if self.is_applying:  # the store cannot grow, and unmatched watches still need the records
             return
-        spare = spare_bytes() - sum([each.size_bytes for each in self._held if each.is_needed])
+        needed = sum([each.size_bytes for each in self._held if each.is_needed])
+        spare = spare_bytes() - needed - oversized
         if self._least_spare == inf:
             self._least_spare = min(spare, 0) - self._watches.limits.watch_total_bytes
         if spare < self._least_spare:

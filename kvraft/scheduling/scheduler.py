@@ -31,23 +31,26 @@ class Priority(IntEnum):
     """Proposing, replicating and applying log entries, and Raft's timers."""
     LIGHT = 1
     """Clients with a few cheap calls. This class also gets the unused time of idle classes."""
-    HEAVY = 2
+    APPLY = 2
+    """A committed entry that is applied in slices. All writes and keepalives wait for it."""
+    HEAVY = 3
     """Clients with many or expensive calls."""
-    BULK = 3
+    BULK = 4
     """Long responses, past events for watches, and large JSON conversions."""
-    HANDSHAKE = 4
+    HANDSHAKE = 5
     """TLS handshakes, and HTTP requests on connections that have shown no credential yet."""
-    STRANGER = 5
+    STRANGER = 6
     """Callers without a valid credential, when many of them share an address."""
-    BACKGROUND = 6
+    BACKGROUND = 7
     """Snapshots, state hashes, indexes and periodic checks."""
 
 
 BUDGET_S: Final = 0.02
-"""Time for all classes except consensus in one event loop iteration."""
+"""Time for all classes except CONSENSUS and APPLY in one event loop iteration."""
 SHARES: Final = {
     Priority.CONSENSUS: inf,
     Priority.LIGHT: 0.3,
+    Priority.APPLY: 1.0,
     Priority.HEAVY: 0.3,
     Priority.BULK: 0.1,
     Priority.HANDSHAKE: 0.175,

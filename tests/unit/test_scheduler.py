@@ -18,7 +18,7 @@ from kvraft.scheduling.scheduler import (
 )
 
 MS = 0.001
-LIMITED = [each for each in Priority if each is not Priority.CONSENSUS]
+LIMITED = [each for each in Priority if each not in (Priority.CONSENSUS, Priority.APPLY)]
 
 
 def endless(loop: ManualLoop, priority: Priority, unit_s: float = MS / 10) -> None:
@@ -58,6 +58,19 @@ def test_all_classes_together_keep_the_budget_and_each_gets_its_share() -> None:
     for priority in LIMITED:
         share_s = 100 * BUDGET_S * SHARES[priority]
         assert loop.scheduler.usage()[priority].spent_s == pytest.approx(share_s, rel=0.05)
+
+
+def test_a_committed_entry_gets_half_of_the_time_however_many_clients_wait() -> None:
+    loop = ManualLoop()
+    for priority in (*LIMITED * 50, Priority.APPLY):
+        endless(loop, priority)
+
+    for _ in range(20):
+        loop.iterate()
+
+    usage = loop.scheduler.usage()
+    assert usage[Priority.APPLY].spent_s >= loop.now / 2
+    assert all(usage[priority].spent_s for priority in LIMITED)
 
 
 def test_consensus_has_no_limit_and_starves_no_class() -> None:

@@ -20,6 +20,8 @@ an ordinary request that waits for its handler.
 """
 SMALL_SHARE: Final = 0.25
 """Fraction of the budget within which small holders are not evicted."""
+STALL_S: Final = 5.0
+"""While memory is short, a holder counts as stalled after this time without progress."""
 CALL_BYTES: Final = 1 << 10
 """Memory of an unanswered call on a stream, in addition to its request."""
 
@@ -52,7 +54,8 @@ class BufferBudget:
         self.evictions = 0
         self._now = now
         self._holders: OrderedDict[Holder, int] = OrderedDict()
-        self._large: OrderedDict[Holder, None] = OrderedDict()
+        self._large: OrderedDict[Holder, float] = OrderedDict()
+        """The large holders, with the time of their last progress."""
         self._large_bytes = 0
         self._logged_at = -inf
 
@@ -80,9 +83,14 @@ class BufferBudget:
             self._large_bytes -= before
         if size > SMALL_BYTES:
             self._large_bytes += size
-            self._large[holder] = None
+            self._large.setdefault(holder, self._now())
         else:
             self._large.pop(holder, None)
+
+    def stalled_bytes(self) -> int:
+        """Return the memory of the large holders that have stalled, which are evicted first."""
+        since = self._now() - STALL_S
+        return sum([self._holders[holder] for holder, at in self._large.items() if at <= since])
 
     def enforce(self) -> None:
         """Evict holders until the buffered bytes are within the limit."""

@@ -33,7 +33,8 @@ class EtcdServices:
             Calls(self._gateway, requests, limits, services.buffers, services.calls.slices),
             Headers(node),
         )
-        watches, leases = WatchService(calls, headers), LeaseService(calls, headers)
+        watches = WatchService(calls, headers, services.watch_gate)
+        leases = LeaseService(calls, headers)
         self._streams = (watches.streams, leases.streams)
         queues = Queues(calls, self._call)
         members = members or MemberDirectory()

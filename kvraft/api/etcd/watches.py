@@ -3,16 +3,18 @@
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import nullcontext
 from functools import partial
 from itertools import groupby, islice
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from kvraft.api.access.refusals import REASONS
-from kvraft.api.common.buffers import Unanswered
+from kvraft.api.common.buffers import SMALL_BYTES, Unanswered
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError, StatusCode, status_error
 from kvraft.api.common.requests import Unreadable
+from kvraft.api.common.response_gate import ResponseGate
 from kvraft.api.etcd.errors import NO_USER_NAME, translate
 from kvraft.api.etcd.gateway import requires_leader
 from kvraft.api.etcd.headers import Headers
@@ -43,6 +45,7 @@ events, exceeds this limit.
 HEADER_BYTES: Final = 100
 """Upper bound on the size of a response without its events."""
 _REVISION: Final = attrgetter("revision")
+_AT_ONCE: Final = nullcontext()
 
 
 class _Watch(NamedTuple):
@@ -65,7 +68,7 @@ class WatchStream:
         self._calls = calls = service.calls
         self._gateway, self._headers = calls.gateway, service.headers
         self._scheduler, self._encoding_large = calls.gateway.scheduler, service.encoding_large
-        self._context = context
+        self._context, self._gate = context, service.gate
         self._watches: dict[int, _Watch] = {}
         self._next_id = 0
         self._compacted: deque[int] = deque(maxlen=COMPACTED_IDS)
@@ -186,14 +189,14 @@ class WatchStream:
         revision = self._gateway.revision
         await self._respond(NO_WATCH, revision, created=True, canceled=True, cancel_reason=why)
 
-    async def _cancel(self, watch_id: int, why: str = "") -> None:
+    async def _cancel(self, watch_id: int) -> None:
         if (watch := self._watches.pop(watch_id, None)) is not None:
             watch.watcher.close()
         elif watch_id in self._compacted:
             self._compacted.remove(watch_id)
         else:
             return
-        await self._respond(watch_id, self._gateway.revision, canceled=True, cancel_reason=why)
+        await self._respond(watch_id, self._gateway.revision, canceled=True)
 
     async def _request_progress(self) -> None:
         """Mark a progress notification as due. First wait briefly for this node to apply the writes
@@ -269,12 +272,12 @@ class WatchStream:
             await self._report_compacted(watch_id)
         elif error.reason not in REASONS:
             raise error
-        elif kind == "none":
-            # Authentication was enabled. After this code, a client logs in and resumes its watches.
-            raise status_error(NO_USER_NAME._replace(code=StatusCode.UNAVAILABLE), error.reason)
         else:
+            # clientv3 hides the reason for which a running watch is cancelled. After this code, it
+            # logs in again, resumes its watches, and reports those that the node then refuses.
             error.more = {"credential": kind}
-            await self._cancel(watch_id, _cancel_reason(error))
+            status = NO_USER_NAME if kind == "none" else translate(error)
+            raise status_error(status._replace(code=StatusCode.UNAVAILABLE), error.reason)
 
     async def _send_events(
         self, watch_id: int, watch: _Watch, message: Message, *, are_new: bool
@@ -286,9 +289,13 @@ class WatchStream:
         else:
             groups = [(message.revision, deque(message.changes))]
         message.changes.clear()  # each event is freed as soon as it has been sent
-        for revision, changes in groups:
-            if watch_id in self._watches:  # a revision that is too large cancels the watch
-                await self._send_revisions(watch_id, watch, revision, changes, message.rest)
+        size = message.size if message.rest is None else self._calls.limits.largest_etcd_response()
+        if watch.creation.fragment:
+            size = min(size, self._calls.limits.reply_bytes)
+        async with self._gate.turn(size) if size > SMALL_BYTES else _AT_ONCE:
+            for revision, changes in groups:
+                if watch_id in self._watches:  # a revision that is too large ends the watch
+                    await self._send_revisions(watch_id, watch, revision, changes, message.rest)
 
     async def _send_revisions(
         self,
@@ -305,8 +312,11 @@ class WatchStream:
         room = limits.reply_bytes if watch.creation.fragment else largest
         events = await encode(changes, room - HEADER_BYTES, previous=previous)
         if changes and not watch.creation.fragment:
+            # Compaction is the only end of a running watch that clientv3 reports to the program.
             why = f"kvraft: the events of revision {changes[0].revision} exceed {room} bytes"
-            await self._cancel(watch_id, f"{why}; watch with the option fragment")
+            self._watches.pop(watch_id).watcher.end(Reason.COMPACTED, why)
+            advice = f"{why}; watch with the option fragment"
+            await self._report_compacted(watch_id, changes[0].revision + 1, advice)
             return
         while changes:
             # A revision of any size must fit into the budget, or its watch would never get past it.
@@ -354,10 +364,11 @@ class WatchStream:
                         raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text) from None
         return bytes(events)
 
-    async def _report_compacted(self, watch_id: int) -> None:
+    async def _report_compacted(self, watch_id: int, least: int = 0, why: str = "") -> None:
+        """End a watch, and name the oldest revision, at least `least`, at which it can start."""
         self._compacted.append(watch_id)
-        oldest = self._gateway.oldest_etcd_watch
-        await self._respond(watch_id, 0, canceled=True, compact_revision=oldest)
+        oldest = max(self._gateway.oldest_etcd_watch, least)
+        await self._respond(watch_id, 0, canceled=True, compact_revision=oldest, cancel_reason=why)
 
     async def _respond(
         self, watch_id: int, revision: int, events: bytes = b"", **fields: Any
@@ -382,8 +393,8 @@ def _cancel_reason(error: CallError) -> str:
 
 
 class WatchService:
-    def __init__(self, calls: Calls, headers: Headers) -> None:
-        self.calls, self.headers = calls, headers
+    def __init__(self, calls: Calls, headers: Headers, gate: ResponseGate) -> None:
+        self.calls, self.headers, self.gate = calls, headers, gate
         self.streams = OpenStreams()
         self.encoding_large = asyncio.Lock()
         """Streams encode large revisions one at a time, because each needs its own copy."""

@@ -27,10 +27,13 @@ class CallCounter:
         """The number of calls that count towards the limit."""
         return max(self.count - self._strangers.used, 0)
 
-    def admit(self, request: object) -> None:
-        """Count a call. Raises CallError if the call must be rejected, but counts it even then."""
+    def admit(self, request: object, beyond: int = 0) -> None:
+        """Count a call, which may exceed the limit by `beyond` calls.
+
+        Raises CallError if the call must be rejected, but counts it even then.
+        """
         self.count += 1
-        if self.count > self._limit and self.of_users > self._limit:
+        if self.count > self._limit and self.of_users > self._limit + beyond:
             text = f"more than {self._limit} {self._kind} are in progress on this node"
             raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=self._limit)
         if isinstance(request, Unreadable):

@@ -8,10 +8,12 @@ import asyncio
 from math import inf
 from typing import Final
 
+from kvraft.api.common.buffers import SMALL_BYTES
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import invalid, require
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import least, page_limit
+from kvraft.api.common.response_gate import ResponseGate
 from kvraft.api.execution.calls import Calls, Send
 from kvraft.api.native.key_sets import KeySet
 from kvraft.api.native.keys import fill_entry, span_of
@@ -93,8 +95,8 @@ def _fill_event(
 
 
 class WatchService:
-    def __init__(self, calls: Calls) -> None:
-        self.calls, self._gateway = calls, calls.gateway
+    def __init__(self, calls: Calls, gate: ResponseGate) -> None:
+        self.calls, self._gateway, self._gate = calls, calls.gateway, gate
 
     async def Watch(
         self, request: watch_pb2.WatchRequest, context: RequestContext, send: Send[bytes]
@@ -110,7 +112,10 @@ class WatchService:
                 if watcher.is_behind:  # thousands of streams can open at once, each with a task
                     await self._gateway.scheduler.turn(Priority.BULK)
                 message = watcher.take()
-                if message is not None:
+                if message is not None and message.size > SMALL_BYTES:
+                    async with self._gate.turn(message.size):
+                        await send(self._response(message, previous=spec.previous))
+                elif message is not None:
                     await send(self._response(message, previous=spec.previous))
                 elif watcher.ended is not None:
                     raise self._gateway.watch_error(watcher.ended)

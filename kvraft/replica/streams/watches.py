@@ -7,6 +7,7 @@ from enum import Enum
 from itertools import islice, takewhile
 from math import ceil, inf
 from typing import NamedTuple, Protocol
+from weakref import WeakSet
 
 from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.core.format.commands import Outcome, Reason
@@ -19,6 +20,7 @@ from kvraft.replica.limits import LEAST_WATCHES, WATCH_BYTES, ReplicaLimits
 from kvraft.replica.outcomes import Deadlines, RequestFailure
 from kvraft.replica.streams.range_index import RangeIndex
 from kvraft.replica.streams.watch_pages import Page, Pages
+from kvraft.scheduling.reserve import Reserve
 from kvraft.scheduling.scheduler import Job, Priority, Scheduler
 
 # -- Topics: watches of the same keys share one buffer of events
@@ -158,6 +160,31 @@ class LargeChunk(Chunk):
             yield Change(revision, next(events), user, unix_ms)
 
 
+class OversizedChunk(Chunk):
+    """The events of a revision that fits neither into a buffer nor into the history.
+
+    As with a `LargeChunk`, the buffers do not count these events, and the node drops them only when
+    the store needs their memory.
+    """
+
+    __slots__ = ("__weakref__", "_origin", "events", "held_bytes")
+
+    def __init__(self, revision: Revision, chunk: Chunk) -> None:
+        self.revision, self.changes, self.size = revision.revision, [], EVENT_OVERHEAD_BYTES
+        self._origin, self.held_bytes = (revision.user, revision.unix_ms), chunk.size
+        self.events = [change.event for change in chunk.changes]
+
+    @property
+    def count(self) -> int:
+        return len(self.events)
+
+    def starting_at(self, first: int) -> Iterator[Change]:
+        for number in range(first, len(self.events)):
+            if not self.events:
+                raise EventsDroppedError
+            yield Change(self.revision, self.events[number], *self._origin)
+
+
 class Topic:
     """A group of watches with the same keys and filters, and their shared buffer of events."""
 
@@ -199,7 +226,7 @@ class Topic:
 
     def add(self, chunk: Chunk) -> None:
         self._chunks.append(chunk)
-        if chunk.__class__ is LargeChunk:
+        if not chunk.changes:
             self._large_end = self.end
         self.size_bytes += chunk.size
         self.unread = len(self.readers)
@@ -315,6 +342,8 @@ class Message(NamedTuple):
     """The further events of a large revision, for a watch with `whole_revisions`. `changes` then
     has only that revision's first events. The iterator can raise `EventsDroppedError`.
     """
+    size: int = 0
+    """The size of `changes` in bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -338,7 +367,9 @@ class Watcher:
         "_on_news",
         "_part",
         "_rest",
+        "_size",
         "_waiting",
+        "connection",
         "deadline",
         "ended",
         "is_due",
@@ -379,6 +410,8 @@ class Watcher:
         self.ended: WatchEnd | None = None
         self._part = 0  # number of events already sent from a revision that is split up
         self._rest: Iterator[Change] | None = None  # for the message that is being packed
+        self._size = 0  # of the message that is being packed
+        self.connection = ""
         self._greeted = False  # whether the watch's initial, empty message has been sent
         self._mark = False  # whether the next message is a progress notification
         self._waiting = False  # whether the stream's handler is waiting for new events
@@ -423,8 +456,7 @@ class Watcher:
         chunks = self.topic.chunks_from(self.next_chunk)
         changes, _ = self._pack(takewhile(lambda chunk: chunk.revision <= revision, chunks))
         self._skip_sent()
-        rest, self._rest = self._rest, None
-        return Message(changes, self.position, is_mark=False, rest=rest) if changes else None
+        return self._packed(changes, is_mark=False) if changes else None
 
     def wait_if_idle(self) -> bool:
         """Return whether `take` would return None. If so, `on_news` is called as after `take`."""
@@ -474,8 +506,11 @@ class Watcher:
     def _message(self, changes: list[Change]) -> Message:
         is_mark, self._mark = self._mark, False
         self.sent_revision, self.sent_at = self.position, self._hub.now()
+        return self._packed(changes, is_mark=is_mark)
+
+    def _packed(self, changes: list[Change], *, is_mark: bool) -> Message:
         rest, self._rest = self._rest, None
-        return Message(changes, self.position, is_mark, rest)
+        return Message(changes, self.position, is_mark, rest, self._size if changes else 0)
 
     def _from_buffer(self) -> list[Change]:
         changes, is_all = self._pack(self.topic.chunks_from(self.next_chunk))
@@ -560,11 +595,13 @@ class Watcher:
                 picked, size = part, limit  # nothing may follow in this message
             else:
                 picked += chunk.changes
+                self._size = size
             self.position = chunk.revision
         return picked, True
 
     def _next_part(self, chunk: Chunk, limit: int) -> list[Change]:
         if self.topic.spec.whole_revisions:
+            self._size = chunk.size
             if chunk.changes:
                 return list(chunk.changes)
             self._rest = chunk.starting_at(0)
@@ -576,6 +613,7 @@ class Watcher:
             if part and size > limit:
                 break
             part.append(change)
+            self._size = size
         self._part = (self._part + len(part)) % chunk.count
         return part
 
@@ -679,6 +717,8 @@ class WatchHub:
         self.weight = 0
         """The total weight of the open watches, which `limit` bounds."""
         self._fitting = limits.watches
+        self._reserve = Reserve()
+        self._oversized: WeakSet[OversizedChunk] = WeakSet()
         self._alarm = alarm
         self._scheduler = scheduler = alarm.scheduler
         self._topics = Topics()
@@ -727,6 +767,11 @@ class WatchHub:
         """The total weight up to which new watches are admitted."""
         return min(self.limits.watches, self._fitting)
 
+    @property
+    def oversized_bytes(self) -> int:
+        """The memory of the oversized revisions that some watch has yet to send."""
+        return sum([chunk.held_bytes for chunk in self._oversized])
+
     def lag(self) -> int:
         """Return the number of revisions by which the slowest watch lags behind the store."""
         newest = self.past().revision
@@ -764,6 +809,8 @@ class WatchHub:
         watcher = Watcher(self, topic, position, progress_s, on_news)
         self._watchers[watcher] = self._behind[watcher] = None
         self.weight += spec.weight()
+        watcher.connection = self._scheduler.origin.connection
+        self._reserve.add(watcher.connection, 1)
         if position >= past.revision:
             self.on_caught_up(watcher)
         if spec.needs_leader:
@@ -826,6 +873,8 @@ class WatchHub:
         """Make the watches that have yet to send a large revision continue from the history."""
         for topic in [each for each in self._topics.buffering if each.has_large]:
             self._topics.shrink(topic, 0)
+        while self._oversized:
+            self._oversized.pop().events.clear()
 
     def tick(self, now: float, *, is_led: bool) -> None:
         """Send pending events and progress notifications. `is_led` is True if a leader is known."""
@@ -901,6 +950,7 @@ class WatchHub:
         topic = watcher.topic
         del self._watchers[watcher]
         self.weight -= topic.spec.weight()
+        self._reserve.add(watcher.connection, -1)
         for group in (self._behind, self._needing_leader, self._wanting_progress, topic.readers):
             group.pop(watcher, None)
         self._revoked.pop(watcher, None)
@@ -935,7 +985,8 @@ class WatchHub:
         if self._stopped is not None:
             return RequestFailure(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
         limit = self.limit
-        if self.weight + spec.weight() > limit:
+        beyond = self._reserve.beyond(limit, self._scheduler.origin.connection)
+        if self.weight + spec.weight() > limit + beyond:
             text = (
                 f"too many watches are open on this node (limit {limit}); use another node, "
                 "or give this node more memory"
@@ -985,6 +1036,11 @@ class WatchHub:
             if not topic.readers:  # they have fallen behind since the events were matched
                 continue
             chunk = Chunk(revision.revision, changes, previous=topic.spec.previous)
+            if (
+                chunk.size > self.limits.watch_buffer_bytes
+                and chunk.revision <= self.past().compacted_revision
+            ):
+                self._oversized.add(chunk := OversizedChunk(revision, chunk))
             self._topics.buffer(topic, chunk)
             self._news[topic] = None
             self._bound(topic)

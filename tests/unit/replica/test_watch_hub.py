@@ -14,6 +14,7 @@ from kvraft.replica.access.credentials import Permit
 from kvraft.replica.limits import LEAST_WATCHES, WATCH_BYTES, ReplicaLimits
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.streams.watches import AT_ONCE, Kind, Message, WatchEnd, WatchSpec
+from kvraft.scheduling.scheduler import Origin
 
 
 @pytest.fixture
@@ -554,3 +555,34 @@ def test_watches_get_only_the_memory_that_the_store_does_not_need(rig) -> None:
     assert replica.watches.limit == LEAST_WATCHES
     replica.fit_watches(allowed * 100)
     assert replica.watches.limit == ReplicaLimits().watches
+
+
+@pytest.mark.parametrize("is_memory_short", [False, True])
+def test_a_watch_gets_a_revision_that_neither_buffer_nor_history_holds(is_memory_short) -> None:
+    harness = WatchHubHarness(replace(SMALL, watch_buffer_bytes=900, watch_total_bytes=1_000))
+    watcher, names = harness.open(), [b"%d" % number for number in range(9)]
+    drain(watcher)
+    harness.past.compacted_revision = 2
+    harness.write(*map(delete, names))
+    harness.write(put(b"next"))
+    harness.settle()
+    assert harness.hub.oversized_bytes > 1_000
+
+    if is_memory_short:
+        harness.hub.drop_large_revisions()
+        assert (drain(watcher), watcher.ended.reason) == ([], Reason.COMPACTED)
+    else:
+        assert keys(drain(watcher)) == [*names, b"next"]
+    assert harness.hub.oversized_bytes == 0
+
+
+def test_a_connection_that_leaks_watches_leaves_a_reserve_to_the_others() -> None:
+    harness = WatchHubHarness(replace(SMALL, watches=512))
+
+    def admitted(connection: str, count: int) -> int:
+        harness.scheduler.origin = Origin(connection)
+        opened = [harness.hub.open(ALL, None, None, Mock()) for _ in range(count)]
+        return sum(not isinstance(each, RequestFailure) for each in opened)
+
+    assert admitted("leaking", 600) == 512
+    assert [admitted(str(number), 3) for number in range(17)] == [2] * 16 + [0]

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, cast
 
 from kvraft import platforms
+from kvraft.api.common.buffers import STALL_S
 from kvraft.frontends.grpc.nghttp2.calls import Client, Router, is_grpc, timeout_of
 from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Headers
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
@@ -55,10 +56,6 @@ CLOSE_S: Final = 5e-5
 """Estimate of the time to stop a call of a closed connection, including the end of its task."""
 ROUND_TRIP_S: Final = 0.25
 """Time that a client gets to react to a GOAWAY frame."""
-STALL_S: Final = 5.0
-"""While half of the memory budget is in use, a response counts as stalled only after this time.
-Otherwise the responses of a client that is merely slow would evict each other.
-"""
 RETIRE_S: Final = 5.0
 """Time that calls get to finish on a connection that has to be replaced."""
 _LEAVING: Final = b"shutdown"
@@ -434,7 +431,7 @@ class Connection(asyncio.BufferedProtocol):
             self._refuse_new_streams()
         elif data == _PROBE and self.budget.used < self.budget.limit // 2:
             self._note_stalled()
-        elif data == _PROBE:
+        elif data == _PROBE:  # the responses of a client that is merely slow must not pile up
             self._after(STALL_S, self._note_stalled)
 
     def on_finished(self) -> None:

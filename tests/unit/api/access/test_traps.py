@@ -348,9 +348,8 @@ async def test_an_etcd_watch_that_lost_its_right_gets_no_further_event(frontend)
         stream = await closed.stream(frontend, ETCD_WATCH, request, {"token": token("reader")})
         assert (await next_of(stream)).response.created
         await closed.apply(NO_READING, Put(b"app/k", b"1"))
-        ended = (await next_of(stream)).response
-        assert (ended.canceled, [*ended.events]) == (True, [])
-        assert "permission denied" in ended.cancel_reason
+        ended = await next_of(stream)
+        assert (ended.code, ended.text) == ("UNAVAILABLE", "etcdserver: permission denied")
         stream.cancel()
 
 

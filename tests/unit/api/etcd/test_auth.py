@@ -388,24 +388,19 @@ async def test_a_watch_without_the_right_is_refused_in_the_words_of_go(store, us
         assert refusal.cancel_reason == f"rpc error: code = {reason}"
 
 
-async def test_a_revocation_cancels_only_the_watches_that_have_lost_their_right(store):
+async def test_a_revocation_fails_the_stream_and_only_permitted_watches_resume(store):
     root, ann, _ = await store.close()
     stream = store.watch(ann)
-    lost, kept = [(await create(stream, key)).watch_id for key in (b"b", b"c")]
+    for key in b"b", b"c":
+        await create(stream, key)
 
     await store.do("auth/role/revoke", root, role="shop", **keys("b", "c"))
-    for key in "bc":
-        await store.do("kv/put", root, key=b64(key))
-    # A watch that loses its right drops its undelivered events, so read them before the deletion.
-    responses = [await stream.read() for _ in range(2)]
-    await store.do("auth/user/delete", root, name="ann")
-    responses.append(await stream.read())
+    assert await failure(stream.read()) == ("UNAVAILABLE", DENIED[1])
 
-    assert [(it.watch_id, len(it.events), it.cancel_reason[-10:]) for it in responses] == [
-        (lost, 0, DENIED[1][-10:]),
-        (kept, 1, ""),
-        (kept, 0, BAD_TOKEN[1][-10:]),
-    ]
+    stream = store.watch(ann)
+    assert [(await create(stream, key)).canceled for key in (b"b", b"c")] == [True, False]
+    await store.do("auth/user/changepw", root, name="ann", password="another-password")
+    assert await failure(stream.read()) == ("UNAVAILABLE", BAD_TOKEN[1])
 
 
 async def test_enabling_makes_a_watching_client_log_in_and_resume(store):

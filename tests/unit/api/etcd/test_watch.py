@@ -209,7 +209,7 @@ async def test_a_watch_starts_at_the_compacted_revision_but_not_below(etcd):
 
 
 async def test_a_watch_ends_alone_if_its_events_leave_the_history(etcd):
-    limit_hub(etcd, watch_buffer_bytes=1)
+    limit_hub(etcd, watch_total_bytes=1)
     machine, stream = etcd.node.machine, Stream(etcd)
     machine.limits = replace(machine.limits, history_bytes=1_000)
     await stream.create(key=b"a", start_revision=1)
@@ -313,13 +313,26 @@ async def test_a_large_revision_is_split_only_on_request(etcd, is_past):
 
 
 @pytest.mark.parametrize("limits", [ServiceLimits(etcd_response_bytes=200_000)])
-async def test_a_revision_above_the_response_limit_cancels_the_watch(etcd):
+async def test_a_revision_above_the_response_limit_counts_as_compacted(etcd):
     stream = Stream(etcd)
     await stream.create(**ALL)
     await put(etcd, b"a", b"b", value=bytes(150_000))
     response = await stream.read()
     assert (response.canceled, response.events, len(etcd.node.watches)) == (True, [], 0)
+    assert response.compact_revision == 3
     assert "revision 2 exceed 200000 bytes; watch with the option frag" in response.cancel_reason
+
+
+@pytest.mark.parametrize("limits", [ServiceLimits(buffer_bytes=2 << 20)])
+async def test_a_large_put_reaches_more_streams_than_the_budget_has_room_for(etcd):
+    streams = [Stream(etcd) for _ in range(30)]
+    for stream in streams:
+        await stream.create(**ALL)
+    reading = asyncio.gather(*(stream.read() for stream in streams))
+    await put(etcd, b"a", value=bytes(200_000))
+
+    assert [len(response.events) for response in await reading] == [1] * 30
+    assert etcd.services.buffers.evictions == 0
 
 
 async def test_an_event_is_encoded_once_for_all_watches(etcd, monkeypatch):

@@ -1,0 +1,85 @@
+"""Makes watch streams take turns with their large responses.
+
+One large put wakes every stream that watches the key, and each stream needs its own copy of the
+event. If all copies were made at once, the memory budget would evict clients that are reading.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from typing import Final
+
+from kvraft.api.common.buffers import BufferBudget
+from kvraft.scheduling.scheduler import Job, Priority, Scheduler
+
+GATE_SHARE: Final = 8
+"""The admitted responses together take at most 1/8 of the memory budget. One always fits."""
+REVIEW_S: Final = 0.25
+"""Interval at which the admitted responses are reviewed while others wait."""
+SLOW_REVIEWS: Final = 120
+"""A response that is still unread after this many reviews (30 s) no longer holds up the others."""
+
+
+@dataclass(slots=True, eq=False)
+class _Turn:
+    size: int
+    reviews: int = 0
+    admitted: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class ResponseGate:
+    """Admits responses in their order of arrival."""
+
+    def __init__(self, budget: BufferBudget, scheduler: Scheduler) -> None:
+        self._budget = budget
+        self._waiting: OrderedDict[_Turn, None] = OrderedDict()
+        self._admitted: set[_Turn] = set()
+        self._admitted_bytes = 0
+        self._reviewing = Job(scheduler, Priority.BULK, self._review)
+
+    @asynccontextmanager
+    async def turn(self, size: int) -> AsyncIterator[None]:
+        """Wait for room for a response of `size` bytes. The body builds and sends the response."""
+        turn = _Turn(size)
+        self._waiting[turn] = None
+        try:
+            self._admit()
+            await turn.admitted.wait()
+            yield
+        finally:
+            self._waiting.pop(turn, None)
+            self._release(turn)
+            self._admit()
+
+    def _admit(self) -> None:
+        room = self._budget.limit // GATE_SHARE
+        while self._waiting:
+            turn = next(iter(self._waiting))
+            if self._admitted and self._admitted_bytes + turn.size > room:
+                self._reviewing.wake_in(REVIEW_S)
+                return
+            del self._waiting[turn]
+            self._admitted.add(turn)
+            self._admitted_bytes += turn.size
+            turn.admitted.set()
+
+    def _release(self, turn: _Turn) -> None:
+        if turn in self._admitted:
+            self._admitted.remove(turn)
+            self._admitted_bytes -= turn.size
+
+    def _review(self) -> bool:
+        """Stop waiting for slow clients, unless further responses would evict one that is reading.
+
+        The budget still counts their responses, and evicts the stalled ones when it needs room.
+        """
+        budget = self._budget
+        has_room = budget.used - budget.stalled_bytes() <= budget.limit // 2
+        for turn in list(self._admitted):
+            if turn.reviews >= (1 if has_room else SLOW_REVIEWS):
+                self._release(turn)
+            turn.reviews += 1
+        self._admit()
+        return False
