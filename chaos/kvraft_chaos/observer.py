@@ -28,6 +28,8 @@ from kvraft_client.replies import failure_from
 # a history must record which node sent each response.
 
 
+DEFRAGMENT = "/etcdserverpb.Maintenance/Defragment"
+"""The method that makes a node write a snapshot. Its request is empty."""
 CHANNEL_OPTIONS = (
     ("grpc.use_local_subchannel_pool", 1),  # give each client its own connection
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -271,7 +273,15 @@ class ObservedCluster(Target):
         return self._in_background(endpoints, lambda client: client.transfer_leadership(to))
 
     def snapshot(self, name: str) -> Callable[[], None]:
-        return self._in_background(self.grpc_endpoint(name), _save)
+        endpoint = self.grpc_endpoint(name)
+
+        def ask(client: Client) -> None:
+            with self.access.channel(endpoint, CHANNEL_OPTIONS) as channel, suppress(grpc.RpcError):
+                defragment: Any = channel.unary_unary(DEFRAGMENT)
+                defragment(b"", timeout=ASKING_SECONDS, metadata=self.access.metadata)
+            _save(client)  # releases before 0.6 take a snapshot for a backup instead
+
+        return self._in_background(endpoint, ask)
 
     def _in_background(
         self, endpoints: str, call: Callable[[Client], object]

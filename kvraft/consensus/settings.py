@@ -105,6 +105,8 @@ class Timing:
     """Interval between the 64 KiB reads that verify file checksums; 1 GiB takes half an hour."""
     scrub_pause_ms: int = 10_000
     """Delay before each background pass that verifies the checksums of all files."""
+    scrub_idle_ms: int = 3_600_000
+    """Delay before the next pass if the node has written nothing since its last pass began."""
     repair_pause_ms: int = 30_000
     """Delay before repairing a file that was damaged again, because the disk may be broken."""
     event_repeat_ms: int = 10_000

@@ -1,12 +1,14 @@
 """A point-in-time view of the state, and its encoding as a snapshot in small blocks."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from functools import partial
 from hashlib import blake2b
-from itertools import chain
+from itertools import accumulate, chain, compress
+from operator import add
 from struct import Struct
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from kvraft.core.access_snapshot import (
     ACCESS_HEAD,
@@ -28,10 +30,10 @@ from kvraft.core.format.commands import (
     Member,
 )
 from kvraft.core.format.layouts import I64, TEXT_8, U8, U32, sized
-from kvraft.core.format.limits import SNAPSHOT_BLOCK_BYTES, ApplyLimits
+from kvraft.core.format.limits import SNAPSHOT_BLOCK_BYTES, TABLE_CHUNK_RECORDS, ApplyLimits
 from kvraft.core.format.versions import FIRST_VERSION
 from kvraft.core.tables.deduplication import split_sequence
-from kvraft.core.tables.history import NO_FLOOR, Origin
+from kvraft.core.tables.history import NO_FLOOR, Chunk, Origin
 from kvraft.core.tables.keyspace import K, Table, TableView, V
 from kvraft.core.tables.locks import encode_ended, encode_lock_request
 from kvraft.core.tables.state import State
@@ -241,6 +243,7 @@ class FrozenState:
         self._keys_have_users = deduplication.outcomes.has_users
         self._events, self._floor = history.freeze(), history.floor
         self._releases: list[Callable[[], None]] = [partial(history.release, self._events)]
+        self._views: list[TableView[Any, Any]] = []
         self._leases = self._freeze(state.leases.table)
         self._keys = self._freeze(state.keyspace)
         self._sessions = self._freeze(deduplication.sessions.table)
@@ -259,18 +262,36 @@ class FrozenState:
     def _freeze(self, table: Table[K, V]) -> TableView[K, V]:
         view = table.freeze()
         self._releases.append(partial(table.release, view))
+        self._views.append(view)
         return view
 
-    def blocks(self) -> Iterator[bytes]:
+    @property
+    def held_bytes(self) -> int:
+        """Estimated memory of the old records that the tables keep for this view."""
+        return sum([view.held_bytes for view in self._views])
+
+    def sizes(self) -> Iterator[int]:
+        """Yield numbers that add up to the size of all `blocks`, without reading the keys."""
+        yield SECTION_HEADER.size + I64.size + len(self._keys) * KEY.size + self.state_bytes
+        yield from map(len, self._pieces(keys=()))
+
+    def blocks(self, *, drain: bool = False) -> Iterator[bytes]:
         """Yield the encoded state in small blocks that take about 1 ms of work each.
 
         Log entries may be applied between blocks. A block can be empty, because keys created after
         the snapshot began are skipped. An empty block does not mark the end.
+
+        With `drain`, the view holds less memory, but cannot be read again.
         """
-        for piece in chain(
+        for piece in self._pieces(self._key_pieces(drain=drain)):
+            for start in range(0, len(piece) or 1, SNAPSHOT_BLOCK_BYTES):
+                yield piece[start : start + SNAPSHOT_BLOCK_BYTES]
+
+    def _pieces(self, keys: Iterable[bytes]) -> Iterator[bytes]:
+        return chain(
             self._heads(),
             self._lease_pieces(),
-            self._key_pieces(),
+            keys,
             self._session_pieces(),
             self._outcome_pieces(),
             self._invariant_pieces(),
@@ -280,9 +301,7 @@ class FrozenState:
             self._access_pieces(),
             self._life_cycle_pieces(),
             (section(Section.END, b""),),
-        ):
-            for start in range(0, len(piece) or 1, SNAPSHOT_BLOCK_BYTES):
-                yield piece[start : start + SNAPSHOT_BLOCK_BYTES]
+        )
 
     def release(self) -> None:
         """Release the view, which must not be read afterwards."""
@@ -302,21 +321,16 @@ class FrozenState:
                 ]
             )
 
-    def _key_pieces(self) -> Iterator[bytes]:
+    def _key_pieces(self, *, drain: bool = False) -> Iterator[bytes]:
         yield section(Section.KEYS, I64.pack(len(self._keys)))
-        pack = KEY.pack
-        for chunk in self._keys.chunks():
-            parts: list[bytes] = []
-            size = 0
-            for key, (value, created, modified, version, lease_id) in chunk:
-                head = pack(len(key), len(value), created, modified, version, lease_id)
-                parts += (head, key, value)
-                size += len(key) + len(value)
-                if size >= SNAPSHOT_BLOCK_BYTES:
-                    yield b"".join(parts)
-                    parts.clear()
-                    size = 0
-            yield b"".join(parts)
+        for keys, records in self._keys.drain() if drain else self._keys.columns():
+            if not keys:
+                yield b""
+                continue
+            values, *numbers = zip(*records, strict=True)
+            key_sizes, sizes = list(map(len, keys)), list(map(len, values))
+            heads = list(map(KEY.pack, key_sizes, sizes, *numbers))
+            yield from _rows(key_sizes, sizes, heads, keys, values)
 
     def _session_pieces(self) -> Iterator[bytes]:
         yield section(Section.SESSIONS, U32.pack(len(self._sessions)))
@@ -348,29 +362,24 @@ class FrozenState:
 
     def _history_pieces(self) -> Iterator[bytes]:
         yield _history_head(len(self._events), self._floor, has_origins=self._has_origins)
-        pack, pack_before = EVENT.pack, BEFORE.pack
-        encode_origin = _encode_origin if self._has_origins else lambda _: b""
         for chunk, offsets in self._events.pieces():
-            parts: list[bytes] = []
-            size = 0
-            origins = chunk.encoded_origins(offsets, encode_origin)
-            for (revision, time_ms, cause, key, before), origin in zip(
-                chunk.replaced(offsets), origins, strict=True
-            ):
-                if before is None:
-                    event = origin + pack(revision, time_ms, cause, len(key), ABSENT) + key
-                else:
-                    value, created, modified, version, lease_id = before
-                    head = pack(revision, time_ms, cause, len(key), len(value))
-                    numbers = pack_before(created, modified, version, lease_id)
-                    event = b"".join((origin, head, numbers, key, value))
-                parts.append(event)
-                size += len(event)
-                if size >= SNAPSHOT_BLOCK_BYTES:
-                    yield b"".join(parts)
-                    parts.clear()
-                    size = 0
-            yield b"".join(parts)
+            for first in range(0, len(offsets), TABLE_CHUNK_RECORDS):
+                yield from self._event_rows(chunk, offsets[first : first + TABLE_CHUNK_RECORDS])
+
+    def _event_rows(self, chunk: Chunk, offsets: range) -> Iterator[bytes]:
+        part, count = slice(offsets.start, offsets.stop), len(offsets)
+        keys, befores = chunk.keys[part], chunk.befores[part]
+        key_sizes, sizes = list(map(len, keys)), [ABSENT] * count
+        numbers, values = [b""] * count, [b""] * count
+        for at, before in zip(compress(range(count), befores), filter(None, befores), strict=True):
+            value, created, modified, version, lease_id = before
+            values[at], sizes[at] = value, len(value)
+            numbers[at] = BEFORE.pack(created, modified, version, lease_id)
+        fields = chunk.revisions[part], chunk.times[part], chunk.causes[part]
+        columns = [list(map(EVENT.pack, *fields, key_sizes, sizes)), numbers, keys, values]
+        if self._has_origins:
+            columns.insert(0, list(chunk.encoded_origins(offsets, _encode_origin)))
+        return _rows(key_sizes, sizes, *columns)
 
     def _lock_request_pieces(self) -> Iterator[bytes]:
         yield section(Section.PLACES, I64.pack(len(self._lock_requests)))
@@ -425,6 +434,22 @@ def state_hash(state: FrozenState) -> Iterator[str | None]:
         digest.update(block)
         yield None
     yield digest.hexdigest()
+
+
+def _rows(key_sizes: list[int], sizes: list[int], *columns: Sequence[bytes]) -> Iterator[bytes]:
+    """Join columns row by row, into pieces with about a block of keys and values.
+
+    Keys and events are encoded column by column, because the loops then run in C.
+    """
+    width = len(columns)
+    parts = [b""] * (width * len(sizes))
+    for number, column in enumerate(columns):
+        parts[number::width] = column
+    first, starts = 0, list(accumulate(map(add, key_sizes, sizes), initial=0))
+    while first < len(sizes):
+        end = bisect_left(starts, starts[first] + SNAPSHOT_BLOCK_BYTES, first + 1)
+        yield b"".join(parts[first * width : end * width])
+        first = end
 
 
 def _optional(

@@ -932,6 +932,11 @@ class StateMachine:
         assert self._keyspace is self._keys.keyspace, "a large command is in progress"
         return FrozenState(self._state())
 
+    def freeze_for_backup(self) -> FrozenState:
+        """Like `freeze`, but leave out the history, which holds deleted and overwritten values."""
+        assert self._keyspace is self._keys.keyspace, "a large command is in progress"
+        return FrozenState(self._state().without_history())
+
     def successor(self, *, index: int, leap: int) -> Self:
         """Return the machine of a cluster that is restored from this one. Do not reuse `self`."""
         return type(self)(self._state().successor(index=index, leap=leap))

@@ -505,7 +505,7 @@ def _follows(lock: Lock, record: LockRequest, number: int) -> bool:
 # sorted tables, consistent links between keys and leases, and no revisions from the future.
 
 
-__all__ = ["FrozenState", "Section", "StateLoader", "restored", "revision_of", "state_hash"]
+__all__ = ["FrozenState", "Section", "StateLoader", "restored", "state_hash"]
 
 _OTHER_VERSIONS = {
     Section.CLUSTER: (CLUSTER_WITH_VERSION, CLUSTER_WITH_NAME),
@@ -582,6 +582,7 @@ class StateLoader:
         yield from self._rows(keys)
         leases.finish()
         keyspace = keys.keyspace
+        keyspace.finish_loading()
         deduplication = yield from self._deduplication(counters)
         invariants = yield from self._invariants()
         history = yield from self._history(LoadedHistory(counters, keys))
@@ -809,14 +810,6 @@ class StateLoader:
 def _check_size(size: int) -> None:
     if not 0 <= size <= ENCODED_VALUE_BYTES:
         raise CodecError(f"corrupt snapshot: an item of {size} bytes is too large")
-
-
-def revision_of(head: bytes) -> int:
-    """Read the revision from the first bytes of an encoded state, or raise CodecError."""
-    reader = Reader(head, "state")
-    if reader.take(len(MAGIC)) != MAGIC or reader.unpack(SECTION_HEADER)[0] != Section.COUNTERS:
-        raise CodecError(f"corrupt snapshot: the data begins with unexpected bytes {head[:32]!r}")
-    return Counters(*reader.unpack(COUNTERS)).revision
 
 
 def restored(machine: StateMachine, *, index: int = 0) -> StateMachine:

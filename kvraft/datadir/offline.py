@@ -161,6 +161,6 @@ def as_backup(stored: StoredState) -> Iterator[SnapshotResponse]:
     encoder = SnapshotEncoder(machine.index, stored.term, b"")
     head = encoder.header()
     yield SnapshotResponse(index=machine.index, revision=machine.revision, chunk=head)
-    for block in machine.freeze().blocks():
+    for block in machine.freeze_for_backup().blocks():
         yield SnapshotResponse(chunk=encoder.feed(block))
     yield SnapshotResponse(chunk=encoder.finish())

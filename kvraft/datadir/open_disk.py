@@ -25,7 +25,7 @@ from kvraft.core.format.access_commands import Mode
 from kvraft.core.format.commands import Bootstrap, Command, decode_entry
 from kvraft.core.format.layouts import CodecError, UnknownCommandError
 from kvraft.core.machine import StateMachine
-from kvraft.core.snapshot import StateLoader, restored, revision_of
+from kvraft.core.snapshot import StateLoader, restored
 from kvraft.formats import etcd_snapshot
 from kvraft.formats.text_file import COMPRESSED
 from kvraft.problems import COPY_ADVICE, INCOMPLETE_BACKUP
@@ -50,8 +50,6 @@ logger = logging.getLogger("kvraft")
 
 RESTORED_INDEX = 2
 """Log index given to a restored snapshot. An empty log already has a placeholder at index 1."""
-HEAD_BYTES = 4096
-"""Number of bytes to read from the start of a snapshot's state to find its revision."""
 ANOTHER_BACKUP = "use another backup"
 UNPACKED_OR_ANOTHER = (
     f"if the file is packed or encrypted, unpack or decrypt it; otherwise {ANOTHER_BACKUP}"
@@ -70,42 +68,6 @@ NAMES_ADVICE = (
 GROWING = "--single (to add members, set --peer-listen and run `kvraft member add`)"
 
 
-class Backup:
-    """Reads the newest snapshot as a backup, and prevents its deletion until it is closed."""
-
-    def __init__(self, store: SnapshotStore) -> None:
-        snapshot = store.pin()
-        if snapshot is None:
-            raise FileNotFoundError("there is no snapshot yet")
-        self._store = store
-        self._snapshot = snapshot
-        self.index = snapshot.index
-        self.revision = revision_of(snapshot.read(0, HEAD_BYTES))
-        self.total_bytes = snapshot.file_bytes
-
-    def read(self, offset: int, size: int) -> bytes:
-        return self._snapshot.read_file(offset, size)
-
-    def close(self) -> None:
-        self._store.unpin(self._snapshot)
-
-
-class IncompleteBackup(Backup):
-    """A backup whose header marks it as incomplete. It must be read from start to end."""
-
-    def __init__(self, store: SnapshotStore) -> None:
-        super().__init__(store)
-        self.total_bytes = dataclasses.replace(self._snapshot, meta=INCOMPLETE).file_bytes
-        self._pieces = filter(None, self._snapshot.with_meta(INCOMPLETE))
-        self._left = b""
-
-    def read(self, offset: int, size: int) -> bytes:
-        del offset
-        left = self._left or next(self._pieces, b"")
-        self._left = left[size:]
-        return left[:size]
-
-
 @dataclass(frozen=True, slots=True)
 class OpenDisk:
     disk: Disk
@@ -119,9 +81,6 @@ class OpenDisk:
     def idle_s(self) -> float:
         """Return the wall-clock seconds since this node last recorded a commit."""
         return time.time() - Path(self.directory.path, "committed").stat().st_mtime
-
-    def open_current(self, *, is_incomplete: bool = False) -> Backup:
-        return (IncompleteBackup if is_incomplete else Backup)(self.snapshots)
 
     def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - a callback
         """Durably save the cluster ID, and whether the node is rejoining after losing its data."""

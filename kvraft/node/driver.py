@@ -139,7 +139,6 @@ class Driver:
         self._snapshot_index = self._snapshot_at = 0
         self._disk, self._writer, self._transport = disk, writer, transport
         self.leave = leave
-        self.open_backup = disk.open_current
         self.memory_limit, self.memory_used = allowed_bytes, resident_bytes
         self.send, self.flush, self.reset = transport.send, transport.flush, transport.reset
         self.dial_at, self.dial_now = transport.dial_at, transport.dial_now

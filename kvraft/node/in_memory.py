@@ -58,7 +58,6 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.replica import Replica
 from kvraft.scheduling.scheduler import Priority, Scheduler
-from kvraft.storage.snapshot_file import SnapshotEncoder
 
 logger = logging.getLogger("kvraft")
 
@@ -76,35 +75,25 @@ CHANGES: Final = Request | Put | Delete | DeleteRange | CompareAndSet | Update |
 
 
 class _Snapshot:
+    """Discards a snapshot, because a store in memory never restarts."""
+
     has_failed = False
 
-    def __init__(self, log: "Log", revision: int) -> None:
-        self.index, self.revision = log.index, revision
-        self._log = log
-        self._encoder = SnapshotEncoder(self.index, log.term, b"")
-        self._data = bytearray(self._encoder.header())
-        self.total_bytes = 0
+    def __init__(self, log: "Log") -> None:
+        self._log, self._index = log, log.index
 
     def write(self, block: bytes) -> None:
-        self._data += self._encoder.feed(block)
+        del block
 
     def backlog_bytes(self) -> int:
         return 0
 
     def commit(self, done: Callable[[], None]) -> None:
-        self._data += self._encoder.finish()
-        self.total_bytes = len(self._data)
-        self._log.newest = self
+        self._log.snapshot_index = self._index
         done()
 
     def abort(self) -> None:
-        """Do nothing: an uncommitted snapshot is simply garbage collected."""
-
-    def read(self, offset: int, size: int) -> bytes:
-        return bytes(self._data[offset : offset + size])
-
-    def close(self) -> None:
-        """Do nothing: there is no file to close."""
+        """Do nothing: no data was kept."""
 
 
 class Log:
@@ -118,7 +107,7 @@ class Log:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self.index = 0
-        self.newest: _Snapshot | None = None
+        self.snapshot_index = 0
         self._proposed: list[tuple[bytes, ProposeDone]] = []
         self._readers: list[BarrierDone] = []
 
@@ -141,8 +130,7 @@ class Log:
         """Do nothing: a store in memory never restarts."""
 
     def status(self) -> ConsensusStatus:
-        at, newest = self.index, self.newest
-        snapshot = 0 if newest is None else newest.index
+        at, snapshot = self.index, self.snapshot_index
         return ConsensusStatus(
             NAME, self.role, self.term, NAME, at, at, at, at, snapshot, (), voters=(NAME,)
         )
@@ -177,7 +165,7 @@ class Log:
         """Return None, because this node has no disk."""
 
     def begin_snapshot(self) -> tuple[int, _Snapshot]:
-        return self.index, _Snapshot(self, self._replica.machine.revision)
+        return self.index, _Snapshot(self)
 
     def send_to_peer(self, *_message: object, bulk: bool = False) -> bool:
         del bulk
@@ -238,12 +226,6 @@ class InMemoryEnvironment:
 
     def counters(self) -> Mapping[str, int]:
         return {}
-
-    def open_backup(self, *, is_incomplete: bool) -> _Snapshot:
-        assert not is_incomplete, "a store in memory has always caught up"
-        if self._log.newest is None:
-            raise FileNotFoundError("there is no snapshot yet")
-        return self._log.newest
 
 
 class MemoryNode(Replica):

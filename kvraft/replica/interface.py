@@ -10,6 +10,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.problems import Problem
 from kvraft.replica.access.serving import Serving
 from kvraft.replica.access.token_warnings import Expiries
+from kvraft.replica.backup_views import BackupView
 from kvraft.replica.cluster.reports import PeerReport
 from kvraft.replica.outcomes import BarrierDone, Done, RequestFailure
 from kvraft.replica.stats.contention import Contention
@@ -55,23 +56,6 @@ class StateHash:
     index: int
     revision: int
     digest: str
-
-
-class BackupReader(Protocol):
-    """An open snapshot file. It stays readable even after a newer snapshot replaces it."""
-
-    index: int
-    revision: int
-    total_bytes: int
-
-    def read(self, offset: int, size: int) -> bytes:
-        """Read up to `size` bytes at `offset`, or raise OSError.
-
-        This method blocks, so call it on a worker thread, one call at a time, and in order.
-        """
-        ...
-
-    def close(self) -> None: ...
 
 
 class Node(Protocol):
@@ -196,10 +180,6 @@ class Node(Protocol):
         """Take a snapshot, and call `done` with its log index once it is durable."""
         ...
 
-    def open_backup(self, *, is_incomplete: bool) -> BackupReader:
-        """Open the newest snapshot file. Call this right after `take_snapshot` has completed.
-
-        With `is_incomplete`, the file's header records that this node had not caught up with the
-        cluster.
-        """
+    def open_backup(self) -> BackupView | RequestFailure | None:
+        """Freeze the state for a backup. Returns None while a large command is being applied."""
         ...

@@ -145,6 +145,10 @@ class ReplicaLimits:
     """Maximum number of requests that may wait for a snapshot to be written."""
     snapshot_backlog_bytes: int = 4 << 20
     """Maximum amount of snapshot data that is encoded but not yet written to disk."""
+    backup_held_bytes: int = 256 << 20
+    """Memory for the old values that running backups have yet to send. Half the state size is used
+    instead if it is larger, and less if memory is short. Above the limit, a backup is aborted.
+    """
     entry_overhead_bytes: int = 200
     """Bytes added to each log entry's payload when measuring log growth for the next snapshot."""
     snapshot_retry_ms: int = 5_000
@@ -256,6 +260,10 @@ LEAST_WATCHES = 10_000
 KEY_BYTES = 280
 """Memory overhead per key, excluding the key and value themselves (measured: 250 to 300)."""
 
+BACKUP_MEMORY_SHARE = 16
+"""Even in a full store, backups may hold 1/16 of the memory limit. The values that they hold were
+replaced recently, so the history holds many of them anyway.
+"""
 SNAPSHOT_DELAY_SHARE = 4
 """A due snapshot waits for its turn until the log has grown by 1/4 of `snapshot_due_bytes`."""
 

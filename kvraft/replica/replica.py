@@ -69,6 +69,7 @@ from kvraft.replica.access.mode_switch import (
 )
 from kvraft.replica.access.serving import LOCKED, Serving
 from kvraft.replica.access.token_warnings import Expiries
+from kvraft.replica.backup_views import BackupView, BackupViews
 from kvraft.replica.cluster.cluster_name import ClusterNameProposer
 from kvraft.replica.cluster.defaults import DefaultsProposer
 from kvraft.replica.cluster.growth import growth_warnings, unsafe_growth
@@ -83,7 +84,7 @@ from kvraft.replica.cluster.reconfiguration import BUSY, Reconfiguration
 from kvraft.replica.cluster.reports import Reports
 from kvraft.replica.cluster.upgrades import Upgrades, too_early, waits_for
 from kvraft.replica.disk_space import DiskSpace, Level
-from kvraft.replica.interface import BackupReader, NodeStatus, StateHash
+from kvraft.replica.interface import NodeStatus, StateHash
 from kvraft.replica.large_commands import LargeCommands
 from kvraft.replica.leader_state import LeaderState
 from kvraft.replica.limits import ReplicaLimits
@@ -226,7 +227,7 @@ class Readers:
 
 
 class Environment(Alarm, Protocol):
-    """The clock, random numbers, event loop and files that the replica uses."""
+    """The clock, random numbers and event loop that the replica uses."""
 
     scheduler: Scheduler
 
@@ -244,10 +245,6 @@ class Environment(Alarm, Protocol):
 
     def counters(self) -> Mapping[str, int]:
         """Return the disk and connection counters for the node's status."""
-        ...
-
-    def open_backup(self, *, is_incomplete: bool) -> BackupReader:
-        """Open the current snapshot file, optionally with a header that marks it as incomplete."""
         ...
 
 
@@ -350,6 +347,7 @@ class Replica:
         )
         self.handover = LeadershipTransfer(consensus, lambda: self.leader, self.disk)
         self._snapshotter = Snapshotter(consensus, limits, self.name, self.now)
+        self._backups = BackupViews(limits)
         self._hashes = Hashes(consensus, limits, self.name)
         scheduler, should_yield = self.scheduler, self.scheduler.should_yield
         self._large = large = LargeCommands(scheduler, consensus, self.watches)
@@ -523,8 +521,10 @@ class Replica:
     def confirm_move(self) -> str | None:
         return self.consensus.confirm_move()
 
-    def open_backup(self, *, is_incomplete: bool) -> BackupReader:
-        return self._environment.open_backup(is_incomplete=is_incomplete)
+    def open_backup(self) -> BackupView | RequestFailure | None:
+        if (denied := self._denied_locally()) is not None:
+            return denied
+        return None if self._large.is_applying else self._backups.open(self.machine)
 
     @property
     def overloaded(self) -> RequestFailure | None:
@@ -676,10 +676,11 @@ class Replica:
         self._large.check_memory(lambda: memory_limit - needed() if memory_limit else inf)
 
     def fit_watches(self, memory_limit: int) -> None:
-        """Limit new watches to the memory that the store does not need."""
+        """Limit new watches and running backups to the memory that the store does not need."""
         if memory_limit:
             needed = self.admission.memory.needed_bytes(self.machine, memory_limit)
             self.watches.fit_into(memory_limit - needed)
+            self._backups.fit_into(memory_limit - needed, memory_limit)
 
     def _update_limits(self) -> None:
         limits, status = self.reports.memory_limits(), self.consensus.status()
@@ -727,6 +728,8 @@ class Replica:
         if self.disk.is_near_limit:
             self._update_disk()
         expire(self._expiring, now)
+        if self._backups.views:
+            self._backups.check()
         if self._leading:
             self._leading.upgrades.expire(now)
         self._forwarder.step(now)
@@ -848,6 +851,7 @@ class Replica:
         assert isinstance(loading, StateLoading), "adopt() gets the result of begin_load()"
         self._snapshotter.abort()
         self._hashes.abort()
+        self._backups.on_replaced()
         self._large.is_applying = False
         loading.machine().may_pause = self.machine.may_pause
         self.machine = loading.machine()

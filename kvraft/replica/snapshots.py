@@ -169,7 +169,7 @@ class Snapshotter:
         self.turns.announce()
         self.room.on_begun(machine.amounts())
         self._frozen = machine.freeze()
-        self._blocks = self._frozen.blocks()
+        self._blocks = self._frozen.blocks(drain=True)
         self._serving, self._asked = self._asked, []
         self._covered_bytes, self._log_bytes = self._log_bytes, 0
 

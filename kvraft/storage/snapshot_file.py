@@ -34,6 +34,16 @@ _CHECKSUM = struct.Struct(">I")
 _FOOTER_BYTES = _FOOTER.size + _CHECKSUM.size
 
 
+def file_bytes(state_bytes: int, meta: bytes) -> int:
+    """Return the size of the file for an encoded state of the given size."""
+    blocks = -(-state_bytes // BLOCK_BYTES)
+    return _header_bytes(meta) + blocks * _BLOCK.size + state_bytes + _FOOTER_BYTES
+
+
+def _header_bytes(meta: bytes) -> int:
+    return _HEADER.size + len(meta) + _CHECKSUM.size
+
+
 @dataclass(frozen=True, slots=True)
 class SnapshotFile:
     """A complete snapshot on disk. The file is kept while it is the newest or has a reader."""
@@ -49,12 +59,7 @@ class SnapshotFile:
 
     @property
     def file_bytes(self) -> int:
-        blocks = -(-self.state_bytes // BLOCK_BYTES)
-        return self._state_start + blocks * _BLOCK.size + self.state_bytes + _FOOTER_BYTES
-
-    @property
-    def _state_start(self) -> int:
-        return _HEADER.size + len(self.meta) + _CHECKSUM.size
+        return file_bytes(self.state_bytes, self.meta)
 
     def read(self, offset: int, size: int) -> bytes:
         """Read part of the encoded state, verifying the checksum of each block that is read."""
@@ -63,7 +68,7 @@ class SnapshotFile:
             return b""
         first, last = offset // BLOCK_BYTES, (end - 1) // BLOCK_BYTES
         stride = _BLOCK.size + BLOCK_BYTES
-        start = self._state_start + first * stride
+        start = _header_bytes(self.meta) + first * stride
         raw = memoryview(self.disk.read(self.path, start, (last - first + 1) * stride))
         pieces = [
             self._block(raw, start, number, (number - first) * stride)
@@ -76,17 +81,6 @@ class SnapshotFile:
         """Yield the encoded state, one block at a time."""
         for offset in range(0, self.state_bytes, BLOCK_BYTES):
             yield self.read(offset, BLOCK_BYTES)
-
-    def read_file(self, offset: int, size: int) -> bytes:
-        """Read raw bytes of the file, for a backup."""
-        return self.disk.read(self.path, offset, size)
-
-    def with_meta(self, meta: bytes) -> Iterator[bytes]:
-        """Yield the bytes of a copy of this snapshot file that has `meta` as its metadata."""
-        encoder = SnapshotEncoder(self.index, self.term, meta)
-        yield encoder.header()
-        yield from map(encoder.feed, self.blocks())
-        yield encoder.finish()
 
     def _block(self, raw: memoryview, start: int, number: int, at: int) -> memoryview:
         expected = min(BLOCK_BYTES, self.state_bytes - number * BLOCK_BYTES)
@@ -127,12 +121,20 @@ class SnapshotEncoder:
 
     def feed(self, data: bytes) -> bytes:
         """Add a piece of the state, and return the file bytes of any blocks that are now full."""
+        self.hash(data)
+        return self.frame(data)
+
+    def hash(self, data: bytes) -> None:
+        """Do the part of `feed` that updates the digest. It may run on another thread."""
         self._hash.update(data)
+
+    def frame(self, data: bytes) -> bytes:
+        """Do the rest of `feed`."""
         self._state_bytes += len(data)
         self._pending += data
         framed: list[bytes] = []
         while len(self._pending) >= BLOCK_BYTES:
-            framed += self._frame(bytes(self._pending[:BLOCK_BYTES]))
+            framed += self._frame(bytes(memoryview(self._pending)[:BLOCK_BYTES]))
             del self._pending[:BLOCK_BYTES]
         return b"".join(framed)
 

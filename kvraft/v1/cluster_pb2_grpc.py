@@ -198,7 +198,7 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Snapshot(self, request, context):
-        """Takes a snapshot and streams it as a backup file for `kvraft serve --restore`.
+        """Streams the state, without its history, as a backup file for `kvraft serve --restore`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -4,8 +4,8 @@ import os
 import re
 import shlex
 import shutil
-from pathlib import Path
 
+import grpc
 import pytest
 from command_line import kvraft
 from dev_clusters import kill, start
@@ -13,6 +13,7 @@ from dev_clusters import kill, start
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import ClusterError
 from kvraft.storage.segment import FORMAT, MARK
+from kvraft_chaos.observer import CHANNEL_OPTIONS, DEFRAGMENT
 from kvraft_client import Client
 from tests.harness.cluster import Cluster, Node
 from tests.harness.waiting import until
@@ -98,15 +99,13 @@ def test_a_node_that_was_absent_at_the_start_joins_without_a_flag(machines: Clus
     assert len(read(machines)) == 21, "it carries the majority now"
 
 
-def test_a_leader_whose_snapshot_has_rotted_still_brings_a_lost_disk_back(
-    cluster: Cluster, tmp_path: Path
-) -> None:
+def test_a_leader_whose_snapshot_has_rotted_still_brings_a_lost_disk_back(cluster: Cluster) -> None:
     with Client(cluster.endpoints, timeout=20.0) as client:
         for number in range(24):  # more than the log keeps for slow followers
             client.put(f"k/{number}", bytes(900_000))
     leader = cluster.leader()
-    saved = kvraft("snapshot", "save", str(tmp_path / "backup"), "--endpoints", leader.endpoint)
-    assert saved.exit_code == 0, saved.stderr
+    with grpc.insecure_channel(leader.endpoint, CHANNEL_OPTIONS) as channel:
+        channel.unary_unary(DEFRAGMENT)(b"", timeout=60.0)
     (snapshot,) = leader.data.glob("snapshots/*.snapshot")
     with snapshot.open("r+b") as file:
         file.seek(snapshot.stat().st_size // 2)

@@ -5,6 +5,7 @@ from contextlib import ExitStack, closing, contextmanager
 from typing import get_args
 
 import pytest
+from scripted_node import BytesBackup
 
 from kvraft.consensus.interface import ApplyError
 from kvraft.core.format.access_commands import (
@@ -310,9 +311,6 @@ def test_a_leader_that_acknowledged_what_the_others_cannot_decode_has_it_in_its_
         bad = world.write("A", key=KEY.decode())
         world.until(lambda: [node.name for node in world.running()] == ["A"])
         assert bad.acknowledged
-        leader = world["A"]
-        leader.post(leader.ledger.snapshot)
-        world.until(lambda: leader.engine().status().snapshot_index)
-        reader = leader.process.open_backup(is_incomplete=False)
-        backup = reader.read(0, reader.total_bytes)
+        view = world["A"].ledger.open_backup()
+        backup = BytesBackup(b"".join(view.blocks()), view.index, view.revision).file()
     assert require_restored(backup).get(KEY.decode()) == "6"

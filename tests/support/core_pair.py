@@ -40,7 +40,7 @@ class Pair:
 
     def freeze(self):
         view = self.machine.freeze()
-        self.frozen.append((view, b"".join(view.blocks()), view.blocks(), []))
+        self.frozen.append((view, b"".join(view.blocks()), view.blocks(drain=True), []))
 
     def read_on(self, choice, steps):
         _, whole, blocks, given = self.frozen[choice % len(self.frozen)]
@@ -50,7 +50,6 @@ class Pair:
     def release(self, choice):
         view, whole, blocks, given = self.frozen.pop(choice % len(self.frozen))
         assert b"".join(given) + b"".join(blocks) == whole
-        assert b"".join(view.blocks()) == whole
         view.release()
 
     def reload(self, piece):

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 
 from scheduling import loop_scheduler
 
@@ -24,24 +24,31 @@ from kvraft.replica.streams.locks import LockHub
 from kvraft.replica.streams.watches import WatchHub
 from kvraft.replica.writes.forwarding import Report
 from kvraft.replica.writes.retries import Retries
+from kvraft.storage.snapshot_file import BLOCK_BYTES, SnapshotEncoder
 
 DISK_LOW = Code.DISK_LOW.of(free_mib=1, needed_mib=2)
 CLUSTER_ID = 0x1234
 
 
 class BytesBackup:
-    """A backup in memory."""
+    """A backup's view, whose encoded state is `data`."""
 
     def __init__(self, data: bytes, index: int, revision: int) -> None:
         self.data = data
         self.index = index
         self.revision = revision
-        self.total_bytes = len(data)
         self.closed = False
 
-    def read(self, offset: int, size: int) -> bytes:
-        assert not self.closed
-        return self.data[offset : offset + size]
+    def sizes(self) -> Iterator[int]:
+        yield len(self.data)
+
+    def blocks(self) -> Iterator[bytes]:
+        for offset in range(0, len(self.data), BLOCK_BYTES):
+            yield self.data[offset : offset + BLOCK_BYTES]
+
+    def file(self) -> bytes:
+        encoder = SnapshotEncoder(self.index, 0, b"")
+        return encoder.header() + encoder.feed(self.data) + encoder.finish()
 
     def close(self) -> None:
         self.closed = True
@@ -240,6 +247,6 @@ class ScriptedNode:
         self.barriers.append(deadline)
         done(self.script.pop(0) if self.script else self.backup.index)
 
-    def open_backup(self, *, is_incomplete: bool) -> BytesBackup:
+    def open_backup(self) -> BytesBackup:
         self.backup.closed = False
         return self.backup

@@ -27,7 +27,7 @@ from kvraft_chaos.simulation.world import World
 
 DAMAGE: Final = "damage"
 """The `--workload` name that selects runs with file corruption."""
-TIMING: Final = Timing(scrub_step_ms=20, scrub_pause_ms=400, repair_pause_ms=1_000)
+TIMING: Final = Timing(scrub_step_ms=20, scrub_pause_ms=400, scrub_idle_ms=0, repair_pause_ms=1_000)
 """Intervals for scrubbing (the background check of files for corruption). They are shorter than in
 production, because the simulator's files are smaller.
 """

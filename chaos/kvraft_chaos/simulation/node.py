@@ -25,8 +25,6 @@ from kvraft.core.checks.members import voters
 from kvraft.core.format.commands import members_in
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import (
-    Backup,
-    IncompleteBackup,
     check_members,
     check_name,
     prepare_rejoin,
@@ -36,7 +34,6 @@ from kvraft.datadir.quarantine import obstacles, other_members
 from kvraft.node.iteration import LoopIteration
 from kvraft.problems import Code, Problem
 from kvraft.replica.housekeeping import Housekeeping
-from kvraft.replica.interface import BackupReader
 from kvraft.scheduling.scheduler import Scheduler as NodeScheduler
 from kvraft.storage.directory import DamagedDirectory, DataDirectory
 from kvraft.storage.errors import DamagedFile, StorageError
@@ -442,9 +439,6 @@ class Process:
     def unix_time(self) -> float:
         """Return a wall-clock time that follows the node's own clock, so the nodes disagree."""
         return 1_800_000_000 + self.now()
-
-    def open_backup(self, *, is_incomplete: bool) -> BackupReader:
-        return (IncompleteBackup if is_incomplete else Backup)(self._store)
 
     @property
     def leads(self) -> bool:

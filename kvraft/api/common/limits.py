@@ -98,9 +98,9 @@ class ServiceLimits:
     backup_chunk_bytes: int = 256 << 10
     """Size of the chunks in which a backup is sent."""
     backups: int = 2
-    """Maximum number of concurrent backups on a node. Backups slow down writes to the Raft log."""
-    backup_ms: int = 600_000
-    """Time allowed for taking the snapshot of a backup, if the request has no deadline."""
+    """Maximum number of concurrent backups on a node. Each takes processor time and memory."""
+    whole_state_ms: int = 600_000
+    """Longest wait for a state hash, or for the snapshot of etcd's `Defragment`."""
     backup_stall_ms: int = 60_000
     """A node aborts a backup whose client has read nothing for this long, to free the backup
     slot.

@@ -1,7 +1,10 @@
 """etcd's Maintenance service: status, alarms, hashes, snapshots and leadership transfer."""
 
+import asyncio
 import hashlib
 import zlib
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from struct import Struct
 from typing import Any, Final, NoReturn
@@ -16,6 +19,7 @@ from kvraft.api.execution.calls import Calls, Send, granted
 from kvraft.api.execution.executor import long_read
 from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
 from kvraft.api.native.backups import Backups
+from kvraft.backup_stream import ThreadedHash
 from kvraft.core.checks.members import voters
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.tables.etcd_reads import RangeRead
@@ -101,8 +105,19 @@ class MaintenanceService:
             raise status_error(Status(_FAILED, text))
         return self._with_header(response)
 
-    async def Defragment(self, _request: object, _context: RequestContext) -> Any:
-        """Succeed at once, because the log and the snapshots have no free pages to reclaim."""
+    async def Defragment(self, _request: object, context: RequestContext) -> Any:
+        """Write a snapshot, after which the node deletes its older snapshot and log files.
+
+        A large snapshot outlasts etcdctl's default timeout. The call then succeeds shortly before
+        its deadline, and the snapshot continues.
+        """
+        node, limits = self._node, self._calls.limits
+        deadline = context.deadline(replace(limits, deadline_max_ms=limits.whole_state_ms))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(deadline - node.now()):
+                await granted(
+                    partial(node.take_snapshot, node.now() + limits.whole_state_ms / 1000)
+                )
         return maintenance_pb2.DefragmentResponse()
 
     async def Hash(self, _request: object, context: RequestContext) -> Any:
@@ -142,11 +157,12 @@ class MaintenanceService:
     async def Snapshot(self, _request: object, context: RequestContext, send: Send[Any]) -> None:
         """Stream a kvraft backup with etcd's trailer. As in etcd, this works without a quorum."""
         digest, padding, left = hashlib.sha256(), b"", 0
+        hashing = ThreadedHash(digest.update)
 
         async def send_blob(blob: bytes) -> None:
             nonlocal left
             left = max(left - len(blob), 0)
-            digest.update(blob)
+            await hashing.add(blob)
             response = maintenance_pb2.SnapshotResponse
             await send(response(remaining_bytes=left, blob=blob, version=ETCD_VERSION))
 
@@ -160,6 +176,7 @@ class MaintenanceService:
         request = cluster_pb2.SnapshotRequest(consistency=kv_pb2.CONSISTENCY_SERIALIZABLE)
         await self._backups.send(request, context, forward)
         await send_blob(padding)
+        await hashing.finish()
         await send_blob(digest.digest())
 
     async def MoveLeader(

@@ -417,7 +417,7 @@ class ClusterService:
         """Hash the state machine at the same log index on every reachable node."""
         del request
         limits = self.calls.limits  # like a backup, the hash of a large store can take minutes
-        deadline = context.deadline(replace(limits, deadline_max_ms=limits.backup_ms))
+        deadline = context.deadline(replace(limits, deadline_max_ms=limits.whole_state_ms))
         hashes: list[StateHash] = await granted(partial(self._node.state_hash, deadline))
         machine = self._node.machine
         reported = {found.node for found in hashes}

@@ -36,6 +36,9 @@ class Repair:
         self._pause_until = -inf
         self._found: dict[Part, str] = {}  # errors found since the last clean checksum scan
         self._is_new_pass = False  # whether verification must restart from the first file
+        # The end of the log and the snapshot when the last pass began.
+        self._scrubbed_files: tuple[int, SnapshotFile | None] | None = None
+        self._idle_until: float | None = -inf  # None during a pass
 
     def snapshot_damaged(self, snapshot: SnapshotFile, error: StorageError) -> None:
         """Record that a snapshot is unreadable, so that it is replaced."""
@@ -74,10 +77,23 @@ class Repair:
             self.take_snapshot()
         elif self._log_below:
             self._replace_log(FIRST_INDEX if current is None else current.index)
-        else:
+        elif self._idle_until is None or self._begin_pass(is_overdue=now >= self._idle_until):
             self._scrubbing = True
             self._shared.disk.scrub(self._scrubbed, restart=self._is_new_pass)
             self._is_new_pass = False
+
+    def _begin_pass(self, *, is_overdue: bool) -> bool:
+        """Begin a pass and return True, unless the last pass has verified the same files."""
+        shared = self._shared
+        files = shared.journal.sequence, shared.disk.current
+        if files == self._scrubbed_files and not (is_overdue or self._is_new_pass):
+            self._poll_later()
+            return False
+        self._scrubbed_files, self._idle_until = files, None
+        return True
+
+    def _poll_later(self) -> None:
+        self.poll_at = self._shared.runtime.now() + self._shared.timing.scrub_pause_ms / 1000
 
     def _poll_soon(self) -> None:
         self.poll_at = self._shared.runtime.now() + self._shared.timing.scrub_step_ms / 1000
@@ -92,7 +108,8 @@ class Repair:
             elif found.snapshot is not None:
                 self.snapshot_damaged(found.snapshot, found.error)
         elif found is Progress.ALL_WHOLE and not self._is_new_pass:
-            self.poll_at = shared.runtime.now() + shared.timing.scrub_pause_ms / 1000
+            self._poll_later()
+            self._idle_until = shared.runtime.now() + shared.timing.scrub_idle_ms / 1000
             shared.counters["scrubs"] += 1
             if self._found:
                 self._found.clear()

@@ -346,6 +346,11 @@ JSON_DEPTH = 64
 TABLE_CHUNK_RECORDS = 512
 """Number of records that a snapshot reads from a table per step (well under a millisecond)."""
 
+BULK_INDEX_KEYS = 1_400_000
+"""Maximum number of loaded keys that are indexed in one step, which takes about as long as resizing
+their hash table. Further keys are indexed one by one, at many times the cost.
+"""
+
 SNAPSHOT_BLOCK_BYTES = 1 << 16
 """Maximum size of one block of an encoded state. A block is sent to a peer as one piece."""
 

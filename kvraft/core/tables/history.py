@@ -221,11 +221,6 @@ class Chunk:
             Cause(self.causes[offset]),
         )
 
-    def replaced(self, offsets: range) -> Iterator[tuple[int, int, int, bytes, Record | None]]:
-        part = slice(offsets.start, offsets.stop)
-        columns = (self.revisions, self.times, self.causes, self.keys, self.befores)
-        return zip(*[column[part] for column in columns], strict=True)
-
     def replacements(
         self, low: int, high: int, wanted: tuple[bytes, bytes | None] | None
     ) -> Iterable["Replacement"]:

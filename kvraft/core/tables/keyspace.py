@@ -2,12 +2,12 @@
 
 from collections.abc import Callable, Iterator
 from heapq import merge
-from itertools import islice
-from typing import Generic, TypeVar
+from itertools import compress, islice
+from typing import Any, Generic, TypeVar
 
 from sortedcontainers import SortedList, SortedSet
 
-from kvraft.core.format.limits import TABLE_CHUNK_RECORDS
+from kvraft.core.format.limits import BULK_INDEX_KEYS, TABLE_CHUNK_RECORDS
 from kvraft.core.format.prefixes import prefix_end as prefix_end  # noqa: PLC0414 - exported
 from kvraft.core.format.results import KeyValue, Page
 
@@ -20,6 +20,9 @@ from kvraft.core.format.results import KeyValue, Page
 
 K = TypeVar("K", bytes, int)
 V = TypeVar("V")
+
+SAVED_KEY_BYTES, SAVED_RECORD_BYTES = 60, 200
+"""Estimated memory of a key and of a record that a view has saved, without their byte strings."""
 
 
 class _Records(dict[K, V]):
@@ -110,7 +113,16 @@ class Table(Generic[K, V]):
 class TableView(Generic[K, V]):
     """A read-only view of a table as it was when the view was created."""
 
-    __slots__ = ("_before", "_count", "_gone", "_keys", "_records")
+    __slots__ = (
+        "_before",
+        "_count",
+        "_gone",
+        "_is_drained",
+        "_keys",
+        "_passed",
+        "_records",
+        "held_bytes",
+    )
 
     def __init__(self, records: dict[K, V], keys: SortedList) -> None:
         self._records: dict[K, V] = records
@@ -118,18 +130,26 @@ class TableView(Generic[K, V]):
         self._before: dict[K, V | None] = {}
         self._gone: SortedSet | None = None  # keys that were deleted after this view was created
         self._count = len(records)
+        self._passed: K | None = None  # the last key that `drain` has read
+        self._is_drained = False
+        self.held_bytes = 0
+        """Estimated memory of the old records that this view has saved."""
 
     def __len__(self) -> int:
         return self._count
 
     def remember(self, key: K, old: V | None) -> None:
         """Save a key's old record (None if absent) the first time that the key changes."""
-        if key not in self._before:
+        if self._is_drained or key in self._before:
+            return
+        if self._passed is None or key > self._passed:
             self._before[key] = old
+            self.held_bytes += _saved_bytes(key, old)
 
     def remember_removed(self, key: K, old: V) -> None:
         """Save the record of a key that is being deleted, so that this view still lists the key."""
-        if self._before.setdefault(key, old) is not None:
+        self.remember(key, old)
+        if self._before.get(key) is not None:
             if self._gone is None:
                 self._gone = SortedSet()
             self._gone.add(key)
@@ -145,28 +165,55 @@ class TableView(Generic[K, V]):
 
         Keys created after this view are skipped, so a chunk can be empty.
         """
+        return (list(zip(keys, found, strict=True)) for keys, found in self.columns())
+
+    def columns(self) -> Iterator[tuple[list[K], list[V]]]:
+        """Like `chunks`, but yield each chunk as a list of keys and a list of records."""
+        return ((keys, found) for _, keys, found in self._visit())
+
+    def drain(self) -> Iterator[tuple[list[K], list[V]]]:
+        """Yield the `columns` for the last time.
+
+        The view keeps no old records of the keys that it has passed.
+        """
+        before = self._before
+        for visited, keys, found in self._visit():
+            self._passed = visited[-1]
+            for key in filter(before.__contains__, visited) if before else ():
+                self.held_bytes -= _saved_bytes(key, before.pop(key))
+                if self._gone:
+                    self._gone.discard(key)
+            yield keys, found
+        self._is_drained = True
+
+    def _visit(self) -> Iterator[tuple[list[K], list[K], list[V]]]:
+        """Yield the next keys, those of them that belong to this view, and their records."""
+        assert self._passed is None, "a drained view is incomplete"
         records, before = self._records, self._before
-        keys: list[K] = []
-        left = self._count
-        while left or before:
-            keys = list(self._following(keys[-1] if keys else None))
-            if not keys:
-                return
-            if before:
-                # Remove duplicates: a key that was deleted and recreated is listed twice.
-                distinct = dict.fromkeys(keys)
-                found = [(key, before[key] if key in before else records[key]) for key in distinct]
-                chunk = [(key, record) for key, record in found if record is not None]
-            else:
-                chunk = [(key, records[key]) for key in keys]
-            left -= len(chunk)
-            yield chunk
+        last, left = None, self._count
+        while left:
+            following = self._following(last)
+            # A key that was deleted and recreated is listed twice.
+            keys = visited = list(dict.fromkeys(following) if self._gone else following)
+            found: list[Any] = list(map(records.get, keys))
+            if before and not before.keys().isdisjoint(keys):
+                found = list(map(before.get, keys, found))
+                existed = [record is not None for record in found]
+                keys, found = list(compress(keys, existed)), list(compress(found, existed))
+            last, left = visited[-1], left - len(keys)
+            yield visited, keys, found
 
     def _following(self, key: K | None) -> Iterator[K]:
         behind: Iterator[K] = self._keys.irange(key, None, inclusive=(False, True))
         if self._gone:
             behind = merge(behind, self._gone.irange(key, None, inclusive=(False, True)))
         return islice(behind, TABLE_CHUNK_RECORDS)
+
+
+def _saved_bytes(key: object, record: object) -> int:
+    fields = (key, *record) if isinstance(record, tuple) else (key,)
+    size = SAVED_KEY_BYTES + sum([len(field) for field in fields if isinstance(field, bytes)])
+    return size if record is None else size + SAVED_RECORD_BYTES
 
 
 class Owners(Table[int, tuple[int, int]]):
@@ -226,12 +273,18 @@ class Keyspace(Table[bytes, Record]):
         self._records[key] = record
 
     def load(self, keys: list[bytes], records: list[Record], size_bytes: int) -> None:
-        """Add new keys from a snapshot, faster than `put` does. The table must have no
-        open view.
-        """
+        """Add ascending keys from a snapshot. Call `finish_loading` before using the table."""
         self._records.update(zip(keys, records, strict=True))
-        self._keys.update(keys)
         self.size_bytes += size_bytes
+        if self._keys:
+            self._keys.update(keys)
+        elif len(self._records) >= BULK_INDEX_KEYS:
+            self.finish_loading()
+
+    def finish_loading(self) -> None:
+        """Index the loaded keys in one pass, unless there were too many to wait for the last."""
+        if not self._keys:
+            self._keys.update(self._records)
 
     def remove(self, key: bytes) -> Record:
         record = super().remove(key)

@@ -60,6 +60,10 @@ class State:
             *(access.logins.table, access.token_deadlines.table),
         )
 
+    def without_history(self) -> Self:
+        """Return this state as if all revisions before the current one had been dropped."""
+        return replace(self, history=History(self.revision))
+
     def successor(self, *, index: int, leap: int) -> Self:
         """Return the initial state of a new cluster restored from this state. Do not reuse `self`.
 

@@ -72,7 +72,7 @@ async def test_a_connection_that_loses_its_window_is_replaced_before_it_stalls(m
 async def test_a_handler_waits_while_its_client_does_not_read(tls, stream_window):
     async with serving(tls) as served:
         backup = served.node.backup
-        backup.data, backup.total_bytes = bytes(20 << 20), 20 << 20
+        backup.data = bytes(20 << 20)
         client = await served.connect(h2.opening(stream_window))
         client.send(h2.call(1, "ClusterService/Snapshot", b""))
         await eventually(lambda: served.budget.used)

@@ -46,12 +46,11 @@ from kvraft.core.format.commands import (
     SessionRequestId,
     SetInvariant,
 )
-from kvraft.core.format.layouts import CodecError
 from kvraft.core.format.limits import REVISION_LEAP, ApplyLimits
 from kvraft.core.format.results import DeleteResult, KeyValue, Refused, Replayed, Resolved
 from kvraft.core.frozen import MAGIC, SECTION_HEADER, Section
 from kvraft.core.machine import StateMachine
-from kvraft.core.snapshot import restored, revision_of
+from kvraft.core.snapshot import restored
 from kvraft.core.tables.deduplication import ABANDONED, sequence_number
 from kvraft.core.tables.history import Cause, Event, Revision
 from kvraft.core.tables.logins import Login
@@ -261,13 +260,9 @@ def test_the_hand_made_state_of_these_tests_loads():
     ], "what nobody may ask for is pruned by the next entry"
 
 
-def test_the_revision_can_be_read_from_the_first_bytes():
-    machine = full()
-    whole = encoding(machine)
-    assert revision_of(whole) == revision_of(whole[:83]) == machine.revision
-    for raw in (whole[:82], b"", b"x" * 80, MAGIC + bytes(80)):
-        with pytest.raises(CodecError):
-            revision_of(raw)
+def test_the_size_of_a_backup_is_known_before_its_keys_are_read():
+    frozen = full().freeze_for_backup()
+    assert sum(frozen.sizes()) == sum(map(len, frozen.blocks()))
 
 
 def test_a_restore_reuses_no_ids_and_no_tokens():

@@ -204,9 +204,6 @@ class FakeRuntime:
     def counters(self) -> dict[str, int]:
         return {"fsyncs": 7}
 
-    def open_backup(self, *, is_incomplete: bool) -> None:
-        return None
-
 
 class Rig:
     """One replica, its consensus and its doors."""

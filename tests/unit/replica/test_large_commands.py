@@ -150,6 +150,7 @@ def test_the_records_stay_until_all_watches_are_matched(node):
 
     node.replica.free_deleted(1 << 40)
     node.replica.free_deleted(1)
+    assert node.replica.open_backup() is None, "a backup waits for the end of the entry"
     while applying.step() is None:
         pass
     node.settle()

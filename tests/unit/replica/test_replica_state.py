@@ -189,8 +189,10 @@ def test_an_installed_state_replaces_the_current_one_and_ends_work_on_it(rig, ma
     loading = other.replica.begin_load(source)
     while not loading.step():
         pass
+    backup = other.replica.open_backup()
     other.replica.adopt(loading, 50)
 
+    assert not backup.is_open
     assert other.replica.machine.get(b"key0003").value == b"v" * 1000
     assert other.consensus.members[0] == rig.replica.machine.cluster_id
 

@@ -281,12 +281,6 @@ class Empty:
         return b""
 
 
-def test_backups_are_opened_by_the_environment(rig):
-    opened = object()
-    rig.runtime.open_backup = lambda *, is_incomplete: is_incomplete and opened
-    assert rig.replica.open_backup(is_incomplete=True) is opened
-
-
 def test_a_snapshot_continues_once_a_full_disk_has_room(rig):
     outcomes: list = []
     rig.consensus.backlog = 1 << 30

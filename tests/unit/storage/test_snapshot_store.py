@@ -57,7 +57,7 @@ def test_a_committed_snapshot_is_current_and_complete(path, size):
     assert found == saved
     assert (found.index, found.term, found.meta) == (10, 3, b"meta")
     assert found.state_bytes == size
-    assert found.file_bytes == OsDisk().size(found.path) == len(found.read_file(0, 1 << 30))
+    assert found.file_bytes == OsDisk().size(found.path)
     assert b"".join(found.blocks()) == STATE[:size]
 
 
@@ -284,7 +284,7 @@ def test_a_file_that_is_no_snapshot_is_refused_as_such(tmp_path):
 def test_a_backup_is_a_copy_of_the_file(path, tmp_path):
     snapshot = save(opened(path))
     copy = tmp_path / "backup"
-    copy.write_bytes(snapshot.read_file(0, snapshot.file_bytes))
+    copy.write_bytes(Path(snapshot.path).read_bytes())
 
     backup = verify_backup(OsDisk(), str(copy))
 

@@ -12,6 +12,7 @@ import pytest_asyncio
 from http_node import serving
 from scripted_node import BytesBackup, ScriptedNode
 
+from kvraft.api.common.errors import StatusCode
 from kvraft.api.etcd import cluster, maintenance
 from kvraft.api.etcd.cluster import MemberDirectory, Urls
 from kvraft.api.etcd.services import EtcdServices
@@ -209,9 +210,11 @@ async def test_the_hash_of_a_revision_is_not_changed_by_later_writes(http):
     assert (await hashed(revision=9_999))["message"].endswith("is a future revision")
 
 
-@pytest.mark.parametrize("size", [1, 496, 497, 512, 300_000])
+@pytest.mark.parametrize("size", [100, 496, 497, 512, 2_300_000])
 async def test_a_snapshot_is_the_backup_with_the_trailer_that_etcdctl_checks(http, size):
-    http.node.backup = BytesBackup(backup := b"x" * size, 5, 4)
+    framing = len(BytesBackup(b"x", 5, 4).file()) - 1
+    http.node.backup = BytesBackup(b"x" * (size - framing), 5, 4)
+    backup = http.node.backup.file()
     lines = (await http.ask("POST", "/v3/maintenance/snapshot")).body.splitlines()
     parts = [json.loads(line)["result"] for line in lines]
     data = b"".join(b64decode(part["blob"]) for part in parts)
@@ -219,7 +222,16 @@ async def test_a_snapshot_is_the_backup_with_the_trailer_that_etcdctl_checks(htt
     assert len(data) % 512 == 32
     assert data[-32:] == hashlib.sha256(data[:-32]).digest()
     assert data[: backup_size(len(data), data[-TAIL_BYTES:])] == backup
-    assert int(parts[0]["remaining_bytes"]) == len(data) - 32 - len(b64decode(parts[0]["blob"]))
+    left = len(data) - 32
+    for part in parts[:-1]:
+        left -= len(b64decode(part["blob"]))
+        assert int(part.get("remaining_bytes", 0)) == left
+
+
+async def test_defragment_takes_a_snapshot_and_reports_its_failure(http):
+    assert await call(http, "maintenance/defragment") == {}
+    http.node.script = [RequestFailure(Reason.NO_SPACE, Outcome.NOT_APPLIED, "disk full")]
+    assert (await call(http, "maintenance/defragment"))["code"] == StatusCode.RESOURCE_EXHAUSTED
 
 
 async def test_only_the_leader_moves_leadership_and_only_to_a_voter(http):

@@ -1,8 +1,7 @@
 """ClusterService over the wire: status, members, transfer, hashes, backups."""
 
 import asyncio
-import threading
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from datetime import UTC, datetime
 
 import grpc
@@ -10,19 +9,19 @@ import pytest
 from grpc_wire import Frontend, Wire, failing, failure_of
 from scripted_node import DISK_LOW, BytesBackup, ScriptedNode
 
-from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution.gateway import future_of
-from kvraft.api.native.backups import _Backup
 from kvraft.api.native.cluster import HostStatus
 from kvraft.api.services import Services
 from kvraft.core.format.commands import Member, MemberDisk, Outcome, Reason, Upgrade
 from kvraft.core.format.limits import ApplyLimits, RequestLimits
 from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.core.machine import StateMachine
+from kvraft.replica.backup_views import BackupView
 from kvraft.replica.interface import StateHash
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2
+from tests.harness.waiting import eventually
 
 OWN_STATE = cluster_pb2.SnapshotRequest(consistency=kv_pb2.CONSISTENCY_SERIALIZABLE)
 
@@ -160,6 +159,7 @@ async def test_hashes_and_who_is_missing(wire: Wire) -> None:
 async def test_a_backup_is_the_file_in_parts(wire: Wire) -> None:
     data = bytes(range(256)) * 2_500  # two full parts and a rest
     wire.node.backup = BytesBackup(data, 42, 17)
+    data = wire.node.backup.file()
     parts = [part async for part in wire.cluster.Snapshot(cluster_pb2.SnapshotRequest())]
     assert (parts[0].index, parts[0].revision, parts[0].total_bytes) == (42, 17, len(data))
     assert [part.index for part in parts[1:]] == [0, 0]
@@ -174,9 +174,9 @@ async def test_a_backup_holds_what_was_acknowledged_before_it(wire: Wire) -> Non
     first = asyncio.ensure_future(call.read())
     async with asyncio.timeout(10):
         await wire.node.until_held(1)  # a read barrier: this node may be behind
-    assert len(wire.node.barriers) == 1, "the snapshot has not begun"
+    wire.node.backup = BytesBackup(b"newer", 2, 2)
     wire.node.release()
-    assert (await first).chunk == b"x"
+    assert (await first).index == 2
 
 
 async def test_a_node_without_a_quorum_gives_a_backup_only_on_request(
@@ -185,7 +185,7 @@ async def test_a_node_without_a_quorum_gives_a_backup_only_on_request(
     wire.node.backup = BytesBackup(b"x", 1, 1)
     wire.node.reachable, wire.node.hold = False, True
     (part,) = [part async for part in wire.cluster.Snapshot(OWN_STATE)]
-    assert (part.chunk, part.cut_off_ms) == (b"x", 9_000)
+    assert (part.index, part.cut_off_ms) == (1, 9_000)
     assert wire.server.services.backups.last_sent_s == 0, "it is no backup of the cluster"
 
     call = wire.cluster.Snapshot(cluster_pb2.SnapshotRequest(), timeout=10)
@@ -205,15 +205,6 @@ async def test_a_node_answers_a_call_that_was_cancelled_meanwhile(wire: Wire) ->
     wire.node.release()
 
 
-async def test_a_backup_without_a_deadline_has_ten_minutes(wire: Wire) -> None:
-    wire.node.backup = BytesBackup(b"x", 1, 1)
-    for timeout, allowed in ((None, 600.0), (90.0, 90.0)):
-        begun = wire.node.now()
-        call = wire.cluster.Snapshot(cluster_pb2.SnapshotRequest(), timeout=timeout)
-        assert [part.chunk async for part in call] == [b"x"]
-        assert wire.node.barriers.pop() - begun == pytest.approx(allowed, abs=1.0)
-
-
 async def backup_failure(wire: Wire):
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         async for _ in wire.cluster.Snapshot(OWN_STATE):
@@ -221,79 +212,25 @@ async def backup_failure(wire: Wire):
     return failure_of(caught.value)
 
 
-async def test_a_snapshot_that_cannot_be_taken(wire: Wire) -> None:
-    wire.node.script = [
-        RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no majority confirmed the read"),
-        RequestFailure(Reason.NO_SPACE, Outcome.NOT_APPLIED, "disk full"),
-    ]
-    failed = await backup_failure(wire)
-    assert (failed.code, failed.message) == (grpc.StatusCode.RESOURCE_EXHAUSTED, "disk full")
+async def test_a_backup_waits_for_a_large_command_and_reports_a_refusal(wire: Wire) -> None:
+    refusal = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "not bootstrapped")
+    wire.node.open_backup = [refusal, None, None].pop
+    assert (await backup_failure(wire)).info.reason == "NO_QUORUM"
 
 
-class BrokenBackup(BytesBackup):
-    def read(self, offset: int, size: int) -> bytes:
-        raise OSError(5, "Input/output error")
+async def test_an_aborted_backup_fails_and_does_not_count(wire: Wire) -> None:
+    wire.node.backup = BackupView(wire.node.machine.freeze_for_backup())
+    wire.node.backup.abort("too slow")
+    assert (await backup_failure(wire)).info.reason == "OVERLOAD"
+    assert wire.server.services.backups.last_sent_s == 0
 
 
-@pytest.mark.parametrize("kind", ["broken", "short"])
-async def test_an_unreadable_backup_file_is_closed_and_reported(wire: Wire, kind) -> None:
-    wire.node.backup = backup = (BrokenBackup if kind == "broken" else BytesBackup)(b"123", 1, 1)
-    backup.total_bytes = 10
-    failed = await backup_failure(wire)
-    assert (failed.code, failed.info.reason) == (grpc.StatusCode.DATA_LOSS, "CORRUPT")
-    assert "cannot be read" in failed.message
-    assert backup.closed
-
-
-class SlowBackup(BytesBackup):
-    """Its reads wait until they are let go; closing during a read is what must never happen."""
-
-    def __init__(self) -> None:
-        super().__init__(b"x" * 10, 1, 1)
-        self.reading = threading.Event()
-        self.go_on = threading.Event()
-        self.was_closed = threading.Event()
-        self.closed_while_reading = False
-
-    def read(self, offset: int, size: int) -> bytes:
-        self.reading.set()
-        assert self.go_on.wait(20)
-        self.closed_while_reading = self.closed
-        return super().read(offset, size)
-
-    def close(self) -> None:
-        super().close()
-        self.was_closed.set()
-
-
-async def test_a_cancelled_backup_is_closed_after_its_reading_thread(wire: Wire) -> None:
-    wire.node.backup = backup = SlowBackup()
+async def test_a_cancelled_backup_releases_its_view(wire: Wire) -> None:
+    wire.node.backup = BytesBackup(bytes(16 << 20), 1, 1)
     call = wire.cluster.Snapshot(cluster_pb2.SnapshotRequest())
-    await asyncio.to_thread(backup.reading.wait, 20)
+    await call.read()
     call.cancel()
-    await wire.cluster.Status(cluster_pb2.StatusRequest())  # came behind the cancellation
-    backup.go_on.set()
-    assert await asyncio.to_thread(backup.was_closed.wait, 20)
-    assert not backup.closed_while_reading
-
-
-async def test_the_next_part_of_a_backup_is_read_while_one_is_sent() -> None:
-    read_ahead = threading.Event()
-
-    class Watched(BytesBackup):
-        def read(self, offset: int, size: int) -> bytes:
-            if offset:
-                read_ahead.set()
-                raise OSError(5, "Input/output error")
-            return super().read(offset, size)
-
-    backup = _Backup(Watched(b"ab", 1, 1), 1)
-    async with aclosing(backup.parts(cluster_pb2.SnapshotResponse())) as parts:
-        assert (await anext(parts)).chunk == b"a"
-        assert await asyncio.to_thread(read_ahead.wait, 20)
-        with pytest.raises(CallError, match="Input/output error"):
-            await anext(parts)
-    backup.close()
+    await eventually(lambda: wire.node.backup.closed)
 
 
 class TestBounds:
@@ -302,17 +239,19 @@ class TestBounds:
         return ServiceLimits(backups=1, backup_stall_ms=2_000)
 
     async def test_backups_at_one_time_are_bounded(self, wire: Wire) -> None:
-        wire.node.backup = backup = SlowBackup()
+        wire.node.backup = BytesBackup(b"x", 1, 1)
+        wire.node.hold = True
         first = wire.cluster.Snapshot(cluster_pb2.SnapshotRequest())
-        await asyncio.to_thread(backup.reading.wait, 20)
+        await wire.node.until_held(1)
         failed = await backup_failure(wire)
         assert (failed.code, failed.info.reason) == (
             grpc.StatusCode.RESOURCE_EXHAUSTED,
             "OVERLOAD",
         )
         assert failed.metadata["limit"] == "1"
-        backup.go_on.set()
-        assert [part.chunk async for part in first] == [b"x" * 10]
+        wire.node.hold = False
+        wire.node.release()
+        assert [part.index async for part in first] == [1]
         assert [part async for part in wire.cluster.Snapshot(cluster_pb2.SnapshotRequest())]
 
     async def test_a_client_that_reads_nothing_does_not_block_other_backups(self, wire) -> None:
