@@ -445,7 +445,7 @@ class Code(Enum):
         "replace or revoke them; `kvraft access status` lists them",
     )
     """Tokens that have not been replaced expire within 14 days, and are past half of their
-    lifetime.
+    lifetime. With a lifetime of 360 days or more, the warning starts 90 days ahead.
     """
     ADMIN_EXPIRING = (
         "the last credential of an administrator expires at {time}",
@@ -464,7 +464,7 @@ class Code(Enum):
     TLS_UNUSABLE_FOR_GRPC = "gRPC is unusable: {detail}"
     """The gRPC library cannot use the loaded TLS certificate or key."""
     CERTIFICATE_EXPIRING = "{certificate} expires on {date}", "renew it"
-    """A TLS certificate that the node uses will expire soon."""
+    """A TLS certificate that the node uses expires within 30 days, or a CA within 180 days."""
     CERTIFICATE_EXPIRED = "{certificate} expired on {date}", "renew it"
     """A TLS certificate that the node uses has expired."""
     PASSWORD_WITHOUT_TLS = (

@@ -382,7 +382,7 @@ groups:
           summary: &certificate >-
             {{ $labels.instance }}: the {{ $labels.use }} certificate
             {{ if lt $value 0.0 }}has expired{{ else }}expires in {{ $value | humanizeDuration }}{{ end }}.
-          description: "Replace the certificate files. The node reloads them without a restart."
+          description: "Replace the certificate files. The node reloads them without a restart. With the chart or Compose, read the admin container's log."
           manual: 'docs/tls.md, section "Renewing certificates"'
 
       - alert: KvraftCertificateEndsSoon
@@ -390,7 +390,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: *certificate
-          description: "Replace the certificate files. The node reloads them without a restart."
+          description: "Replace the certificate files. The node reloads them without a restart. With the chart or Compose, read the admin container's log."
           manual: 'docs/tls.md, section "Renewing certificates"'
 
       - alert: KvraftAccessSwitchedOff

@@ -56,7 +56,7 @@ def test_the_commands_in_containers_exist():
 
 
 def test_the_restore_deletes_the_volumes_of_the_nodes_and_no_others():
-    (removed,) = re.findall(r"docker volume rm (.*) &&", shown.RESTORE)
+    (removed,) = re.findall(r"docker volume rm --force (.*) &&", shown.RESTORE)
 
     assert removed.split() == [f"${{project}}_{node}" for node in NODES]
     assert not re.search(r"\b(down|prune)\b|--volumes", "\n".join(COMMANDS))

@@ -68,7 +68,7 @@ class Sandbox:
     def type(self, text, checkout=ROOT, *, check=True):
         """Run commands of the manual, which must all succeed; return their output."""
         text = self.renamed(text)
-        for names in re.findall(r"volume rm ([^&\n]*)", text) + re.findall(
+        for names in re.findall(r"volume rm (?:--force )?([^&\n]*)", text) + re.findall(
             r"--(?:tag|name) (\S+)", text
         ):
             own = (self.name, "${project}_")
@@ -86,13 +86,12 @@ class Sandbox:
         assert not (check and done.returncode), f"{text}\n{done.stdout}"
         return done.stdout
 
-    def start_writer(self):
+    def start_writer(self, mode=""):
         """Start steady_writer.py with the settings of the service `app`, or start it again."""
         name, code = f"{self.name}-writer", shlex.quote(page("tests/support/steady_writer.py"))
         self.run(f"docker rm --force {name}", check=False)
-        self.run(
-            f"docker compose run --detach --no-deps --name {name} app python -c {code} orders/w"
-        )
+        command = f"python -c {code} orders/w {mode}"
+        self.run(f"docker compose run --detach --no-deps --name {name} app {command}")
         return Application(
             "orders/w",
             lambda: self.run(f"docker logs {name}"),

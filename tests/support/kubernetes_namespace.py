@@ -170,9 +170,9 @@ class Namespace:
         self.run(f"kubectl delete pod {name} --ignore-not-found")
         self.run("kubectl create -f -", json.dumps(pod))
 
-    def start_writer(self, spec: Object, prefix: str) -> Application:
+    def start_writer(self, spec: Object, prefix: str, mode: str = "http") -> Application:
         """Start steady_writer.py in the pod `writer`, in place of an earlier one."""
-        self.start_pod("writer", spec, [*program("steady_writer"), prefix, "http"])
+        self.start_pod("writer", spec, [*program("steady_writer"), prefix, mode])
         until(lambda: started_at(self.get("pod writer")), LIMIT_S, "the writer's pod")
         return Application(
             prefix,

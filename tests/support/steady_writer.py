@@ -1,7 +1,8 @@
 """The application of the container tests, which writes steadily to keys under a prefix.
 
 It prints one JSON line for each write. Its gRPC writes are fenced by a lock. With the argument
-`http`, it also writes to the service `kvraft`, over a persistent connection and over new ones.
+`http`, it also writes to the service `kvraft`, over a persistent connection and over new ones. With
+`reconnect`, it writes less often, and also opens new gRPC connections to each endpoint in turn.
 """
 
 import itertools
@@ -16,7 +17,7 @@ from pathlib import Path
 
 from kvraft_client import Client, KvraftError, LockLost
 
-PAUSE_S = 0.1
+PAUSE_S = 0.5 if "reconnect" in sys.argv else 0.1
 HTTP_TIMEOUT_S = 5.0
 PREFIX = f"{sys.argv[1]}{time.time_ns()}/"
 """Differs after each restart."""
@@ -50,6 +51,20 @@ def write_over_http(kind: str, headers: dict[str, str]) -> None:
         time.sleep(2 * PAUSE_S)
 
 
+def write_over_new_connections() -> None:
+    credentials = {"ca": os.environ["KVRAFT_TLS_CA"], "token_file": os.environ["KVRAFT_TOKEN_FILE"]}
+    for number, endpoint in enumerate(itertools.cycle(os.environ["KVRAFT_ENDPOINTS"].split(","))):
+        key = f"{PREFIX}reconnect/{number}"
+        try:
+            with Client(endpoint, sessions=False, **credentials) as kv:
+                kv.put(key, "x")
+        except KvraftError as error:
+            report("reconnect", error=repr(error))
+        else:
+            report("reconnect", key=key)
+        time.sleep(2 * PAUSE_S)
+
+
 def write_under_lock() -> None:
     keys = (f"{PREFIX}grpc/{number}" for number in itertools.count())
     with Client.from_env() as kv:
@@ -79,4 +94,6 @@ if __name__ == "__main__":
     for arguments in (("keepalive", {}), ("http", {"Connection": "close"})):
         if "http" in sys.argv:
             threading.Thread(target=write_over_http, args=arguments, daemon=True).start()
+    if "reconnect" in sys.argv:
+        threading.Thread(target=write_over_new_connections, daemon=True).start()
     write_under_lock()

@@ -46,9 +46,11 @@ def longest_wait(writes):
 class Writer:
     """The checks of an application's writes. With `http`, it writes over HTTP too."""
 
-    def __init__(self, application, show, *, http):
+    def __init__(self, application, show, *, http, reconnect=False):
         self.application, self._show = application, show
         self._kinds = {"grpc", "http", "keepalive"} if http else {"grpc"}
+        if reconnect:
+            self._kinds.add("reconnect")
 
     def _events(self):
         lines = self.application.log().split("\n")[:-1]
@@ -78,6 +80,7 @@ class Writer:
         errors = [each for each in events[len(before) :] if "error" in each]
         figures["wait_s"], figures["resumed"] = longest_wait(writes)
         figures["kept_lock"] = writes[0]["token"] == writes[-1]["token"]
+        figures["errors"] = errors
         figures["http_errors"] = [each for each in errors if each["kind"] != "grpc"]
         figures["http_wait_s"], shown = 0.0, ""
         if "keepalive" in self._kinds:

@@ -660,8 +660,11 @@ class PeerListenError(Exception):
     """The peer listener cannot be opened; the message names the address and the cause."""
 
 
-_NOT_YET_VALID = 9  # X509_V_ERR_CERT_NOT_YET_VALID
-_EXPIRED = 10  # X509_V_ERR_CERT_HAS_EXPIRED
+_OUT_OF_DATE = {
+    9: "the peer's certificate is not valid yet: compare the clocks of both machines",
+    10: "the peer's certificate has expired, or its CA has: renew it on the peer",
+}
+"""The causes for OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
 _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 """The OpenSSL errors (before and since 3.2) that mean that the peer does not use TLS."""
 
@@ -673,10 +676,8 @@ def cause(error: OSError) -> str:
     # asyncio raises this bare error when the peer closes during a TLS handshake.
     if type(error) is ConnectionResetError and not error.args:
         return f"the peer closed the TLS handshake, and probably does not use TLS; {SAME_ON_ALL}"
-    if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _NOT_YET_VALID:
-        return "the peer's certificate is not valid yet: compare the clocks of both machines"
-    if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _EXPIRED:
-        return "the peer's certificate has expired, or its CA has: renew it on the peer"
+    if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _OUT_OF_DATE:
+        return _OUT_OF_DATE[error.verify_code]
     if isinstance(error, ssl.SSLError) and error.reason == "SSLV3_ALERT_CERTIFICATE_EXPIRED":
         return "this node's peer certificate has expired, or its CA has: renew it"
     if isinstance(error, ssl.SSLError) or not error.errno:

@@ -14,6 +14,9 @@ from kvraft.problems import Code, Problem
 
 NOTICE_MS: Final = 14 * 86_400_000
 """A node warns this long before a token expires, but for at most half of the token's lifetime."""
+LONG_LIFETIME_MS: Final = 360 * 86_400_000
+LONG_NOTICE_MS: Final = 90 * 86_400_000
+"""The notice for a token of `LONG_LIFETIME_MS` or more, whose replacement is rarely automated."""
 
 
 class ExpiringToken(NamedTuple):
@@ -23,7 +26,9 @@ class ExpiringToken(NamedTuple):
     def is_due(self, unix_ms: int) -> bool:
         """Return whether the token is still valid, and its expiry is near enough for a warning."""
         expires = self.token.expires_unix_ms
-        notice_ms = min(NOTICE_MS, (expires - self.token.created_unix_ms) // 2)
+        lifetime_ms = expires - self.token.created_unix_ms
+        is_long = lifetime_ms >= LONG_LIFETIME_MS
+        notice_ms = LONG_NOTICE_MS if is_long else min(NOTICE_MS, lifetime_ms // 2)
         return 0 < expires - unix_ms <= notice_ms
 
 

@@ -250,6 +250,15 @@ def test_state_hash_and_transfer(start, connect):
     assert kv.transfer_leadership("n2") == "n2"
 
 
+def test_the_retry_timeout_of_a_backup_does_not_limit_its_download(store, connect, tmp_path):
+    deadlines = []
+    store.script["Snapshot"] = [lambda _, context: deadlines.append(context.time_remaining())]
+
+    connect(store).snapshot(tmp_path / "backup", timeout=900, retry_timeout=60)
+
+    assert deadlines[0] > 600
+
+
 def test_a_snapshot_file_is_complete_or_missing(start, connect, tmp_path):
     first, second = start(2)
     kv = connect(first, second)
