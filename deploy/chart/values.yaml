@@ -27,7 +27,7 @@ extraHosts: [] # further DNS names and IP addresses under which clients reach th
 backup:
   schedule: "" # in cron's syntax; empty for no backups
   keep: 7
-  size: 4Gi # of the claim kvraft-backups, when it is created
+  size: 4Gi # of the claim kvraft-backups, which can grow but never shrinks
 
 restore: false # if true, `helm install` waits for a backup instead of bootstrapping an empty cluster
 

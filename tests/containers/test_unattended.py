@@ -128,6 +128,7 @@ class TestChart:
         kube.run("kubectl delete pvc data-kvraft-0 data-kvraft-1 --wait=false")
         kube.run("kubectl delete pod kvraft-0 kvraft-1")
         until(lambda: "--data-dir" in rescue_refusal(kube.attempt, ADMIN_POD, survivor).stderr)
+        assert "kvraft-2" in kube.attempt(f"{ADMIN_POD} kvraft status").stdout
 
         kube.run(f"PATH=$PATH:{Path(sys.executable).parent}\n{first_block('Loss of a majority')}")
 

@@ -36,12 +36,14 @@ spec:
                 - bash
                 - -ec
                 - |
+                  rm -f unchecked unchecked.*.partial # left by failed jobs
                   # Older backups are deleted only after the new one has passed its check.
                   kvraft snapshot save unchecked
                   kvraft snapshot check unchecked
                   printf -v name 'backup-%(%Y%m%dT%H%M%SZ)T.kvraft'
                   mv unchecked "$name"
                   ln -sf "$name" latest.kvraft
+                  sync .
                   printf '%s\n' backup-*.kvraft | head -n -{{ int .Values.backup.keep }} | xargs -r rm -v
               env:
                 {{- include "kvraft.clientEnv" . | nindent 16 }}

@@ -250,11 +250,11 @@ def test_state_hash_and_transfer(start, connect):
     assert kv.transfer_leadership("n2") == "n2"
 
 
-def test_the_retry_timeout_of_a_backup_does_not_limit_its_download(store, connect, tmp_path):
-    deadlines = []
-    store.script["Snapshot"] = [lambda _, context: deadlines.append(context.time_remaining())]
+def test_the_retry_timeout_of_a_backup_does_not_limit_its_download(start, connect, tmp_path):
+    (node,), deadlines = start(1), []
+    node.script["Snapshot"] = [lambda _, context: deadlines.append(context.time_remaining())]
 
-    connect(store).snapshot(tmp_path / "backup", timeout=900, retry_timeout=60)
+    connect(node).snapshot(tmp_path / "backup", timeout=900, retry_timeout=60)
 
     assert deadlines[0] > 600
 
