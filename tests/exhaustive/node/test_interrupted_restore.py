@@ -1,6 +1,7 @@
 """A restore that is interrupted at any step never leaves an empty store, and can be repeated."""
 
 from contextlib import closing, suppress
+from functools import cache
 from itertools import count
 
 import pytest
@@ -28,13 +29,17 @@ def disk():
     return disk
 
 
+@cache
+def config_of(*flags):
+    return load(["--single", "--data-dir", "/data", *flags], {})
+
+
 @pytest.fixture
 def start(monkeypatch):
     def start(disk, *flags):
         """Open the data directory, and return the number of keys that the node would serve."""
         monkeypatch.setattr(open_disk, "OsDisk", lambda: disk)
-        config = load(["--single", "--data-dir", "/data", *flags], {})
-        with closing(open_disk.open_disk(config)) as opened:
+        with closing(open_disk.open_disk(config_of(*flags))) as opened:
             if opened.snapshots.current is None:
                 return WAITING if opened.directory.identity.rejoining else 0
             assert opened.directory.identity.origin
