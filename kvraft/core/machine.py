@@ -30,6 +30,7 @@ from kvraft.core.apply import concealment
 from kvraft.core.apply.access_changes import remove_expired_tokens
 from kvraft.core.apply.access_control import AccessControl
 from kvraft.core.apply.context import ApplyContext
+from kvraft.core.apply.crash_notes import at_the_end, described
 from kvraft.core.apply.etcd_writes import compact, plan_etcd
 from kvraft.core.apply.keys import Keys, KeyWrite
 from kvraft.core.apply.lease_grants import Lessor
@@ -75,7 +76,6 @@ from kvraft.core.format.commands import (
     SetLimits,
     Upgrade,
     request_hash,
-    unwrapped,
 )
 from kvraft.core.format.etcd_commands import Compact, EtcdLeaseGrant, EtcdTxn
 from kvraft.core.format.limits import (
@@ -110,8 +110,8 @@ from kvraft.core.format.versions import (
     keeps_limits,
 )
 from kvraft.core.frozen import FrozenState
+from kvraft.core.omissions import Omissions
 from kvraft.core.tables.access import AuditRecord, Owner
-from kvraft.core.tables.deduplication import named
 from kvraft.core.tables.etcd_reads import PageRead, RangeRead, Row, Step, refuse_revision
 from kvraft.core.tables.guards import exclusive_locks, refuse_fences
 from kvraft.core.tables.history import Cause, HistoryPoint, Revision
@@ -252,7 +252,11 @@ class StateMachine:
             self.index = previous
             self._keyspace, self._leases = rest.removal.earlier_keys, rest.removal.earlier_leases
             yield
-            result = yield from rest.steps
+            try:
+                result = yield from rest.steps
+            except Exception as error:
+                error.add_note(", ".join(rest.__notes__))  # they name the command or lease
+                raise
             self.index, (self._keyspace, self._leases) = index, live
             self._forget_caller()
             if result is not None:  # an expiry has no result
@@ -283,7 +287,7 @@ class StateMachine:
                     results.append(self._execute(command))  # type: ignore[arg-type]  # not a Request
                 revisions.append(context.revision)
         except Exception as error:
-            error.add_note(f"in {_described(unwrapped(command))}")
+            error.add_note(f"in {described(command)}")
             raise
         self.commands = (
             [each.command if each.__class__ is As else each for each in entry.commands]  # type: ignore[misc]
@@ -291,25 +295,37 @@ class StateMachine:
             else entry.commands  # type: ignore[assignment]
         )
         self.rights_changed = rights != access.revision + access.logins.removals
-        if keys.quotas.counting:
-            keys.quotas.count_some(self._keyspace)
-        if locks.unsettled:
-            locks.park_grants()
-        if context.version != self._next_version:
-            self._enter_version(self._next_version)
-        self._history.trim(context.cluster_time_ms, context.limits, context.version)
-        self._discard(2 * (context.revision - begun_at) + DISCARDED_PER_APPLY)
+        try:
+            if keys.quotas.counting:
+                keys.quotas.count_some(self._keyspace)
+            if locks.unsettled:
+                locks.park_grants()
+            if context.version != self._next_version:
+                self._enter_version(self._next_version)
+            self._history.trim(context.cluster_time_ms, context.limits, context.version)
+            self._discard(2 * (context.revision - begun_at) + DISCARDED_PER_APPLY)
+        except Exception as error:
+            error.add_note(at_the_end(entry.commands))
+            raise
 
     def _expire(self, commands: int) -> None:
         """Remove a bounded amount of what has expired, before an entry's commands are executed."""
         now_ms, limits = self._context.cluster_time_ms, self._context.limits
-        self._deduplication.age_out(now_ms, limits, commands)
-        self._locks.ended.age_out(now_ms, limits.expiries_per_entry + 2 * commands)
+        try:
+            self._deduplication.age_out(now_ms, limits, commands)
+            self._locks.ended.age_out(now_ms, limits.expiries_per_entry + 2 * commands)
+        except Exception as error:
+            error.add_note("in the expiry of stored outcomes")
+            raise
         self._locks.grants_left = limits.grants_per_entry
         if (deadline_ms := self.next_deadline_ms()) is not None and deadline_ms <= now_ms:
-            if self.access.token_deadlines.next_removal_ms is not None:
-                remove_expired_tokens(self.access, self._context)
-            self._lifetimes.expire()
+            try:
+                if self.access.token_deadlines.next_removal_ms is not None:
+                    remove_expired_tokens(self.access, self._context)
+                self._lifetimes.expire()
+            except Exception as error:
+                error.add_note("during an expiry")
+                raise
 
     def _execute(self, command: BareCommand) -> Result:  # noqa: C901, PLR0911, PLR0912 - one line for each command
         """Execute a command. A rejected command changes nothing."""
@@ -941,6 +957,10 @@ class StateMachine:
         """Return the machine of a cluster that is restored from this one. Do not reuse `self`."""
         return type(self)(self._state().successor(index=index, leap=leap))
 
+    def without(self, omissions: Omissions) -> Self:
+        """Return the machine for a rescue backup that lacks some items. Do not reuse `self`."""
+        return type(self)(omissions.apply_to(self._state()))
+
     def _state(self) -> State:
         return State(
             index=self.index,
@@ -964,12 +984,6 @@ class StateMachine:
             deduplication=self._deduplication,
             access=self.access,
         )
-
-
-def _described(command: BareCommand | Request) -> str:
-    kind = type(command.mutation if isinstance(command, Request) else command).__name__
-    identity = command.identity if isinstance(command, Request | Resolve) else None
-    return kind if identity is None else f"{kind} with {named(identity)}"
 
 
 def members_behind(members: Mapping[str, Member], upgrade: Upgrade) -> list[str]:

@@ -15,6 +15,8 @@ COMPRESSED = {
     b"PK\x03\x04": "zip",
 }
 """Compression programs, by the magic bytes of their files."""
+BACKUP_MAGIC = b"KVRS"
+"""The first bytes of a snapshot or backup of kvraft."""
 STDIN = Path("/dev/stdin")
 """Pass this exact object to `opened` to read standard input, also on Windows, which lacks it."""
 
@@ -33,6 +35,11 @@ def is_compressed(file: TextIO) -> bool:
 def is_etcd_snapshot(file: TextIO) -> bool:
     """Return whether a newly opened file is a snapshot or a database of etcd."""
     return is_etcd_database(file.buffer.peek(HEAD_BYTES))  # type: ignore[attr-defined]
+
+
+def is_backup(file: TextIO) -> bool:
+    """Return whether a newly opened file is a backup of kvraft."""
+    return bool(file.buffer.peek(len(BACKUP_MAGIC)).startswith(BACKUP_MAGIC))  # type: ignore[attr-defined]
 
 
 def text_of(path: Path) -> str:

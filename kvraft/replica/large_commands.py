@@ -11,6 +11,7 @@ from typing import Final
 from weakref import ref
 
 from kvraft.consensus.interface import Applying, Consensus
+from kvraft.core.apply.crash_notes import at_the_end
 from kvraft.core.apply.removal import Steps
 from kvraft.core.format.results import Result
 from kvraft.core.machine import StateMachine
@@ -75,7 +76,11 @@ class LargeCommands:
                     next(steps)
         except StopIteration as end:
             results = end.value
-        result = finish(results, machine.changes[fed:])
+        try:
+            result = finish(results, machine.changes[fed:])
+        except Exception as error:
+            error.add_note(at_the_end(machine.commands))
+            raise
         self._hold(machine.changes)
         machine.changes.clear()
         # A node that replays its log must free the records before later entries fill the store.

@@ -16,6 +16,7 @@ from kvraft.consensus.interface import (
     Role,
     SnapshotSource,
 )
+from kvraft.core.apply.crash_notes import at_the_end
 from kvraft.core.checks.validation import validate
 from kvraft.core.format.access_commands import Mode, SetAccess
 from kvraft.core.format.commands import (
@@ -807,7 +808,11 @@ class Replica:
             self._snapshotter.postpone()  # its view would need a second index of the deleted keys
             finish = partial(self._end_entry, payload, begun, flight)
             return self._large.begin(machine, paused.steps, finish)
-        return self._end_entry(payload, begun, flight, results, machine.changes)
+        try:
+            return self._end_entry(payload, begun, flight, results, machine.changes)
+        except Exception as error:
+            error.add_note(at_the_end(entry.commands))
+            raise
 
     def _end_entry(
         self,

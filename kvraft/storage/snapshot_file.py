@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from kvraft.formats import etcd_snapshot
+from kvraft.formats.text_file import BACKUP_MAGIC
 from kvraft.storage.disk import Reader
 from kvraft.storage.errors import DamagedSnapshot
 
@@ -26,7 +27,6 @@ META_BYTES = 64 << 10
 INCOMPLETE = b"incomplete"
 """The metadata of a backup from a node that had never caught up with its cluster."""
 _VERSION = 1
-_MAGIC = b"KVRS"
 _HEADER = struct.Struct(">4sBQQI")
 _BLOCK = struct.Struct(">II")
 _FOOTER = struct.Struct(">IQ32s")
@@ -116,7 +116,7 @@ class SnapshotEncoder:
         return self._hash.digest()
 
     def header(self) -> bytes:
-        head = _HEADER.pack(_MAGIC, _VERSION, self._index, self._term, len(self._meta))
+        head = _HEADER.pack(BACKUP_MAGIC, _VERSION, self._index, self._term, len(self._meta))
         return _checksummed(head + self._meta)
 
     def feed(self, data: bytes) -> bytes:
@@ -189,11 +189,11 @@ def _described(disk: Reader, path: str) -> SnapshotFile:
 
 
 def _read_header(path: str, head: bytes) -> tuple[int, int, bytes]:
-    if len(head) < _HEADER.size or head[:4] != _MAGIC:
+    if len(head) < _HEADER.size or head[:4] != BACKUP_MAGIC:
         raise DamagedSnapshot(path, 0, "the file is not a kvraft snapshot")
     _, version, index, term, meta_bytes = _HEADER.unpack_from(head)
     end = _HEADER.size + meta_bytes
-    as_ours = _MAGIC + bytes([_VERSION]) + head[len(_MAGIC) + 1 : end + _CHECKSUM.size]
+    as_ours = BACKUP_MAGIC + bytes([_VERSION]) + head[len(BACKUP_MAGIC) + 1 : end + _CHECKSUM.size]
     if version != _VERSION and not _has_checksum(as_ours):  # a new format, not corruption
         raise DamagedSnapshot(
             path,
@@ -207,7 +207,7 @@ def _read_header(path: str, head: bytes) -> tuple[int, int, bytes]:
 
 
 def _hash_of(index: int, term: int, meta: bytes) -> "hashlib.blake2b":
-    head = _HEADER.pack(_MAGIC, _VERSION, index, term, len(meta))
+    head = _HEADER.pack(BACKUP_MAGIC, _VERSION, index, term, len(meta))
     return hashlib.blake2b(head + meta, digest_size=32)
 
 

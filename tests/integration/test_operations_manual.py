@@ -28,8 +28,13 @@ from tests.harness.waiting import LIMIT_S, be_patient, until
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = "operations", "nodes", "members", "tls", "recovery", "monitoring", "troubleshooting"
 MANUAL = "".join((ROOT / f"docs/{name}.md").read_text() for name in PAGES)
-ELSEWHERE = {"Locks and contention", "Restoring the store of Patroni"}
-"""Sections whose commands `test_readme.py` and `compat/test_manual.py` take."""
+ELSEWHERE = {
+    "Locks and contention",
+    "Restoring the store of Patroni",
+    "Undoing a mistaken delete",
+    "A crash in an expiry",
+}
+"""Sections whose commands other tests run, such as `test_recovery_manual.py`."""
 PLAYED = set()
 
 

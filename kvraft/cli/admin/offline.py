@@ -2,6 +2,7 @@
 
 import shlex
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -9,6 +10,7 @@ import typer
 
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.output import count_of_keys
 
 if TYPE_CHECKING:
     from kvraft.datadir.offline import StoredState
@@ -77,10 +79,30 @@ def read_directories(
         )
         problem = (
             f"{error}; try another version of kvraft, or back up the state before this entry: "
-            f"{save} --before {error.index} FILE"
+            f"{save} --before {error.index} FILE (if this message names a lease, a token or stored "
+            "outcomes, add --without-lease ID, --without-token ID or --without-outcomes)"
         )
         raise typer.BadParameter(problem, param_hint="'--data-dir'") from error
     except offline.CANNOT_READ as error:
         if isinstance(error, AdvisedError) and error.needs_rejoin:
             error.advice = ANOTHER
         raise typer.BadParameter(str(error), param_hint="'--data-dir'") from error
+
+
+def leave_out(
+    stored: "StoredState", leases: Sequence[int], tokens: Sequence[int], *, outcomes: bool
+) -> "StoredState":
+    """Return the state without the items whose expiry crashes the nodes, or raise BadParameter."""
+    from kvraft.core.omissions import Omissions, UnknownItemError  # noqa: PLC0415 - server code
+
+    keys = stored.machine.key_count
+    try:
+        machine = stored.machine.without(Omissions(frozenset(leases), frozenset(tokens), outcomes))
+    except UnknownItemError as error:
+        raise typer.BadParameter(
+            f"no backup was saved, because {error} at index {stored.machine.index}; check the ID, "
+            "or omit the option if a later entry created the item"
+        ) from error
+    if leases:
+        tell(f"this backup lacks {count_of_keys(keys - machine.key_count)} of the omitted leases")
+    return replace(stored, machine=machine)

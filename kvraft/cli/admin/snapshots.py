@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, BinaryIO
 
 import typer
 
-from kvraft.cli.admin.offline import DataDirs, read_directories
+from kvraft.cli.admin.offline import DataDirs, leave_out, read_directories
 from kvraft.cli.ui.arguments import Serializable, path_of
 from kvraft.cli.ui.exit_status import failure, tell
 from kvraft.cli.ui.options import Commands, Settings
@@ -17,6 +17,7 @@ from kvraft.problems import INCOMPLETE_BACKUP
 from kvraft_client.values import SnapshotInfo
 
 if TYPE_CHECKING:
+    from kvraft.datadir.offline import StoredState
     from kvraft_client import Client
 
 SALVAGED = (
@@ -81,6 +82,26 @@ def save(
             help="With --data-dir: accept a node that was removed or had not finished joining.",
         ),
     ] = False,
+    without_lease: Annotated[
+        list[int] | None,
+        typer.Option(
+            help="With --data-dir: leave out this lease and its keys. Can be repeated.",
+            metavar="ID",
+        ),
+    ] = None,
+    without_token: Annotated[
+        list[int] | None,
+        typer.Option(
+            help="With --data-dir: leave out this expiring token. Can be repeated.", metavar="ID"
+        ),
+    ] = None,
+    without_outcomes: Annotated[
+        bool,
+        typer.Option(
+            "--without-outcomes",
+            help="With --data-dir: leave out the stored outcomes, so that retries apply again.",
+        ),
+    ] = False,
 ) -> None:
     """Back up the current state to a file, for `kvraft serve --restore`.
 
@@ -88,12 +109,22 @@ def save(
     serializable backup. It allows 5 minutes for the transfer, or 5 minutes per 512 MiB if the store
     is larger. --timeout replaces both limits.
     """
+    offline_options = {
+        "--before": before,
+        "--allow-outdated": allow_outdated,
+        "--without-lease": without_lease,
+        "--without-token": without_token,
+        "--without-outcomes": without_outcomes,
+    }
     with spinner("saving a snapshot ..."):
         if data_dirs:
-            info = _salvage(data_dirs, before, file, allow_outdated=allow_outdated)
-        elif before is not None or allow_outdated:
-            option = "'--allow-outdated'" if before is None else "'--before'"
-            raise typer.BadParameter("this option needs --data-dir", param_hint=option)
+            stored = read_directories(data_dirs, before, allow_outdated=allow_outdated)
+            stored = leave_out(
+                stored, without_lease or (), without_token or (), outcomes=without_outcomes
+            )
+            info = _salvage(stored, before, file)
+        elif option := next((name for name, given in offline_options.items() if given), None):
+            raise typer.BadParameter("this option needs --data-dir", param_hint=f"'{option}'")
         else:
             info = _ask(settings, file, serializable=serializable)
     size, revision = info.size_bytes, info.revision
@@ -190,14 +221,11 @@ def _require_majority(kv: "Client") -> None:
         raise
 
 
-def _salvage(
-    data_dirs: list[Path], before: int | None, file: "Path | BinaryIO", *, allow_outdated: bool
-) -> SnapshotInfo:
+def _salvage(stored: "StoredState", before: int | None, file: "Path | BinaryIO") -> SnapshotInfo:
     """Write a backup from the data directories of stopped nodes, and warn about missing data."""
     from kvraft.datadir.offline import as_backup  # noqa: PLC0415 - server code
     from kvraft_client.environment import target_of  # noqa: PLC0415
 
-    stored = read_directories(data_dirs, before, allow_outdated=allow_outdated)
     target = target_of(file)
     try:
         for part in as_backup(stored):

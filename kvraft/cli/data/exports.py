@@ -1,4 +1,7 @@
-"""Parses key exports of Consul, etcd and kvraft, from their command lines or HTTP APIs."""
+"""Parses key exports of Consul, etcd and kvraft, from their command lines or HTTP APIs.
+
+One prefix of a backup counts as an export too.
+"""
 
 import binascii
 import json
@@ -8,12 +11,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, BinaryIO, NamedTuple
 
 from kvraft.core.format.limits import RequestLimits
 from kvraft.formats import etcd_snapshot
 from kvraft.formats.printable import printable
-from kvraft.formats.text_file import is_compressed, is_etcd_snapshot, opened
+from kvraft.formats.text_file import is_backup, is_compressed, is_etcd_snapshot, opened
 
 FORMS = "`consul kv export`, `etcdctl get --prefix P -w json` and `kvraft list -o json`"
 _BLANKS = re.compile(r"[\s\x00]*")
@@ -62,22 +65,29 @@ class Export:
     """Whether the export was truncated, for example by a limit on the number of keys."""
     valueless: set[bytes] = field(default_factory=set)
     """Keys that appear to have been exported without values, by `etcdctl get --keys-only`."""
+    skipped: list[bytes] | None = None
+    """The keys of a backup that are left out because they had a lease; None for a JSON file."""
+    is_incomplete: bool = False
+    """Whether the file is a backup of a node that had never caught up."""
 
 
-def read(path: Path) -> Export:
-    """Parse an exported file, or raise ExportError."""
+def read(path: Path, prefix: bytes | None = None) -> Export:
+    """Parse an exported file, or the keys with `prefix` in a backup. Raises ExportError."""
     with opened(path) as file:
+        if is_backup(file):
+            return _read_backup(file.buffer, prefix)
         if is_etcd_snapshot(file):
             raise ExportError(f"the file {etcd_snapshot.UNREADABLE}; {etcd_snapshot.ADVICE}")
         if is_compressed(file):
             raise ExportError(
                 "the file is compressed: unpack it first, as with `gunzip -c FILE | ...`"
             )
+        if prefix is not None:
+            raise ExportError("the file is not a backup: --prefix needs a backup or --from-etcd")
         try:
             text = file.read()
         except UnicodeDecodeError as error:
-            advice = "convert it to UTF-8 (to restore a backup, start nodes with --restore)"
-            raise ExportError(f"the file is not UTF-8: {advice}") from error
+            raise ExportError("the file is not UTF-8: convert it to UTF-8") from error
     if _BLANKS.fullmatch(text):
         raise ExportError("the file is empty: check whether the export failed")
     export = Export()
@@ -89,6 +99,30 @@ def read(path: Path) -> Export:
         if all(entry.may_lack_value for entry in listing):
             export.valueless.update(entry.key for entry in listing)
     return export
+
+
+def _read_backup(file: BinaryIO, prefix: bytes | None) -> Export:
+    if prefix is None:
+        raise ExportError(
+            "the file is a backup: choose its keys with --prefix P, or start nodes with --restore "
+            "to restore all of it"
+        )
+    try:
+        from kvraft.datadir.backup_keys import keys_in_backup  # noqa: PLC0415 - server code
+        from kvraft.storage.errors import StorageError  # noqa: PLC0415
+    except ModuleNotFoundError as error:
+        raise ExportError(
+            f"reading a backup needs {error.name}: pip install 'kvraft[server,cli]'"
+        ) from error
+    try:
+        entries, is_incomplete = keys_in_backup(file, prefix)
+    except StorageError as error:
+        raise ExportError(str(error)) from error
+    values = {each.key: each.value for each in entries if not each.lease_id}
+    for key, value in values.items():
+        _check_size(key, value)
+    skipped = [each.key for each in entries if each.lease_id]
+    return Export(values, skipped=skipped, is_incomplete=is_incomplete)
 
 
 def _documents(text: str) -> Iterator[Any]:

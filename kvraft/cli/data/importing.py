@@ -1,4 +1,4 @@
-"""`kvraft import`: load keys from a running etcd, or from an export of Consul, etcd or kvraft."""
+"""`kvraft import`: load keys from etcd, an export of Consul, etcd or kvraft, or a backup."""
 
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -21,6 +21,7 @@ from kvraft.core.format.versions import LARGE_VALUES_SINCE
 from kvraft.formats.printable import printable
 from kvraft.formats.text_file import STDIN
 from kvraft.platforms import END_OF_INPUT
+from kvraft.problems import INCOMPLETE_BACKUP
 from kvraft_client.conditions import All, exists
 from kvraft_client.errors import KvraftError, OutcomeUnknown
 
@@ -36,7 +37,7 @@ SHOWN = 5
 """Maximum number of keys that a message lists. `-o json` lists all keys."""
 
 File = Annotated[
-    str | None, typer.Argument(help="The exported JSON file, or - for stdin.", metavar="FILE")
+    str | None, typer.Argument(help="A JSON export or a backup, or - for stdin.", metavar="FILE")
 ]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Only report which keys would be loaded.")]
 Overwrite = Annotated[
@@ -75,11 +76,14 @@ def import_keys(
     etcd_user: etcd.User = None,
     etcd_password_file: etcd.PasswordFile = None,
 ) -> None:
-    """Load keys from a running etcd, or from an exported file.
+    """Load keys from a running etcd, an exported file or a backup.
 
     FILE is the output of `consul kv export`, `etcdctl get --prefix P -w json` or `kvraft list -o
     json`. By default, if any key already exists with a different value, nothing is loaded and the
     exit status is 2. After an interruption, run the command again to load the rest.
+
+    FILE can also be a backup, to bring back the deleted keys with --prefix. Keys that had a lease
+    are skipped and named. Reading a backup needs as much memory as a node.
 
     --from-etcd reads one revision of etcd, checks kvraft's limits, copies the keys and their
     leases, and verifies every key. It raises kvraft's revision above etcd's and compacts the older
@@ -98,14 +102,15 @@ def import_keys(
     access = (etcd_ca, etcd_cert, etcd_key, etcd_user, etcd_password_file)
     if file is not None and from_etcd is None:
         flags = (keep_extra, delete_extra, compact, allow_open)
-        if any(flags) or any(each is not None for each in (prefix, *access)):
+        if any(flags) or any(each is not None for each in access):
             raise typer.BadParameter(
-                "--prefix, --keep-extra, --delete-extra, --compact, --allow-open and the --etcd "
+                "--keep-extra, --delete-extra, --compact, --allow-open and the --etcd "
                 "options need --from-etcd"
             )
         _import_file(
             settings,
             file,
+            None if prefix is None else bytes_of(prefix),
             dry_run=dry_run,
             overwrite=overwrite,
             skip_existing=skip_existing,
@@ -133,6 +138,7 @@ def import_keys(
 def _import_file(
     settings: Settings,
     file: str,
+    prefix: bytes | None,
     *,
     dry_run: bool,
     overwrite: bool,
@@ -140,7 +146,9 @@ def _import_file(
     allow_empty: bool,
     fence: list[str],
 ) -> None:
-    export = _read(file)
+    export = _read(file, prefix)
+    if prefix is not None and not (export.values or export.skipped):
+        note(f"{file} has no key with the prefix {printable(prefix)}")
     valueless = set() if allow_empty else export.valueless
     if len(valueless) > 1:
         raise typer.BadParameter(_no_values(file, valueless))
@@ -156,7 +164,7 @@ def _import_file(
             with _resumable(importer), progress_bar(len(importer.writes)) as advance:
                 importer.load(advance)
     with printing_result(f"loaded {count_of_keys(importer.loaded)}"):
-        _print_summary(settings, importer, dry_run=dry_run)
+        _print_summary(settings, importer, export, dry_run=dry_run)
     if importer.is_refused:
         raise typer.Exit(2)
 
@@ -236,11 +244,11 @@ class Importer:
         return new, different
 
 
-def _read(file: str) -> Export:
+def _read(file: str, prefix: bytes | None) -> Export:
     if file == "-" and sys.stdin is not None and sys.stdin.isatty():
         note(f"paste the keys, then press {END_OF_INPUT}")
     try:
-        return read(STDIN if file == "-" else path_of(file))
+        return read(STDIN if file == "-" else path_of(file), prefix)
     except ExportError as error:
         raise typer.BadParameter(f"{file}: {error}") from error
 
@@ -276,6 +284,10 @@ def _note_losses(file: str, export: Export, valueless: Collection[bytes]) -> Non
     if export.leased:
         count = count_of_keys(export.leased)
         note(f"leases are not loaded, so {count} with a lease in the file will never expire")
+    for key in export.skipped or ():
+        note(f"skipped {printable(key)}, which had a lease")
+    if export.is_incomplete:
+        tell(f"warning: {INCOMPLETE_BACKUP}")
     if export.flagged:
         note(
             f"Consul flags are not loaded: the file has {count_of_keys(export.flagged)} with flags"
@@ -299,11 +311,15 @@ def _resumable(importer: Importer) -> Iterator[None]:
         ) from error
 
 
-def _print_summary(settings: Settings, importer: Importer, *, dry_run: bool) -> None:
+def _print_summary(
+    settings: Settings, importer: Importer, export: Export, *, dry_run: bool
+) -> None:
     if settings.as_json:
-        different = [bytes_json("key", key) for key in importer.different]
+        keys = {"different": [bytes_json("key", key) for key in importer.different]}
+        if export.skipped is not None:
+            keys["leased"] = [bytes_json("key", key) for key in export.skipped]
         counts = {"loaded": importer.loaded, "new": len(importer.new), "same": importer.same}
-        print_json({**counts, "different": different})
+        print_json({**counts, **keys})
         return
     number = len(importer.writes) if dry_run and not importer.is_refused else importer.loaded
     told = [f"{'would load' if dry_run else 'loaded'} {count_of_keys(number)}"]
@@ -313,6 +329,8 @@ def _print_summary(settings: Settings, importer: Importer, *, dry_run: bool) -> 
         named = [printable(key) for key in importer.different[:SHOWN]]
         named += ["..."] * (len(importer.different) > SHOWN)
         told.append(f"{len(importer.different)} with a different value ({', '.join(named)})")
+    if export.skipped:
+        told.append(f"{len(export.skipped)} with a lease skipped")
     typer.echo(", ".join(told))
     if importer.is_refused:
         tell(

@@ -133,14 +133,18 @@ def remove_expired_tokens(access: Access, context: ApplyContext) -> None:
     """
     deadlines, now_ms, has_removed = access.token_deadlines, context.cluster_time_ms, False
     for token_id in list(islice(deadlines.due(now_ms), REMOVED_TOKENS_PER_ENTRY)):
-        holder, token = access.by_credential(token_id), access.credential(token_id)
-        assert holder is not None, token_id
-        assert token is not None, token_id
-        if token.is_expired(context.unix_ms):
-            access.put_user(_without(access.users[holder.user], {token_id}))
-            has_removed = True
-        else:  # a wall clock was wrong, or is wrong now, so check again after the same time
-            deadlines.put(token_id, now_ms)
+        try:
+            holder, token = access.by_credential(token_id), access.credential(token_id)
+            assert holder is not None, token_id
+            assert token is not None, token_id
+            if token.is_expired(context.unix_ms):
+                access.put_user(_without(access.users[holder.user], {token_id}))
+                has_removed = True
+            else:  # a wall clock was wrong, or is wrong now, so check again after the same time
+                deadlines.put(token_id, now_ms)
+        except Exception as error:
+            error.add_note(f"in the removal of token {token_id}")
+            raise
     if has_removed:
         access.end_change()
 

@@ -61,8 +61,10 @@ class Lifetimes:
             return lease_not_found(command.lease_id)
         try:
             return RevokeResult(command.lease_id, self._end_lease(command.lease_id, Cause.REVOKED))
-        except Unfinished as rest:
-            rest.then(partial(RevokeResult, command.lease_id))
+        except Exception as error:
+            error.add_note(f"in the end of lease {command.lease_id}")
+            if isinstance(error, Unfinished):
+                error.then(partial(RevokeResult, command.lease_id))
             raise
 
     def release(self, command: Release) -> ReleaseResult | Refused:
@@ -109,13 +111,21 @@ class Lifetimes:
 
     def _expire(self, leases: list[int], requests: list[int]) -> None:
         for lease_id in leases:
-            self._end_lease(lease_id, Cause.EXPIRED)
+            try:
+                self._end_lease(lease_id, Cause.EXPIRED)
+            except Exception as error:
+                error.add_note(f"in the end of lease {lease_id}")
+                raise
         for request_id in requests:
             record = self._requests.table.get(request_id)
             if record is not None:  # revoking a lease above may already have removed the request
                 waited = record.deadline_ms == record.wait_deadline_ms
                 ending = Ending.TIMED_OUT if waited else Ending.UNATTENDED
-                self._end_request(request_id, ending, Cause.EXPIRED)
+                try:
+                    self._end_request(request_id, ending, Cause.EXPIRED)
+                except Exception as error:
+                    error.add_note(f"in the end of lock request {request_id}")
+                    raise
 
     def _end_expiry(self) -> None:
         self._locks.ending_leases, self._locks.ending_requests = set(), frozenset()
@@ -143,7 +153,11 @@ class Lifetimes:
         return leases, requests
 
     def _lease_work(self, lease_id: int) -> int:
-        return self._leases.key_count(lease_id) + self._requests.work_of(lease_id)
+        try:
+            return self._leases.key_count(lease_id) + self._requests.work_of(lease_id)
+        except Exception as error:
+            error.add_note(f"in the end of lease {lease_id}")
+            raise
 
     def _end_lease(self, lease_id: int, cause: Cause) -> int:
         """Remove a lease with its keys and lock requests in one revision; return the key count."""
@@ -203,9 +217,13 @@ class Lifetimes:
         record = self._requests.live(request_id)
         unused = record.own_lease and (not record.tokens or ending is Ending.UNATTENDED)
         if with_lease or unused:
-            self._pause_if_large(record.lease_id, cause, (request_id, ending))
-            self._locks.leave(request_id, ending)
-            self._end_lease(record.lease_id, cause)
+            try:
+                self._pause_if_large(record.lease_id, cause, (request_id, ending))
+                self._locks.leave(request_id, ending)
+                self._end_lease(record.lease_id, cause)
+            except Exception as error:
+                error.add_note(f"in the end of lease {record.lease_id}")
+                raise
             return
         self._locks.leave(request_id, ending)
         self._locks.settle()

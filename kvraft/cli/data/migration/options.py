@@ -28,7 +28,8 @@ Compact = Annotated[
     ),
 ]
 Prefix = Annotated[
-    str | None, _option("--prefix", "P", "From etcd, copy only the keys with this prefix.")
+    str | None,
+    _option("--prefix", "P", "From etcd or a backup, copy only the keys with this prefix."),
 ]
 KeepExtra = Annotated[
     bool, typer.Option("--keep-extra", help="Keep the keys that kvraft has and etcd lacks.")
