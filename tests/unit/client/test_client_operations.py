@@ -251,7 +251,7 @@ def test_state_hash_and_transfer(start, connect):
 
 
 def test_the_retry_timeout_of_a_backup_does_not_limit_its_download(start, connect, tmp_path):
-    (node,), deadlines = start(1), []
+    node, deadlines = start(1), []
     node.script["Snapshot"] = [lambda _, context: deadlines.append(context.time_remaining())]
 
     connect(node).snapshot(tmp_path / "backup", timeout=900, retry_timeout=60)
