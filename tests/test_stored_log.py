@@ -24,7 +24,7 @@ encoding of the state after it, in base64. Never write them again.
 
 Release 0.5.0 wrote `stored_log_floats.txt` with `tests/support/number_log.py 2 3 4 5 6`. Never
 write it again. `stored_log_7.txt` has the same sums and comparisons at version 7, and must not
-change once release 0.6.0 is out.
+change once release 0.6.0 is out. Neither must `stored_log_7_import.txt`, from `import_log()`.
 """
 
 import os
@@ -125,6 +125,10 @@ def test_sums_and_comparisons_of_versions_2_to_6_stay_binary():
 
 def test_sums_and_comparisons_of_version_7_stay_the_same():
     assert first_difference(LOG.with_stem("stored_log_7").read_text().splitlines()) is None
+
+
+def test_imported_keys_of_version_7_stay_the_same():
+    assert first_difference(LOG.with_stem("stored_log_7_import").read_text().splitlines()) is None
 
 
 def test_a_log_and_a_state_of_version_6_stay_the_same():

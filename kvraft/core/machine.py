@@ -78,6 +78,7 @@ from kvraft.core.format.commands import (
     request_hash,
 )
 from kvraft.core.format.etcd_commands import Compact, EtcdLeaseGrant, EtcdTxn
+from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import (
     DISCARDED_PER_APPLY,
     RANGE_READ_KEYS,
@@ -362,6 +363,8 @@ class StateMachine:
                 return self._deduplication.close(command.session_id)
             case Compact():
                 return compact(self._history, command.revision, context.revision)
+            case ImportKeys():
+                return self._keys.import_keys(self._keys.plan(), command)
             case SetInvariant():
                 return self._keys.set_invariant(command)
             case GuardPrefix():
@@ -489,6 +492,8 @@ class StateMachine:
                 return bounded_unmet(missed, self.limits.reply_bytes)
         if isinstance(mutation, KeyWrite):
             return self._keys.write(plan, mutation)
+        if mutation.__class__ is ImportKeys:
+            return self._keys.import_keys(plan, mutation)
         return self._execute(mutation)
 
     # -- the cluster

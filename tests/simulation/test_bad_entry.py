@@ -72,6 +72,7 @@ from kvraft.core.format.commands import (
     Upgrade,
 )
 from kvraft.core.format.etcd_commands import Compact, EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdTxn
+from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.datadir.offline import as_backup, stored_state
@@ -115,6 +116,7 @@ BAD = (
     RenewLeases((77, 78)),
     NameCluster("bad"),
     RaiseRevision(77),
+    ImportKeys(0, ()),
     SetDefaults(32 << 20),
     Configure(1, tuple(map(Peer, "ABC"))),
     EtcdPut(KEY, b""),

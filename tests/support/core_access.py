@@ -49,6 +49,7 @@ from kvraft.core.format.commands import (
     encode_entry,
 )
 from kvraft.core.format.etcd_commands import EtcdLeaseGrant
+from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import AccessResult
 from kvraft.core.machine import StateMachine
@@ -111,6 +112,19 @@ def life_cycle_log():
         (As(BOB, RaiseRevision(1 << 41)), As(ADA, RaiseRevision(1 << 40))),
         (As(ADA, RaiseRevision(1)), As(ADA, Put(b"after the gap", b""))),
         (As(ALICE, RenewLeases((9, 10, 99))),),
+    )
+
+
+def import_log():
+    """Yield a log with imported and backdated keys, in the form of `random_log`."""
+    keys = ImportedKey(b"a/1", b"1", 9, 2, 5, 3), ImportedKey(b"a/2", b"2", 0, 7, 7, 0)
+    first = ImportKeys(0, keys)
+    yield from _lines(
+        (Bootstrap(7, MEMBERS, ApplyLimits()), *knowing(7), Upgrade(7)),
+        (*SETUP, EtcdLeaseGrant(60_000, 9), As(ADA, SetAccess(Mode.ON))),
+        (As(ALICE, first), As(ADA, Request(first, None, KeyRequestId(b"i"))), As(ADA, first)),
+        (As(ADA, ImportKeys(8, (ImportedKey(b"a/1", b"new", 0, 3, 12, 4, 6),))),),
+        (As(ADA, ImportKeys(8, (ImportedKey(b"a/3", b"3", 9, 4, 4, 1),))),),
     )
 
 

@@ -103,6 +103,10 @@ SERVICES = {
         "RoleGrantPermission": ("admin", {**NO_SUCH, "perm": KEY}),
         "RoleRevokePermission": ("admin", {"role": "no-such", **KEY}),
     },
+    "kvraft.etcd.Migration": {
+        "ImportKeys": ("admin", {}),
+        "RenewLeases": ("user", {"leases": [999_999]}),
+    },
     "v3lockpb.Lock": {"Lock": ("read+write", queue), "Unlock": ("write", KEY)},
     "v3electionpb.Election": {
         "Campaign": ("read+write", queue),

@@ -21,14 +21,17 @@ from kvraft.core.format.etcd_commands import (
     EtcdTxn,
     EtcdWrite,
 )
+from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import (
     COMPARED_BYTES,
     COMPARED_PER_TOUCHED,
     ETCD_LEASE_IDS,
     ETCD_TTL_MAX_MS,
+    RAISED_REVISION_MAX,
 )
 from kvraft.core.format.results import EtcdResult, KeyValue, LeaseResult
 from kvraft.core.format.versions import LARGE_COMMANDS_SINCE
+from kvraft.core.tables.history import Cause
 from kvraft_chaos.model.locks import CHOSEN_IDS
 from kvraft_chaos.model.state import EtcdStep, bytes_of
 from kvraft_chaos.model.values import FIELDS, Refusal
@@ -189,3 +192,45 @@ class Etcd(Writes):
             raise Refusal(Reason.FUTURE)
         self.floor = command.revision
         return EtcdResult(self.revision)
+
+    def import_keys(self, command: ImportKeys) -> EtcdResult:
+        """Write an import's keys as plain puts. `commit_import` then gives them their numbers."""
+        if command.base > self.revision:
+            raise Refusal(Reason.FUTURE)
+        distances = [each.mod_revision - command.base for each in command.keys]
+        if any(self.revision + each > RAISED_REVISION_MAX for each in distances):
+            raise Refusal(Reason.INVALID)
+        for each in command.keys:
+            if self.entries.get(each.key, _ABSENT).mod_revision not in (0, each.seen_revision):
+                return EtcdResult(self.revision, 0, (0,))
+        for each in command.keys:
+            self.touched = 0
+            self._put(EtcdPut(each.key, each.value, each.lease_id))
+        added = max(1, *distances) if distances else 0
+        return EtcdResult(self.revision + added, len(distances), (1,))
+
+    def commit_import(self, command: ImportKeys, cause: Cause) -> None:
+        """Replace the pending puts of an import with one revision for each `mod_revision`."""
+        start, base = self.revision, command.base
+        self.entries, self.events = dict(self.entries_before), []
+        for each in command.keys:
+            revision = start + max(each.mod_revision - base, 1)
+            if revision != self.revision + 1:
+                self.end_revision(cause)
+                self.revision = revision - 1
+            old = self.entries.get(each.key)
+            created, version = each.create_revision, each.version
+            if not version:
+                created, version = (old.create_revision, old.version + 1) if old else (revision, 1)
+            elif created > base:
+                created += start - base
+            entry = KeyValue(each.key, each.value, created, revision, version, each.lease_id)
+            self.events.append((each.key, entry[1:6], old and old[1:6]))
+            if each.mod_revision <= base:
+                entry = entry._replace(mod_revision=each.mod_revision)
+            self.entries[each.key] = entry
+        self.end_revision(cause)
+        if any(each.mod_revision <= base for each in command.keys):
+            self.floor = self.revision
+            while self.compacted < self.revision:
+                self._forget_oldest()

@@ -6,6 +6,7 @@ from kvraft.core.format import commands as c
 from kvraft.core.format import etcd_commands as etcd
 from kvraft.core.format.access_commands import AccessCommand, Grant, Verb
 from kvraft.core.format.conditions import Clause, Condition, Not, Target
+from kvraft.core.format.import_commands import ImportKeys
 
 READ, WRITE, LOCK = Verb.READ, Verb.WRITE, Verb.LOCK
 
@@ -73,7 +74,7 @@ def grants_for(part: object) -> list[Grant]:  # noqa: C901, PLR0911 - one case f
     if isinstance(part, etcd.Compact | c.Configure | c.HashMarker | c.RaiseRevision | c.Upgrade):
         return [Grant(Verb.OPERATE)]
     is_setting = isinstance(part, AccessCommand | c.SetInvariant | c.GuardPrefix | c.SetLimits)
-    return [Grant(Verb.ADMIN)] if is_setting else []
+    return [Grant(Verb.ADMIN)] if is_setting or isinstance(part, ImportKeys) else []
 
 
 def on_range(verb: Verb, key: bytes, range_end: bytes = b"") -> Grant:

@@ -13,6 +13,7 @@ from kvraft.core.format import etcd_commands as etcd
 from kvraft.core.format.access_commands import NODE, AccessCommand, AddLogin, EndLogin, Mode
 from kvraft.core.format.commands import Reason
 from kvraft.core.format.conditions import Condition
+from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import LEASES_MAX, REVISION_LEAP
 from kvraft.core.format.results import (
     LimitsResult,
@@ -166,7 +167,10 @@ class Model(Accounts):
                 self.quotas.check(self.entries_before, self.entries)
                 if self.events and (count := len(self.leases_of(self.user_id))) > owned:
                     self.check_lease_quota(count)
-                self.end_revision(Cause.FENCED if fences else Cause.REQUEST)
+                cause = Cause.FENCED if fences else Cause.REQUEST
+                if isinstance(command, ImportKeys) and self.events:
+                    self.commit_import(command, cause)
+                self.end_revision(cause)
         except Refusal as refusal:
             self.entries, self.leases, self.next_lease_id = before
             self.events, self.etcd_steps[-1] = [], ()
@@ -209,6 +213,7 @@ class Model(Accounts):
             etcd.EtcdTxn: self.etcd_write,
             etcd.EtcdLeaseGrant: self.etcd_grant,
             etcd.Compact: self.compact,
+            ImportKeys: self.import_keys,
             AddLogin: self.add_login,
             EndLogin: self.end_login,
         }

@@ -43,6 +43,7 @@ from kvraft.core.format.commands import (
     SetLimits,
 )
 from kvraft.core.format.etcd_commands import Compact
+from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import GRANTS_PER_ROLE
 from kvraft.core.format.results import AccessResult, Refused, Replayed, TokenResult
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
@@ -53,7 +54,14 @@ OK: Final = "OK"
 Revocation = LeaseRevoke | Release
 """The commands that are recorded only if they end another user's lease or lock."""
 Audited = (
-    AccessCommand | SetLimits | SetInvariant | GuardPrefix | Compact | RaiseRevision | Revocation
+    AccessCommand
+    | SetLimits
+    | SetInvariant
+    | GuardPrefix
+    | Compact
+    | RaiseRevision
+    | ImportKeys
+    | Revocation
 )
 AUDITED: Final = frozenset(get_args(Audited))
 """The types of the commands that are recorded as changes."""
@@ -276,6 +284,8 @@ def _details(command: Audited) -> dict[str, Value]:  # noqa: C901, PLR0911, PLR0
             }
         case Compact(revision) | RaiseRevision(revision):
             return {"revision": revision}
+        case ImportKeys(_, keys):
+            return {"keys": len(keys)}
         case LeaseRevoke(lease_id):
             return {"lease_id": lease_id}
         case Release(fence=fence):

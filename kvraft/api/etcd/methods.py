@@ -25,6 +25,7 @@ from kvraft.api.etcd.keys import KeyValueService
 from kvraft.api.etcd.leases import LeaseService
 from kvraft.api.etcd.locks import LockService
 from kvraft.api.etcd.maintenance import MaintenanceService
+from kvraft.api.etcd.migration import MigrationService
 from kvraft.api.etcd.watches import WatchService
 from kvraft.api.execution.methods import (
     LARGEST_MESSAGE_BYTES,
@@ -45,6 +46,7 @@ from kvraft.etcd import (
     lease_pb2,
     lock_pb2,
     maintenance_pb2,
+    migration_pb2,
     watch_pb2,
 )
 from kvraft.replica.access.credentials import Requirement
@@ -64,6 +66,7 @@ def etcd_methods(
     cluster: ClusterService,
     maintenance: MaintenanceService,
     access: AuthService,
+    migration: MigrationService,
 ) -> list[MethodSpec]:
     """Return the rows, with the functions of one node's services."""
     # The functions limit the size of their responses themselves.
@@ -93,6 +96,7 @@ def etcd_methods(
     kv, watch, lease = descriptors(kv_pb2), descriptors(watch_pb2), descriptors(lease_pb2)
     lock, election, auth = descriptors(lock_pb2), descriptors(election_pb2), descriptors(auth_pb2)
     members, admin = descriptors(cluster_pb2), descriptors(maintenance_pb2)
+    moving = descriptors(migration_pb2)
     return [
         row(kv["Range"], keys.range, READ, PER_REQUEST, "kv/range", takes_fences=True),
         row(kv["RangeStream"], keys.RangeStream, STREAM, PER_REQUEST),
@@ -154,4 +158,6 @@ def etcd_methods(
             "auth/role/grant"),
         row(auth["RoleRevokePermission"], access.RoleRevokePermission, TASK, ADMIN,
             "auth/role/revoke"),
+        row(moving["ImportKeys"], migration.import_keys, WRITE, PER_REQUEST, takes_fences=True),
+        row(moving["RenewLeases"], migration.renew_leases, WRITE, PER_REQUEST),
     ]  # fmt: skip

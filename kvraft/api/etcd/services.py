@@ -14,6 +14,7 @@ from kvraft.api.etcd.leases import LeaseService
 from kvraft.api.etcd.locks import LockService
 from kvraft.api.etcd.maintenance import MaintenanceService
 from kvraft.api.etcd.methods import etcd_methods
+from kvraft.api.etcd.migration import MigrationService
 from kvraft.api.etcd.queues import Queues
 from kvraft.api.etcd.watches import WatchService
 from kvraft.api.execution.calls import Calls
@@ -48,6 +49,7 @@ class EtcdServices:
             cluster=ClusterService(calls, headers, node, members, services.calls),
             maintenance=MaintenanceService(calls, headers, node, services.backups),
             access=AuthService(calls, headers, services.logins),
+            migration=MigrationService(headers),
         )
         fenced = [row.descriptor.name for row in rows if row.takes_fences]
         unfenced = EtcdGateway(services.access_controller, limits, requests, fenced)

@@ -15,7 +15,7 @@ Both branches of a transaction are checked at every depth, so a denial never dep
 | renewing or revoking a lease | WRITE on all its keys, LOCK on all its locks, and to be its owner |
 | `RenewLeases` | any valid caller; each lease is checked by itself, and skipped if that fails |
 | `Compact`, `Configure`, `HashMarker`, `RaiseRevision`, `Upgrade` | OPERATE |
-| `AccessCommand`, invariants, guards, limits | ADMIN |
+| `AccessCommand`, `ImportKeys`, invariants, guards, limits | ADMIN |
 
 Owners:
 - A lease, session or lock request without an owner goes to the first user that passes the check.
@@ -95,6 +95,7 @@ from kvraft.core.format.etcd_commands import (
     EtcdTxn,
     bounds,
 )
+from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import AUTHORIZED_LEASE_KEYS, RENEWAL_CHECKED_KEYS
 from kvraft.core.format.prefixes import prefix_end
 from kvraft.core.format.results import Refused
@@ -456,7 +457,7 @@ RULES: Final[dict[type, Rule]] = {
         lambda check, _: check.range(Verb.OPERATE),
     ),
     **dict.fromkeys(
-        (*get_args(AccessCommand), SetInvariant, GuardPrefix, SetLimits),
+        (*get_args(AccessCommand), SetInvariant, GuardPrefix, SetLimits, ImportKeys),
         lambda check, _: check.range(Verb.ADMIN),
     ),
     **dict.fromkeys((Attach, Bootstrap, MemberDisk, NameCluster, SetDefaults), _never),

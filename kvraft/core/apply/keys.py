@@ -3,12 +3,14 @@
 from kvraft.core.apply import concealment
 from kvraft.core.apply.context import ApplyContext
 from kvraft.core.apply.etcd_writes import plan_etcd, refuse_unreadable, written_bytes
+from kvraft.core.apply.imports import plan_import
 from kvraft.core.apply.large_plan import LargePlan
 from kvraft.core.apply.lease_grants import Lessor
 from kvraft.core.apply.removal import Removal, Steps, Unfinished
 from kvraft.core.apply.writes import PLANNERS, KeyMutation, Plan
 from kvraft.core.format.commands import GuardPrefix, Reason, SetInvariant
 from kvraft.core.format.etcd_commands import EtcdRange, EtcdTxn, EtcdWrite
+from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import LARGE_STEP_KEYS
 from kvraft.core.format.results import EtcdResult, GuardResult, InvariantResult, Refused, Result
 from kvraft.core.format.versions import LARGE_COMMANDS_SINCE
@@ -76,6 +78,27 @@ class Keys:
             if plan.attachments and (refused := self._lessor.refuse_attachments(plan.attachments)):
                 return refused
             self._commit(plan)
+        return result
+
+    def import_keys(self, plan: Plan, command: ImportKeys) -> EtcdResult | Refused:
+        result = plan_import(plan, command)
+        if isinstance(result, Refused) or not plan.steps:
+            return result
+        if refused := self.quotas.refuse(plan.steps):
+            return refused
+        self._store(plan)
+        revisions: dict[int, list[Event]] = {}
+        for each, event in zip(command.keys, plan.steps, strict=True):
+            assert event.record is not None
+            value, created, revision, version, lease_id = event.record
+            revisions.setdefault(revision, []).append(event)
+            if each.mod_revision <= command.base:
+                self.keyspace.put(each.key, (value, created, each.mod_revision, version, lease_id))
+        for revision, events in revisions.items():
+            self.end_revision(revision, events)
+        if command.keys[0].mod_revision <= command.base:
+            self.history.skip(result.revision)
+            self.history.floor = result.revision
         return result
 
     def _concealed(self, refused: Refused) -> Result:

@@ -22,6 +22,7 @@ from kvraft.core.checks.field_checks import (
     too_large,
     too_many,
 )
+from kvraft.core.checks.import_validation import import_refusal
 from kvraft.core.format.access_commands import AccessCommand, LoginCommand
 from kvraft.core.format.commands import (
     Acquire,
@@ -70,6 +71,7 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.conditions import All, Clause, Condition, Literal, Not, Operator, Target
 from kvraft.core.format.etcd_commands import EtcdCommand
+from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.json_value import Unreadable, parse, pointer_fault
 from kvraft.core.format.layouts import INT64_MAX, INT64_MIN
 from kvraft.core.format.limits import (
@@ -701,7 +703,9 @@ def _writes(txn: Txn, before: _Writes, location: str = "") -> Refused | None:
 
 _NAME_BYTES = 255  # a name's length must fit into one byte
 _VERSION_MAX = (1 << 16) - 1  # a version must fit into two bytes
-_UNCONDITIONAL = Txn | LeaseGrant | LeaseRevoke | SetInvariant | Release | GuardPrefix | EtcdCommand
+_UNCONDITIONAL = (
+    Txn | LeaseGrant | LeaseRevoke | SetInvariant | Release | GuardPrefix | EtcdCommand | ImportKeys
+)
 
 
 def validate(  # noqa: C901, PLR0911, PLR0912 - one line for each command
@@ -779,6 +783,8 @@ def _mutation(command: Mutation, limits: RequestLimits, extra: int) -> Refused |
             return lease_id_refusal(command.lease_id, limits) or not_int64("ttl_ms", command.ttl_ms)
         case LeaseRevoke():
             return lease_id_refusal(command.lease_id, limits)
+        case ImportKeys():
+            return import_refusal(command, limits, extra)
         case SetInvariant():
             return _invariant(command, limits)
         case Txn():

@@ -33,6 +33,7 @@ from kvraft.core.format.access_commands import (
 )
 from kvraft.core.format.conditions import OPERAND, Condition, encode_condition, read_condition
 from kvraft.core.format.etcd_commands import ETCD_LAYOUTS, EtcdCommand
+from kvraft.core.format.import_commands import IMPORT_LAYOUT, ImportKeys
 from kvraft.core.format.layouts import (
     BYTES_8,
     BYTES_16,
@@ -541,6 +542,7 @@ Mutation = (
     | GuardPrefix
     | Release
     | EtcdCommand
+    | ImportKeys
     | AccessCommand
     | LoginCommand
 )
@@ -757,10 +759,12 @@ _LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request ar
     **LIFE_CYCLE_LAYOUTS,
     55: layout(RaiseRevision, revision=INT64),
     56: layout(SetDefaults, history_bytes=INT64),
+    58: IMPORT_LAYOUT,
 }
 _EXTENDED_CONFIGURE, _AS = 30, 37
 _SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5, _AS: 5, 55: 6, 56: 6, 57: 6}
 _SINCE |= dict.fromkeys(ETCD_LAYOUTS | ACCESS_LAYOUTS, 5) | dict.fromkeys(LIFE_CYCLE_LAYOUTS, 6)
+_SINCE |= {58: 7}
 """The cluster version that introduced each newer command type. An older node cannot apply them."""
 
 

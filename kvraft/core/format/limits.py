@@ -309,6 +309,8 @@ PLACE_ENTRIES = 4
 """Removing a lock request counts as this many keys, plus one per lock, toward the limit on the keys
 that a command may touch. It takes 12 us, whereas deleting a key takes 3 us.
 """
+IMPORTED_KEYS = 5_000
+"""Maximum number of keys in one `ImportKeys`, as many as a transaction of etcd's API can put."""
 RENEWED_LEASES = 500
 """Maximum number of leases in one `RenewLeases` (2 ms to apply, and 10 ms to answer)."""
 

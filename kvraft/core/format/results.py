@@ -117,7 +117,7 @@ class TxnResult:
 
 @value
 class EtcdResult:
-    """The result of an `EtcdPut`, `EtcdDelete`, `EtcdTxn` or `Compact`. It is never truncated."""
+    """The result of an `EtcdWrite`, `ImportKeys` or `Compact`. It is never truncated."""
 
     revision: int
     """The store's revision after the command."""

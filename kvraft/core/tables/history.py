@@ -426,7 +426,7 @@ class History:
             self.attributed = revision.revision
 
     def skip(self, revision: int) -> None:
-        """Drop all events, because the newest revision alone is too large to be kept."""
+        """Drop all events, because the newest revision is too large or has backdated keys."""
         self.discarded += self._chunks
         self._chunks, self._first = [], self._end
         self._dropped_count, self._dropped_bytes = self._count, self._total

@@ -53,6 +53,7 @@ from kvraft.core.format.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
+from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import RENEWAL_CHECKED_KEYS
 from kvraft.core.machine import StateMachine
 
@@ -136,6 +137,11 @@ class EntryCosts:
 
     def etcd_delete(self, command: EtcdDelete) -> int:
         return self._wide if command.range_end else 1
+
+    def import_keys(self, command: ImportKeys) -> int:
+        for each in command.keys:
+            self._given[each.key] = self._given.get(each.key, 0) + len(each.value)
+        return max(1, len(command.keys))
 
     def update(self, command: Update) -> int:
         """Return the cost of an update, which grows with the size of the value."""
@@ -275,6 +281,7 @@ TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
     EtcdTxn: Traits(takes_space=_etcd_txn_grows, cost=EntryCosts.etcd_txn),
     EtcdLeaseGrant: Traits(takes_space=True),
     Compact: Traits(),
+    ImportKeys: Traits(takes_space=lambda it: bool(it.keys), cost=EntryCosts.import_keys),
     SetInvariant: Traits(takes_space=_is_set),
     GuardPrefix: Traits(takes_space=_is_set),
     LeaseGrant: Traits("grant", takes_space=True),

@@ -78,6 +78,7 @@ from kvraft.core.format.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
+from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.results import (
     Ending,
     KeyValue,
@@ -242,6 +243,7 @@ def test_a_user_works_within_its_grants():
         (HashMarker(1), False),
         (Upgrade(5), False),
         (RaiseRevision(9), False),
+        (ImportKeys(0, (ImportedKey(b"a/1", b"", 0, 1, 1, 5),)), True),
         (SetLimits((Limit("leases", 5),)), True),
         (SetInvariant(b"a/", True, minimum=0), True),
         (GuardPrefix(b"a/", b"a/l"), True),

@@ -92,6 +92,7 @@ from kvraft.core.format.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
+from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.limits import OF_ALL_VERSIONS, ApplyLimits
 from kvraft.core.format.results import (
     AccessResult,
@@ -174,6 +175,11 @@ CLAUSE_HEX = "010705" + "01006b" + "0000" + "01000000" + "03f401000000000000"
         (Upgrade(5, ("a", "b")), "19", "0500" + "02" + "0161" + "0162"),
         (SetLimits((Limit("leases", 5),)), "1a", "01" + "06" + b"leases".hex() + Q(5)),
         (RaiseRevision(9), "37", Q(9)),
+        (
+            ImportKeys(1, (ImportedKey(b"k", b"v", 2, 3, 4, 5, 6),)),
+            "3a",
+            Q(1) + "0100" + Q(2) + Q(3) + Q(4) + Q(5) + Q(6) + "01006b" + "0100000076",
+        ),
         (SetDefaults(1 << 25), "38", "0000000200000000"),
         (NameCluster("shop"), "1b", "04" + b"shop".hex()),
         (
@@ -315,7 +321,7 @@ CLAUSE_HEX = "010705" + "01006b" + "0000" + "01000000" + "03f401000000000000"
 def test_the_layout_of_a_command_stays(command, kind, body):
     raw = encode_command(command)
     size = (len(body) // 2).to_bytes(4, "little").hex()
-    since = {"19": "03", "1a": "03", "1b": "04", "1c": "04", "1d": "04"}
+    since = {"19": "03", "1a": "03", "1b": "04", "1c": "04", "1d": "04", "3a": "07"}
     version = since.get(kind, "06" if kind >= "30" else "05" if kind >= "1e" else "02")
     assert raw.hex() == kind + version + "00" + size + body  # type, version, flags, length
     assert decode_command(raw) == command

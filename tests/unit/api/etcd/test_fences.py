@@ -98,6 +98,7 @@ async def test_a_malformed_fence_is_refused(etcd):
 async def test_every_other_method_refuses_a_fence(etcd):
     metadata = [("kvraft-fence", f"a={await lock(etcd.node, b'a')}")]
     fenced = {f"/etcdserverpb.KV/{name}" for name in ("Range", "Put", "DeleteRange", "Txn")}
+    fenced.add("/kvraft.etcd.Migration/ImportKeys")
     given = {"/etcdserverpb.Lease/LeaseRevoke": lease_pb2.LeaseRevokeRequest(ID=1)}
     for path in etcd.services.etcd.methods.keys() - fenced:
         request = given[path].SerializeToString() if path in given else b""

@@ -56,11 +56,12 @@ async def chunk(reader):
     return (await reader.readexactly(size + 2))[:-2]
 
 
-async def test_every_method_but_the_range_stream_has_a_path(http):
+async def test_every_method_of_etcd_but_the_range_stream_has_a_path(http):
     without = {
         path for path, each in http.grpc.services.etcd.methods.items() if not each.http_paths
     }
-    assert without == {"/etcdserverpb.KV/RangeStream"}
+    own = {f"/kvraft.etcd.Migration/{name}" for name in ("ImportKeys", "RenewLeases")}
+    assert without == {"/etcdserverpb.KV/RangeStream", *own}
 
 
 async def test_a_put_and_a_range_with_any_content_type(http):
