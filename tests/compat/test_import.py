@@ -49,17 +49,17 @@ def control(etcdctl):
 @pytest.fixture
 def after_write(monkeypatch):
     """Return a list of functions, of which one is called after each transaction of the import."""
-    actions, plain_copy, txn = [], copying.Copier.copy, Connection.txn
+    actions, plain_copy, write = [], copying.Copier.copy, Connection.import_keys
 
     def observed(*given):
-        response = txn(*given)
+        response = write(*given)
         if actions:
             actions.pop(0)()
         return response
 
     def copy(*given):
         with monkeypatch.context() as patch:
-            patch.setattr(Connection, "txn", observed)
+            patch.setattr(Connection, "import_keys", observed)
             plain_copy(*given)
 
     monkeypatch.setattr(copying.Copier, "copy", copy)
@@ -284,5 +284,5 @@ def test_tls_and_a_user(start_cluster, connect, control, after_write, tmp_path):
     assert done.exit_code == 0, done.output
     assert contents(connect(target)) == {b"app/a": (b"1", int(lease, 16)), b"other": (b"2", 0)}
     shown = json.loads(as_administrator.stdout)
-    assert (shown["loaded"], shown["users"]) == (1, ["mover", "root"])
+    assert (shown["loaded"], shown["users"]) == (2, ["mover", "root"])
     assert (shown["roles"], shown["account_problems"]) == (["reader", "root"], [])

@@ -80,6 +80,11 @@ class Operator:
         Access(commands, self.folder).close(self.etcd)
         self.follow("Closing kvraft")
 
+    def rehearse(self):
+        scratch = self._start_cluster("kvraft", 1, tls=self.folder)
+        assert "lock queues, accounts" in self.follow("Rehearsal", SCRATCH=scratch.endpoints)
+        scratch.kill()
+
     def replace_etcd(self):
         self.etcd.kill()
         self.etcd = self._start_cluster("etcd", tls=self.folder)
@@ -106,7 +111,9 @@ class Operator:
 
 
 @pytest.mark.long
-def test_kubernetes_moves_there_and_back(start_cluster, tmp_path, tmp_path_factory):
+def test_kubernetes_moves_there_and_back(
+    start_cluster, tmp_path, tmp_path_factory, record_property
+):
     folder = issue_certificates(tmp_path_factory.mktemp("operator"), "root", "kube-apiserver")
     operator = Operator(folder, start_cluster)
     operator.prepare(
@@ -147,12 +154,13 @@ def test_kubernetes_moves_there_and_back(start_cluster, tmp_path, tmp_path_facto
         """Restart the API server on a store. Return the seconds of the outage and the recovery."""
         expected, stopped = objects(), time.monotonic()
         plane.stop("kube-apiserver")
-        operator.follow(heading)
+        print(operator.follow(heading))
         plane.start_server(servers(getattr(operator, name)))
         started = time.monotonic()
         deploy(f"on-{name}")
         times = started - stopped, time.monotonic() - started
         print(f"to {name}: the API was down for {times[0]:.1f} s; pods after {times[1]:.1f} s")
+        record_property(f"api_down_s_to_{name}", round(times[0], 1))
         assert objects() == expected
         return times
 
@@ -161,7 +169,8 @@ def test_kubernetes_moves_there_and_back(start_cluster, tmp_path, tmp_path_facto
         plane.start_controllers("--leader-elect=false")  # a leader would exit during the outage
         create(range(OBJECTS))
         deploy("before")
-        assert "ANYONE" not in operator.follow("The first copy")
+        first = operator.follow("The first copy")
+        assert ("ANYONE" in first, "modification order" in first) == (False, True)
         operator.follow("Kubernetes")
         create(range(-100, 0))
         plane.call("DELETE", f"{MAPS}/map-0")
@@ -252,6 +261,7 @@ def test_patroni_moves_there_and_back(start_cluster):
                 inserts.append(primary.query("insert into t values (2)"))
 
         with in_background(insert, is_over):
+            operator.rehearse()
             assert "patroni" in operator.follow("The first copy")
             operator.follow("Patroni")
             move(operator.kvraft, lambda: operator.follow("The final copy"))

@@ -3,7 +3,8 @@
 import asyncio
 import threading
 from contextlib import ExitStack, contextmanager
-from itertools import count
+from itertools import count, groupby
+from operator import attrgetter
 
 from cheap_passwords import use_cheap_passwords
 
@@ -131,6 +132,27 @@ def running_store():
         loop.close()
 
 
+def ranks(entries, field):
+    """Return the keys in the order of a revision field, with one list for each tie."""
+    groups = groupby(sorted(entries, key=attrgetter(field, "key")), attrgetter(field))
+    return [[each.key for each in tied] for _, tied in groups]
+
+
+def visible(entries):
+    """Return everything about some keys that an import must keep."""
+    fields = {
+        it.key: (it.value, it.lease, it.version, it.create_revision == it.mod_revision)
+        for it in entries
+    }
+    return fields, ranks(entries, "create_revision"), ranks(entries, "mod_revision")
+
+
+def _writes(name, request):
+    if name == "KV/Txn":
+        return not all(each.HasField("request_range") for each in request.success)
+    return not name.endswith(READS)
+
+
 class Killed(SystemExit):
     """Ends a command at once, because no handler of the command catches it."""
 
@@ -140,9 +162,9 @@ def killed_after(monkeypatch, writes):
     """In the block, a command ends directly after a number of writes through etcd's API."""
     unary, numbers = Connection._unary, count(1)
 
-    def counted(connection, name, *given):
-        response = unary(connection, name, *given)
-        if not name.endswith(READS) and next(numbers) == writes:
+    def counted(connection, name, request, *given):
+        response = unary(connection, name, request, *given)
+        if _writes(name, request) and next(numbers) == writes:
             raise Killed(137)
         return response
 

@@ -38,6 +38,9 @@ def export(
     store, such as kvraft's locks and guards, and prints the number by which `etcdutl` must raise
     etcd's revision.
 
+    The keys keep their order of creation. etcd cannot take their versions, nor their order of
+    modification.
+
     Stop the programs that write to kvraft first. After an interruption, run the command again. The
     exit status is 2 if etcd has other keys, or if kvraft requires logins and etcd does not.
 

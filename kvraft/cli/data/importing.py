@@ -88,7 +88,8 @@ def import_keys(
     --from-etcd reads one revision of etcd, checks kvraft's limits, copies the keys and their
     leases, and verifies every key. It raises kvraft's revision above etcd's and compacts the older
     revisions, so that a client which remembers one gets an error and reads again. If etcd requires
-    logins, it also copies roles and users, but cannot copy passwords.
+    logins, it also copies roles and users, but cannot copy passwords. For an administrator of
+    kvraft, it keeps each key's version, and the order of creation and of modification.
 
     Run the command again after you have stopped the programs that write to etcd. It then copies
     only the changes and deletions. It exits with status 2 if it would have to change a key that an

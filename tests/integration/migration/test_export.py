@@ -14,18 +14,6 @@ from kvraft.cli.data.migration.reading import count_of
 ABC = {b"a": b"1", b"b": b"2", b"c": b"3"}
 
 
-@pytest.fixture
-def source():
-    with running_store() as store:
-        yield store
-
-
-@pytest.fixture
-def target():
-    with running_store() as store:
-        yield store
-
-
 def export(source, target, *words):
     stores = ("--endpoints", source.address, "--to-etcd", target.address)
     return kvraft("export", *stores, *PATIENT, *words)

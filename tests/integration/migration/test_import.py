@@ -10,14 +10,13 @@ from itertools import count
 
 import pytest
 from command_line import kvraft
-from migration_stores import PATIENT, killed_after, running_store
+from migration_stores import PATIENT, killed_after, running_store, visible
 
 from kvraft.cli.data.migration import (
     connection,
     copying,
     from_etcd,
     journal,
-    plan,
     progress,
     reading,
 )
@@ -25,7 +24,6 @@ from kvraft.cli.data.migration.access import Access, Login, etcd_access
 from kvraft.cli.data.migration.connection import Connection, Rejected, Unanswered
 from kvraft.cli.data.migration.options import EtcdOptions
 from kvraft.core.format.limits import REVISION_LEAP, RequestLimits
-from kvraft.etcd.permission_pb2 import Permission
 from kvraft_client import Client
 from kvraft_client.errors import UpgradePending
 
@@ -33,37 +31,18 @@ LEASE = 0x694D77AA9E38260F
 
 
 @pytest.fixture
-def source():
-    with running_store() as store:
-        yield store
-
-
-@pytest.fixture
-def target():
-    with running_store() as store:
-        yield store
-
-
-@pytest.fixture
-def run(source, target):
-    return lambda *words: kvraft(
-        "import", "--endpoints", target.address, "--from-etcd", source.address, *PATIENT, *words
-    )
-
-
-@pytest.fixture
 def after_write(monkeypatch):
     """Copy one key per transaction, and call a function once, after the first transaction."""
-    monkeypatch.setattr(copying, "OPERATIONS", 1)
-    actions, txn = [], Connection.txn
+    monkeypatch.setattr(copying, "IMPORTED_AT_ONCE", 1)
+    actions, write = [], Connection.import_keys
 
-    def observed(*given):
-        response = txn(*given)
-        while actions:
+    def observed(connection, request, metadata):
+        response = write(connection, request, metadata)
+        while actions and request.keys:
             actions.pop()()
         return response
 
-    monkeypatch.setattr(Connection, "txn", observed)
+    monkeypatch.setattr(Connection, "import_keys", observed)
     return actions.append
 
 
@@ -117,8 +96,12 @@ def test_all_keys_arrive_and_a_second_run_writes_nothing(run, source, target):
 
     done = run()
 
-    assert (done.exit_code, target.values()) == (0, values)
-    assert done.stdout == "loaded 153 keys; verified 153 keys against etcd's revision 154\n"
+    assert done.exit_code == 0, done.output
+    assert target.values() == values
+    assert done.stdout == (
+        "loaded 153 keys; verified 153 keys against etcd's revision 154: values, leases, versions, "
+        "creation order, modification order, lock queues\n"
+    )
     assert f"etcd was at 154, and kvraft is at {target.node.machine.revision}." in done.stderr
     assert "WARNING" not in done.stderr
     revision = target.node.machine.revision
@@ -201,18 +184,6 @@ def test_leases_keep_their_ids_and_ttls(run, source, target):
     assert [target.lease(each).grantedTTL for each in (LEASE, LEASE + 1)] == [700, 800]
     assert "the first expires in 700 s" in done.stderr
     assert run().exit_code == 0
-
-
-def test_lock_queues_keep_their_order(run, source, target):
-    queue = [b"lock/%x" % each for each in (LEASE + 2, LEASE, LEASE + 1)]
-    for key in queue:
-        source.grant(int(key[5:], 16))
-        source.put({key: b""}, int(key[5:], 16))
-
-    run()
-
-    by_revision = {each.create_revision: each.key for each in target.entries()}
-    assert [key for _, key in sorted(by_revision.items())] == queue
 
 
 @pytest.mark.parametrize(("ttl_s", "keys"), [(601, {}), (600, {b"other": b""})])
@@ -306,7 +277,7 @@ def test_an_interrupted_import_is_finished_later(run, source, target, after_writ
 
 @pytest.mark.parametrize("is_repeated", [pytest.param(False, marks=pytest.mark.long), True])
 def test_an_import_that_is_killed_after_any_write_is_finished_later(monkeypatch, is_repeated):
-    monkeypatch.setattr(copying, "OPERATIONS", 2)
+    monkeypatch.setattr(copying, "IMPORTED_AT_ONCE", 2)
     monkeypatch.setattr(Connection, "requires_logins", lambda _: True)
     for writes in count(1):
         with running_store() as source, running_store() as target:
@@ -331,9 +302,9 @@ def test_an_import_that_is_killed_after_any_write_is_finished_later(monkeypatch,
 
             assert (status, done.exit_code) == (137, 0), done.output
             assert (target.values(), target.rights()) == (source.values(), source.rights())
-            assert target.queue(b"lock") == [9, 7, 8]
+            assert visible(target.entries()) == visible(source.entries())
             assert target.is_compacted(source.node.machine.revision + 1)
-    assert writes > 10
+    assert writes > 7
 
 
 # -- Revisions
@@ -385,13 +356,14 @@ def test_an_older_cluster_gets_the_keys_with_a_warning(run, source, target, monk
         raise UpgradePending("not yet", reason="UPGRADE_PENDING")
 
     monkeypatch.setattr(Client, "raise_revision", refuse)
+    monkeypatch.setattr(from_etcd, "versions_obstacle", lambda _: "the cluster is old")
     source.put(ABC)
 
     assert (run("--compact").exit_code, target.values()) == (1, {})
     done = run()
 
     assert (done.exit_code, target.values()) == (0, ABC)
-    assert done.stderr.count("WARNING") == 2
+    assert done.stderr.count("WARNING") == 4
     assert json.loads(run("-o", "json").stdout)["loaded"] == 0
 
 
@@ -411,9 +383,7 @@ def test_a_user_of_one_prefix_imports_it_with_a_warning(run, source, target, tmp
 # -- Repeated imports
 
 
-@pytest.mark.parametrize("memory", [plan.REMEMBERED_BYTES, 0])
-def test_a_second_pass_copies_changes_and_deletions(run, source, target, monkeypatch, memory):
-    monkeypatch.setattr(plan, "REMEMBERED_BYTES", memory)
+def test_a_second_pass_copies_changes_and_deletions(run, source, target):
     source.put(ABC | {b"kvraft/last/job": b""})
     run()
     unchanged = target.entries()[2]
@@ -434,6 +404,7 @@ def test_a_second_pass_copies_changes_and_deletions(run, source, target, monkeyp
         (lambda store: store.put({b"b": b"2"}), "--delete-extra"),
         (lambda store: store.put({b"z": b""}), "--delete-extra"),
         (lambda store: store.delete(b"c"), "--overwrite"),
+        (lambda store: store.delete(b"a"), "--overwrite"),
     ],
 )
 def test_a_change_in_kvraft_since_the_import_needs_a_flag(run, source, target, change, flag):
@@ -510,18 +481,17 @@ def test_an_unchanged_key_identifies_a_compacted_etcd(run, source, target):
 
 
 def test_the_journal_tells_its_writes_from_those_between_them(run, source, target, monkeypatch):
-    monkeypatch.setattr(copying, "OPERATIONS", 1)
-    txn = Connection.txn
+    monkeypatch.setattr(copying, "IMPORTED_AT_ONCE", 1)
+    write = Connection.import_keys
 
     def with_lost_response(connection, *given):
-        if connection is not target.api:
-            txn(connection, *given)
-            target.put({b"a/other": b""})
-        return txn(connection, *given)
+        write(connection, *given)
+        target.put({b"a/other": b""})
+        return write(connection, *given)
 
     source.put({b"a/%d" % number: b"" for number in range(3)})
     with monkeypatch.context() as patch:
-        patch.setattr(Connection, "txn", with_lost_response)
+        patch.setattr(Connection, "import_keys", with_lost_response)
         patch.setattr(journal.Journal, "mark_verified", lambda _: None)
         assert run("--prefix", "a/", "--keep-extra").exit_code == 0
     for key in source.values():
@@ -545,7 +515,7 @@ def test_leases_that_expired_in_kvraft_return_in_their_order(run, source, target
     shown = json.loads(run("-o", "json").stdout)
 
     assert (target.queue(b"lock"), target.queue(b"other")) == ([9, 7, 6, 8], [5, 4])
-    assert (shown["loaded"], target.lease(3).grantedTTL) == (3, 600)
+    assert (shown["loaded"], target.lease(3).grantedTTL) == (1, 600)
 
 
 def test_a_holder_that_queued_again_moves_to_the_end(run, source, target):
@@ -579,25 +549,6 @@ def test_a_lease_that_expires_after_the_check_is_restored(run, source, target, m
 # -- Roles and users
 
 
-@pytest.fixture
-def run_as_root(run, source, monkeypatch):
-    """Close the source, and return a function like `run`."""
-    source.put({b"app/a": b"1"})
-    source.add_role("viewer", b"app/", Permission.READ)
-    source.add_role("wide", b"a")
-    source.add_role("other", b"other/")
-    source.add_user("app", "viewer", "wide")
-    source.add_user("other", "other")
-    source.add_user("root", "root")
-    token = source.close("boss")
-
-    def access(options):
-        return replace(etcd_access(options), token=token)
-
-    monkeypatch.setattr(from_etcd, "etcd_access", access)
-    return run
-
-
 def test_roles_and_users_follow_the_source(run_as_root, source, target):
     shown = json.loads(run_as_root("-o", "json").stdout)
 
@@ -623,6 +574,7 @@ def test_roles_and_users_of_kvraft_are_neither_changed_nor_granted(run_as_root, 
 
     assert (target.rights()["app"], target.rights()["other"]) == ({"read app/*"}, set())
     assert len(shown["account_problems"]) == 2
+    assert shown["not_kept"] == ["accounts"]
 
 
 def test_a_prefix_limits_the_rights(run_as_root, target):
@@ -740,6 +692,7 @@ def test_pages_shrink_when_large_values_follow_small_ones(run, source, target, m
     source.put(values | {b"b%02d" % number: bytes(10_000) for number in range(20)})
     small = [("grpc.max_receive_message_length", 50_000)]
     monkeypatch.setattr(connection, "CHANNEL_OPTIONS", small)
+    monkeypatch.setattr("kvraft.cli.data.batches.BYTES", 40_000)
 
     assert (run().exit_code, target.values()) == (0, source.values())
 

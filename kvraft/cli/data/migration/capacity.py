@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from kvraft.cli.data.migration.comparison import Comparison, Step
+from kvraft.cli.data.migration.comparison import Comparison, Order, Step
 from kvraft.cli.data.migration.plan import Keys, Plan
 from kvraft.cli.data.migration.reading import Entry
 from kvraft.cli.ui.output import count_of_keys
@@ -30,21 +30,21 @@ class Demand:
         self._long, self._large, self._guarded = Keys(), Keys(), Keys()
         self._growth = self._peak_growth = 0
 
-    def add(self, step: Step) -> None:
+    def _add(self, step: Step) -> None:
         key, source = step.key, step.source
-        if not step.writes:
-            return
         self._growth += _size(source) - _size(step.target)
         self._peak_growth = max(self._peak_growth, self._growth)
         if key.startswith(self._guarded_prefixes):
             self._guarded.add(key)
         if len(key) > _LIMITS.key_bytes:
             self._long.add(key)
-        if source is not None and len(source.value) > _LIMITS.value_bytes:
+        if source is not None and source.size > _LIMITS.value_bytes:
             self._large.add(key)
 
     def obstacles(self, kv: "Client", plan: Plan) -> Iterator[str]:
         """Yield each reason why kvraft would reject a write of the import."""
+        for step in plan.writes:
+            self._add(step)
         for keys, fact in (
             (self._long, f"a name of more than {_LIMITS.key_bytes} bytes"),
             (self._large, f"a value of more than {_LIMITS.value_bytes} bytes"),
@@ -80,7 +80,8 @@ class Demand:
                 "its keys to other leases in etcd, and revoke it"
             )
             return
-        missing = leases.missing_in(self._comparison.target, plan.copied_leases)
+        is_admin = self._comparison.order is Order.REVISIONS
+        missing = leases.missing_in(self._comparison.target, plan.copied_leases, sees_all=is_admin)
         if missing > max(room, 0):
             yield (
                 f"the import needs {missing} more leases, but kvraft has room for {max(room, 0)}: "
@@ -112,4 +113,4 @@ class Demand:
 
 
 def _size(entry: Entry | None) -> int:
-    return 0 if entry is None else len(entry.key) + len(entry.value)
+    return 0 if entry is None else len(entry.key) + entry.size

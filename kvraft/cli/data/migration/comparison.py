@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from enum import Enum, auto
+from itertools import groupby
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -14,13 +15,24 @@ from kvraft.cli.data.migration.reading import Entry, Source, paged, paired, rang
 
 OWN_PREFIX = b"kvraft/"
 """The prefix under which kvraft's client and CLI store run records, schedules and elections."""
+_CREATION = attrgetter("source.create_revision")
+
+
+class Order(Enum):
+    """The order of keys that a copy keeps."""
+
+    QUEUES = auto()
+    """The order of creation within the queue of each lock or election."""
+    CREATION = auto()
+    REVISIONS = auto()
+    """The orders of creation and of modification, and the versions. This needs `ImportKeys`."""
 
 
 class Kind(Enum):
     NEW = auto()
     SAME = auto()
     DIFFERENT = auto()
-    """The stores have the key with different values, leases or positions in a lock's queue."""
+    """The stores have the key with different values, leases, versions or positions."""
     EXTRA = auto()
     """Only the target has the key."""
 
@@ -44,7 +56,7 @@ class Step(NamedTuple):
     kind: Kind
     action: Action
     turn: int = 0
-    """Orders the writes: a step with a higher `turn` must be written in a later transaction."""
+    """Orders the writes: a step with a higher `turn` must get a later revision."""
 
     @property
     def writes(self) -> bool:
@@ -53,24 +65,38 @@ class Step(NamedTuple):
     @property
     def size(self) -> int:
         """The step's bytes in a transaction, which holds the key twice: to compare and write."""
-        return 2 * len(self.key) + (0 if self.source is None else len(self.source.value))
+        return 2 * len(self.key) + (0 if self.source is None else self.source.size)
+
+    def without_values(self) -> "Step":
+        key, source, target, kind, action, turn = self
+        source, target = (each and each.without_value() for each in (source, target))
+        return Step(key, source, target, kind, action, turn)
 
 
 class Comparison:
     """Compares the source at one revision with the target's present keys, as often as needed."""
 
     def __init__(
-        self, source: Source, target: Connection, journal: Journal, choices: Choices
+        self,
+        source: Source,
+        target: Connection,
+        journal: Journal,
+        choices: Choices,
+        leases: SourceLeases,
     ) -> None:
         self.source, self.target, self.journal, self.choices = source, target, journal, choices
-        self.leases = SourceLeases(source.connection)
+        self.leases, self.order = leases, Order.QUEUES
+        self.detached_until = 0
+        """The keys that were created up to this source revision are copied without short leases."""
+        self.detached = 0
+        """The number of such keys in the latest comparison."""
         self.ambiguous_revision = 0
         """The highest target revision that a client may also have seen in the source, with
         different data. A target key last modified at or below this revision is rewritten even if it
         equals the source's key, so that it gets an unambiguous revision.
         """
         self.reorders_any = choices.overwrite
-        """Whether a key in a lock's queue may be reordered even if no migration wrote it."""
+        """Whether a key may be reordered even if no migration wrote it."""
         self.expired = 0
         """The number of source keys that the latest comparison skipped because their lease had
         ended.
@@ -80,33 +106,51 @@ class Comparison:
         self.was_empty = all(it.key.startswith(JOURNALS) for it in paged(target.range, listing))
         """Whether the target had no keys with the prefix when the command began."""
         if self.was_empty:
-            journal.verified = 0  # somebody has deleted the copy, in order to start again
+            journal.start_again()  # somebody has deleted the copy, in order to start again
 
     def steps(self, advance: Callable[[], None]) -> Iterator[Step]:
-        """Yield a step for every key, ordered by `Step.turn`.
+        """Yield a step for every key.
 
         `advance` is called for each of the source's keys.
         """
-        self.expired = 0
+        self.expired = self.detached = 0
         queued: list[Step] = []
         targets = paged(self.target.range, range_of(self.source.prefix))
         for key, found, target in paired(self.source.entries(), targets):
-            source = found
+            source = None
             if found is not None:
                 advance()
-                if self.leases.has_expired(found):
-                    self.expired += 1
-                    source = None
+                source = self._wanted(found, target)
             if self._is_ignored(key, source, target):
                 continue
-            step = Step(key, source, target, *self._decide(source, target))
-            is_copied = step.kind is Kind.SAME or step.writes
-            if source is not None and is_copied and _is_in_queue(source):
-                queued.append(step)
+            kind, action = self._decide(source, target)
+            if source is None or not (kind is Kind.SAME or action is Action.WRITE):
+                yield Step(key, source, target, kind, action)
+            elif self.order is Order.REVISIONS:
+                if target is not None and kind is Kind.SAME:
+                    kind, action = self._decide_numbers(source, target)
+                yield Step(key, source, target, kind, action, source.mod_revision)
+            elif self.order is Order.CREATION or _is_in_queue(source):
+                queued.append(Step(key, source, target, kind, action).without_values())
             else:
-                yield step
-        ordered = (step for queue in _queues(queued) for step in self._in_order(queue))
-        yield from sorted(ordered, key=attrgetter("turn"))
+                yield Step(key, source, target, kind, action)
+        for queue in [queued] if self.order is Order.CREATION else _queues(queued):
+            yield from self._in_order(queue)
+
+    def _wanted(self, source: Entry, target: Entry | None) -> Entry | None:
+        """Return the entry that the target should have, or None if the key's lease has ended."""
+        if not source.lease:
+            return source
+        is_old = source.mod_revision <= self.journal.verified
+        if is_old and target and target.lease == source.lease and self.journal.has_written(target):
+            self.leases.adopt(source.lease)
+        if self.leases.has_expired(source):
+            self.expired += 1
+            return None
+        if source.create_revision <= self.detached_until and self.leases.is_short(source.lease):
+            self.detached += 1
+            return source._replace(lease=0)
+        return source
 
     def _is_ignored(self, key: bytes, source: Entry | None, target: Entry | None) -> bool:
         if key.startswith(JOURNALS):
@@ -119,9 +163,7 @@ class Comparison:
         choices, journal = self.choices, self.journal
         if target is None:
             assert source is not None
-            # A copied key can vanish with its lease. Otherwise, somebody has deleted it.
-            was_deleted = not source.lease and source.create_revision <= journal.verified
-            may_write = not was_deleted or choices.overwrite or choices.skip_existing
+            may_write = choices.overwrite or choices.skip_existing or not self._was_deleted(source)
             return Kind.NEW, _action(keeps=False, may_write=may_write)
         if source is None:
             may_write = choices.delete_extra or journal.has_written(target)
@@ -134,27 +176,73 @@ class Comparison:
         may_write = choices.overwrite or is_update
         return Kind.DIFFERENT, _action(keeps=choices.skip_existing, may_write=may_write)
 
-    def _in_order(self, queue: list[Step]) -> Iterator[Step]:
-        """Yield the steps that recreate a lock's queue of keys in its original order of creation.
+    def _was_deleted(self, source: Entry) -> bool:
+        """Return whether a client has deleted a missing copy. A copy can also expire."""
+        verified = self.journal.verified
+        if source.lease or source.create_revision > verified:
+            return False
+        if source.mod_revision <= verified:
+            return True
+        was_interrupted = self.journal.records[0].source > verified
+        return not was_interrupted and self.source.was_permanent(source.key, verified)
 
-        Starting at the first missing or misplaced key, each key is created in a separate
-        transaction. Otherwise a waiter would become a second holder of the lock.
+    def _decide_numbers(self, source: Entry, target: Entry) -> tuple[Kind, Action]:
+        """Decide about the version and revisions of a key that has the right value and lease."""
+        is_ambiguous = target.mod_revision <= self.ambiguous_revision
+        if not is_ambiguous and (self.is_exact(source, target) or self._is_untied(source, target)):
+            return Kind.SAME, Action.NONE
+        # Another client's key may be a counter, whose version must not fall.
+        is_harmless = is_ambiguous and target.version <= source.version
+        if is_harmless or self.choices.overwrite or self.journal.has_written(target):
+            return Kind.SAME, Action.WRITE
+        if target.version == source.version and not _is_in_queue(source):
+            return Kind.SAME, Action.NONE
+        return Kind.DIFFERENT, _action(keeps=self.choices.skip_existing, may_write=False)
+
+    def is_exact(self, source: Entry, target: Entry) -> bool:
+        """Return whether a copy has the source's version, and the mapped revisions."""
+        revisions = self.journal.revisions
+        return (
+            source.mod_revision <= revisions.end
+            and target.version == source.version
+            and target.create_revision == revisions.of(source.create_revision)
+            and target.mod_revision == revisions.of(source.mod_revision)
+        )
+
+    def _is_untied(self, source: Entry, target: Entry) -> bool:
+        """Return whether a copy directly follows its revision, which exceeded one request."""
+        revisions, modified = self.journal.revisions, source.mod_revision
+        return (
+            self.is_exact(source, target._replace(mod_revision=revisions.of(modified)))
+            and self.journal.has_written(target)
+            and target.mod_revision > revisions.of(modified)
+            and (modified == revisions.end or target.mod_revision < revisions.of(modified + 1))
+        )
+
+    def _in_order(self, queue: list[Step]) -> Iterator[Step]:
+        """Yield the steps that give some keys their original order of creation.
+
+        Starting at the first missing or misplaced key, each creation revision gets a transaction of
+        its own. Otherwise a lock's waiter could become a second holder.
         """
         newest, turn = self.ambiguous_revision, 0
-        for step in queue:
-            target = step.target
-            if not turn and target is not None and target.create_revision > newest:
-                newest = target.create_revision
-                yield step
-                continue
-            turn += 1
-            if target is None:
-                yield step._replace(turn=turn)
-            elif step.writes or self.reorders_any or self.journal.has_written(target):
-                yield step._replace(action=Action.RECREATE, turn=turn)
+        for _, group in groupby(sorted(queue, key=_CREATION), _CREATION):
+            tied = list(group)
+            created = [each.target.create_revision if each.target else 0 for each in tied]
+            if not turn and min(created) > newest:
+                newest = max(created)
+                yield from tied
             else:
-                action = _action(keeps=self.choices.skip_existing, may_write=False)
-                yield step._replace(kind=Kind.DIFFERENT, action=action)
+                turn += 1
+                yield from (self._created_again(each, turn) for each in tied)
+
+    def _created_again(self, step: Step, turn: int) -> Step:
+        if step.target is None:
+            return step._replace(turn=turn)
+        if step.writes or self.reorders_any or self.journal.has_written(step.target):
+            return step._replace(action=Action.RECREATE, turn=turn)
+        action = _action(keeps=self.choices.skip_existing, may_write=False)
+        return step._replace(kind=Kind.DIFFERENT, action=action)
 
 
 def _action(*, keeps: bool, may_write: bool) -> Action:
@@ -173,7 +261,7 @@ def _is_in_queue(entry: Entry) -> bool:
 
 
 def _queues(steps: list[Step]) -> Iterable[list[Step]]:
-    """Group the steps into one queue per lock, each sorted by creation revision.
+    """Group the steps into one queue per lock.
 
     Nested locks share a queue, because etcd's lock `a` also waits for the keys of the lock `a/b`.
     """
@@ -186,4 +274,4 @@ def _queues(steps: list[Step]) -> Iterable[list[Step]]:
         if outermost is None or not lock.startswith(outermost):
             outermost = lock
         queues[outermost] += by_lock[lock]
-    return (sorted(each, key=attrgetter("source.create_revision")) for each in queues.values())
+    return queues.values()

@@ -12,7 +12,8 @@ import grpc
 from google.protobuf.message import Message
 
 from kvraft.cli.data.migration.access import Access
-from kvraft.etcd import auth_pb2, kv_pb2, lease_pb2
+from kvraft.core.format.limits import RENEWED_LEASES
+from kvraft.etcd import auth_pb2, kv_pb2, lease_pb2, migration_pb2
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.errors import KvraftError
 from kvraft_client.replies import failure_from
@@ -76,9 +77,11 @@ class Unanswered(CopyFailed):
 class Rejected(CopyFailed):
     """A store has rejected a call."""
 
-    def __init__(self, store: str, code: str, text: str) -> None:
+    def __init__(self, store: str, code: str, text: str, reason: str | None) -> None:
         super().__init__(f"{store} rejected a request: {text}{_ADVICE.get((store, text), '')}")
         self.code, self.text = code, text
+        self.is_unsupported = code == "UNIMPLEMENTED" or reason == "UPGRADE_PENDING"
+        """Whether the node or its cluster is too old for the call."""
 
 
 class Connection:
@@ -93,6 +96,7 @@ class Connection:
             for endpoint in access.endpoints
         ]
         self._current = 0
+        self._renews_in_batches = access.name == "kvraft"
         self._token = access.token
         """The auth token: None before the first login, and empty if the store needs no token."""
         self.cluster_id: int | None = None
@@ -114,6 +118,17 @@ class Connection:
 
     def txn(self, request: kv_pb2.TxnRequest, metadata: _Metadata) -> kv_pb2.TxnResponse:
         return self._unary("KV/Txn", request, kv_pb2.TxnResponse, metadata)
+
+    def ranges(self, requests: Iterable[kv_pb2.RangeRequest]) -> kv_pb2.TxnResponse:
+        reads = [kv_pb2.RequestOp(request_range=each) for each in requests]
+        return self._unary("KV/Txn", kv_pb2.TxnRequest(success=reads), kv_pb2.TxnResponse)
+
+    def import_keys(
+        self, request: migration_pb2.ImportKeysRequest, metadata: _Metadata
+    ) -> migration_pb2.ImportKeysResponse:
+        return self._unary(
+            "Migration/ImportKeys", request, migration_pb2.ImportKeysResponse, metadata
+        )
 
     def compact(self, revision: int) -> None:
         """Compact the store's history up to a revision, unless it is already compacted that far."""
@@ -159,6 +174,28 @@ class Connection:
 
     def keep_alive(self, lease_ids: Sequence[int]) -> set[int]:
         """Renew leases, and return the IDs of those that no longer exist."""
+        ended: set[int] = set()
+        for start in range(0, len(lease_ids), RENEWED_LEASES):
+            ended |= self._renew(lease_ids[start : start + RENEWED_LEASES])
+        return ended
+
+    def _renew(self, lease_ids: Sequence[int]) -> set[int]:
+        if not self._renews_in_batches:
+            return self._renew_on_stream(lease_ids)
+        request = migration_pb2.RenewLeasesRequest(leases=lease_ids)
+        try:
+            response = self._unary(
+                "Migration/RenewLeases", request, migration_pb2.RenewLeasesResponse
+            )
+        except Rejected as error:
+            if not error.is_unsupported:
+                raise
+            self._renews_in_batches = False
+            return self._renew_on_stream(lease_ids)
+        skipped = response.skipped
+        return {*response.missing, *(self._renew_on_stream(skipped) if skipped else ())}
+
+    def _renew_on_stream(self, lease_ids: Sequence[int]) -> set[int]:
         requests = [lease_pb2.LeaseKeepAliveRequest(ID=each) for each in lease_ids]
 
         def send(channel: grpc.Channel, limit_s: float, metadata: _Metadata) -> set[int]:
@@ -211,7 +248,7 @@ class Connection:
                 elif text in _OLD_TOKEN and self._renewed():
                     continue
                 elif code not in _PASSING_CODES and text not in _PASSING_TEXTS:
-                    raise Rejected(access.name, code, text) from error
+                    raise Rejected(access.name, code, text, failure.reason) from error
             failures[endpoint] = f"{endpoint}: {failure.message}"
             self._current = (current + 1) % len(self._channels)
             time.sleep(RETRY_S)
@@ -252,6 +289,7 @@ def concurrently(call: Callable[[_Item], _Result], items: Iterable[_Item]) -> li
 
 
 def _method(channel: grpc.Channel, name: str, kind: type[Message]) -> Any:
+    package = "kvraft.etcd" if name.startswith("Migration/") else "etcdserverpb"
     return channel.unary_unary(
-        f"/etcdserverpb.{name}", lambda request: request.SerializeToString(), kind.FromString
+        f"/{package}.{name}", lambda request: request.SerializeToString(), kind.FromString
     )

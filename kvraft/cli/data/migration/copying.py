@@ -1,24 +1,31 @@
 """Writes the keys and leases of a plan, and verifies the copy."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import groupby
 from operator import attrgetter
 
 from kvraft.cli.data.batches import batches
-from kvraft.cli.data.migration.comparison import Action, Comparison, Step
+from kvraft.cli.data.migration.batching import (
+    NESTED_KEYS,
+    import_request,
+    revision_batches,
+    transaction,
+)
+from kvraft.cli.data.migration.comparison import Action, Comparison, Order, Step
 from kvraft.cli.data.migration.connection import CopyFailed, Unanswered
 from kvraft.cli.data.migration.journal import OPERATIONS
-from kvraft.cli.data.migration.plan import Plan
+from kvraft.cli.data.migration.plan import Plan, make_plan
 from kvraft.cli.data.migration.progress import progress
 from kvraft.cli.ui.exit_status import INTERRUPTED, failure
 from kvraft.cli.ui.output import count_of_keys
-from kvraft.etcd import kv_pb2
 from kvraft_client.errors import KvraftError, OutcomeUnknown
 
+IMPORTED_AT_ONCE = 500
+"""The usual number of keys in an `ImportKeys`, during which a node serves no other request."""
 ROUNDS = 3
 """Maximum rounds of writing and verifying. A lease that expires in the target after the plan was
-made deletes keys, and fails the transactions that compare them.
+made deletes keys, which the next round restores.
 """
 
 
@@ -39,8 +46,9 @@ class Copier:
         for _ in range(ROUNDS):
             if plan.unfinished:
                 self._write(plan)
-            plan = Plan(self._comparison, "verifying")
+            plan = make_plan(self._comparison, "verifying")
             if not plan.unfinished:
+                self._plan.unordered, self._plan.untied = plan.unordered, plan.untied
                 return
             if plan.is_refused:
                 break
@@ -71,41 +79,50 @@ class Copier:
             ) from error
 
     def _write(self, plan: Plan) -> None:
-        steps: Iterable[Step] | None = plan.writes
-        if steps is None:
-            steps = (each for each in self._comparison.steps(lambda: None) if each.writes)
-        with progress("copying", plan.puts + plan.deletes) as advance:
-            for _, turn in groupby(steps, attrgetter("turn")):
-                for batch in batches(((each, each.size) for each in turn), OPERATIONS):
-                    self._write_batch(batch)
-                    for _ in batch:
-                        advance()
+        """Write a plan. A failed comparison is ignored, because the verification finds its keys."""
+        comparison = self._comparison
+        gone = [it for it in plan.writes if it.source is None or it.action is Action.RECREATE]
+        puts = plan.writes[plan.deletes :]
+        values = comparison.source.values(each.source for each in puts if each.source)
+        with progress("copying", len(gone) + len(puts)) as advance:
+            self._transact((it._replace(source=None, turn=0) for it in gone), values, advance)
+            if comparison.order is Order.REVISIONS:
+                self._import(puts, values, advance)
+            else:
+                steps = (it._replace(target=None) if it.turn else it for it in puts)
+                self._transact(steps, values, advance)
 
-    def _write_batch(self, batch: Sequence[Step]) -> None:
-        """Write a batch of keys.
+    def _transact(
+        self, steps: Iterable[Step], values: Iterator[bytes], advance: Callable[[], None]
+    ) -> None:
+        for turn, tied in groupby(steps, attrgetter("turn")):
+            keeps_ties = turn and self._comparison.order is Order.CREATION
+            for batch in batches(
+                ((it, it.size) for it in tied), NESTED_KEYS if keeps_ties else OPERATIONS
+            ):
+                request, self._is_writing = transaction(batch, values), True
+                self._count(batch, advance, is_written=self._comparison.journal.write(request))
 
-        A failed transaction is ignored here, because the verification finds the keys that still
-        differ.
-        """
-        journal, self._is_writing = self._comparison.journal, True
-        moved = [each._replace(source=None) for each in batch if each.action is Action.RECREATE]
-        if moved:
-            journal.write(_transaction(moved))
-        puts = [it._replace(target=None) if it.action is Action.RECREATE else it for it in batch]
-        if journal.write(_transaction(puts)):
-            self._loaded += sum(each.source is not None for each in batch)
+    def _import(
+        self, puts: Sequence[Step], values: Iterator[bytes], advance: Callable[[], None]
+    ) -> None:
+        journal = self._comparison.journal
+        mapped = journal.revisions.end
+        if any(each.target and each.turn <= mapped for each in puts):
+            return  # the last write of a killed run has outdated the plan
+        for batch in revision_batches(puts, IMPORTED_AT_ONCE):
+            is_untied = mapped < batch[0].turn <= journal.revisions.end
+            request = import_request(batch, values, journal.revisions, is_untied=is_untied)
+            self._is_writing = True
+            is_written = journal.import_keys(request, batch[-1].turn)
+            self._count(batch, advance, is_written=is_written)
+            if not is_written:
+                return  # later keys must not overtake this batch
+
+    def _count(
+        self, batch: Sequence[Step], advance: Callable[[], None], *, is_written: bool
+    ) -> None:
         self._is_writing = False
-
-
-def _transaction(batch: Sequence[Step]) -> kv_pb2.TxnRequest:
-    """Build a transaction that applies only if the target's keys are unchanged since being read."""
-    request = kv_pb2.TxnRequest()
-    for key, source, target, *_ in batch:
-        seen = 0 if target is None else target.mod_revision
-        request.compare.add(key=key, target=kv_pb2.Compare.MOD, mod_revision=seen)
-        if source is None:
-            request.success.add().request_delete_range.key = key
-        else:
-            put = request.success.add().request_put
-            put.key, put.value, put.lease = key, source.value, source.lease
-    return request
+        for step in batch:
+            self._loaded += is_written and step.source is not None
+            advance()

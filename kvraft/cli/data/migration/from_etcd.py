@@ -1,6 +1,6 @@
 """Runs `kvraft import --from-etcd`: checks, raises the revision, copies and verifies.
 
-Each pass reads both stores in key order, so the memory does not grow with the number of keys.
+Each pass reads both stores in key order, and remembers the keys to write without their values.
 """
 
 import sys
@@ -13,18 +13,19 @@ import typer
 
 from kvraft.cli.data.migration import report
 from kvraft.cli.data.migration.access import Login, etcd_access, kvraft_access
-from kvraft.cli.data.migration.accounts import Accounts, copy_accounts, read_accounts
+from kvraft.cli.data.migration.accounts import Accounts
 from kvraft.cli.data.migration.capacity import Demand
-from kvraft.cli.data.migration.comparison import OWN_PREFIX, Comparison, Kind
-from kvraft.cli.data.migration.connection import PERMISSION_DENIED, CopyFailed, Rejected
+from kvraft.cli.data.migration.comparison import OWN_PREFIX, Comparison, Kind, Order
+from kvraft.cli.data.migration.connection import CopyFailed
 from kvraft.cli.data.migration.copying import Copier
+from kvraft.cli.data.migration.imported_accounts import ImportedAccounts
 from kvraft.cli.data.migration.journal import JOURNALS
 from kvraft.cli.data.migration.leases import LeaseKeeper
 from kvraft.cli.data.migration.options import Choices, EtcdOptions
-from kvraft.cli.data.migration.plan import Plan
+from kvraft.cli.data.migration.plan import Plan, make_plan
 from kvraft.cli.data.migration.reading import Changes, count_of
-from kvraft.cli.data.migration.revisions import Separation, separate
-from kvraft.cli.data.migration.stores import begin, connected, guarded_prefixes
+from kvraft.cli.data.migration.revisions import Separation, separate, versions_obstacle
+from kvraft.cli.data.migration.stores import begin, connected
 from kvraft.cli.data.versions import is_below_version
 from kvraft.cli.ui.arguments import fences_in
 from kvraft.cli.ui.exit_status import failure, note, printing_result, tell
@@ -65,21 +66,28 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices, fences: list
     with stores as (source, target, keeper), settings.client() as kv:
         try:
             _check_version(kv)
-            comparison = begin(source, target, options, choices, metadata)
-            guarded = guarded_prefixes(kv, options)
+            comparison = begin(kv, source, target, options, choices, metadata=metadata)
+            guarded = [] if fences else [each.prefix for each in kv.guards()]
             has_logins = source.requires_logins()
             if is_exposed := has_logins and not target.requires_logins():
                 _warn_of_open_target(choices)
-            plan = _checked_plan(kv, comparison, [] if fences else guarded)
+            if (obstacle := versions_obstacle(target)) is None:
+                comparison.order = Order.REVISIONS
+            accounts = ImportedAccounts(kv, comparison, has_logins=has_logins)
+            plan = _checked_plan(kv, comparison, guarded, accounts)
         except CopyFailed as error:
             raise failure(f"error: {NOTHING_WRITTEN}: {error}") from error
+        _warn_of_losses(plan, obstacle)
         result = None
         if not (choices.dry_run or plan.is_refused):
             # Closing a cluster whose only administrators lack passwords would lock everybody out.
             login = etcd.login if is_exposed else None
-            plan, result = _copy(kv, comparison, plan, keeper, login, has_logins=has_logins)
+            plan, result = _copy(kv, comparison, plan, keeper, login, planned=accounts)
     with printing_result(NOTHING_WRITTEN if result is None else "the keys were imported"):
-        _print_report(comparison, plan, result, as_json=settings.as_json)
+        shown = result.accounts if result else accounts.preview()
+        _print_report(comparison, plan, shown, result, as_json=settings.as_json)
+    if result is not None:
+        _warn_of_losses(plan, obstacle)
     if result is not None and is_exposed:
         tell(OPEN_TARGET)
     for refusal in _refusals(plan):
@@ -104,16 +112,17 @@ def _warn_of_open_target(choices: Choices) -> None:
         raise failure(NOTHING_WRITTEN, 2)
 
 
-def _checked_plan(kv: "Client", comparison: Comparison, guarded: list[bytes]) -> Plan:
+def _checked_plan(
+    kv: "Client", comparison: Comparison, guarded: list[bytes], accounts: ImportedAccounts
+) -> Plan:
     if comparison.choices.delete_extra and not comparison.source.count:
         raise CopyFailed(
             "etcd has no keys to copy, so --delete-extra would only delete kvraft's keys: check "
             "--from-etcd and --prefix"
         )
     comparison.ambiguous_revision = comparison.source.revision
-    demand = Demand(comparison, guarded)
-    plan = Plan(comparison, "checking", demand.add)
-    obstacles = list(demand.obstacles(kv, plan))
+    plan = make_plan(comparison, "checking")
+    obstacles = [*Demand(comparison, guarded).obstacles(kv, plan), *accounts.obstacles()]
     for obstacle in obstacles:
         tell(f"error: {NOTHING_WRITTEN}: {obstacle}")
     if obstacles:
@@ -146,7 +155,7 @@ def _copy(
     keeper: LeaseKeeper,
     login: Login | None,
     *,
-    has_logins: bool,
+    planned: ImportedAccounts,
 ) -> tuple[Plan, Result]:
     """Carry out the import. Return the plan that was followed, and the result."""
     source, plan = comparison.source, checked
@@ -157,11 +166,11 @@ def _copy(
                 raise CopyFailed(f"cannot compact, because {separation.obstacle}")
             _warn_of_low_revision(separation)
             comparison.ambiguous_revision = 0  # writing equal keys again would not help
-            plan = Plan(comparison, "checking")
+            plan = make_plan(comparison, "checking")
     copier = Copier(comparison, plan)
     with copier.resumable("import"):
         keeper.hold(comparison.leases.ttls)
-        accounts = _copy_accounts(comparison, login) if has_logins else Accounts()
+        accounts = planned.apply(login)
         users = kv.access.users() if accounts.users else []
         copier.copy()
         comparison.journal.mark_verified()
@@ -172,21 +181,25 @@ def _copy(
     return plan, Result(separation, accounts, lacking, revision, changes)
 
 
-def _copy_accounts(comparison: Comparison, login: Login | None) -> Accounts:
-    source = comparison.source
-    try:
-        store = source.connection
-        wanted = read_accounts(store, source.prefix)
-        store = comparison.target
-        return copy_accounts(wanted, store, comparison.journal, login)
-    except Rejected as error:
-        if error.text != PERMISSION_DENIED:
-            raise
-    problem = (
-        f"roles and users were not copied, because this user is not an administrator of "
-        f"{store.name}: run the command again as one, or create them in kvraft yourself"
-    )
-    return Accounts(problems=[problem])
+def _warn_of_losses(plan: Plan, obstacle: str | None) -> None:
+    if obstacle is not None:
+        tell(
+            "WARNING: this import DOES NOT KEEP the versions of keys, nor their order of creation "
+            f"and modification outside lock queues, because {obstacle}. If a program counts with "
+            "versions or sorts by revisions, remove that cause and run the command again"
+        )
+    if plan.unordered:
+        tell(
+            "WARNING: this import does not keep the order of "
+            f"{count_of_keys(plan.unordered.count)} that another client has written to kvraft "
+            f"({plan.unordered}): use --overwrite"
+        )
+    if plan.untied:
+        tell(
+            f"WARNING: this import does not keep the tie in the order of modification for "
+            f"{count_of_keys(plan.untied.count)} ({plan.untied}), because one of etcd's "
+            "transactions exceeds kvraft's limits. Its keys get consecutive revisions"
+        )
 
 
 def _warn_of_low_revision(separation: Separation) -> None:
@@ -199,12 +212,11 @@ def _warn_of_low_revision(separation: Separation) -> None:
 
 
 def _print_report(
-    comparison: Comparison, plan: Plan, result: Result | None, *, as_json: bool
+    comparison: Comparison, plan: Plan, accounts: Accounts, result: Result | None, *, as_json: bool
 ) -> None:
     """Print the summary. `result` is None after a dry run or a refusal."""
     source, is_verified = comparison.source, result is not None
     if as_json:
-        accounts = result.accounts if result else Accounts()
         fields = report.as_json(comparison, plan, accounts, is_verified=is_verified) | {
             "etcd_revision": source.revision,
             "kvraft_revision": result and result.revision,
@@ -215,7 +227,7 @@ def _print_report(
         }
         print_json(fields)
     else:
-        typer.echo(report.summary(comparison, plan, is_verified=is_verified))
+        typer.echo(report.summary(comparison, plan, accounts, is_verified=is_verified))
     if plan.own:
         note(
             f"etcd has {count_of_keys(plan.own.count)} under {OWN_PREFIX.decode()} ({plan.own}), "
@@ -225,6 +237,8 @@ def _print_report(
         note("etcd has no keys" + " with this prefix" * bool(source.prefix))
     if result is not None:
         _print_consequences(comparison, plan, result)
+    else:
+        report.note_planned_accounts(accounts)
 
 
 def _print_consequences(comparison: Comparison, plan: Plan, result: Result) -> None:

@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 
 from kvraft.cli.data.migration.connection import PERMISSION_DENIED, Connection, CopyFailed, Rejected
 from kvraft.cli.data.migration.reading import Entry, Source, paged, range_of
-from kvraft.etcd import kv_pb2
+from kvraft.cli.data.migration.revision_map import RevisionMap
+from kvraft.etcd import kv_pb2, migration_pb2
 from kvraft.formats.printable import printable
 
 JOURNALS = b"kvraft/migration/"
@@ -63,6 +64,7 @@ class Journal:
         self.accounts: list[Any] = []
         self.other_accounts: list[Any] = []
         """The roles and users that were copied by migrations of other key prefixes."""
+        self.revisions = RevisionMap()
         self._runs: list[Run] = []
         self.records = [Record(0, 0, self._runs)]
         """The record for the prefix being migrated, followed by the records for other prefixes."""
@@ -86,7 +88,10 @@ class Journal:
         """Discard a record, so that the keys it covers count as written by another client."""
         record.runs.clear()
         if record.runs is self._runs:
-            self.verified = 0
+            self.start_again()
+
+    def start_again(self) -> None:
+        self.verified, self.revisions = 0, RevisionMap()
 
     def write(self, request: kv_pb2.TxnRequest) -> bool:
         """Apply a transaction and record it in the journal. Return False if its comparisons fail.
@@ -99,6 +104,31 @@ class Journal:
             except Rejected as error:
                 self._give_up(error)
         return self._target.txn(request, self._metadata).succeeded
+
+    def import_keys(self, request: migration_pb2.ImportKeysRequest, end: int) -> bool:
+        """Apply and record a request, whose newest key has the source revision `end`.
+
+        Return False if a key or the journal has changed since it was read.
+        """
+        span = max(end - self.revisions.end, 0)
+        value, last = self._value(span), request.base + max(span, 1)
+        if self.is_allowed:
+            own = request.keys.add(key=self._name + _KEYS, value=value)
+            own.create_revision, own.mod_revision, own.seen_revision = last, last, self._revision
+        try:
+            response = self._target.import_keys(request, self._metadata)
+        except Rejected as error:
+            if not self.is_allowed:
+                raise
+            self._give_up(error)
+            del request.keys[-1]
+            return self.import_keys(request, end)
+        if not response.succeeded:
+            return self.is_allowed and self._reload() == value
+        self._add(response.header.revision, span)
+        if span:
+            self.revisions.extend(end, response.header.revision)
+        return True
 
     def write_accounts(self, accounts: list[Any]) -> None:
         if accounts != self.accounts and self.is_allowed:
@@ -129,32 +159,42 @@ class Journal:
             request.compare.add(key=key, target=kv_pb2.Compare.MOD, mod_revision=self._revision)
             put = request.success.add().request_put
             put.key, put.value = key, self._value()
-            request.failure.add().request_range.key = key
             response = self._target.txn(request, self._metadata)
             if response.succeeded:
                 self._add(response.header.revision)
                 return True
-            found = response.responses[0].response_range.kvs
-            if (found[0].mod_revision if found else 0) == self._revision:
+            if self._reload() is None:
                 return False
-            # An earlier attempt was applied, or the last transaction of a killed run came late.
-            self._revision = 0
-            self._runs.clear()
-            for each in found:
-                self._load(Entry(key, each.value, 0, each.create_revision, each.mod_revision))
 
-    def _value(self) -> bytes:
+    def _reload(self) -> bytes | None:
+        """Load the journal's key again. Return its value, or None if the key has not changed.
+
+        It changes if an earlier attempt was applied, or the last write of a killed run came late.
+        """
+        found = next(paged(self._target.range, kv_pb2.RangeRequest(key=self._name + _KEYS)), None)
+        if (found.mod_revision if found else 0) == self._revision:
+            return None
+        self._revision = 0
+        self._runs.clear()
+        if found is None:
+            return b""
+        self._load(found)
+        return found.value
+
+    def _value(self, span: int = 0) -> bytes:
         """Encode the journal's value.
 
         The revision of the transaction that writes this value is left out, because readers get it
-        from the modification revision of the journal's key.
+        from the modification revision of the journal's key. `span` is the number of source
+        revisions that the same write adds to `revisions`.
         """
         numbers, before = [], 0
         for first, last in self._runs[-RUNS:]:
             numbers += [first - before, last - first]
             before = last
         fields = {"source": self._source.revision, "verified": self.verified, "runs": numbers}
-        return _encoded(fields)
+        encoded = self.revisions.encoded()
+        return _encoded(fields | {"map": encoded, "span": [self.revisions.end, span]})
 
     def _load(self, entry: Entry) -> None:
         is_own = entry.key.startswith(self._name)
@@ -165,6 +205,8 @@ class Journal:
                 return
             runs = _decoded_runs(fields["runs"])
             source, verified = int(fields["source"]), int(fields["verified"])
+            revisions = RevisionMap(fields.get("map"))
+            mapped, span = map(int, fields.get("span", (0, 0)))
         except (ValueError, KeyError, TypeError) as error:
             raise CopyFailed(
                 f"the key {printable(entry.key)} in {self._target.name} is not a journal of an "
@@ -177,14 +219,18 @@ class Journal:
         if is_own:
             self.verified, self._runs[:] = verified, runs
             self.records[0] = Record(source, verified, self._runs)
-            self._add(entry.mod_revision)
+            self._add(entry.mod_revision, span)
+            if span and mapped == revisions.end:
+                revisions.extend(mapped + span, entry.mod_revision)
+            self.revisions = revisions
         else:
-            runs.append((entry.mod_revision, entry.mod_revision))
+            runs.append((entry.mod_revision + 1 - max(span, 1), entry.mod_revision))
             self.records.append(Record(source, verified, runs))
 
-    def _add(self, revision: int) -> None:
-        follows = self._runs and self._runs[-1][1] == revision - 1
-        self._runs.append((self._runs.pop()[0] if follows else revision, revision))
+    def _add(self, revision: int, span: int = 0) -> None:
+        first = revision + 1 - max(span, 1)
+        follows = self._runs and self._runs[-1][1] == first - 1
+        self._runs.append((self._runs.pop()[0] if follows else first, revision))
         self._revision = revision
 
     def _give_up(self, error: Rejected) -> None:

@@ -2,7 +2,7 @@
 
 import threading
 import time
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from typing import Self
 
@@ -18,39 +18,61 @@ from kvraft.cli.data.migration.reading import Entry
 from kvraft.cli.ui.exit_status import note
 from kvraft.etcd import kv_pb2
 from kvraft.formats.printable import printable
+from kvraft_client.values import LeaseSummary
 
 POLL_S = 0.1
+SHORT_TTL_S = 600
 RENEWALS_PER_TTL = 4
-RENEWED_AT_ONCE = 1_000
 
 
 class SourceLeases:
-    """The leases of the source. Each is looked up once, because leases have no history."""
+    """The leases of the source. Each is looked up at most once, because leases have no history."""
 
-    def __init__(self, source: Connection) -> None:
-        self._source = source
+    def __init__(self, source: Connection, in_kvraft: Iterable[LeaseSummary]) -> None:
+        """`in_kvraft` is kvraft's list of leases, which has the TTLs that etcd's list lacks."""
+        self._source, self._in_kvraft = source, {each.lease_id: each for each in in_kvraft}
+        self._listed: set[int] | None = None
+        self._assumed: set[int] = set()
+        """The leases of keys that count as alive until `look_up_assumed` runs."""
+        self._not_found: set[int] = set()
         self.ttls: dict[int, int] = {}
         """The granted TTL in seconds of each lease that existed when it was looked up."""
         self._ended: set[int] = set()
 
     def add_all(self) -> None:
-        """Look up all leases, including those without keys, which their holders still renew."""
+        """List all leases, including those without keys, which their holders still renew."""
         try:
-            lease_ids = self._source.lease_ids()
+            self._listed = set(self._source.lease_ids())
         except Rejected as error:
             if error.text != PERMISSION_DENIED:
                 raise
             note("leases without keys are not copied, because this user may not list leases")
             return
-        concurrently(self._look_up, lease_ids)
+        self._look_up(self._listed - self._in_kvraft.keys())
+
+    def adopt(self, lease_id: int) -> None:
+        """Take a TTL from kvraft, because an unchanged key proves that the lease is a copy."""
+        if lease_id in self._in_kvraft and (self._listed is None or lease_id in self._listed):
+            self.ttls.setdefault(lease_id, _ttl_s(self._in_kvraft[lease_id]))
+
+    def is_short(self, lease_id: int) -> bool:
+        """Return whether the copy of one of kvraft's leases is likely to expire between passes."""
+        return lease_id in self._in_kvraft and _ttl_s(self._in_kvraft[lease_id]) < SHORT_TTL_S
+
+    def look_up_assumed(self) -> bool:
+        """Look up the remaining leases. Return False if a key's lease was wrongly assumed alive."""
+        assumed, self._assumed = self._assumed, set()
+        self._look_up(assumed.union(self._listed or ()))
+        return assumed <= self.ttls.keys()
 
     def has_expired(self, entry: Entry) -> bool:
-        """Return whether the key's lease has ended in the source since the command began."""
+        """Return whether the key's lease is known to have ended in the source."""
         if not entry.lease or entry.lease in self.ttls:
             return False
         if entry.lease in self._ended:
             return True
-        if self._look_up(entry.lease):
+        if entry.lease not in self._not_found:
+            self._assumed.add(entry.lease)
             return False
         present = self._source.range(kv_pb2.RangeRequest(key=entry.key)).kvs
         if present and present[0].lease == entry.lease:
@@ -62,17 +84,24 @@ class SourceLeases:
         self._ended.add(entry.lease)
         return True
 
-    def _look_up(self, lease_id: int) -> bool:
-        if ttl_s := self._source.lease(lease_id).grantedTTL:
-            self.ttls[lease_id] = ttl_s
-        return ttl_s > 0
+    def _look_up(self, lease_ids: set[int]) -> None:
+        if self._source.name == "kvraft":
+            for lease_id in lease_ids & self._in_kvraft.keys():
+                self.ttls[lease_id] = _ttl_s(self._in_kvraft[lease_id])
+        unknown = list(lease_ids - self.ttls.keys() - self._not_found)
+        for lease_id, found in zip(unknown, concurrently(self._source.lease, unknown), strict=True):
+            if found.grantedTTL:
+                self.ttls[lease_id] = found.grantedTTL
+            else:
+                self._not_found.add(lease_id)
 
-    def missing_in(self, target: Connection, copied: Container[int]) -> int:
+    def missing_in(self, target: Connection, copied: Container[int], *, sees_all: bool) -> int:
         """Count the source's leases that kvraft lacks.
 
         Raises CopyFailed if kvraft has a different lease with the same ID. A lease in kvraft counts
         as a copy from an earlier import if it has the same TTL and also meets one of these
         conditions: its ID is in `copied`, it has no keys, or it shares a key with etcd's lease.
+        `sees_all` tells whether kvraft has listed the leases of all users.
         """
 
         def is_missing(lease_id: int) -> bool:
@@ -89,7 +118,18 @@ class SourceLeases:
                 )
             return False
 
-        return sum(concurrently(is_missing, self.ttls))
+        missing, doubtful = 0, []
+        for lease_id, ttl_s in self.ttls.items():
+            known = self._in_kvraft.get(lease_id)
+            if known is None and sees_all:
+                missing += 1
+            elif known is None or _ttl_s(known) != ttl_s or (known.keys and lease_id not in copied):
+                doubtful.append(lease_id)
+        return missing + sum(concurrently(is_missing, doubtful))
+
+
+def _ttl_s(lease: LeaseSummary) -> int:
+    return max(1, lease.ttl_ms // 1000)
 
 
 class LeaseKeeper:
@@ -122,7 +162,7 @@ class LeaseKeeper:
         for lease_id, ttl_s in ttls.items():
             self._periods[lease_id] = ttl_s / RENEWALS_PER_TTL
             self._due[lease_id] = time.monotonic() + self._periods[lease_id]
-        concurrently(grant, _renew(self._target, list(ttls)))
+        concurrently(grant, self._target.keep_alive(list(ttls)))
 
     def renew_all(self) -> None:
         """Renew all leases, so that their holders have a full TTL to switch to the target.
@@ -131,7 +171,7 @@ class LeaseKeeper:
         """
         # Short leases come last, so that the least of their TTL is used up.
         lease_ids = sorted(self._periods, key=self._periods.__getitem__, reverse=True)
-        if ended := _renew(self._target, lease_ids):
+        if ended := self._target.keep_alive(lease_ids):
             raise CopyFailed(
                 f"the lease {min(ended):x} has expired or was revoked in {self._target.name} "
                 "during the copy"
@@ -151,13 +191,5 @@ class LeaseKeeper:
             now = time.monotonic()
             due = [lease_id for lease_id, at in self._due.copy().items() if at <= now]
             with suppress(CopyFailed, ValueError):  # `renew_all` reports any lost lease
-                _renew(self._renewing, due)
+                self._renewing.keep_alive(due)
                 self._due.update((each, now + self._periods[each]) for each in due)
-
-
-def _renew(target: Connection, lease_ids: list[int]) -> set[int]:
-    """Renew leases, and return the IDs of those that have ended."""
-    ended: set[int] = set()
-    for start in range(0, len(lease_ids), RENEWED_AT_ONCE):
-        ended |= target.keep_alive(lease_ids[start : start + RENEWED_AT_ONCE])
-    return ended

@@ -64,4 +64,5 @@ def _found_at(revision: int, copies: list[Entry], source: Source) -> list[bool]:
 
 
 def _is_copy(copy: Entry, original: Entry) -> bool:
-    return (copy.value, copy.lease) == (original.value, original.lease)
+    # An export in advance writes some keys without their leases.
+    return copy.value == original.value and copy.lease in (original.lease, 0)

@@ -1,10 +1,13 @@
 """One pass over both stores, which counts what a copy must write, and writes nothing."""
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from kvraft.cli.data.migration.comparison import OWN_PREFIX, Action, Comparison, Kind, Step
+from kvraft.cli.data.migration.batching import untied
+from kvraft.cli.data.migration.comparison import OWN_PREFIX, Action, Comparison, Kind, Order, Step
+from kvraft.cli.data.migration.connection import PERMISSION_DENIED, Rejected
+from kvraft.cli.data.migration.journal import JOURNALS
 from kvraft.cli.data.migration.progress import progress
+from kvraft.cli.data.migration.reading import count_of
 from kvraft.formats.printable import printable
 
 LISTED = 100
@@ -12,10 +15,6 @@ LISTED = 100
 SHOWN = 5
 """Maximum number of keys of one kind that a message lists."""
 SHOWN_BYTES = 100
-REMEMBERED_BYTES = 32 << 20
-"""Maximum memory for caching a plan's writes. Above it, copying reads both stores again instead."""
-STEP_BYTES = 500
-"""Estimated memory overhead of one cached write, excluding its key and value."""
 
 
 @dataclass(slots=True)
@@ -44,10 +43,8 @@ class Keys:
 class Plan:
     """The changes needed to make the target match the source. An empty plan verifies a copy."""
 
-    def __init__(
-        self, comparison: Comparison, label: str, observe: Callable[[Step], None] | None = None
-    ) -> None:
-        """Read both stores. `label` names the pass, and `observe` gets each step."""
+    def __init__(self, comparison: Comparison, label: str) -> None:
+        """Read both stores. `label` names the pass. Only `make_plan` returns a usable plan."""
         self._comparison = comparison
         self.source_keys = self.new = self.same = self.puts = self.deletes = 0
         self.different, self.extra = Keys(), Keys()
@@ -63,27 +60,50 @@ class Plan:
         self.copied_keys = 0
         """The number of target keys that are unchanged since an earlier migration wrote them."""
         self.copied_leases: set[int] = set()
-        self.writes: list[Step] | None = []
-        """The steps that write, or None if they are too large to remember."""
-        self._remembered_bytes = 0
+        self.unordered = Keys()
+        """The equal keys that another client has written, and that keep their revisions."""
+        self.untied = Keys()
+        """The keys that do not fit into one request with the others of their revision."""
+        self.writes: list[Step] = []
+        """The steps that write, without values: the deletions, and then the puts by `turn`."""
         with progress(label, comparison.source.count) as advance:
             for step in comparison.steps(advance):
                 self._add(step)
-                if observe is not None:
-                    observe(step)
+        self.writes.sort(key=lambda step: (step.source is not None, step.turn))
+        if comparison.order is Order.REVISIONS:
+            end = comparison.journal.revisions.end
+            for step in untied(each for each in self.writes if each.turn > end):
+                self.untied.add(step.key)
 
     @property
     def is_refused(self) -> bool:
         return any(self.refused.values())
 
+    def is_target_in_use(self) -> bool:
+        """Return whether the target has any key that is not an unchanged copy.
+
+        Only copies under the migrated prefix count as such. The journal's keys are ignored.
+        """
+        try:
+            keys, journals = (count_of(self._comparison.target, it)[1] for it in (b"", JOURNALS))
+        except Rejected as error:
+            if error.text != PERMISSION_DENIED:
+                raise
+            return True
+        return keys - journals > self.copied_keys
+
     def _add(self, step: Step) -> None:
         key, source, target, kind, action, _ = step
         self.source_keys += source is not None
-        if target is not None and self._comparison.journal.has_written(target):
+        is_copy = target is not None and self._comparison.journal.has_written(target)
+        if target is not None and is_copy:
             self.copied_keys += 1
             self.copied_leases.add(target.lease)
         if kind is Kind.SAME:
             self.same += action is Action.NONE
+            is_final = action is Action.NONE and self._comparison.order is Order.REVISIONS
+            if is_final and source and target and not self._comparison.is_exact(source, target):
+                (self.untied if is_copy else self.unordered).add(key)
         elif target is None:
             self.new += 1
         else:
@@ -103,9 +123,25 @@ class Plan:
         self.deletes += step.source is None
         if step.source is not None and step.key.startswith(OWN_PREFIX):
             self.own.add(step.key)
-        replaced = 0 if step.target is None else len(step.target.value)
-        self._remembered_bytes += STEP_BYTES + step.size + replaced
-        if self.writes is not None and self._remembered_bytes <= REMEMBERED_BYTES:
-            self.writes.append(step)
-        else:
-            self.writes = None
+        self.writes.append(step.without_values())
+
+
+def make_plan(comparison: Comparison, label: str) -> Plan:
+    """Compare both stores, and again if an assumption of the comparison was wrong.
+
+    An import may have to write a key that belongs before existing copies. If the key is absent and
+    the store is unused, the key is backdated. Otherwise all later keys are written again, because
+    another program's comparison of revisions could miss a backdated key.
+    """
+    while True:
+        plan, revisions = Plan(comparison, label), comparison.journal.revisions
+        if not comparison.leases.look_up_assumed():
+            continue
+        if comparison.order is not Order.REVISIONS or plan.is_refused:
+            return plan
+        late = [each for each in plan.writes if each.source and each.turn <= revisions.end]
+        if late and not plan.is_target_in_use():
+            late = [each for each in late if each.target is not None]
+        if not late:
+            return plan
+        revisions.truncate(late[0].turn - 1)

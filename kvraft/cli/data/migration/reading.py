@@ -1,8 +1,10 @@
 """Reads the keys of both stores in pages, and pairs them, with one page of each in memory."""
 
-from collections.abc import Callable, Iterator
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import NamedTuple, TypeVar
 
+from kvraft.cli.data.batches import batches
 from kvraft.cli.data.migration.connection import COMPACTED, Connection, CopyFailed, Rejected
 from kvraft.cli.ui.output import count_of_keys
 from kvraft.etcd import kv_pb2
@@ -14,7 +16,10 @@ PAGE_KEYS = 500
 """Maximum keys in a page, as in Kubernetes. etcd builds a page in memory, whatever its size."""
 LISTING_KEYS = 5_000
 """Maximum keys in a page without values."""
+FETCHED_KEYS = 128
+"""Maximum single keys that one transaction reads, which is etcd's limit."""
 
+_Response = TypeVar("_Response")
 Read = Callable[[kv_pb2.RangeRequest], kv_pb2.RangeResponse]
 
 
@@ -24,6 +29,12 @@ class Entry(NamedTuple):
     lease: int
     create_revision: int
     mod_revision: int
+    version: int
+    size: int
+    """The length of the value, also in an entry from `without_value`."""
+
+    def without_value(self) -> "Entry":
+        return Entry(self.key, b"", *self[2:])
 
 
 class Pair(NamedTuple):
@@ -76,7 +87,15 @@ def paged(read: Read, request: kv_pb2.RangeRequest) -> Iterator[Entry]:
             request.limit = min(request.limit // 2, FIRST_PAGE_KEYS)  # the page was too large
             continue
         page = [
-            Entry(each.key, each.value, each.lease, each.create_revision, each.mod_revision)
+            Entry(
+                each.key,
+                each.value,
+                each.lease,
+                each.create_revision,
+                each.mod_revision,
+                each.version,
+                len(each.value),
+            )
             for each in response.kvs
         ]
         has_more = response.more
@@ -126,6 +145,37 @@ class Source:
                 f"returned {seen}: compare its members with `etcdctl endpoint hashkv --cluster`"
             )
 
+    def listing(self) -> Iterator[Entry]:
+        """Yield the entries without their values."""
+        request = range_of(self.prefix)
+        request.keys_only = True
+        return paged(self._read, request)
+
+    def values(self, entries: Iterable[Entry]) -> Iterator[bytes]:
+        """Read the values of some entries, in the given order."""
+        for keys in batches(((it.key, len(it.key) + it.size) for it in entries), FETCHED_KEYS):
+            response = self._at_revision(partial(self._fetch, keys))
+            for each in response.responses:
+                if not each.response_range.kvs:
+                    raise CopyFailed(
+                        f"{self.name} lacks a key that it has listed at revision {self.revision}: "
+                        "compare its members with `etcdctl endpoint hashkv --cluster`"
+                    )
+                yield each.response_range.kvs[0].value
+
+    def _fetch(self, keys: list[bytes], revision: int) -> kv_pb2.TxnResponse:
+        return self.connection.ranges(kv_pb2.RangeRequest(key=it, revision=revision) for it in keys)
+
+    def was_permanent(self, key: bytes, revision: int) -> bool:
+        """Return whether the history shows that a key had no lease at an earlier revision."""
+        try:
+            found = self.connection.range(kv_pb2.RangeRequest(key=key, revision=revision)).kvs
+        except Rejected as error:
+            if error.text != COMPACTED:
+                raise
+            return False
+        return not any(each.lease for each in found)
+
     def changes(self) -> Changes:
         """Count the keys written or deleted in the source since `self.revision`.
 
@@ -143,11 +193,17 @@ class Source:
         return Changes(revision, written, self.count - (count - created))
 
     def _read(self, request: kv_pb2.RangeRequest) -> kv_pb2.RangeResponse:
-        """Read a page. After a compaction, use a later revision if it has the same keys."""
+        def read(revision: int) -> kv_pb2.RangeResponse:
+            request.revision = revision
+            return self.connection.range(request)
+
+        return self._at_revision(read)
+
+    def _at_revision(self, read: Callable[[int], _Response]) -> _Response:
+        """Call `read`. After a compaction, use a later revision if it has the same keys."""
         while True:
-            request.revision = self._readable
             try:
-                return self.connection.range(request)
+                return read(self._readable)
             except Rejected as error:
                 if error.text != COMPACTED:
                     raise

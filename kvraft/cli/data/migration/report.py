@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from kvraft.cli.data.migration.accounts import Accounts
-from kvraft.cli.data.migration.comparison import Comparison
+from kvraft.cli.data.migration.comparison import Comparison, Order
 from kvraft.cli.data.migration.plan import Plan
 from kvraft.cli.ui.exit_status import note, tell
 from kvraft.cli.ui.output import bytes_json, count_of_keys
@@ -12,9 +12,27 @@ NAMED = 20
 """Maximum number of names in a message. `-o json` lists all of them."""
 
 
+def _properties(comparison: Comparison, plan: Plan, accounts: Accounts) -> dict[str, bool]:
+    """Return, for each property of the data, whether the copy keeps it and verifies it."""
+    is_exact = comparison.order is Order.REVISIONS
+    is_ordered = comparison.order is not Order.QUEUES and not plan.unordered
+    properties = {
+        "values": True,
+        "leases": not comparison.detached,
+        "versions": is_exact,
+        "creation_order": is_ordered,
+        "modification_order": is_exact and is_ordered and not plan.untied,
+        "lock_queues": True,
+    }
+    if accounts.is_compared or accounts.problems:
+        properties["accounts"] = not accounts.problems
+    return properties
+
+
 def as_json(
     comparison: Comparison, plan: Plan, accounts: Accounts, *, is_verified: bool
 ) -> dict[str, object]:
+    properties = _properties(comparison, plan, accounts)
     return {
         "loaded": plan.puts if is_verified else 0,
         "deleted": plan.deletes if is_verified else 0,
@@ -30,11 +48,15 @@ def as_json(
         "roles": accounts.roles,
         "users": accounts.users,
         "account_problems": accounts.problems,
+        "account_changes": {"added": accounts.added, "removed": accounts.removed},
+        "extra_rights": accounts.extra,
         "verified": is_verified,
+        "compared": [name for name, is_kept in properties.items() if is_kept and is_verified],
+        "not_kept": [name for name, is_kept in properties.items() if not is_kept],
     }
 
 
-def summary(comparison: Comparison, plan: Plan, *, is_verified: bool) -> str:
+def summary(comparison: Comparison, plan: Plan, accounts: Accounts, *, is_verified: bool) -> str:
     source, keys = comparison.source, count_of_keys(plan.source_keys)
     if is_verified:
         told = [f"loaded {count_of_keys(plan.puts)}"]
@@ -45,15 +67,23 @@ def summary(comparison: Comparison, plan: Plan, *, is_verified: bool) -> str:
     if plan.same:
         told.append(f"{plan.same} already present")
     if plan.different:
-        told.append(f"{plan.different.count} with a different value or lease ({plan.different})")
+        what = (
+            "value, lease or version" if comparison.order is Order.REVISIONS else "value or lease"
+        )
+        told.append(f"{plan.different.count} with a different {what} ({plan.different})")
     if plan.extra:
         fate = "deleted from" if is_verified and plan.deletes else "only in"
         told.append(f"{plan.extra.count} {fate} {comparison.target.name} ({plan.extra})")
     if comparison.expired:
         told.append(f"{comparison.expired} left out because the lease has ended")
     if is_verified:
+        properties = _properties(comparison, plan, accounts)
+        names = ", ".join(name.replace("_", " ") for name, is_kept in properties.items() if is_kept)
+        if accounts.extra and not accounts.problems:
+            names += f" ({comparison.target.name} has additional rights)"
         return (
-            f"{', '.join(told)}; verified {keys} against {source.name}'s revision {source.revision}"
+            f"{', '.join(told)}; verified {count_of_keys(plan.same + plan.puts)} against "
+            f"{source.name}'s revision {source.revision}: {names}"
         )
     return f"{', '.join(told)}; {source.name} has {keys} at revision {source.revision}"
 
@@ -83,5 +113,20 @@ def note_accounts(accounts: Accounts, without_password: Sequence[str], command: 
             f"TO DO: passwords cannot be copied. Run `{command} NAME` for each user that logs in "
             f"with a password: {listed(without_password)}"
         )
+    _note_differences(accounts)
+
+
+def note_planned_accounts(accounts: Accounts) -> None:
+    if accounts.is_compared:
+        note(
+            f"roles to copy: {len(accounts.roles)}; users to copy: {len(accounts.users)}; roles, "
+            f"users and rights to add: {accounts.added}, and to remove: {accounts.removed}"
+        )
+    _note_differences(accounts)
+
+
+def _note_differences(accounts: Accounts) -> None:
     for problem in accounts.problems:
         tell(f"TO DO: {problem}")
+    for right in accounts.extra:
+        tell(f"TO DO: only the target has {right}, which is kept: remove it unless you intend it")

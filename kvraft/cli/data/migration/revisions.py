@@ -3,11 +3,17 @@
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvraft.cli.data.migration.comparison import Comparison
-from kvraft.cli.data.migration.connection import COMPACTED, FUTURE, PERMISSION_DENIED, Rejected
-from kvraft.cli.data.migration.journal import JOURNALS
+from kvraft.cli.data.migration.connection import (
+    COMPACTED,
+    FUTURE,
+    PERMISSION_DENIED,
+    Connection,
+    Rejected,
+)
 from kvraft.cli.data.migration.plan import Plan
-from kvraft.cli.data.migration.reading import count_of, range_of
+from kvraft.cli.data.migration.reading import range_of
 from kvraft.core.format.limits import REVISION_LEAP
+from kvraft.etcd import migration_pb2
 from kvraft_client.errors import KvraftError
 from kvraft_client.policy.retry import OLDER_NODE
 
@@ -37,7 +43,7 @@ def separate(kv: "Client", comparison: Comparison, plan: Plan) -> Separation:
     """
     source, choices = comparison.source, comparison.choices
     revision = source.revision + REVISION_LEAP
-    compacts = not source.prefix or choices.compact or not _is_in_use(comparison, plan)
+    compacts = not source.prefix or choices.compact or not plan.is_target_in_use()
     try:
         kv.raise_revision(revision)
     except KvraftError as error:
@@ -49,18 +55,17 @@ def separate(kv: "Client", comparison: Comparison, plan: Plan) -> Separation:
     return Separation(None, compacts or _has_compacted(comparison))
 
 
-def _is_in_use(comparison: Comparison, plan: Plan) -> bool:
-    """Return whether kvraft has any key that is not an unchanged copy from an earlier import.
-
-    Only copies under the imported prefix count as such. The journal's keys are ignored.
-    """
+def versions_obstacle(target: Connection) -> str | None:
+    """Return why kvraft would refuse keys with versions and revisions, or None."""
     try:
-        keys, journals = (count_of(comparison.target, each)[1] for each in (b"", JOURNALS))
+        target.import_keys(migration_pb2.ImportKeysRequest(), ())
     except Rejected as error:
+        if error.is_unsupported:
+            return "the cluster has not finished its upgrade to release 0.6 (see `kvraft upgrade`)"
         if error.text != PERMISSION_DENIED:
             raise
-        return True
-    return keys - journals > plan.copied_keys
+        return "this user is not an administrator of kvraft"
+    return None
 
 
 def bump_for_etcd(comparison: Comparison) -> int | None:

@@ -8,7 +8,7 @@ from kvraft.cli.data.migration.access import Access
 from kvraft.cli.data.migration.comparison import Comparison
 from kvraft.cli.data.migration.connection import Connection, CopyFailed
 from kvraft.cli.data.migration.journal import Journal
-from kvraft.cli.data.migration.leases import LeaseKeeper
+from kvraft.cli.data.migration.leases import LeaseKeeper, SourceLeases
 from kvraft.cli.data.migration.lineage import forget_doubtful_records
 from kvraft.cli.data.migration.options import Choices, EtcdOptions
 from kvraft.cli.data.migration.reading import Source, count_of
@@ -17,6 +17,7 @@ from kvraft_client.policy.retry import OLDER_NODE
 
 if TYPE_CHECKING:
     from kvraft_client import Client
+    from kvraft_client.values import LeaseSummary
 
 
 @contextmanager
@@ -34,10 +35,12 @@ def connected(
 
 
 def begin(
+    kv: "Client",
     source: Connection,
     target: Connection,
     options: EtcdOptions,
     choices: Choices,
+    *,
     metadata: Sequence[tuple[str, str]] = (),
 ) -> Comparison:
     """Choose the revision to copy, and read the journal. `metadata` is sent with every write."""
@@ -47,18 +50,19 @@ def begin(
         raise CopyFailed(
             f"{options.option} and --endpoints name the same cluster: {_direction(options)}"
         )
+    leases = SourceLeases(source, _leases_of(kv, options))
     journal = Journal(keys, target, metadata)
     forget_doubtful_records(keys, target, journal)
-    comparison = Comparison(keys, target, journal, choices)
+    comparison = Comparison(keys, target, journal, choices, leases)
     if not choices.prefix:
         comparison.leases.add_all()
     return comparison
 
 
-def guarded_prefixes(kv: "Client", options: EtcdOptions) -> list[bytes]:
-    """Return kvraft's guarded prefixes. Raise CopyFailed if `kv` reaches etcd instead."""
+def _leases_of(kv: "Client", options: EtcdOptions) -> "list[LeaseSummary]":
+    """Return kvraft's leases. Raise CopyFailed if `kv` reaches etcd instead."""
     try:
-        return [each.prefix for each in kv.guards()]
+        return list(kv.leases.list())
     except KvraftError as error:
         if error.reason != OLDER_NODE:
             raise

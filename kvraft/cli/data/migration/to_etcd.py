@@ -1,34 +1,42 @@
 """Runs `kvraft export --to-etcd`: checks, copies and verifies."""
 
 from dataclasses import dataclass
+from heapq import nlargest
 
 import typer
 
 from kvraft.cli.data.migration import report
 from kvraft.cli.data.migration.access import etcd_access, kvraft_access
-from kvraft.cli.data.migration.accounts import Accounts, copy_accounts
-from kvraft.cli.data.migration.comparison import Comparison
-from kvraft.cli.data.migration.connection import CopyFailed
+from kvraft.cli.data.migration.accounts import AccountPlan, Accounts
+from kvraft.cli.data.migration.comparison import Action, Comparison, Order
+from kvraft.cli.data.migration.connection import PERMISSION_DENIED, CopyFailed, Rejected
 from kvraft.cli.data.migration.copying import Copier
 from kvraft.cli.data.migration.inventory import Inventory
 from kvraft.cli.data.migration.leases import LeaseKeeper
 from kvraft.cli.data.migration.options import Choices, EtcdOptions
-from kvraft.cli.data.migration.plan import Plan
-from kvraft.cli.data.migration.reading import Changes, count_of
+from kvraft.cli.data.migration.plan import Plan, make_plan
+from kvraft.cli.data.migration.reading import Changes, Source, count_of
 from kvraft.cli.data.migration.revisions import bump_for_etcd
-from kvraft.cli.data.migration.stores import begin, connected, guarded_prefixes
+from kvraft.cli.data.migration.stores import begin, connected
 from kvraft.cli.ui.exit_status import failure, note, printing_result, tell
 from kvraft.cli.ui.options import Settings
-from kvraft.cli.ui.output import print_json
+from kvraft.cli.ui.output import count_of_keys, print_json
 
 NOTHING_WRITTEN = "nothing was exported"
+VERSIONS_LOST = (
+    "WARNING: etcd cannot take the versions of keys, which start again at 1, nor their order of "
+    "modification. The export keeps the order of creation. A program that counts with versions "
+    "will issue its numbers again"
+)
+RECREATED_REVISIONS = 200
+"""The number of transactions that the expiry of a short lease may add to the final export."""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
     """The result of an export that has been verified."""
 
-    accounts: Accounts
+    accounts: Accounts | None
     revision: int
     """etcd's revision after the export."""
     changes: Changes
@@ -39,8 +47,8 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
     stores = connected(kvraft_access(settings), etcd_access(options), settings.timeout)
     with stores as (source, target, keeper), settings.client() as kv:
         try:
-            comparison = begin(source, target, options, choices)
-            inventory = Inventory(kv, guarded_prefixes(kv, options))
+            comparison = begin(kv, source, target, options, choices)
+            inventory = Inventory(kv, [each.prefix for each in kv.guards()])
             is_exposed = source.requires_logins() and not target.requires_logins()
             if is_exposed and not choices.allow_open:
                 raise failure(
@@ -48,12 +56,18 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
                     "anyone could read the keys: run `etcdctl auth enable`, or pass --allow-open",
                     2,
                 )
+            tell(VERSIONS_LOST)
+            comparison.order = Order.CREATION
+            if choices.keep_journal:
+                comparison.detached_until = _last_early_creation(comparison.source)
             if not (comparison.was_empty or comparison.journal.exists):
                 # Accept only a finished export, whose process may have been killed before its exit.
                 # Only keys with leases may be missing.
                 comparison.reorders_any = True
                 comparison.journal.verified = comparison.source.revision
-            plan = Plan(comparison, "checking")
+            plan = make_plan(comparison, "checking")
+            comparison.journal.verified = 0  # from now on, the export itself may delete keys
+            planned = _account_plan(comparison, inventory)
             bump = bump_for_etcd(comparison)
         except CopyFailed as error:
             raise failure(f"error: {NOTHING_WRITTEN}: {error}") from error
@@ -64,9 +78,15 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
                 "empty data directories",
                 2,
             )
-        result = None if choices.dry_run else _copy(comparison, plan, inventory, keeper)
+        _note_order(comparison, plan)
+        accounts = planned.preview() if planned else Accounts(problems=inventory.problems)
+        result = None if choices.dry_run else _copy(comparison, plan, planned, keeper)
+        if result is not None and result.accounts is not None:
+            accounts = result.accounts
     with printing_result(NOTHING_WRITTEN if result is None else "the keys were exported"):
-        _print_report(comparison, plan, inventory, result, bump, as_json=settings.as_json)
+        _print_report(
+            comparison, plan, inventory, result, bump, accounts=accounts, as_json=settings.as_json
+        )
     if is_exposed:
         tell(
             "WARNING: etcd requires no logins, so ANYONE who can reach it can read and change the "
@@ -74,13 +94,43 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
         )
 
 
-def _copy(comparison: Comparison, plan: Plan, inventory: Inventory, keeper: LeaseKeeper) -> Result:
+def _last_early_creation(source: Source) -> int:
+    """Return the revision up to which created keys must not expire before the final export, or 0.
+
+    etcd can give a key its position again only if all later keys are created again too.
+    """
+    newest = nlargest(RECREATED_REVISIONS, {each.create_revision for each in source.listing()})
+    return newest[-1] if len(newest) == RECREATED_REVISIONS else 0
+
+
+def _account_plan(comparison: Comparison, inventory: Inventory) -> AccountPlan | None:
+    if inventory.problems:
+        return None
+    try:
+        return AccountPlan(inventory.accounts, comparison.target, comparison.journal)
+    except Rejected as error:
+        if error.text != PERMISSION_DENIED or inventory.accounts or comparison.journal.accounts:
+            raise
+        return None
+
+
+def _note_order(comparison: Comparison, plan: Plan) -> None:
+    if count := sum(each.action is Action.RECREATE for each in plan.writes):
+        note(f"to keep the order of creation, etcd must create {count_of_keys(count)} again")
+    if comparison.detached:
+        note(
+            "only the final export attaches the short leases of "
+            f"{count_of_keys(comparison.detached)}, because an expired key loses its position"
+        )
+
+
+def _copy(
+    comparison: Comparison, plan: Plan, planned: AccountPlan | None, keeper: LeaseKeeper
+) -> Result:
     copier, target = Copier(comparison, plan), comparison.target
     with copier.resumable("export"):
         keeper.hold(comparison.leases.ttls)
-        accounts = Accounts(problems=inventory.problems)
-        if not inventory.problems and (inventory.accounts or comparison.journal.accounts):
-            accounts = copy_accounts(inventory.accounts, target, comparison.journal)
+        accounts = planned.apply() if planned else None
         copier.copy()
         changes = comparison.source.changes()
         keeper.renew_all()
@@ -97,12 +147,12 @@ def _print_report(
     result: Result | None,
     bump: int | None,
     *,
+    accounts: Accounts,
     as_json: bool,
 ) -> None:
     """Print the summary. `result` is None after a dry run."""
     revision, is_verified = comparison.source.revision, result is not None
     if as_json:
-        accounts = result.accounts if result else Accounts()
         fields = report.as_json(comparison, plan, accounts, is_verified=is_verified) | {
             "kvraft_revision": revision,
             "etcd_revision": result and result.revision,
@@ -113,15 +163,16 @@ def _print_report(
         }
         print_json(fields)
     else:
-        typer.echo(report.summary(comparison, plan, is_verified=is_verified))
+        typer.echo(report.summary(comparison, plan, accounts, is_verified=is_verified))
         if bump is not None:
             typer.echo(f"raise etcd's revision with: --bump-revision {bump} --mark-compacted")
     for what, names in inventory.losses.items():
         note(f"etcd cannot hold {what.replace('_', ' ')}: {report.listed(names)}")
     if result is None:
+        report.note_planned_accounts(accounts)
         return
     report.note_leases(comparison)
-    report.note_accounts(result.accounts, inventory.with_password, "etcdctl user passwd")
+    report.note_accounts(accounts, inventory.with_password, "etcdctl user passwd")
     if bump is not None:
         tell(
             f"TO DO: kvraft was at revision {revision}, and etcd is at {result.revision}. Before "

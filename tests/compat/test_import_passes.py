@@ -1,0 +1,143 @@
+"""Several passes of an import from a real etcd that is in use, checked with etcdctl."""
+
+import json
+import subprocess
+import sys
+from contextlib import ExitStack
+from itertools import count
+from random import Random
+
+import pytest
+from command_line import kvraft
+from google.protobuf.json_format import ParseDict
+from migration_stores import PATIENT, killed_after, ranks, visible
+
+from kvraft.cli.data.migration import copying
+from kvraft.cli.data.migration.access import Access
+from kvraft.cli.data.migration.connection import Connection
+from kvraft.etcd import kv_pb2
+from tests.compat.programs import LIMIT_S, endpoints_of, environment
+from tests.harness import releases, tools
+from tests.harness.cluster import Cluster
+
+KEYS = [b"app/%02d" % number for number in range(60)]
+
+
+def control(cluster, *words, check=True):
+    command = [tools.etcdctl(), f"--endpoints={cluster.endpoints}", "-w", "json", *words]
+    command += ["--dial-timeout=60s", "--command-timeout=60s"]
+    return subprocess.run(command, env=environment(), capture_output=True, check=check).stdout
+
+
+def listed(cluster, *options):
+    found = json.loads(control(cluster, "get", "--prefix", "app/", *options))
+    return ParseDict(found, kv_pb2.RangeResponse(), ignore_unknown_fields=True).kvs
+
+
+def assert_equal(source, target):
+    for name, field in (("CREATE", "create_revision"), ("MODIFY", "mod_revision")):
+        original, copy = (listed(each, f"--sort-by={name}") for each in (source, target))
+        assert visible(copy) == visible(original)
+        revisions = {each.key: getattr(each, field) for each in original}
+        assert [revisions[each.key] for each in copy] == list(revisions.values())
+
+
+class Writer:
+    """Writes to etcd at random, with few values, so that many writes change only a version."""
+
+    def __init__(self, cluster, connection, random):
+        self.cluster, self.etcd, self.random = cluster, connection, random
+        self.leases, self._ids = [], count(100)
+
+    def write(self, transactions):
+        random = self.random
+        if len(self.leases) > 2:
+            control(self.cluster, "lease", "revoke", f"{self.leases.pop(random.randrange(3)):x}")
+        self.leases.append(next(self._ids))
+        self.etcd.grant(self.leases[-1], random.randint(3_000, 4_000))
+        for _ in range(transactions):
+            request = kv_pb2.TxnRequest()
+            for key in random.sample(KEYS, random.choice([1, 1, 1, 2, 5])):
+                if random.random() < 0.2:
+                    request.success.add(request_delete_range={"key": key})
+                    continue
+                value, lease = random.choice([b"", b"1"]), random.choice([0, 0, 0, *self.leases])
+                request.success.add(request_put={"key": key, "value": value, "lease": lease})
+            self.etcd.txn(request, ())
+
+
+@pytest.fixture
+def start_writer(tmp_path):
+    def start(program, seed):
+        cluster = stack.enter_context(Cluster(tmp_path, 1, etcd=program, limit_s=LIMIT_S)).start()
+        connection = stack.enter_context(Connection(Access("etcd", endpoints_of(cluster)), LIMIT_S))
+        writer = Writer(cluster, connection, Random(seed))
+        writer.write(80)
+        return writer
+
+    with ExitStack() as stack:
+        yield start
+
+
+def importing(source, target):
+    return ["import", "--from-etcd", source.endpoints, "--endpoints", target.endpoints, *PATIENT]
+
+
+@pytest.mark.parametrize(
+    "seed", [1, *(pytest.param(it, marks=pytest.mark.long) for it in range(2, 7))]
+)
+@pytest.mark.parametrize("program", [tools.old_etcd, tools.etcd], ids=["3.4", "3.7"])
+def test_random_writes_between_killed_passes(
+    start_writer, start_cluster, monkeypatch, program, seed
+):
+    monkeypatch.setattr(copying, "IMPORTED_AT_ONCE", 4)
+    writer, target = start_writer(program(), seed), start_cluster("kvraft", 1)
+    source, random, statuses = writer.cluster, writer.random, []
+    words = importing(source, target)
+    for number in range(8):
+        if seed % 2 == 0:  # another program uses kvraft
+            control(target, "put", "kvraft/last/job", "")
+        with killed_after(monkeypatch, random.randint(3, 9) if number % 3 != 1 else 0):
+            done = kvraft(*words)
+        statuses.append(done.exit_code)
+        assert done.exit_code in (0, 137), done.output
+        if done.exit_code == 0:
+            assert_equal(source, target)
+        # Nobody renews the leases in kvraft. A killed pass may not have granted this one.
+        control(target, "lease", "revoke", f"{random.choice(writer.leases):x}", check=False)
+        writer.write(random.randint(3, 20))
+
+    assert (kvraft(*words).exit_code, set(statuses)) == (0, {0, 137})
+    assert json.loads(kvraft(*words, "-o", "json").stdout)["loaded"] == 0
+    assert_equal(source, target)
+    for lease_id in writer.leases:
+        copy = json.loads(control(target, "lease", "timetolive", f"{lease_id:x}"))
+        assert copy["granted-ttl"] == writer.etcd.lease(lease_id).grantedTTL
+
+    control(source, "del", "--prefix", "")
+    done = kvraft("export", "--to-etcd", *words[2:])
+    assert done.exit_code == 0, done.output
+    assert ranks(listed(source), "create_revision") == ranks(listed(target), "create_revision")
+
+
+@pytest.mark.long
+def test_an_import_that_release_0_5_began_is_finished(start_writer, start_cluster):
+    writer, target = start_writer(tools.etcd(), 1), start_cluster("kvraft", 1)
+    words = importing(writer.cluster, target)
+    old = releases.environment_of("0.5")
+    subprocess.run([sys.executable, "-m", "kvraft", *words], env=old, check=True)
+    writer.write(10)
+
+    assert kvraft(*words).exit_code == 0
+    assert_equal(writer.cluster, target)
+
+
+@pytest.mark.long
+def test_a_cluster_of_release_0_5_gets_the_keys_with_warnings(start_writer, tmp_path_factory):
+    source = start_writer(tools.etcd(), 1).cluster
+    with Cluster(tmp_path_factory.mktemp("old"), 1, release="0.5", limit_s=LIMIT_S) as target:
+        done = kvraft(*importing(source, target.start()), "-o", "json")
+
+        assert (done.exit_code, done.stderr.count("WARNING")) == (0, 2), done.output
+        assert json.loads(done.stdout)["compared"] == ["values", "leases", "lock_queues"]
+        assert len(listed(target)) == len(listed(source))

@@ -1,0 +1,64 @@
+"""An import compares roles and users in both directions, and checks them before it copies."""
+
+import json
+
+import pytest
+
+from kvraft.cli.data.migration import imported_accounts
+from kvraft.etcd.permission_pb2 import Permission
+
+
+def test_additional_rights_are_named_and_kept(run_as_root, target):
+    target.add_role("other", b"other/")
+    target.client.access.update_role("other", grant="operate")
+    target.client.access.add_user("other", roles=["other", "admin"])
+    target.add_user("left", "other")
+    before = target.rights()
+
+    planned = json.loads(run_as_root("--dry-run", "-o", "json").stdout)
+    assert target.rights() == before
+    done = run_as_root("-o", "json")
+
+    shown = json.loads(done.stdout)
+    assert shown["extra_rights"] == [
+        "the user left",
+        "the role admin of the user other",
+        "the role other of the user left",
+        "the permission `operate` of the role other",
+    ]
+    for field in ("roles", "users", "extra_rights", "account_changes"):
+        assert planned[field] == shown[field]
+    assert all(each in done.stderr for each in shown["extra_rights"])
+    assert "accounts" in shown["compared"]
+    assert target.rights().items() >= before.items()
+
+
+def test_an_imported_and_an_added_right_on_one_range_are_independent(run_as_root, source, target):
+    source.add_user("reader", "viewer")
+    run_as_root()
+    target.client.access.update_role("etcd:viewer", grant="write app/")
+
+    shown = json.loads(run_as_root("-o", "json").stdout)
+    assert shown["extra_rights"] == ["the permission `write app/*` of the role viewer"]
+    assert target.rights()["reader"] == {"read app/*", "write app/*"}
+
+    source.api.auth("RoleRevokePermission", role="viewer", key=b"app/", range_end=b"app0")
+    narrowed = Permission(permType=Permission.READ, key=b"a", range_end=b"b")
+    source.api.auth("RoleGrantPermission", name="wide", perm=narrowed)
+    assert run_as_root().exit_code == 0
+    assert target.rights()["app"] == {"write app/*", "read a*"}
+
+
+def test_the_rights_of_another_prefix_are_not_additional(run_as_root):
+    for prefix in ("app/", "other/"):
+        assert (
+            json.loads(run_as_root("--prefix", prefix, "-o", "json").stdout)["extra_rights"] == []
+        )
+
+
+@pytest.mark.parametrize("limit", ["ROLES", "USERS", "ROLES_PER_USER", "ROLE_BYTES"])
+def test_accounts_that_do_not_fit_stop_the_import(run_as_root, target, monkeypatch, limit):
+    monkeypatch.setattr(imported_accounts, limit, 1)
+
+    assert (run_as_root("--dry-run").exit_code, run_as_root().exit_code) == (1, 1)
+    assert (target.node.machine.revision, target.rights()) == (1, {})
