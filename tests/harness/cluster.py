@@ -240,6 +240,12 @@ class Node:
 class _EtcdNode(Node):
     LEADER_METRIC = "etcd_server_is_leader"
 
+    def is_ready(self) -> bool:
+        """Ask etcd 3.4 for /health, because that release has no /readyz."""
+        if super().is_ready():
+            return True
+        return 'server_version="3.4.' in self._page("/metrics") and bool(self._page("/health"))
+
     def _membership(self, peers: list[Node]) -> list[str]:
         members = ",".join(f"{each.name}=http://{each.relay or each.peer}" for each in peers)
         state = "existing" if self._is_wiped else "new"

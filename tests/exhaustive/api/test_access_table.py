@@ -67,7 +67,7 @@ async def test_every_method_pipeline_call_and_route_has_a_row():
 def is_refusal(path, reply, user):
     if path.endswith("/Login"):
         return "the user name or the password is wrong" not in reply.text
-    if path.startswith(("/kvraft.", "/grpc.")):
+    if path.startswith(("/kvraft.v1.", "/grpc.")):
         return reply.code == ("PERMISSION_DENIED" if user in USERS else "UNAUTHENTICATED")
     text = reply.text or getattr(reply.response, "cancel_reason", "")
     return any(words in text for words in ETCD_REFUSALS)
@@ -77,7 +77,7 @@ async def outcomes(closed, frontend, api, mode):
     """Yield each method and caller of an API with the reply, and the refusals that it caused."""
     await closed.apply(Put(b"app/e/1", b"leader"))
     for path, (right, _) in METHODS.items():
-        if not closed.serves(frontend, path) or path.startswith("/kvraft.") != (api == "kvraft"):
+        if not closed.serves(frontend, path) or path.startswith("/kvraft.v1.") != (api == "kvraft"):
             continue
         for user in CALLERS[:1] if path.endswith(("Login", "Authenticate")) else CALLERS:
             closed.refusals.clear()

@@ -36,7 +36,16 @@ async def test_no_two_methods_share_an_http_path(methods):
 async def test_only_a_single_etcd_write_is_sent_to_another_node_when_there_is_no_quorum(methods):
     error = CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "")
     resent = {it.descriptor.name for it in methods.values() if it.translate(error) == NO_CONNECTION}
-    assert resent == {"Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseRevoke"}
+    assert resent == {
+        "Put",
+        "DeleteRange",
+        "Txn",
+        "Compact",
+        "LeaseGrant",
+        "LeaseRevoke",
+        "ImportKeys",
+        "RenewLeases",
+    }
 
 
 async def test_a_row_must_state_a_right_that_will_be_checked(methods):
