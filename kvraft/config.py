@@ -314,6 +314,9 @@ SETTINGS = {each.name: each for each in (
     Setting("client_tls_cert", FILE,
             "PEM file with the certificate that this node presents to clients."),
     Setting("client_tls_key", FILE, "PEM file with the private key of --client-tls-cert."),
+    Setting("client_tls_crl", FILE,
+            "PEM or DER file with certificate revocation lists. The node refuses the client "
+            "certificates in them, and closes their connections when the file changes."),
     Setting("client_tls_auth", _one_of(ClientAuth),
             "Whether gRPC and HTTP clients must present a certificate. With optional, the node "
             "verifies a certificate if the client presents one; with none, it does not ask. Unless "
@@ -329,6 +332,8 @@ SETTINGS = {each.name: each for each in (
     Setting("peer_tls_cert", FILE,
             "PEM file with the certificate that this node presents to peers."),
     Setting("peer_tls_key", FILE, "PEM file with the private key of --peer-tls-cert."),
+    Setting("peer_tls_crl", FILE,
+            "Like --client-tls-crl, for the peers that dial this node or that it dials."),
     Setting("peer_tls_optional", SWITCH,
             "Also allow peer connections without TLS, while you switch TLS on or off node by "
             "node."),
@@ -779,6 +784,11 @@ def _build(settings: Values) -> ServerConfig:
     tls_optional = bool(_value(settings, "peer_tls_optional"))
     if tls_optional and not settings.get("peer_tls_ca"):
         raise ConfigError("--peer-tls-optional needs --peer-tls-ca and the other peer TLS files")
+    if tls_optional and settings.get("peer_tls_crl"):
+        raise ConfigError(
+            "--peer-tls-crl and --peer-tls-optional conflict: a revoked peer could connect without "
+            "TLS; set the list once all nodes require TLS"
+        )
     return ServerConfig(
         name=name,
         data_dir=_value(settings, "data_dir"),
@@ -887,12 +897,23 @@ def _client_tls(settings: Values) -> TlsFiles | None:
             "--client-tls-close-expired and --client-tls-auth none conflict: clients present no "
             "certificate that could expire; remove one of the settings"
         )
+    has_crl = bool(files and files.crl)
+    if has_crl and auth is ClientAuth.NONE:
+        raise ConfigError(
+            "--client-tls-crl and --client-tls-auth none conflict: clients present no certificate "
+            "that could be revoked; remove one of the settings"
+        )
     if _value(settings, "grpc_server") is GrpcServerKind.GRPCIO:
-        _check_grpcio(auth, closes=closes)
+        _check_grpcio(auth, closes=closes, has_crl=has_crl)
     return files
 
 
-def _check_grpcio(auth: ClientAuth, *, closes: bool) -> None:
+def _check_grpcio(auth: ClientAuth, *, closes: bool, has_crl: bool) -> None:
+    if has_crl:
+        raise ConfigError(
+            "--grpc-server grpcio and --client-tls-crl conflict: grpcio would accept revoked "
+            "certificates; use --grpc-server nghttp2"
+        )
     if auth is ClientAuth.OPTIONAL:
         raise ConfigError(
             "--grpc-server grpcio and --client-tls-auth optional conflict: grpcio either requires "
@@ -913,6 +934,8 @@ def _tls(
     If `parts` does not include "ca", the node's own certificate also serves as the CA.
     """
     paths = {part: settings.get(f"{plane}_tls_{part}") for part in parts}
+    if crl := settings.get(f"{plane}_tls_crl"):
+        paths["crl"] = crl
     if not any(paths.values()):
         return None
     for part, path in paths.items():
@@ -921,5 +944,4 @@ def _tls(
             raise ConfigError(f"--{plane}-tls-{part} is missing: TLS needs {needed}")
         if not Path(str(path)).is_file():
             raise ConfigError(f"--{plane}-tls-{part}: there is no file {path}")
-    cert = str(paths["cert"])
-    return TlsFiles(ca=str(paths.get("ca", cert)), cert=cert, key=str(paths["key"]))
+    return TlsFiles(**{part: str(path) for part, path in {"ca": paths["cert"], **paths}.items()})

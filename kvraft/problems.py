@@ -467,6 +467,18 @@ class Code(Enum):
     """A TLS certificate that the node uses expires within 30 days, or a CA within 180 days."""
     CERTIFICATE_EXPIRED = "{certificate} expired on {date}", "renew it"
     """A TLS certificate that the node uses has expired."""
+    CERTIFICATE_REVOKED = (
+        "the node's certificate {certificate} is revoked",
+        "replace it and its key",
+    )
+    """A node's revocation list names the node's own certificate, or a CA above it."""
+    REVOCATION_LIST_INVALID = "{detail}; the node enforces the previous list until it restarts"
+    """A node cannot reload its changed revocation list."""
+    REVOCATION_LIST_OUTDATED = (
+        "the revocation list {path} was due for an update on {date}, and may lack revocations",
+        "install the CA's current list; the node enforces the outdated list until then",
+    )
+    """A revocation list is past the time of its next update."""
     PASSWORD_WITHOUT_TLS = (
         "the client {address} has sent a password without TLS, so that others on the network can "
         "read passwords and tokens",

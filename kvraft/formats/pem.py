@@ -8,10 +8,12 @@ line after concatenation. Every PEM file therefore passes through this module fi
 import os
 import re
 import ssl
+from base64 import b64decode, encodebytes
 from collections.abc import Iterator
 from contextlib import contextmanager
 from tempfile import TemporaryDirectory
 
+CRL = "X509 CRL"
 _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
 _BEGIN = "-----BEGIN "
 _MAY_BE_KEY = re.compile(
@@ -33,6 +35,20 @@ def certificates(data: bytes) -> bytes:
 
 def private_key(data: bytes) -> bytes:
     return _tidy(data, "PRIVATE KEY", "private key")
+
+
+def revocation_lists(data: bytes) -> bytes:
+    return _tidy(data, CRL, "revocation list")
+
+
+def decoded(data: bytes) -> Iterator[bytes]:
+    """Yield the DER data of each block of normalised PEM. Raises ValueError if it is malformed."""
+    return (b64decode(match[2]) for match in _BLOCK.finditer(data.decode()))
+
+
+def encoded(label: str, data: bytes) -> bytes:
+    """Return DER data as a PEM block."""
+    return _block(label, encodebytes(data).decode()).encode()
 
 
 def authorities(data: bytes) -> bytes:

@@ -9,7 +9,9 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
-_VERSION, _EXTENSIONS, _BOOLEAN, _UTC_TIME = 0xA0, 0xA3, 0x01, 0x17
+from kvraft.formats.der import BOOLEAN, content, elements, extensions, time_of
+
+_VERSION, _EXTENSIONS = 0xA0, 0xA3
 _ISSUER, _VALIDITY, _SUBJECT, _KEY = 2, 3, 4, 5
 """Field positions in tbsCertificate, not counting the optional version."""
 _BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
@@ -72,11 +74,11 @@ def in_force(authorities: Sequence[Certificate], own: Certificate) -> Sequence[C
 
 
 def _read(data: bytes) -> Certificate:
-    (certificate,) = _parts(data)
-    fields = [each for each in _parts(next(_parts(certificate[1]))[1]) if each[0] != _VERSION]
-    begin, end = (_time(*each) for each in _parts(fields[_VALIDITY][1]))
-    (_, algorithm), *_ = _parts(fields[_KEY][1])
-    name, *parameters = [content for _, content in _parts(algorithm)]
+    (certificate,) = elements(data)
+    fields = [each for each in elements(next(elements(certificate[1]))[1]) if each[0] != _VERSION]
+    begin, end = (time_of(*each) for each in elements(fields[_VALIDITY][1]))
+    (_, algorithm), *_ = elements(fields[_KEY][1])
+    name, *parameters = [value for _, value in elements(algorithm)]
     if name == _EC and parameters:
         name = parameters[0]
     names = fields[_ISSUER][1], fields[_SUBJECT][1]
@@ -85,26 +87,7 @@ def _read(data: bytes) -> Certificate:
 
 def _is_ca(fields: Sequence[tuple[int, bytes]]) -> bool:
     """Return whether the basic constraints mark a certificate as a CA (RFC 5280, 4.2.1.9)."""
-    for _, extensions in _parts(dict(fields).get(_EXTENSIONS, b"")):
-        for _, extension in _parts(extensions):
-            (_, name), *_, (_, value) = _parts(extension)
-            if name == _BASIC_CONSTRAINTS:
-                ((_, constraints),) = _parts(value)
-                return any(dict(_parts(constraints)).get(_BOOLEAN, b""))
+    for name, _, value in extensions(content(dict(fields).get(_EXTENSIONS, b""))):
+        if name == _BASIC_CONSTRAINTS:
+            return any(dict(elements(content(value))).get(BOOLEAN, b""))
     return False
-
-
-def _time(kind: int, text: bytes) -> datetime:
-    form = "%y%m%d%H%M%SZ" if kind == _UTC_TIME else "%Y%m%d%H%M%SZ"
-    return datetime.strptime(text.decode("ascii"), form).replace(tzinfo=UTC)
-
-
-def _parts(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the tag and content of each DER element (X.690, 8.1)."""
-    while data:
-        tag, size, start = data[0], data[1], 2
-        if size & 0x80:  # long form: the low bits give the size of the length field
-            start += size & 0x7F
-            size = int.from_bytes(data[2:start])
-        yield tag, data[start : start + size]
-        data = data[start + size :]

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, Protocol, cast
 from kvraft import platforms
 from kvraft.net.handshake_queue import HandshakeQueue
 from kvraft.net.listener import BindError, Listener, open_sockets
+from kvraft.net.revocation import close_when_revoked
 from kvraft.net.throttled_log import ThrottledLog
 from kvraft.net.tls import AcceptingContext, Certificates
 from kvraft.net.tls_transport import TlsAcceptor, TlsHandshake, TlsTransport
@@ -259,6 +260,7 @@ class ClientListener:
             end = ssl.cert_time_to_seconds(str(certificate["notAfter"]))
             authorities = cast("AcceptingContext", session.context).authorities
             self._verified[sock] = _Verified(transport, authorities, end)
+            close_when_revoked(transport)
 
     async def _review(self, tls: Certificates) -> None:
         """Periodically close connections whose client certificate may no longer be valid.

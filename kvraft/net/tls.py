@@ -1,4 +1,4 @@
-"""TLS for peer and client connections, configured from three PEM files.
+"""TLS for peer and client connections, configured from PEM files.
 
 Peers use mutual TLS, version 1.2 or newer. Any certificate signed by the configured CA may join, so
 each cluster should have its own CA. Peers do not verify host names, because a node may be reached
@@ -15,9 +15,20 @@ from enum import StrEnum
 from functools import cached_property
 from pathlib import Path
 from time import monotonic
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
-from kvraft.formats.pem import PemError, authorities, certificates, load_pair, private_key, trust
+from kvraft.formats.crl import CrlError, RevocationList, certificate_id, revocation_lists
+from kvraft.formats.pem import (
+    CRL,
+    PemError,
+    authorities,
+    certificates,
+    decoded,
+    encoded,
+    load_pair,
+    private_key,
+    trust,
+)
 from kvraft.formats.x509 import (
     AUTHORITIES_FOR_GRPC,
     FOR_GRPC,
@@ -25,7 +36,11 @@ from kvraft.formats.x509 import (
     certificates_in,
     in_force,
 )
+from kvraft.net.revocation import CheckingContext, Revocations
 
+T = TypeVar("T")
+_IGNORE_TIME: Final = 0x200000  # X509_V_FLAG_NO_CHECK_TIME
+_WRONG_LIST_SIGNATURE: Final = 8  # X509_V_ERR_CRL_SIGNATURE_FAILURE
 SESSIONS_S: Final = 10.0
 """Lifetime of a server SSL context. TLS 1.2 clients can resume the context's sessions without a new
 certificate check, so this bounds how long an expired certificate keeps working.
@@ -44,6 +59,8 @@ class TlsFiles:
     """This node's certificate, followed by any intermediate certificates."""
     key: str
     """The certificate's unencrypted private key."""
+    crl: str | None = None
+    """Revocation lists for the other side's certificates."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +88,7 @@ _VERIFY_MODES: Final = {
 }
 
 
-class AcceptingContext(ssl.SSLContext):
+class AcceptingContext(CheckingContext):
     """An SSL context for incoming connections."""
 
     @cached_property
@@ -88,8 +105,42 @@ class _Accepting(NamedTuple):
     until: float
 
 
+class _FileWatch:
+    """Notices changes to files that are loaded together."""
+
+    def __init__(self, *paths: str) -> None:
+        self._paths = paths
+        self._used = self._seen = self._told = _versions(paths)
+        self.trouble: str | None = None
+
+    def poll(self, load: Callable[[], None]) -> bool:
+        """Call `load` if the files have changed, and return whether new files are in use.
+
+        The files are not replaced atomically, so they are loaded only after they have stayed the
+        same for two calls. If the new files are unusable, the old ones stay in use and TlsError is
+        raised once. Later calls try again, because a file may become readable or a certificate may
+        become valid. This method waits for the disk, so never call it on the event loop.
+        """
+        before, self._seen = self._seen, _versions(self._paths)
+        if before != self._seen:
+            return False
+        if self._seen == self._used:
+            self.trouble = None
+            return False
+        try:
+            load()
+        except TlsError as error:
+            self.trouble = str(error)
+            if self._told == self._seen:
+                return False
+            self._told = self._seen
+            raise
+        self._used, self.trouble = self._seen, None
+        return True
+
+
 class Certificates:
-    """The loaded TLS files. A reload affects new connections only."""
+    """The loaded TLS files. Reloaded certificates affect new connections only."""
 
     def __init__(
         self,
@@ -113,35 +164,53 @@ class Certificates:
         self.without_grpc: str | None = None
         """The reason why gRPC clients cannot connect with the loaded files, or None."""
         self._may_lack_grpc = for_http
-        self.trouble: str | None = None
-        """The reason why the files now on disk are unusable and would fail a restart, or None."""
-        self._used = self._seen = self._told = _versions(files)
+        self.revocations = None if files.crl is None else Revocations(files.crl)
+        # The lists reload separately, so that a bad certificate cannot delay a revocation.
+        self._watch = _FileWatch(files.ca, files.cert, files.key)
+        self._list_watch = _FileWatch(files.ca, files.crl) if files.crl else _FileWatch()
         self._load()
+        self._load_lists()
 
     def refresh(self) -> bool:
-        """Reload the files if they have changed, and return whether new files are in use.
-
-        The files are not replaced atomically, so they are loaded only after they have stayed the
-        same for two calls. If the new files are unusable, the old ones stay in use and TlsError is
-        raised once. The same happens if they would break connections that work now. Later calls try
-        again, because a file may become readable or a certificate may become valid.
+        """Reload the CA, certificate and key as `_FileWatch.poll` describes. New files are also
+        unusable if they would break connections that work now.
         """
-        before, self._seen = self._seen, _versions(self._files)
-        if before != self._seen:
+        return self._watch.poll(lambda: self._load(instead_of=self.pem))
+
+    def refresh_lists(self) -> bool:
+        """Reload the revocation lists as `_FileWatch.poll` describes."""
+        return self._list_watch.poll(self._load_lists)
+
+    @property
+    def trouble(self) -> str | None:
+        """The reason why the CA, certificate or key on disk is unusable, or None."""
+        return self._watch.trouble
+
+    @property
+    def list_trouble(self) -> str | None:
+        """The reason why the revocation lists on disk are unusable, or None."""
+        return self._list_watch.trouble
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether the loaded lists revoke this node's own certificate."""
+        if (revocations := self.revocations) is None:
             return False
-        if self._seen == self._used:
-            self.trouble = None
-            return False
-        try:
-            self._load(instead_of=self.pem)
-        except TlsError as error:
-            self.trouble = str(error)
-            if self._told == self._seen:
-                return False
-            self._told = self._seen
-            raise
-        self._used, self.trouble = self._seen, None
-        return True
+        own = certificate_id(next(decoded(self.pem.cert)))
+        return revocations.revoked_in(revocations.chain_of(own)) is not None
+
+    def _load_lists(self) -> None:
+        if (revocations := self.revocations) is None:
+            return
+
+        def load(data: bytes) -> None:
+            lists = revocation_lists(data)
+            for each in lists:
+                if len(revocations.certificates_of(each.issuer)) == 1:  # CAs can share a name
+                    _check_signature(each, self.pem, self._files)
+            revocations.replace(lists)
+
+        _file("crl", revocations.path, load)
 
     def _load(self, *, instead_of: TlsPem | None = None) -> None:
         pem = _read(self._files)
@@ -152,6 +221,11 @@ class Certificates:
         client = _context(ssl.PROTOCOL_TLS_CLIENT, pem, self._files)
         if instead_of is not None and (fault := self._new_fault(instead_of, pem)):
             raise TlsError(f"{fault} (if this is intended, restart the node)")
+        client.revocations = self.revocations
+        if self.revocations is not None:
+            _, *intermediates = decoded(pem.cert)
+            known = {*decoded(pem.ca), *intermediates}
+            self.revocations.authorities = [*map(certificate_id, known)]
         # If gRPC can use these files, later reloads must reject files that gRPC cannot use.
         self.without_grpc, self._may_lack_grpc = without_grpc, without_grpc is not None
         self._chain = [*certificates_in(pem.cert)]
@@ -183,6 +257,7 @@ class Certificates:
         context = AcceptingContext(ssl.PROTOCOL_TLS_SERVER)
         _configure(context, pem, self._files)
         context.verify_mode = _VERIFY_MODES[self.client_auth]
+        context.revocations = self.revocations
         context.num_tickets = 0  # no TLS 1.3 resumption, so every certificate is checked
         context.options |= ssl.OP_NO_RENEGOTIATION  # it would bypass the pacing of handshakes
         if alpn:
@@ -258,10 +333,10 @@ def _listed(names: Sequence[str]) -> str:
     return " or ".join((", ".join(names[:-1]), names[-1])) if len(names) > 1 else names[0]
 
 
-def _versions(files: TlsFiles) -> tuple[tuple[int, ...] | None, ...]:
+def _versions(paths: Sequence[str]) -> tuple[tuple[int, ...] | None, ...]:
     """Return file metadata that changes when a file's content or permissions change."""
     found: list[tuple[int, ...] | None] = []
-    for path in (files.ca, files.cert, files.key):
+    for path in paths:
         try:
             stat = Path(path).stat()
         except OSError:
@@ -271,8 +346,8 @@ def _versions(files: TlsFiles) -> tuple[tuple[int, ...] | None, ...]:
     return tuple(found)
 
 
-def _context(protocol: int, pem: TlsPem, files: TlsFiles) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)
+def _context(protocol: int, pem: TlsPem, files: TlsFiles) -> CheckingContext:
+    context = CheckingContext(protocol)
     _configure(context, pem, files)
     return context
 
@@ -302,6 +377,32 @@ def _fault(pem: TlsPem, files: TlsFiles, host: str | None, *, is_known: bool = F
         client.check_hostname, server.verify_mode = True, ssl.CERT_NONE
     if is_known:
         trust(client, pem.cert)
+    if (error := _handshake(client, server, host)) is None:
+        return None
+    return f"TLS cert file {files.cert} is not valid under ca file {files.ca}: {error}"
+
+
+def _check_signature(crl: RevocationList, pem: TlsPem, files: TlsFiles) -> None:
+    """Raise CrlError if a list is damaged. OpenSSL verifies a signature only in a handshake, so
+    this covers only the list of the CA that issued the node's own certificate.
+    """
+    client = _context(ssl.PROTOCOL_TLS_CLIENT, pem, files)
+    client.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF | _IGNORE_TIME
+    try:
+        trust(client, encoded(CRL, crl.encoded))
+    except ssl.SSLError as error:
+        raise CrlError(f"a revocation list is malformed: {error}") from error
+    failure = _handshake(client, _context(ssl.PROTOCOL_TLS_SERVER, pem, files), None)
+    if (
+        isinstance(failure, ssl.SSLCertVerificationError)
+        and failure.verify_code == _WRONG_LIST_SIGNATURE
+    ):
+        raise CrlError("a list's signature is wrong, so the list is damaged or from another CA")
+
+
+def _handshake(
+    client: ssl.SSLContext, server: ssl.SSLContext, host: str | None
+) -> ssl.SSLError | None:
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = [
         client.wrap_bio(to_client, to_server, server_hostname=host),
@@ -314,7 +415,7 @@ def _fault(pem: TlsPem, files: TlsFiles, host: str | None, *, is_known: bool = F
             except ssl.SSLWantReadError:
                 continue
             except ssl.SSLError as error:
-                return f"TLS cert file {files.cert} is not valid under ca file {files.ca}: {error}"
+                return error
             sides.remove(side)
     return None
 
@@ -327,10 +428,10 @@ def _read(files: TlsFiles) -> TlsPem:
     )
 
 
-def _file(what: str, path: str, read: Callable[[bytes], bytes]) -> bytes:
+def _file(what: str, path: str, read: Callable[[bytes], T]) -> T:
     try:
         return read(Path(path).read_bytes())
     except OSError as error:
         raise TlsError(f"TLS {what} file {path} cannot be read: {error.strerror}") from error
-    except PemError as error:
+    except (PemError, CrlError) as error:
         raise TlsError(f"TLS {what} file {path} is not usable: {error}") from error

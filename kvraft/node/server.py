@@ -215,8 +215,9 @@ class Server:
         if http is not None:
             await self._start_http(http)
         logger.info("serving clients on %s, %s", service.address, peers)
-        watches = (self._certificates, self._settings, self._served, members)
+        watches = (self._settings, self._served, members)
         monitoring = [asyncio.create_task(each.run()) for each in watches]
+        monitoring.append(asyncio.create_task(self._certificates.run(self._replica.scheduler)))
         await self._stop.wait()
         for task in monitoring:
             task.cancel()

@@ -39,6 +39,7 @@ from kvraft.consensus.transport.framing import (
 from kvraft.consensus.transport.lookup import Lookup
 from kvraft.consensus.transport.rebind import ListenerRebinder
 from kvraft.net.listener import Listener
+from kvraft.net.revocation import close_when_revoked
 from kvraft.problems import DNS_CACHE, Code, Problem
 
 # -- Inbound: a connection that a peer dialled
@@ -91,6 +92,7 @@ class InboundConnection(asyncio.Protocol):
         if self._dead:
             transport.abort()
             return
+        close_when_revoked(transport)
         tune(transport, self._plane.timing, self._plane.flow)
 
     def data_received(self, data: bytes) -> None:
@@ -229,6 +231,7 @@ class OutboundConnection(asyncio.Protocol):
         if not self._plane.consensus.may_greet:
             self.abort("this node is waiting for its disk")
             return
+        close_when_revoked(transport)
         tune(transport, self._plane.timing, self._plane.flow)
         # Buffer at most one write in asyncio, because heartbeats must wait behind buffered data.
         # The limit is 1 rather than 0, because asyncio's TLS never resumes writing with a limit of

@@ -1,0 +1,42 @@
+"""Reads the DER elements (X.690) of certificates and revocation lists."""
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Final
+
+BOOLEAN: Final = 0x01
+INTEGER: Final = 0x02
+UTC_TIME: Final = 0x17
+SEQUENCE: Final = 0x30
+
+
+def elements(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the tag and content of each element. Raises ValueError if the data is truncated."""
+    end = 0
+    while end < len(data):
+        tag, size = data[end : end + 2]
+        start = end + 2
+        if size & 0x80:  # long form: the low bits give the size of the length field
+            start += size & 0x7F
+            size = int.from_bytes(data[end + 2 : start])
+        end = start + size
+        if end > len(data):
+            raise ValueError("a DER element is truncated")
+        yield tag, data[start:end]
+
+
+def time_of(tag: int, text: bytes) -> datetime:
+    form = "%y%m%d%H%M%SZ" if tag == UTC_TIME else "%Y%m%d%H%M%SZ"
+    return datetime.strptime(text.decode("ascii"), form).replace(tzinfo=UTC)
+
+
+def extensions(data: bytes) -> Iterator[tuple[bytes, bool, bytes]]:
+    """Yield the object identifier, criticality and value of each extension in a sequence."""
+    for _, extension in elements(data):
+        (_, name), *flag, (_, value) = elements(extension)
+        yield name, any(dict(flag).get(BOOLEAN, b"")), value
+
+
+def content(data: bytes) -> bytes:
+    """Return the content of the first element, or nothing if there is no element."""
+    return next(elements(data), (0, b""))[1]
