@@ -4,53 +4,114 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 GUIDE: Final = "docs/moving-from-etcd.md"
-_ADDRESS: Final = " HOST:PORT, without a scheme"
+_ADDRESS: Final = " with one HOST:PORT, without a scheme"
 EQUIVALENTS: Final = {
-    "listen-client-urls": f"--listen{_ADDRESS}",
-    "listen-client-http-urls": f"--http-listen{_ADDRESS}",
-    "enable-grpc-gateway": "--http-listen, which also enables the JSON gateway",
-    "advertise-client-urls": f"--advertise{_ADDRESS}",
-    "listen-peer-urls": f"--peer-listen{_ADDRESS}",
-    "initial-advertise-peer-urls": f"--peer-advertise{_ADDRESS}",
-    "listen-metrics-urls": f"--metrics-listen{_ADDRESS}",
-    "initial-cluster": "--peers NAME=HOST:PORT,..., or --single",
-    "initial-cluster-state": "--peers for a new cluster, or --join for an existing one",
-    "initial-cluster-token": "--cluster",
-    "host-whitelist": "--http-host",
-    "cert-file": "--client-tls-cert",
-    "key-file": "--client-tls-key",
-    "trusted-ca-file": "--client-tls-ca",
-    "client-cert-auth": "--client-tls-auth, which is `required` by default",
-    "peer-cert-file": "--peer-tls-cert",
-    "peer-key-file": "--peer-tls-key",
-    "peer-trusted-ca-file": "--peer-tls-ca",
-    "peer-client-cert-auth": "--peer-tls-ca, with which peers always need certificates",
-    "auth-token-ttl": "--login-ttl-s",
-    "quota-backend-bytes": "--state-mib, in MiB",
-    "watch-progress-notify-interval": "--etcd-progress-ms, in milliseconds",
-    "auto-compaction-mode": "`kvraft limits`, which sets the size and age of the history",
-    "auto-compaction-retention": "`kvraft limits`, which sets the size and age of the history",
-    "force-new-cluster": "--restore with a backup",
-    "config-file": "--config with a TOML file",
     "name": "--name",
-    "data-dir": "--data-dir",
+    "advertise-client-urls": f"--advertise{_ADDRESS}",
+    "initial-advertise-peer-urls": f"--peer-advertise{_ADDRESS}",
+    "watch-progress-notify-interval": "--etcd-progress-ms, in milliseconds",
 }
-"""The kvraft equivalent of each etcd flag, by the flag's name. The last two flags have the same
-name in kvraft, and are listed only for their ETCD_ environment variables.
-"""
+"""The kvraft flag that behaves like an etcd flag, by the name of etcd's flag."""
+
+_HISTORY: Final = (
+    "kvraft always trims its history, by size and age, so old revisions can disappear earlier; "
+    "set the bounds with `kvraft limits`"
+)
+_FIXED: Final = "kvraft's limit is fixed at etcd's default, so larger requests fail"
+_TIMING: Final = "kvraft's timing is fixed, so test kvraft on your network if you had raised it"
+_ONE_PEER_PAIR: Final = (
+    "a node also dials with --peer-tls-cert and --peer-tls-key, so that certificate must allow "
+    "server and client authentication"
+)
+DIFFERENCES: Final = {
+    "data-dir": "use --data-dir with a new directory, because kvraft cannot read etcd's files",
+    "wal-dir": "kvraft keeps its log in --data-dir, so put that directory on the fast disk",
+    "config-file": "use --config with a TOML file; unlike in etcd, flags and variables override it",
+    "initial-cluster": "use --peers NAME=HOST:PORT,... with 3, 5 or 7 members, or --single",
+    "initial-cluster-state": "use --peers for a new cluster, or --join for an existing one",
+    "initial-cluster-token": "use --cluster; unlike etcd's token, that name is shown to clients, "
+    "and peers compare it on every connection",
+    "force-new-cluster": "kvraft never reuses the data directory for a new cluster; make a backup "
+    "from it with `kvraft snapshot save`, and pass the backup to --restore",
+    "quota-backend-bytes": "use --state-mib, in MiB; it counts only the present keys and values, "
+    "which must also fit into memory",
+    "auto-compaction-mode": _HISTORY,
+    "auto-compaction-retention": _HISTORY,
+    "max-request-bytes": _FIXED,
+    "max-txn-ops": _FIXED,
+    "heartbeat-interval": _TIMING,
+    "election-timeout": _TIMING,
+    "peer-client-cert-file": _ONE_PEER_PAIR,
+    "peer-client-key-file": _ONE_PEER_PAIR,
+    "enable-v2": "kvraft has no v2 API, so programs that use it fail",
+}
+"""Advice for the etcd flags whose counterpart in kvraft behaves differently."""
+
+_PLAIN_CLIENTS: Final = "without client TLS, anybody on the network can connect and read traffic"
+_PLAIN_PEERS: Final = "without peer TLS, anybody who reaches the peer port can act as a node"
+_REVOKED: Final = "without it, revoked certificates are accepted again"
+_ANY_PEER: Final = (
+    "kvraft checks no names or addresses in peer certificates, so every certificate of "
+    "--peer-tls-ca can act as a node; use a CA that signs only this cluster's nodes"
+)
+_MORE_HTTP: Final = "which also opens the JSON gateway, kvraft's HTTP API and the console"
+RESTRICTIONS: Final = {
+    "listen-client-urls": f"use --listen{_ADDRESS}; for https, also set --client-tls-cert: "
+    + _PLAIN_CLIENTS,
+    "listen-peer-urls": f"use --peer-listen{_ADDRESS}; for https, also set --peer-tls-cert: "
+    + _PLAIN_PEERS,
+    "listen-client-http-urls": f"use --http-listen{_ADDRESS}, {_MORE_HTTP} on --listen",
+    "enable-grpc-gateway": f"for true, use --http-listen, {_MORE_HTTP} on --listen; for false, "
+    "omit --http-listen",
+    "listen-metrics-urls": f"use --metrics-listen{_ADDRESS}; it never has TLS, so anybody who "
+    "reaches it can read the metrics",
+    "cert-file": f"use --client-tls-cert; {_PLAIN_CLIENTS}",
+    "key-file": f"use --client-tls-key; {_PLAIN_CLIENTS}",
+    "auto-tls": f"a node generates no certificate, so set --client-tls-cert; {_PLAIN_CLIENTS}",
+    "trusted-ca-file": "use --client-tls-ca, without which clients need no certificate; a "
+    "certificate always identifies the user with its name, which in etcd needs a further flag",
+    "client-cert-auth": "keep --client-tls-auth at `required`; with another value, anybody can "
+    "connect without a certificate",
+    "client-crl-file": f"use --client-tls-crl; {_REVOKED}",
+    "client-cert-allowed-hostname": "kvraft has no such filter, so every certificate of "
+    "--client-tls-ca is accepted; switch access control on, or use a CA for only these clients",
+    "peer-cert-file": f"use --peer-tls-cert; {_PLAIN_PEERS}",
+    "peer-key-file": f"use --peer-tls-key; {_PLAIN_PEERS}",
+    "peer-auto-tls": f"a node generates no certificate, so set --peer-tls-cert; {_PLAIN_PEERS}",
+    "peer-client-cert-auth": f"use --peer-tls-ca, which requires certificates; {_PLAIN_PEERS}",
+    "peer-trusted-ca-file": f"use --peer-tls-ca; unlike etcd, {_ANY_PEER}",
+    "peer-cert-allowed-cn": _ANY_PEER,
+    "peer-cert-allowed-hostname": _ANY_PEER,
+    "peer-skip-client-san-verification": _ANY_PEER,
+    "peer-crl-file": f"use --peer-tls-crl; {_REVOKED}",
+    "tls-min-version": "kvraft always accepts TLS 1.2 and 1.3, and cannot refuse TLS 1.2",
+    "tls-max-version": "kvraft always accepts TLS 1.2 and 1.3, and cannot refuse TLS 1.3",
+    "cipher-suites": "kvraft accepts all default cipher suites of its TLS library, including "
+    "those that you have excluded",
+    "host-whitelist": "use --http-host, which has no wildcard and also applies with TLS; IP "
+    "addresses, localhost and the host names in the node's settings are always accepted",
+    "cors": "omitting it opens nothing, because kvraft allows no other origin",
+    "auth-token-ttl": "omit it, but a copied token then works until the password changes; "
+    "--login-ttl-s differs, because use does not extend a login, so that busy clients fail unless "
+    "they log in again",
+    "auth-token": "kvraft accepts only its own tokens and no JWT; a copied token works until the "
+    "password changes, unless you set --login-ttl-s",
+    "bcrypt-cost": "kvraft hashes passwords at a fixed cost, so a raised cost no longer slows "
+    "down guessing",
+    "max-concurrent-streams": "kvraft's limits are fixed, and allow one connection thousands of "
+    "streams",
+}
+"""Advice for the etcd flags that restrict access. Each text says what the change can open."""
+
 _WITHOUT_EQUIVALENT: Final = (
-    "auth-token", "auto-tls", "backend-", "bcrypt-cost", "bootstrap-defrag-", "cipher-suites",
-    "client-cert-", "client-crl-file", "client-key-file", "compact-hash-", "compaction-", "cors",
-    "corrupt-check-", "discovery", "distributed-tracing-", "downgrade-check-", "election-timeout",
-    "enable-", "experimental-", "feature-gates", "grpc-keepalive-", "heartbeat-interval",
-    "initial-election-", "log-", "logger", "max-concurrent-streams", "max-learners",
-    "max-request-bytes", "max-snapshots", "max-txn-ops", "max-wals", "memory-mlock",
-    "peer-auto-tls", "peer-cert-allowed-", "peer-client-", "peer-crl-file", "peer-skip-",
-    "pre-vote", "raft-", "self-signed-", "snapshot-c", "socket-reuse-", "strict-reconfig-check",
-    "tls-max-version", "tls-min-version", "unsafe-no-fsync", "v2-deprecation", "wal-dir",
-    "warning-",
+    "backend-", "bootstrap-defrag-", "client-cert-file", "client-key-file", "compact-hash-",
+    "compaction-", "corrupt-check-", "discovery", "distributed-tracing-", "downgrade-check-",
+    "enable-", "experimental-", "feature-gates", "grpc-keepalive-", "initial-election-", "log-",
+    "logger", "max-learners", "max-snapshots", "max-wals", "memory-mlock", "pre-vote", "raft-",
+    "self-signed-", "snapshot-c", "socket-reuse-", "strict-reconfig-check", "unsafe-no-fsync",
+    "v2-deprecation", "warning-",
 )  # fmt: skip
-"""Name prefixes of the etcd flags that have no equivalent in kvraft."""
+"""Name prefixes of etcd's other flags. None of them restricts access."""
 
 
 def advice(flag: str) -> str | None:
@@ -58,8 +119,11 @@ def advice(flag: str) -> str | None:
 
     `flag` is the flag's name without leading dashes.
     """
-    if (equivalent := EQUIVALENTS.get(flag.removeprefix("experimental-"))) is not None:
-        return f"use {equivalent}"
+    name = flag.removeprefix("experimental-")
+    if name in EQUIVALENTS:
+        return f"use {EQUIVALENTS[name]}"
+    if text := DIFFERENCES.get(name) or RESTRICTIONS.get(name):
+        return text
     return "kvraft has no equivalent, so omit it" if flag.startswith(_WITHOUT_EQUIVALENT) else None
 
 

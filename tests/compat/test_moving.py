@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 import trustme
 
+from kvraft.etcd_settings import advice
 from tests.compat import manual
 from tests.compat.access import Access, issue_certificates, tls_options
 from tests.compat.kubernetes_control_plane import ControlPlane
@@ -288,6 +289,10 @@ def test_the_tables_name_flags_and_metrics_that_exist():
         return set(re.findall(r"[\w-]+", (manual.ROOT / "docs/reference" / page).read_text()))
 
     usage = subprocess.run([tools.etcd(), "--help"], capture_output=True, text=True, check=False)
-    assert column("Equivalent flags", 1) <= set((usage.stdout + usage.stderr).split())
-    assert column("Equivalent flags", 2) <= words_of("settings.md")
+    flags = set(re.findall(r"^  (--[\w-]+)", usage.stdout + usage.stderr, re.MULTILINE))
+    # `kvraft serve` takes --metrics for an abbreviation of --metrics-listen.
+    assert {flag for flag in flags if not advice(flag[2:])} == {"--metrics"}
+    for kind in ("Equivalent flags", "Flags that restrict access", "Flags that behave differently"):
+        assert column(kind, 1) <= flags | {"--config-file"}
+        assert column(kind, 2) <= words_of("settings.md")
     assert column("Equivalent metrics", 2) <= words_of("metrics.md")

@@ -3,17 +3,33 @@
 import re
 
 import pytest
+from guide import Page
 
 from kvraft.cli.admin.serve import main
 from kvraft.config import SETTINGS, load
-from kvraft.etcd_settings import EQUIVALENTS, about_variables, advice
+from kvraft.etcd_settings import DIFFERENCES, EQUIVALENTS, RESTRICTIONS, about_variables, advice
 
 OWN_FLAGS = {each.flag for each in SETTINGS.values()}
 
 
 def test_every_equivalent_exists_and_no_own_flag_is_taken_for_etcds():
-    assert {*re.findall(r"--[a-z-]+", " ".join(EQUIVALENTS.values()))} <= OWN_FLAGS
+    texts = (EQUIVALENTS | DIFFERENCES | RESTRICTIONS).values()
+    assert {*re.findall(r"--[a-z-]+", " ".join(texts))} <= OWN_FLAGS
     assert {flag for flag in OWN_FLAGS if advice(flag[2:])} == {"--name", "--data-dir"}
+
+
+@pytest.mark.parametrize(
+    ("heading", "table"),
+    [
+        ("Equivalent flags", EQUIVALENTS),
+        ("Flags that behave differently", DIFFERENCES),
+        ("Flags that restrict access", RESTRICTIONS),
+    ],
+)
+def test_the_guide_classifies_each_flag_like_the_command(heading, table):
+    section = Page("moving-from-etcd.md").text.split(f"## {heading}\n")[1].split("\n## ")[0]
+    without_later_columns = re.sub(r" \| .*", "", section)
+    assert {*re.findall(r"`--([\w-]+)`", without_later_columns)} == table.keys()
 
 
 def test_each_of_etcds_flags_gets_a_line(capsys):
@@ -24,7 +40,7 @@ def test_each_of_etcds_flags_gets_a_line(capsys):
     lines = capsys.readouterr().err.splitlines()[-4:]
     assert exit_.value.code == 2
     assert [re.findall(r"(?<!\w)--?[a-z-]+", line) for line in lines] == [
-        ["--listen-client-urls", "--listen"],
+        ["--listen-client-urls", "--listen", "--client-tls-cert"],
         ["-cert-file", "--client-tls-cert"],
         ["--snapshot-count"],
         ["--experimental-watch-progress-notify-interval", "--etcd-progress-ms"],
