@@ -1,6 +1,7 @@
 """The interface between the runner and a part of the benchmarks."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -38,6 +39,12 @@ class Figure:
     """Whether the value counts faults. A single fault of this code fails the run."""
 
 
+class Kept(ExitStack):
+    """Holds a store's resources from one round to the next. An error in a round closes them."""
+
+    value: Any = None
+
+
 @dataclass(frozen=True, slots=True)
 class Trial:
     """One round of a part on one store."""
@@ -45,6 +52,7 @@ class Trial:
     store: Store
     cases: list[str]
     sizes: Mapping[str, Any]
+    kept: Kept
 
 
 @dataclass(frozen=True, slots=True)

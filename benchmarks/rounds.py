@@ -4,9 +4,10 @@ import os
 import sys
 import traceback
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 
-from benchmarks.part import OWN, Figure, Part, Store, Trial
+from benchmarks.part import OWN, Figure, Kept, Part, Store, Trial
 
 
 @dataclass(slots=True)
@@ -52,15 +53,25 @@ def run(
 ) -> Results:
     """Measure every store in every round. The order alternates, so that drift favours no store."""
     results = Results([store.name for store in stores])
-    for number in range(rounds):
-        results.rounds.append(figures := {name: [] for name in results.stores})
-        for store in reversed(stores) if number % 2 else stores:
-            print(f"round {number + 1} of {rounds}, {store.name}", file=sys.stderr)
-            try:
-                for figure in part.measure(Trial(store, cases, sizes)):
-                    figures[store.name].append(figure)
-                    print(f"  {figure.name}: {figure.value:,.2f}", file=sys.stderr)
-            except Exception as error:  # noqa: BLE001 - hours of other results must not be lost
-                traceback.print_exc()
-                results.errors[store.name] = f"{type(error).__name__}: {error}"
+    with ExitStack() as stack:
+        trials = [Trial(store, cases, sizes, stack.enter_context(Kept())) for store in stores]
+        for number in range(rounds):
+            results.rounds.append({name: [] for name in results.stores})
+            for trial in reversed(trials) if number % 2 else trials:
+                print(f"round {number + 1} of {rounds}, {trial.store.name}", file=sys.stderr)
+                _measure(part, trial, results)
     return results
+
+
+def _measure(part: Part, trial: Trial, results: Results) -> None:
+    try:
+        with ExitStack() as on_error:
+            on_error.push(trial.kept)
+            for figure in part.measure(trial):
+                results.rounds[-1][trial.store.name].append(figure)
+                print(f"  {figure.name}: {figure.value:,.2f}", file=sys.stderr)
+            on_error.pop_all()
+    except Exception as error:  # noqa: BLE001 - hours of other results must not be lost
+        traceback.print_exc()
+        trial.kept.value = None
+        results.errors[trial.store.name] = f"{type(error).__name__}: {error}"

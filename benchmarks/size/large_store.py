@@ -15,11 +15,11 @@ import grpc
 from benchmarks.loads.keys import STRIDE
 from benchmarks.loads.programs import environment
 from benchmarks.part import READY_S, Figure, Part, Trial
-from benchmarks.process import memory_mib
+from benchmarks.process import memory_mib, process_s
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, maintenance_pb2, maintenance_pb2_grpc
 from kvraft_chaos.observer import CHANNEL_OPTIONS
 from tests.harness import tools
-from tests.harness.cluster import Cluster, Node
+from tests.harness.cluster import Node
 from tests.harness.waiting import until
 
 QUOTA_MIB = 2048
@@ -31,6 +31,7 @@ PUTS_PER_S = 300
 CALL_S = 30.0
 PROBE_S = 0.25
 """Timeout of the read that probes a node. etcd can lose a read that arrives while it starts."""
+RESTART, CATCH_UP, BACKUP = "restart of a follower", "catch-up of an empty follower", "backup"
 SETTLE_SHARE = 0.25
 """The pause between the fill and the puts, as a share of the time for which the puts run."""
 
@@ -84,53 +85,73 @@ class Load:
             list(writers)
 
 
-def _measure(trial: Trial) -> Iterator[Figure]:
-    quota_mib = trial.sizes["quota_mib"]
-    own, etcd = f"--state-mib={quota_mib}", f"--quota-backend-bytes={quota_mib << 20}"
-    tools.etcdctl()  # installs the program before anything is timed
-    with trial.store.cluster(options=[etcd if trial.store.etcd else own]) as cluster:
-        leader = cluster.start().leader()
-        term = _term(leader)
-        with grpc.insecure_channel(leader.endpoint, CHANNEL_OPTIONS) as channel:
-            load = Load(channel, trial.sizes["keys"], trial.sizes["value_bytes"])
-            yield from _steps(cluster, leader, load, trial.sizes["seconds"])
-        yield Figure("unprovoked elections", max(map(_term, cluster)) - term, is_fault=True)
+class LargeStore:
+    """A cluster that is filled once, and then measured in `rounds_per_fill` rounds."""
 
+    def __init__(self, trial: Trial) -> None:
+        quota_mib, keep = trial.sizes["quota_mib"], trial.kept.enter_context
+        own, etcd = f"--state-mib={quota_mib}", f"--quota-backend-bytes={quota_mib << 20}"
+        self._cluster = keep(trial.store.cluster(options=[etcd if trial.store.etcd else own]))
+        self._leader = self._cluster.start().leader()
+        self._follower = next(node for node in self._cluster if node is not self._leader)
+        channel = keep(grpc.insecure_channel(self._leader.endpoint, CHANNEL_OPTIONS))
+        self._load = Load(channel, trial.sizes["keys"], trial.sizes["value_bytes"])
+        self._peak_mib = 0.0
+        self.rounds = 0
 
-def _steps(cluster: Cluster, leader: Node, load: Load, seconds: float) -> Iterator[Figure]:
-    """The backup comes last, so that the restart and the catch-up find no fresh snapshot."""
-    follower, peaks = next(node for node in cluster if node is not leader), []
+    def measure(self, cases: list[str], seconds: float) -> Iterator[Figure]:
+        """The backup comes last, because releases before 0.6 write a snapshot for it."""
+        load, leader, term = self._load, self._leader, _term(self._leader)
+        if not self.rounds:
+            yield self._timed("fill", leader, load.fill)
+            time.sleep(seconds * SETTLE_SHARE)
+        with load.puts() as took_ms:
+            time.sleep(seconds)
+        yield from _latencies(f"put at {PUTS_PER_S} a second", took_ms)
+        yield Figure("resident memory of the largest node, MiB", self._memory_mib("VmRSS"))
+        self._note_peak()
+        if RESTART in cases:
+            self._follower.kill()
+            yield self._timed(RESTART, self._follower, self._start_follower)
+        if CATCH_UP in cases:
+            self._follower.kill()
+            self._follower.wipe()
+            with load.puts():
+                yield self._timed(CATCH_UP, self._follower, self._start_follower)
+        if BACKUP in cases:
+            with load.puts() as took_ms:
+                yield self._timed(BACKUP, leader, lambda: _back_up(leader))
+            (leader.folder / "backup").unlink()
+            yield from _latencies("put during the backup", took_ms)
+        yield Figure("peak memory of the largest node, MiB", self._peak_mib)
+        yield Figure("unprovoked elections", max(map(_term, self._cluster)) - term, is_fault=True)
+        self.rounds += 1
 
-    def memory(field: str) -> float:
-        return max(memory_mib(node.pid, field) for node in cluster)
-
-    def timed(name: str, action: Callable[[], object]) -> Figure:
-        began = time.monotonic()
+    def _timed(self, name: str, node: Node, action: Callable[[], object]) -> Figure:
+        began, used_s = time.monotonic(), process_s(node.pid) if node.is_running else 0.0
         action()
-        peaks.append(memory("VmHWM"))
-        return Figure(f"{name}, s", time.monotonic() - began)
+        took_s = time.monotonic() - began
+        self._note_peak()
+        return Figure(f"{name}, s", took_s, {"CPU s of the node": process_s(node.pid) - used_s})
 
-    def start_follower() -> None:
-        follower.start()
-        until(lambda: _serves(follower), READY_S, "the follower serves a read")
+    def _start_follower(self) -> None:
+        self._follower.start()
+        until(lambda: _serves(self._follower), READY_S, "the follower serves a read")
 
-    yield timed("fill", load.fill)
-    time.sleep(seconds * SETTLE_SHARE)
-    with load.puts() as took_ms:
-        time.sleep(seconds)
-    yield from _latencies(f"put at {PUTS_PER_S} a second", took_ms)
-    yield Figure("resident memory of the largest node, MiB", memory("VmRSS"))
-    peaks.append(memory("VmHWM"))
-    follower.kill()
-    yield timed("restart of a follower", start_follower)
-    follower.kill()
-    follower.wipe()
-    with load.puts():
-        yield timed("catch-up of an empty follower", start_follower)
-    with load.puts() as took_ms:
-        yield timed("backup", lambda: _back_up(leader))
-    yield from _latencies("put during the backup", took_ms)
-    yield Figure("peak memory of the largest node, MiB", max(peaks))
+    def _note_peak(self) -> None:
+        self._peak_mib = max(self._peak_mib, self._memory_mib("VmHWM"))
+
+    def _memory_mib(self, field: str) -> float:
+        return max(memory_mib(node.pid, field) for node in self._cluster)
+
+
+def _measure(trial: Trial) -> Iterator[Figure]:
+    tools.etcdctl()  # installs the program before anything is timed
+    store = trial.kept.value = trial.kept.value or LargeStore(trial)
+    yield from store.measure(trial.cases, trial.sizes["seconds"])
+    if store.rounds == trial.sizes["rounds_per_fill"]:
+        trial.kept.value = None
+        trial.kept.close()
 
 
 def _latencies(name: str, took_ms: list[float]) -> Iterator[Figure]:
@@ -167,5 +188,6 @@ SIZES = {
     "value_bytes": (256, 256),
     "seconds": (20.0, 0.5),
     "quota_mib": (QUOTA_MIB, QUOTA_MIB),
+    "rounds_per_fill": (1, 1),
 }
-PART = Part(_measure, SIZES, rounds=3)
+PART = Part(_measure, SIZES, (RESTART, CATCH_UP, BACKUP), rounds=3)
