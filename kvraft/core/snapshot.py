@@ -311,8 +311,14 @@ class LoadedHistory:
         unpack, head_size, size = EVENT.unpack_from, EVENT.size, len(data)
         origin, encoded_origin, has_origins = ("", 0), None, self.has_origins
         last_revision, last_ms = self._last
+        head, cause, key_size = b"", 0, 0  # of the previous event, if that event created its key
         for _ in range(min(self.left, HISTORY_EXTEND_EVENTS)):
-            start = at
+            # In a bulk load, most events differ from the previous one only in their key.
+            if head and data[at : (start := at + len(head))] == head and start + key_size <= size:
+                at = end = start + key_size
+                events.append((last_revision, last_ms, origin, cause, data[start:end], None))
+                continue
+            head, start = b"", at
             if has_origins:
                 if (end := at + ORIGIN.size) > size or (end := end + data[end - 1]) > size:
                     break
@@ -326,7 +332,7 @@ class LoadedHistory:
             if value_size == ABSENT:
                 if (end := (start := end) + key_size) > size:
                     break
-                key = data[start:end]
+                head, key = data[at:start], data[start:end]
             else:
                 if value_size < 0:
                     raise _invalid_old_value(revision)

@@ -3,7 +3,7 @@
 import asyncio
 import hashlib
 import zlib
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from struct import Struct
@@ -174,10 +174,11 @@ class MaintenanceService:
             await send_blob(part.chunk)
 
         request = cluster_pb2.SnapshotRequest(consistency=kv_pb2.CONSISTENCY_SERIALIZABLE)
-        await self._backups.send(request, context, forward)
-        await send_blob(padding)
-        await hashing.finish()
-        await send_blob(digest.digest())
+        with closing(hashing):
+            await self._backups.send(request, context, forward)
+            await send_blob(padding)
+            await hashing.finish()
+            await send_blob(digest.digest())
 
     async def MoveLeader(
         self, request: maintenance_pb2.MoveLeaderRequest, context: RequestContext
