@@ -23,6 +23,7 @@ from kvraft.consensus.interface import (
     TransferDone,
 )
 from kvraft.consensus.links import Links
+from kvraft.consensus.log.disk_queue import DiskReader
 from kvraft.consensus.log.journal import FIRST_INDEX, Entry, Journal, JournalError, NodeDisk
 from kvraft.consensus.log.syncobj import CANDIDATE, LEADER, SyncObjNode
 from kvraft.consensus.membership.handshake import Handshake
@@ -92,6 +93,7 @@ class RaftEngine:
             older_starts=identity.term_starts,
             applied=lambda: syncobj.applied,
             on_add=self._added,
+            is_needed=lambda payload: application.members_in(payload) is not None,
             distrust_stored_commit=switches.distrust_stored_commit,
         )
         _align(journal, disk, flow, switches)
@@ -138,6 +140,7 @@ class RaftEngine:
             shared.syncobj.tick()
             while shared.syncobj.is_paused:
                 self._apply_slice()
+        shared.syncobj.reader = DiskReader(shared.disk.queue)
         if is_first:  # an active voter of an older release counts as caught up
             local, voters = self._membership.local, shared.configuration.voters
             is_active = local.identity.cluster_id and not local.identity.rejoining

@@ -139,6 +139,8 @@ class Flow:
     """Free disk space that a follower keeps for votes and metadata. It drops the entries and
     snapshots that would leave less. The leader stops earlier, at `disk_reserve_bytes`.
     """
+    recovered_bytes: int = 1 << 20
+    """Bytes of the newest commands that startup keeps in memory. Older ones are read on demand."""
     snapshot_chunk_bytes: int = 256 << 10
     """Size of a snapshot chunk; the follower acknowledges each chunk."""
     snapshot_window: int = 4

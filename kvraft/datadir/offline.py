@@ -6,9 +6,10 @@ then includes every acknowledged write, and possibly some unacknowledged writes.
 Nothing here writes to a data directory, so the disk may be read-only or full.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
+from itertools import islice
 
 from kvraft.consensus.interface import ApplyError
 from kvraft.consensus.log.journal import (
@@ -61,8 +62,8 @@ def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredStat
         current, journal = opened.snapshots.current, Journal(opened.wal)
         index, term = _end_of(current)
         journal.align(index, term)
-        behind = journal.entries[index + 1 - journal.first_index :]
-        stored = _applied(node, current, behind, before)
+        behind = journal.whole(index + 1 - journal.first_index, len(journal))
+        stored = _applied(node, current, behind, journal.last_index - index, before)
     if not stored.machine.cluster_id:
         raise WrongDirectory(f"{path}: {node} had not joined its cluster yet")
     return stored
@@ -70,7 +71,7 @@ def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredStat
 
 def _combined_state(disk: Disk, paths: Sequence[str], before: int | None = None) -> StoredState:
     found = salvage(disk, paths)
-    stored = _applied("the cluster", found.snapshot, found.entries, before)
+    stored = _applied("the cluster", found.snapshot, found.entries, len(found.entries), before)
     if not stored.machine.cluster_id:
         raise WrongDirectory("none of these nodes had joined a cluster yet")
     return replace(stored, doubts=found.doubts)
@@ -130,18 +131,22 @@ def _end_of(snapshot: SnapshotFile | None) -> tuple[int, int]:
 
 
 def _applied(
-    node: str, snapshot: SnapshotFile | None, behind: Sequence[Entry], before: int | None
+    node: str,
+    snapshot: SnapshotFile | None,
+    behind: Iterable[Entry],
+    count: int,
+    before: int | None,
 ) -> StoredState:
     machine = StateMachine() if snapshot is None else load_state(snapshot)
     index, term = _end_of(snapshot)
-    end = index + len(behind) + 1
+    end = index + count + 1
     if before is None:
         before = end
     elif not index < before <= end:
         raise StorageError(
             f"--before must be between {index + 1} and {end} for the log of {node}, got {before}"
         )
-    for entry in behind[: before - index - 1]:
+    for entry in islice(behind, before - index - 1):
         term = entry.term
         if entry.command != NO_OP:
             _apply(machine, entry)

@@ -302,7 +302,8 @@ def _members_on_disk(opened: OpenDisk) -> Mapping[str, int]:
     current = opened.snapshots.current
     members = [] if current is None else [*load_state(current).members.values()]
     if not members:
-        for entry in Journal(opened.wal).entries:
+        journal = Journal(opened.wal)
+        for entry in journal.whole(0, len(journal)):
             commands = [] if entry.command == NO_OP else _commands(entry)
             members = [m for each in commands if isinstance(each, Bootstrap) for m in each.members]
             if members:

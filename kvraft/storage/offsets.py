@@ -7,10 +7,8 @@ from operator import itemgetter
 from kvraft.storage.disk import Disk
 from kvraft.storage.errors import DamagedLog
 from kvraft.storage.record import Record, decode
-from kvraft.storage.segment import LAST_FREE_KIND, salt_of, segment_path
+from kvraft.storage.segment import LAST_FREE_KIND, STEP_BYTES, salt_of, segment_path
 
-STEP_BYTES = 64 << 10
-"""Bytes between indexed log records. Other records are found by scanning from an indexed one."""
 _SEQUENCE, _SEGMENT = itemgetter(0), itemgetter(1)
 
 

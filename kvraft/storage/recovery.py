@@ -22,13 +22,23 @@ a salted CRC-32 to pass as a frame, and stale frames of the same log have a lowe
 """
 
 from collections import deque
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from kvraft.storage.disk import TEMPORARY, Disk
 from kvraft.storage.errors import DamagedLog
 from kvraft.storage.offsets import Offsets
-from kvraft.storage.record import FRAME_BYTES, Record, claimed, decode
-from kvraft.storage.segment import Segment, read_segment, salt_of, segment_names, segment_path
+from kvraft.storage.record import FRAME_BYTES, Record, claimed, claimed_bytes, decode
+from kvraft.storage.segment import (
+    LAST_FREE_KIND,
+    READ_BYTES,
+    Segment,
+    frames,
+    read_segment,
+    salt_of,
+    segment_names,
+    segment_path,
+)
 
 
 @dataclass(slots=True)
@@ -37,14 +47,13 @@ class Recovered:
 
     offsets: Offsets
     segments: deque[int] = field(default_factory=deque)
-    records: deque[Record] = field(default_factory=deque)
     sequence: int = 0
     tail_bytes: int = 0
     """Size of the log's last segment file."""
 
 
 def recover(disk: Disk, directory: str, disk_id: int) -> Recovered:
-    """Read the log, truncate a torn tail, and make the rest durable. Raises DamagedLog."""
+    """Verify the log, truncate a torn tail, and make the rest durable. Raises DamagedLog."""
     disk.makedirs(directory)
     log = Recovered(Offsets(disk, directory, disk_id))
     names = disk.listdir(directory)
@@ -61,23 +70,41 @@ def recover(disk: Disk, directory: str, disk_id: int) -> Recovered:
                 f"the segment should start at sequence {log.sequence + 1}: a segment is missing, "
                 "or the previous segment is truncated",
             )
-        data = disk.read(path)
-        segment = read_segment(memoryview(data), path, first, disk_id)
+        size = disk.size(path)
+        segment = read_segment(disk, path, first, disk_id)
         if first != firsts[-1]:
-            _check_whole(segment, path, len(data))
+            _check_whole(segment, path, size)
         else:
-            _check_torn(segment, path, memoryview(data), salt_of(disk_id))
+            _check_torn(disk, segment, path, size, salt_of(disk_id))
             if not segment.complete:
                 _forget(disk, directory, segment, only=len(firsts) == 1)
                 break
-            _settle(disk, path, segment, data)
+            _settle(disk, path, segment, size)
         log.segments.append(first)
         log.offsets.note(first, segment.starts)
-        log.records.extend(segment.records)
         log.sequence, log.tail_bytes = segment.sequence, segment.end
     # Sync the directory, in case the previous process was killed before syncing new files in it.
     disk.sync_dir(directory)
     return log
+
+
+def stream_records(
+    disk: Disk, directory: str, disk_id: int, firsts: Sequence[int], last: int
+) -> Iterator[Record]:
+    """Read the recovered segments `firsts` again, and yield their records up to sequence `last`.
+
+    Raises DamagedLog if the disk no longer returns a record that `recover` has verified.
+    """
+    for first, following in zip(firsts, [*firsts[1:], last + 1], strict=False):
+        path, end, missing = segment_path(directory, first), 0, first
+        for offset, frame, payload in frames(disk, path, salt_of(disk_id)):
+            if frame.kind <= LAST_FREE_KIND:
+                yield Record(frame.sequence, frame.kind, frame.version, bytes(payload))
+            end, missing = offset + FRAME_BYTES + len(payload), frame.sequence + 1
+            if missing == following:
+                break
+        else:
+            raise DamagedLog(path, end, f"log record {missing} is corrupt")
 
 
 def _check_whole(segment: Segment, path: str, size: int) -> None:
@@ -90,25 +117,35 @@ def _check_whole(segment: Segment, path: str, size: int) -> None:
         )
 
 
-def _check_torn(segment: Segment, path: str, data: memoryview, salt: int) -> None:
+def _check_torn(disk: Disk, segment: Segment, path: str, size: int, salt: int) -> None:
     """Raise DamagedLog if the last segment's first bad record is known to have been synced."""
     missing = segment.sequence + 1
-    # Skip trailing zeros, which cannot hold a frame because its length field is non-zero. There can
-    # be many if the file system extended the file before the data was written.
-    limit = segment.end + len(bytes(data[segment.end :]).rstrip(b"\0"))
-    highest = missing + len(data) // FRAME_BYTES
-    for offset in range(segment.end, min(limit, len(data) - FRAME_BYTES + 1)):
-        if data[offset]:
-            continue  # every record starts with a zero byte, the high byte of its length
+    highest = missing + size // FRAME_BYTES
+    for offset, header in _possible_headers(disk, path, segment.end, size):
         # Test the cheap header fields first, or crafted data could make this scan quadratic.
-        sequence, durable = claimed(data, offset)
-        if missing <= durable <= sequence <= highest and decode(data, offset, salt):
+        sequence, durable = claimed(header, 0)
+        if not missing <= durable <= sequence <= highest:
+            continue
+        if decode(memoryview(disk.read(path, offset, claimed_bytes(header))), 0, salt):
             raise DamagedLog(
                 path,
                 segment.end,
                 f"log record {missing} is corrupt. This is not a torn write: a later record, at "
                 f"offset {offset}, shows that record {missing} had already been synced to disk",
             )
+
+
+def _possible_headers(
+    disk: Disk, path: str, start: int, end: int
+) -> Iterator[tuple[int, memoryview]]:
+    """Yield each offset at which a frame could begin, with the bytes of its header."""
+    for offset in range(start, end, READ_BYTES):
+        data = disk.read(path, offset, READ_BYTES + FRAME_BYTES - 1)
+        # Skip trailing zeros, which cannot hold a frame because its length field is non-zero. There
+        # can be many if the file system extended the file before the data was written.
+        for at in range(min(len(data.rstrip(b"\0")), len(data) - FRAME_BYTES + 1)):
+            if not data[at]:  # every record starts with a zero byte, the high byte of its length
+                yield offset + at, memoryview(data)[at : at + FRAME_BYTES]
 
 
 def _forget(disk: Disk, directory: str, segment: Segment, *, only: bool) -> None:
@@ -121,14 +158,15 @@ def _forget(disk: Disk, directory: str, segment: Segment, *, only: bool) -> None
     disk.remove(path)
 
 
-def _settle(disk: Disk, path: str, segment: Segment, data: bytes) -> None:
+def _settle(disk: Disk, path: str, segment: Segment, size: int) -> None:
     """Rewrite and sync the records that are not proven durable, and truncate the torn tail.
 
     An fsync alone is not enough: after a failed fsync, the kernel may mark the pages clean and
     report success from then on (Rebello et al., Can Applications Recover from fsync Failures?, ATC
     '20). Rewriting the same bytes makes the pages dirty again, and is safe to interrupt.
     """
-    unsure = next((at for sequence, at in segment.starts if sequence > segment.durable), 0)
-    disk.rewrite(path, unsure, data[unsure : segment.end])
-    if segment.end != len(data):
+    for offset in range(segment.proven_bytes, segment.end, READ_BYTES):
+        end = min(offset + READ_BYTES, segment.end)
+        disk.rewrite(path, offset, disk.read(path, offset, end - offset), sync=end == segment.end)
+    if segment.end != size:
         disk.truncate(path, segment.end)

@@ -6,17 +6,23 @@ segments. The header stores the preamble's length, so an incomplete preamble can
 
 import re
 import struct
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
+from kvraft.storage.disk import Reader
 from kvraft.storage.errors import NEWER_ADVICE, DamagedLog
-from kvraft.storage.record import Record, decode
+from kvraft.storage.record import FRAME_BYTES, Frame, claimed_bytes, decode
 
 SEGMENT = 255
 MARK = 254
 """Reserved record types: the segment header, and a marker that is written after an fsync."""
 LAST_FREE_KIND = 253
 FORMAT = 1
+READ_BYTES = 256 << 10
+"""A segment is read in pieces of this size, or of one larger record."""
+STEP_BYTES = 64 << 10
+"""Bytes between indexed log records. Other records are found by scanning from an indexed one."""
 _SEGMENT_PAYLOAD = struct.Struct(">HQ")
 _NAME = re.compile(r"(\d{20})\.log")
 
@@ -62,35 +68,68 @@ class Segment:
     """The highest sequence number that is known, from the intact records, to have been synced."""
     preamble: int | None = None
     """Number of initial records that repeat state from older segments; None without a header."""
-    records: list[Record] = field(default_factory=list)
     starts: list[tuple[int, int]] = field(default_factory=list)
-    """(sequence number, file offset) of each intact record. A marker that confirms an fsync is
-    listed under the next record's sequence number.
+    """(sequence number, file offset) of one intact record in every STEP_BYTES."""
+    unproven: deque[tuple[int, int]] = field(default_factory=deque)
+    """The same for each intact record after `durable`. A marker that confirms an fsync is listed
+    under the next record's sequence number, because the two are synced together.
     """
+
+    @property
+    def proven_bytes(self) -> int:
+        """Size of the part of the file that is known to have been synced."""
+        return self.unproven[0][1] if self.unproven else 0
 
     @property
     def complete(self) -> bool:
         """Whether the segment's header and the state records that follow it are all intact."""
-        return self.preamble is not None and len(self.records) >= self.preamble
+        return self.preamble is not None and self.sequence - self.first >= self.preamble
 
 
-def read_segment(data: memoryview, path: str, first: int, disk_id: int) -> Segment:
-    """Read the records before the first bad one. Raises DamagedLog if the segment was written by
+def frames(disk: Reader, path: str, salt: int) -> Iterator[tuple[int, Frame, memoryview]]:
+    """Yield the file offset, header and payload of each frame before the first damaged one."""
+    offset, size = 0, READ_BYTES
+    while True:
+        data, at = memoryview(disk.read(path, offset, size)), 0
+        # The header's checksum is not seeded with the data directory's ID. A segment from another
+        # node can therefore be recognised as such, instead of being reported as corrupt.
+        while frame := decode(data, at, salt if offset + at else 0):
+            yield offset + at, frame, data[frame.start : frame.end]
+            at = frame.end
+        rest = data[at:]
+        needed = claimed_bytes(rest) if len(rest) >= FRAME_BYTES else FRAME_BYTES
+        if len(data) < size or needed <= len(rest):
+            return
+        # With the following header, the size of the next read is known.
+        offset, size = offset + at, max(needed + FRAME_BYTES, READ_BYTES)
+
+
+def read_segment(disk: Reader, path: str, first: int, disk_id: int) -> Segment:
+    """Verify the records before the first bad one. Raises DamagedLog if the segment was written by
     another node or a newer kvraft.
     """
     segment = Segment(first, first - 1)
-    _read_first(data, path, segment, disk_id)
-    if segment.preamble is not None:
-        _read_records(data, segment, salt_of(disk_id))
+    unproven, next_start = segment.unproven, 0
+    for offset, frame, payload in frames(disk, path, salt_of(disk_id)):
+        following = segment.sequence + 1
+        is_mark = frame.kind == MARK  # a marker has no sequence number of its own
+        if frame.sequence != following - is_mark or (frame.kind == SEGMENT) != (offset == 0):
+            break
+        if not offset:
+            segment.preamble = _preamble_length(frame, payload, path, disk_id)
+        if offset >= next_start and not is_mark:
+            segment.starts.append((following, offset))
+            next_start = offset + STEP_BYTES
+        unproven.append((following, offset))
+        if frame.durable > segment.durable:
+            segment.durable = frame.durable
+            while unproven and unproven[0][0] <= frame.durable:
+                unproven.popleft()
+        segment.sequence, segment.end = frame.sequence, offset + FRAME_BYTES + len(payload)
     return segment
 
 
-def _read_first(data: memoryview, path: str, segment: Segment, disk_id: int) -> None:
-    # The header's checksum is not seeded with the data directory's ID. A segment from another node
-    # can therefore be recognised as such, instead of being reported as corrupt.
-    frame = decode(data, 0, 0)
-    if frame is None or frame.kind != SEGMENT or frame.sequence != segment.first:
-        return
+def _preamble_length(frame: Frame, payload: memoryview, path: str, disk_id: int) -> int:
     if frame.version != FORMAT:
         raise DamagedLog(
             path,
@@ -99,28 +138,9 @@ def _read_first(data: memoryview, path: str, segment: Segment, disk_id: int) -> 
             f"{FORMAT}",
             NEWER_ADVICE,
         )
-    segment.preamble, owner = _SEGMENT_PAYLOAD.unpack_from(data, frame.start)
+    preamble, owner = _SEGMENT_PAYLOAD.unpack_from(payload)
     if owner != disk_id:
         raise DamagedLog(
             path, 0, f"the segment was written for disk {owner}, but this is disk {disk_id}"
         )
-    segment.sequence, segment.end, segment.durable = segment.first, frame.end, frame.durable
-    segment.starts.append((frame.sequence, 0))
-
-
-def _read_records(data: memoryview, segment: Segment, salt: int) -> None:
-    while frame := decode(data, segment.end, salt):
-        if frame.kind == MARK and frame.sequence == segment.sequence:
-            # An fsync marker has no sequence number of its own. Index it under the number of the
-            # next record, because the two are synced together.
-            segment.starts.append((frame.sequence + 1, segment.end))
-        elif frame.kind <= LAST_FREE_KIND and frame.sequence == segment.sequence + 1:
-            payload = bytes(data[frame.start : frame.end])
-            record = Record(frame.sequence, frame.kind, frame.version, payload)
-            segment.records.append(record)
-            segment.starts.append((frame.sequence, segment.end))
-            segment.sequence = frame.sequence
-        else:
-            return
-        segment.durable = max(segment.durable, frame.durable)
-        segment.end = frame.end
+    return int(preamble)

@@ -7,7 +7,6 @@ Rules for threads:
 - Crash recovery requires that each batch is fully written before `take` is called again.
 """
 
-from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
@@ -15,14 +14,14 @@ from typing import NamedTuple
 
 from kvraft.storage.disk import Disk, File
 from kvraft.storage.errors import DiskFailed
-from kvraft.storage.offsets import STEP_BYTES
 from kvraft.storage.record import FRAME_BYTES, MAX_RECORD_BYTES, Record, encode
-from kvraft.storage.recovery import recover
+from kvraft.storage.recovery import recover, stream_records
 from kvraft.storage.segment import (
     FORMAT,
     LAST_FREE_KIND,
     MARK,
     SEGMENT,
+    STEP_BYTES,
     salt_of,
     segment_path,
     segment_payload,
@@ -57,8 +56,10 @@ class WriteAheadLog:
 
     def __init__(self, disk: Disk, directory: str, segment_bytes: int, disk_id: int) -> None:
         found = recover(disk, directory, disk_id)
-        self.recovered: Iterator[Record] = _drained(found.records)
-        """The records found at startup, oldest first. The iterator can be consumed only once."""
+        self.recovered: Iterator[Record] = stream_records(
+            disk, directory, disk_id, [*found.segments], found.sequence
+        )
+        """Streams the records found at startup from disk, oldest first, and only once."""
         self.sequence = found.sequence
         """Sequence number of the last appended record."""
         self.preamble: Callable[[], Sequence[tuple[int, int, bytes]]] = _no_preamble
@@ -259,9 +260,3 @@ class WriteAheadLog:
             self._segments.append(self._new_segment)
             self._new_segment = None
         self._durable = self._written
-
-
-def _drained(records: deque[Record]) -> Iterator[Record]:
-    """Yield records while removing them from the deque, so that their memory is freed early."""
-    while records:
-        yield records.popleft()

@@ -5,17 +5,15 @@ what would have been killed shows in the peak of the resident memory instead.
 """
 
 import os
-import resource
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from command_line import kvraft
 
 from kvraft_client import Client, NoSpace, operations
-from tests.harness.cluster import Cluster, Node
+from tests.harness.cluster import Cluster
 from tests.harness.waiting import until
+from tests.support.node_memory import allowed, peak
 
 pytestmark = pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="no peak is shown")
 
@@ -27,23 +25,6 @@ MOST = 100 * MIB
 """Nothing under test accepts so much."""
 LIMIT_S = 120.0
 """For a node that loads a whole state on a busy machine."""
-
-
-@contextmanager
-def allowed(limit: int) -> Iterator[None]:
-    """Let nodes that are started meanwhile use so much memory."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_RSS)
-    resource.setrlimit(resource.RLIMIT_RSS, (limit, hard))
-    try:
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_RSS, (soft, hard))
-
-
-def peak(node: Node) -> int:
-    """Return the most memory that a running node has used."""
-    lines = Path(f"/proc/{node.pid}/status").read_text().splitlines()
-    return next(int(line.split()[1]) << 10 for line in lines if line.startswith("VmHWM:"))
 
 
 def write(client: Client, first: int) -> int:

@@ -163,8 +163,7 @@ def guarded_spots(disk: SimulatedDisk, disk_id: int) -> list[tuple[str, int]]:
         path = segment_path(WAL, first)
         size = disk.size(path)
         if first == firsts[-1]:
-            segment = read_segment(memoryview(disk.read(path)), path, first, disk_id)
-            size = _proven(segment.starts, segment.durable)
+            size = read_segment(disk, path, first, disk_id).proven_bytes
         spots.append((path, size))
     # Corrupt only the current snapshot, because a restarting node deletes all other snapshot files
     # without reading them.
@@ -173,11 +172,6 @@ def guarded_spots(disk: SimulatedDisk, disk_id: int) -> list[tuple[str, int]]:
     used = [f"{SNAPSHOTS}/{name}" for name in names if name.encode() in current]
     spots += [(path, disk.size(path)) for path in used]
     return [(path, size) for path, size in spots if size]
-
-
-def _proven(starts: list[tuple[int, int]], durable: int) -> int:
-    """Return the offset of the first log record that is not known to have been fsynced."""
-    return next((at for sequence, at in starts if sequence > durable), 0)
 
 
 def flip(disk: SimulatedDisk, disk_id: int, chance: Chance) -> str | None:

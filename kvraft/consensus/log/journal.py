@@ -50,6 +50,10 @@ def wrap(payload: bytes | memoryview) -> bytes:
     return b"".join((_HEAD, _LENGTH.pack(len(payload)), payload, _TAIL))
 
 
+_NOT_LOADED = wrap(b"")
+"""The command that PySyncObj applies in place of one that is only on disk."""
+
+
 def payload_of(command: bytes) -> memoryview:
     """Return the payload of a command built by `wrap`; the payload of a no-op is empty."""
     return memoryview(command)[PAYLOAD_AT : -len(_TAIL)]
@@ -144,6 +148,26 @@ class Replay:
     sequences: list[int] = field(default_factory=list)
     vote: Vote = field(default_factory=Vote)
     members: Members = field(default_factory=Members)
+    sizes: "array[int]" = field(default_factory=lambda: array("I"))
+    checksums: "array[int]" = field(default_factory=lambda: array("I"))
+    """The sizes and checksums of the oldest commands, which `evict` has passed."""
+    recent_bytes: int = 0
+    """Total size of the other commands."""
+
+    def evict(self, limit_bytes: int, is_needed: Callable[[memoryview], bool]) -> None:
+        """Drop all commands from memory but the newest, and those whose payload `is_needed`."""
+        while self.recent_bytes > limit_bytes:
+            at = len(self.sizes)
+            command, index, term = self.entries[at]
+            self.recent_bytes -= len(command)
+            self.sizes.append(len(command))
+            self.checksums.append(crc32(command))
+            if (
+                command != NO_OP
+                and _may_evict(self.entries, at)
+                and not is_needed(payload_of(command))
+            ):
+                self.entries[at] = Entry(b"", index, term)
 
     def feed(self, record: Record) -> None:
         """Apply one record; raise RecordError if it contradicts the earlier records."""
@@ -170,8 +194,8 @@ class Replay:
             self.vote = Vote(term, name or None, bool(spent), bool(rejoined))
         elif record.kind == RESET:
             index, term = _RESET.unpack(data)
-            self.entries = [Entry(NO_OP, index, term)]
-            self.sequences = [record.sequence]
+            self._cut(0)
+            self._push(Entry(NO_OP, index, term), record.sequence)
         elif record.kind == MEMBERS:
             self.members = _members(data)
         else:
@@ -179,21 +203,32 @@ class Replay:
 
     def _add(self, entry: Entry, sequence: int) -> None:
         if not self.entries and entry.log_index == FIRST_INDEX + 1:
-            self.entries = [Entry(NO_OP, FIRST_INDEX, 0)]
-            self.sequences = [0]
+            self._push(Entry(NO_OP, FIRST_INDEX, 0), 0)
         if self.entries and entry.log_index != self.entries[-1].log_index + 1:
             raise RecordError(
                 f"the log is out of sequence: record {sequence} adds entry {entry.log_index} "
                 f"after entry {self.entries[-1].log_index}"
             )
+        self._push(entry, sequence)
+
+    def _push(self, entry: Entry, sequence: int) -> None:
         self.entries.append(entry)
         self.sequences.append(sequence)
+        self.recent_bytes += len(entry.command)
 
     def _cut(self, index: int) -> None:
         if not self.entries:
             return
         keep = max(index - self.entries[0].log_index, 0)
-        del self.entries[keep:], self.sequences[keep:]
+        recent = self.entries[max(keep, len(self.sizes)) :]
+        self.recent_bytes -= sum(len(entry.command) for entry in recent)
+        del self.entries[keep:], self.sequences[keep:], self.sizes[keep:], self.checksums[keep:]
+
+
+def _may_evict(entries: Sequence[Entry], at: int) -> bool:
+    # Never evict the log's first entry, because it has no record on disk. Also keep the second
+    # entry of each term, because its checksum is needed to detect diverged logs.
+    return at > 0 and entries[at - 1].term == entries[max(at - 2, 0)].term
 
 
 def replay(records: Iterable[Record]) -> Replay:
@@ -284,7 +319,8 @@ def _digest(entries: Sequence[Entry], at: int, last_index: int) -> int:
 # never waits for the disk, and is told later which records are durable.
 #
 # Old, applied commands are evicted from memory, and are read from disk if a lagging follower needs
-# them. The index and term of every entry stay in memory.
+# them. Startup evicts old commands as it reads the log, and they are read again to be applied. The
+# index and term of every entry stay in memory.
 
 
 _RECENT_SHARE: Final = 16
@@ -319,19 +355,25 @@ class Journal:
         older_starts: Sequence[TermStart] = (),
         applied: Callable[[], int] = lambda: 0,
         on_add: Callable[[Entry], None] = lambda _: None,
+        is_needed: Callable[[memoryview], bool] = lambda _: False,
         distrust_stored_commit: bool = True,
     ) -> None:
-        state = replay(log.recovered)
+        """Read the log. `is_needed` selects old payloads that must stay in `entries`."""
         self._log = log
         self._flow = flow or Flow()
+        state = Replay()
+        for record in log.recovered:
+            state.feed(record)
+            state.evict(self._flow.recovered_bytes, is_needed)
         recent_bytes = self._flow.log_tail_bytes // _RECENT_SHARE
         self._distrust_stored_commit = distrust_stored_commit
         self.entries = state.entries or [Entry(NO_OP, FIRST_INDEX, 0)]
         """The log entries; an entry's command is empty if it was evicted from memory."""
         self._sequences = state.sequences or [0]
-        self._sizes = array("I")  # size of each old command, kept after its eviction from memory
-        self._checksums = array("I")  # checksum of each old command, kept after its eviction
-        self._recent = 0  # no command at or after this list position has been evicted
+        self._sizes = state.sizes  # size of each old command, kept after its eviction from memory
+        self._checksums = state.checksums  # checksum of each old command, kept after its eviction
+        self._recent = len(state.sizes)  # no command at or after this position has been evicted
+        self._read_ahead: dict[int, Entry] = {}  # entries about to be applied, by sequence number
         self._old_index = self.first_index + self._back_from(len(self.entries) - 1, recent_bytes)
         self._steps: deque[int] = deque()  # last log index of each batch of commands to evict
         self._step_bytes = recent_bytes // _STEPS
@@ -393,7 +435,8 @@ class Journal:
         truncated to fewer than two entries, because PySyncObj uses its length to decide whether to
         delete entries from the log.
 
-        An entry that was evicted from memory has an empty command; `with_commands` reloads it.
+        An entry that was evicted from memory has an empty command; `with_commands` reloads it. In a
+        closed slice, which PySyncObj may apply, it has an empty payload; `payload` reloads that.
         """
         if key.__class__ is int:  # fast path: PySyncObj reads each entry about a dozen times
             return self.entries[key]
@@ -402,16 +445,25 @@ class Journal:
         if key.stop is not None and key.stop < stop:
             stop = key.stop
         found = self.entries[key.start : stop]
+        if key.start < self._recent and key.stop is not None:
+            return self._with_stand_ins(found, key.start)
         if len(found) < 2:  # fast path: the size limit does not apply to a single entry
             return found
+        return self._limited(found, key.start, 2 if key.stop is None else 1)
+
+    def _limited(self, entries: Sequence[Entry], start: int, least: int) -> list[Entry]:
         taken: list[Entry] = []
-        size, least = 0, 2 if key.stop is None else 1
-        for at, entry in enumerate(found, key.start):
+        size = 0
+        for at, entry in enumerate(entries, start):
             size += len(entry.command) or self._sizes[at]
             if len(taken) >= least and size > self._flow.apply_bytes:
                 break
             taken.append(entry)
         return taken
+
+    def _with_stand_ins(self, entries: Sequence[Entry], start: int) -> list[Entry]:
+        taken = self._limited(entries, start, 1)
+        return [Entry(command or _NOT_LOADED, index, term) for command, index, term in taken]
 
     def __len__(self) -> int:
         return len(self.entries)
@@ -575,9 +627,7 @@ class Journal:
             command, index, term = entries[at]
             self._sizes.append(len(command))
             self._checksums.append(crc32(command))
-            # Never evict the log's first entry, because it has no record on disk. Also keep the
-            # second entry of each term, because its checksum is needed to detect diverged logs.
-            if at and entries[at - 1].term == entries[max(at - 2, 0)].term:
+            if _may_evict(entries, at):
                 entries[at] = Entry(b"", index, term)
         self._recent = len(self._sizes)
 
@@ -595,6 +645,18 @@ class Journal:
         evicted = tuple(self._sequences[at] for at in positions if not self.entries[at].command)
         found = reader.read(evicted, partial(self._read, evicted)) if evicted else {}
         return [found.get(self._sequences[at]) or self.entries[at] for at in positions]
+
+    def payload(self, index: int, reader: DiskReader[dict[int, Entry]] | None) -> bytes:
+        """Return the payload of the next entry to apply, which startup may have left on disk.
+
+        Raises StorageError or ReadPending. Without a `reader`, the call blocks.
+        """
+        at = index - self.entries[0].log_index
+        command, sequence = self.entries[at].command, self._sequences[at]
+        if not command and sequence not in self._read_ahead:
+            read = partial(self._read, [sequence])
+            self._read_ahead = read() if reader is None else reader.read(sequence, read)
+        return bytes(payload_of(command or self._read_ahead.pop(sequence).command))
 
     def _read(self, sequences: Sequence[int]) -> dict[int, Entry]:
         """Read the entries of these records, and some that follow (blocking, on any thread)."""

@@ -23,7 +23,8 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 from pysyncobj.version import VERSION
 
-from kvraft.consensus.log.journal import Journal, snapshot_notice, wrap
+from kvraft.consensus.log.disk_queue import DiskReader, ReadPending
+from kvraft.consensus.log.journal import Entry, Journal, snapshot_notice, wrap
 from kvraft.consensus.settings import Timing
 
 TESTED_VERSION: Final = "0.3.17"
@@ -166,9 +167,11 @@ class SyncObjNode:
         pause its apply loop, so its own applied index runs ahead.
         """
         self._held: deque[tuple[int, bytes] | None] = deque()
-        """The committed entries that PySyncObj has delivered since a pause, and that are not
-        applied yet. None marks the end of each tick's batch.
+        """The committed entries that PySyncObj has delivered since a pause, or since an entry that
+        is only on disk, and that are not applied yet. None marks the end of each tick's batch.
         """
+        self.reader: DiskReader[dict[int, Entry]] | None = None
+        """Reads the entries that startup has left on disk. During startup, reads block instead."""
         self._machine = self._build(name, self._deliver)
 
     def add(self, peer: str) -> None:
@@ -251,9 +254,10 @@ class SyncObjNode:
         self._held_at = self.applied + 1 if self._held else None
 
     def _deliver(self, payload: bytes) -> None:
-        if self._held_at is None:
+        if self._held_at is None and payload:
             self._on_entry(payload)
-        else:
+        else:  # an empty payload must first be read from disk
+            self._held_at = self.applied
             self._held.append((self._machine.raftLastApplied + 1, payload))
 
     def _deliver_held(self) -> None:
@@ -261,6 +265,11 @@ class SyncObjNode:
         while not self.is_paused and (entry := self._held.popleft()) is not None:
             index, payload = entry
             self._held_at = index - 1
+            try:
+                payload = payload or self._journal.payload(index, self.reader)
+            except ReadPending:
+                self._held.appendleft(entry)
+                return
             self._on_entry(payload)
             self._held_at += not self.is_paused
         if not self._held:
@@ -305,7 +314,7 @@ class SyncObjNode:
         self.tick()
         if now > self._send_until:
             self._sending = False
-        return self.behind
+        return self.behind and not (self.reader is not None and self.reader.is_waiting)
 
     # -- actions of this node
     def propose(self, payload: bytes) -> bytes:

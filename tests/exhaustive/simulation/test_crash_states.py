@@ -6,7 +6,6 @@ the same enumeration fail.
 
 import struct
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -127,15 +126,15 @@ def torn_record_accepted(monkeypatch):
 
 
 def recovered_records_not_made_durable(monkeypatch):
-    def cut_only(disk, path, found, data):
-        if found.end != len(data):
+    def cut_only(disk, path, found, size):
+        if found.end != size:
             disk.truncate(path, found.end)
 
     monkeypatch.setattr(recovery, "_settle", cut_only)
 
 
 def recovered_records_only_fsynced(monkeypatch):
-    def sync_only(disk, path, found, data):
+    def sync_only(disk, path, found, size):
         disk.truncate(path, found.end)
 
     monkeypatch.setattr(recovery, "_settle", sync_only)
@@ -146,17 +145,16 @@ def torn_tail_not_cut(monkeypatch):
     monkeypatch.setattr(
         recovery,
         "_settle",
-        lambda disk, path, found, data: honest(disk, path, found, data[: found.end]),
+        lambda disk, path, found, size: honest(disk, path, found, found.end),
     )
 
 
 def mark_at_the_end_not_made_durable(monkeypatch):
     honest = recovery._settle
 
-    def forgetful(disk, path, found, data):
-        starts = [(sequence, at) for sequence, at in found.starts if sequence <= found.sequence]
-        if any(sequence > found.durable for sequence, _ in starts):
-            honest(disk, path, replace(found, starts=starts), data)
+    def forgetful(disk, path, found, size):
+        if any(sequence <= found.sequence for sequence, _ in found.unproven):
+            honest(disk, path, found, size)
 
     monkeypatch.setattr(recovery, "_settle", forgetful)
 

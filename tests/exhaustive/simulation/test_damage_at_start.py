@@ -10,7 +10,7 @@ from kvraft.datadir.salvage import salvage
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.errors import StorageError
 from kvraft.storage.record import replace_file
-from kvraft.storage.segment import read_segment
+from kvraft.storage.segment import frames, salt_of
 from kvraft_chaos.simulation.disk import Loss, SimulatedDisk
 from kvraft_chaos.simulation.nemesis import CURRENT, SNAPSHOTS, WAL
 from kvraft_chaos.simulation.node import DATA, Settings
@@ -201,8 +201,7 @@ def records(world, name):
     disk_id = DataDirectory.open(disk.clone(), DATA, name, rejoin=False, new_disk_id=0).identity
     for file in disk.listdir(WAL):
         path = f"{WAL}/{file}"
-        segment = read_segment(memoryview(disk.read(path)), path, int(file[:-4]), disk_id.disk_id)
-        yield from ((path, offset) for _, offset in segment.starts)
+        yield from ((path, offset) for offset, _, _ in frames(disk, path, salt_of(disk_id.disk_id)))
 
 
 def offset_of(world, name, text):

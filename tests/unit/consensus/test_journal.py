@@ -385,6 +385,22 @@ def test_a_restart_forgets_old_commands_soon():
     assert [*again.whole(0, 999)] == entries
 
 
+def test_a_restart_loads_only_the_newest_and_the_needed_commands():
+    journal, entries = grown(300)
+    journal.deleteEntriesFrom(250)
+    journal.add(command("last"), 251, 8)
+
+    again = Journal(
+        Log(journal._log.found), Flow(recovered_bytes=100), is_needed=lambda it: it == b"c7"
+    )
+
+    second_of_term = range(41, 251, 40)
+    assert [it.log_index for it in again.entries if it.command] == [1, 3, 7, *second_of_term, 251]
+    assert [*again.whole(0, 250)] == entries[:250]
+    assert again.term_starts(250) == journal.term_starts(250)
+    assert all(again.holds(it.log_index, it.command) for it in entries[:250])
+
+
 def test_a_reset_log_begins_in_memory():
     journal, _ = grown(300)
     journal.reset(400, 9)

@@ -4,8 +4,8 @@ import pytest
 
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import DamagedLog
-from kvraft.storage.offsets import STEP_BYTES
 from kvraft.storage.record import Record
+from kvraft.storage.segment import STEP_BYTES
 from kvraft.storage.wal import WriteAheadLog
 
 SEGMENT_BYTES = 4 * STEP_BYTES

@@ -466,7 +466,7 @@ def new_segment_without_directory_fsync() -> Patch:
 def tail_believed_without_a_second_fsync() -> Patch:
     """Bug: recovery treats log data in the page cache as durable, without an fsync."""
 
-    def settle(_disk: Disk, _path: str, _segment: segment.Segment, _data: bytes) -> None:
+    def settle(_disk: Disk, _path: str, _segment: segment.Segment, _size: int) -> None:
         return
 
     return replaced(recovery, "_settle", settle)
