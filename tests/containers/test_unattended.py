@@ -70,7 +70,7 @@ class TestChart:
     def installed(tmp_path_factory):
         with namespace(0, tmp_path_factory.mktemp("chart")) as kube:
             with diagnosed(kube):
-                values = f"scaleGuard=false,tls.lifetimeSeconds={LIFETIME_S}"
+                values = f"tls.lifetimeSeconds={LIFETIME_S}"
                 kube.run(f"{first_block('Install').strip()} --set {values}")
                 kube.run(first_block("Applications"))
             yield kube
@@ -79,6 +79,7 @@ class TestChart:
     def kube(self, installed):
         with diagnosed(installed):
             yield installed
+        installed.run("kubectl delete pod writer --ignore-not-found")
 
     def test_certificates_renew_themselves_under_a_writer(self, kube, show):
         ca, pods = kube.get("secret kvraft-ca")["data"], uids(kube.pods())
@@ -86,7 +87,6 @@ class TestChart:
 
         write_for_ten_minutes(kube.start_writer(application, "shop/", "reconnect"), show)
 
-        kube.run("kubectl delete pod writer")
         assert (kube.get("secret kvraft-ca")["data"], uids(kube.pods())) == (ca, pods)
 
     def test_the_cluster_returns_after_its_certificates_have_expired(self, kube):
@@ -165,6 +165,7 @@ class TestCompose:
     def shop(self, started):
         yield started
         print(started.logs())  # noqa: T201 - pytest shows the logs if the test has failed
+        started.run(f"docker rm --force {started.name}-writer", check=False)
 
     def test_certificates_renew_themselves_under_a_writer(self, shop, show):
         read_ca = f"{ADMIN_CONTAINER} cat /etc/kvraft/ca/ca.crt"
@@ -172,7 +173,6 @@ class TestCompose:
 
         write_for_ten_minutes(shop.start_writer("reconnect"), show)
 
-        shop.run(f"docker rm --force {shop.name}-writer")
         assert shop.run(read_ca) == ca
 
     def test_the_cluster_returns_after_its_certificates_have_expired(self, shop):
