@@ -27,7 +27,6 @@ CA_DAYS: Final = 3_650
 CLOCK_SKEW: Final = timedelta(hours=1)
 """A certificate is backdated by this time for slow clocks, but by at most 5 % of its lifetime."""
 TLS_FILES: Final = ("ca.crt", "tls.key", "tls.crt")
-"""The certificate is written last, so an interrupted renewal is still due."""
 _NEW_KEY: Final = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - -out -"
 _SIGNING: Final = """
 [signing]
@@ -53,7 +52,7 @@ def provide(site: Site) -> None:
     """Create the missing CAs and certificates, and replace the certificates that are outdated."""
     with site.certificate_lock():
         for port in site.issued_ports:
-            if site.read(f"{port}-tls").get("tls.crt"):
+            if site.read(f"{port}-tls"):
                 continue
             if not site.read(f"{port}-ca"):
                 ca = _new_ca(port)
@@ -73,11 +72,13 @@ def renew_due(site: Site, *, compare_names: bool = False) -> None:
     renewed = []
     with site.certificate_lock():
         for port in site.issued_ports:
-            pem = site.read(f"{port}-tls").get("tls.crt", "")
+            secret = site.read(f"{port}-tls")
+            pem = secret.get("tls.crt", "")
             if not _is_issued_here(site, port, pem):
                 continue
             if _is_due(site, _parsed(pem)[0]) or (compare_names and _names_differ(site, pem)):
-                _issue(site, port)
+                kept = {file: secret[file] for file in secret.keys() - {"tls.key", "tls.crt"}}
+                site.write(f"{port}-tls", {**kept, **_new_certificate(site, port)})
                 renewed.append(port)
     if renewed:
         tell(f"renewed the nodes' certificates for these ports: {', '.join(renewed)}")
@@ -97,7 +98,7 @@ def expiry_warnings(site: Site) -> list[str]:
 
 
 def _is_issued_here(site: Site, port: str, pem: str) -> bool:
-    """Return whether `_issue` has made a certificate, rather than the user."""
+    """Return whether this module has issued a certificate, rather than the user."""
     cas = {each.subject for each in _parsed(site.read(f"{port}-ca").get("trusted.crt", ""))}
     name = f"kvraft-{port}".encode()
     return any(each.issuer in cas and each.subject.endswith(name) for each in _parsed(pem)[:1])
@@ -263,6 +264,15 @@ def _new_ca(port: str) -> str:
 
 
 def _issue(site: Site, port: str) -> None:
+    """Store a new certificate together with the trusted CAs."""
+    trusted = {"ca.crt": site.read(f"{port}-ca")["trusted.crt"]}
+    if port == "client":
+        site.write("ca", trusted)
+    site.write(f"{port}-tls", {**trusted, **_new_certificate(site, port)})
+
+
+def _new_certificate(site: Site, port: str) -> Secret:
+    """Return a key and its certificate. In this order, an interrupted renewal is still due."""
     ca = site.read(f"{port}-ca")
     usage = "serverAuth" if port == "client" else "serverAuth,clientAuth"
     lifetime = timedelta(seconds=site.certificate_lifetime_s)
@@ -275,10 +285,7 @@ def _issue(site: Site, port: str) -> None:
         f"-startdate {begin:%Y%m%d%H%M%SZ} -enddate {begin + lifetime:%Y%m%d%H%M%SZ}",
         {"settings": settings, "ca": ca["ca.pem"], "request": request, "issued": ""},
     )
-    if port == "client":
-        site.write("ca", {"ca.crt": ca["trusted.crt"]})
-    files = (ca["trusted.crt"], key, certificate)
-    site.write(f"{port}-tls", dict(zip(TLS_FILES, files, strict=True)))
+    return {"tls.key": key, "tls.crt": certificate}
 
 
 def _presented(host: str, port: int) -> bytes | None:

@@ -53,6 +53,8 @@ def changed_by(step, project):
 @pytest.mark.parametrize(("days", "is_due"), [(243, False), (244, True), (900, True), (-9, True)])
 def test_certificates_are_renewed_once_under_the_same_ca(issued, days, is_due):
     project = issued(days)
+    secret, added_by_user = project.read("client-tls"), trustme.CA().cert_pem.bytes().decode()
+    project.write("client-tls", {**secret, "ca.crt": secret["ca.crt"] + added_by_user, "crl": ""})
 
     assert changed_by(certificates.renew_due, project) == (RENEWED if is_due else set())
     assert not changed_by(Compose.before, project)
