@@ -126,9 +126,7 @@ def test_stored_outcomes_are_omitted_only_on_request(outcomes):
     assert (not amounts.outcome_bytes, not amounts.endings, amounts.keys) == (outcomes, outcomes, 3)
 
 
-@pytest.mark.parametrize(
-    "item", [{"leases": {1}}, {"tokens": {99}}, {"tokens": {BOB.credential}}]
-)
+@pytest.mark.parametrize("item", [{"leases": {1}}, {"tokens": {99}}, {"tokens": {BOB.credential}}])
 def test_an_unknown_item_is_refused(item):
     with pytest.raises(UnknownItemError):
         rescued(with_token(), **item)
