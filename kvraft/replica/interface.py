@@ -103,6 +103,9 @@ class Node(Protocol):
         """Return whether requests that need a quorum can be served now."""
         ...
 
+    def hung_disk(self) -> str:
+        """Return the description of this node's hung disk, or "" if the disk responds."""
+
     def cut_off_ms(self) -> int:
         """Return the time since this node last reached a quorum, including any downtime."""
         ...

@@ -238,8 +238,8 @@ class ReplicaLimits:
 
 
 LOG_TAIL_BYTES = 16 << 20
-"""Bytes of already snapshotted log to retain, so that a slow follower can catch up from the log. A
-restarted node holds this part of the log in memory until new entries arrive.
+"""Bytes of already snapshotted log to retain, so that a slow follower can catch up from the log.
+The index and term of each retained entry stay in memory.
 """
 LOG_TAIL_SHARE = 64
 """The log retained after a snapshot is limited to 1/64 of the memory limit, because small log
@@ -274,7 +274,10 @@ def snapshot_due_bytes(limits: ReplicaLimits, state_bytes: int, history_bytes: i
 
 
 def log_memory_bytes(limits: ReplicaLimits, state_bytes: int, history_bytes: int = 0) -> int:
-    """Estimate the log that follows the newest snapshot, which a node loads at startup."""
+    """Estimate the log that follows the newest snapshot, as a bound on the memory that it costs.
+
+    That memory holds the positions of the entries, and the old values that a snapshot retains.
+    """
     log = snapshot_due_bytes(limits, state_bytes, history_bytes)
     return log + log // 2  # the log keeps growing by about half while a snapshot is written
 

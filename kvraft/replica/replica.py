@@ -546,6 +546,9 @@ class Replica:
     def quorum_reachable(self) -> bool:
         return self.consensus.quorum_reachable()
 
+    def hung_disk(self) -> str:
+        return self._hung_disk
+
     def cut_off_ms(self) -> int:
         return max(round((self.now() - self._majority_at) * 1000), 0)
 

@@ -78,6 +78,8 @@ class TestReadsForALaggingFollower:
 
         assert world.leader() == "B"
         assert hung_operation(world["A"]) == "read"
+        world.lead("A")
+        world.until(lambda: world.leader() in ("B", "C"), limit=11.0)
 
 
 @pytest.mark.parametrize("world", [SNAPSHOTS], indirect=True)

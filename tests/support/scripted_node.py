@@ -205,6 +205,9 @@ class ScriptedNode:
     def quorum_reachable(self) -> bool:
         return self.reachable
 
+    def hung_disk(self) -> str:
+        return ""
+
     def cut_off_ms(self) -> int:
         return 0 if self.reachable else 9_000
 

@@ -108,7 +108,7 @@ class AccessController:
 
     def check_local(self, context: RequestContext, requirement: Requirement) -> None:
         """Like `check`, for a read of local state that no quorum has confirmed. Also raises
-        CallError if the node has had no quorum for so long that it may have missed a revocation.
+        CallError if the node may have missed a revocation, for lack of a quorum or a working disk.
         """
         self.check(context, requirement)
         node = self.node
@@ -119,12 +119,15 @@ class AccessController:
         ):
             return
         if node.cut_off_ms() >= STALE_RIGHTS_MS and not node.quorum_reachable():
-            text = (
-                f"{node.name} serves no data, because access control is on and the node has had no"
-                f" quorum for {STALE_RIGHTS_MS // 1000} s, so it may have missed a revocation"
-            )
-            advice = "use another node, or this node's recovery token"
-            raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, advice=advice)
+            cause = f"the node has had no quorum for {STALE_RIGHTS_MS // 1000} s"
+        elif node.leader == node.name or not (cause := node.hung_disk()):
+            return
+        text = (
+            f"{node.name} serves no data, because access control is on and {cause}, so it may have"
+            " missed a revocation"
+        )
+        advice = "use another node, or this node's recovery token"
+        raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, advice=advice)
 
     async def require(
         self,

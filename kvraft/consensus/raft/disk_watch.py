@@ -32,7 +32,7 @@ class DiskWatch:
         self._log = _Wait(timing.disk_stall_ms / 1000)
         self._call = _Wait(timing.disk_stall_ms / 1000)
         self._task = _Wait(timing.disk_task_stall_ms / 1000)
-        self._polled_at = shared.runtime.now()
+        self._polled_at = self._hand_over_at = shared.runtime.now()
         self._running_s = 0.0
         """A clock that skips pauses of the process, in which the disk's threads cannot run."""
         self._awaited = 0  # sequence number of the log record whose fsync is being timed
@@ -62,8 +62,11 @@ class DiskWatch:
         if not was_hung_s:
             shared.counters["disk_stalls"] += 1
             shared.runtime.event(str(next(self.problems())), warning=True)
-            if not shared.disk_stalled:
-                self._hand_over()
+        # A hung read stops replication, so try again if the transfer fails or the node is elected.
+        is_due = not was_hung_s or (call_s and now >= self._hand_over_at)
+        if is_due and shared.syncobj.is_leader and not shared.disk_stalled:
+            self._hand_over_at = now + shared.timing.disk_task_stall_ms / 1000
+            self._hand_over()
 
     def problems(self) -> Iterator[Problem]:
         if self.hung_s:

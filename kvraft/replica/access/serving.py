@@ -4,7 +4,7 @@
    replaying entries from before access control was switched on.
 2. After each start, etcd's API serves no local state until a read barrier has passed, because its
    clients take any response for the present.
-3. A node that has enforced access control does not fall back to an older mode after a crash.
+3. A node that has confirmed access control does not fall back to an older mode after a crash.
 
 The serving floor in the data directory makes 1 and 3 survive a restart. Reads that a read barrier
 has confirmed need no rule. Status, health and recovery do not count as data.

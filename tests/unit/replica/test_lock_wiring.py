@@ -13,6 +13,7 @@ from kvraft.core.format.commands import (
     encode_entry,
 )
 from kvraft.core.format.results import AcquireResult, LockRequestState
+from kvraft.problems import Code
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.streams.locks import Waiter
 from kvraft.replica.writes.forwarding import Forward, ForwardReply, decode, encode
@@ -132,6 +133,18 @@ def test_a_follower_without_a_leader_ends_its_streams(follower) -> None:
     follower.tick(0.2)
     assert isinstance(stream.ended, RequestFailure)
     assert (stream.ended.reason, stream.ended.outcome) == (Reason.NO_QUORUM, Outcome.UNKNOWN)
+
+
+def test_a_follower_with_a_hung_disk_ends_its_streams(follower) -> None:
+    stream = opened(follower, acquire(b"a"))
+    forward = decode(follower.consensus.sent[-1][1])
+    queued = Answer(AcquireResult(1, LockRequestState.QUEUED), 5, 6)
+    follower.replica.on_peer_message("n2", encode(ForwardReply(forward.request_id, queued)))
+    hung = Code.DISK_HUNG.of(node="n1", operation="log write", seconds=2)
+    follower.replica.problems = lambda: (hung,)
+    follower.replica.tell_peers(0)
+    follower.tick(3.1)
+    assert stream.ended.reason is Reason.NO_QUORUM
 
 
 def test_a_replica_has_waiters_while_a_lock_stream_is_open(follower) -> None:

@@ -520,6 +520,17 @@ async def test_a_node_without_a_quorum_stops_serving_data_after_three_seconds(fr
         assert set(await codes(closed, frontend, "reader", calls)) == {"OK"}
 
 
+@every_frontend
+async def test_a_follower_with_a_hung_disk_serves_no_local_data(frontend):
+    async with closed_node() as closed:
+        await closed.apply(Put(b"app/k", b"v"))
+        calls = [(KV + "Get", {**OWN, "consistency": "CONSISTENCY_SERIALIZABLE"})]
+        closed.node.leader = "another"
+        assert set(await codes(closed, frontend, "reader", calls)) == {"OK"}
+        closed.node.hung_disk = lambda: "the disk hangs"
+        assert set(await codes(closed, frontend, "reader", calls)) <= {"UNAVAILABLE", "NO_QUORUM"}
+
+
 # -- Request IDs
 
 
