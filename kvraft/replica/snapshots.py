@@ -397,6 +397,9 @@ SLICE_BYTES = 64 << 10
 This takes 0.5 ms for keys with 256-byte values, 3 ms for small events, and 10 ms for leases.
 """
 
+READ_BYTES = 256 << 10
+"""Snapshot bytes read at a time while loading. Opening the file costs more than reading a block."""
+
 ROOM_BYTES = 1 << 20
 """While loading a snapshot, a node checks its memory usage each time it has read this many bytes.
 With small keys, the decoded data takes five times as much memory as it does on disk.
@@ -410,7 +413,7 @@ class StateLoading:
         self._source = source
         self._make_room = make_room
         self._loader = StateLoader()
-        self._offset = 0
+        self._offset, self._ahead = 0, b""
         self._machine: StateMachine | None = None
 
     def step(self) -> bool:
@@ -418,7 +421,9 @@ class StateLoading:
         if self._machine is None:
             if self._offset % ROOM_BYTES == 0:
                 self._make_room()
-            if data := self._source.read(self._offset, SLICE_BYTES):
+            ahead = self._ahead or self._source.read(self._offset, READ_BYTES)
+            data, self._ahead = ahead[:SLICE_BYTES], ahead[SLICE_BYTES:]
+            if data:
                 self._loader.feed(data)
                 self._offset += len(data)
                 return False

@@ -22,6 +22,10 @@ from kvraft.storage.errors import DamagedSnapshot
 
 BLOCK_BYTES = 64 << 10
 """Size of a snapshot block: quick to verify and send, yet large relative to its header."""
+READ_BLOCKS = 6
+"""Blocks per read when a whole file is verified at once. Each read opens the file, and larger reads
+would cause page faults.
+"""
 META_BYTES = 64 << 10
 """Maximum size of the caller's metadata in the snapshot header."""
 INCOMPLETE = b"incomplete"
@@ -77,10 +81,10 @@ class SnapshotFile:
         skipped = offset - first * BLOCK_BYTES
         return b"".join(pieces)[skipped : skipped + end - offset]
 
-    def blocks(self) -> Iterator[bytes]:
-        """Yield the encoded state, one block at a time."""
-        for offset in range(0, self.state_bytes, BLOCK_BYTES):
-            yield self.read(offset, BLOCK_BYTES)
+    def blocks(self, count: int = 1) -> Iterator[bytes]:
+        """Yield the encoded state, `count` blocks at a time."""
+        for offset in range(0, self.state_bytes, count * BLOCK_BYTES):
+            yield self.read(offset, count * BLOCK_BYTES)
 
     def _block(self, raw: memoryview, start: int, number: int, at: int) -> memoryview:
         expected = min(BLOCK_BYTES, self.state_bytes - number * BLOCK_BYTES)
@@ -157,15 +161,15 @@ class SnapshotEncoder:
 
 def verify_backup(disk: Reader, path: str) -> SnapshotFile:
     """Verify a whole snapshot or backup file. Raises DamagedSnapshot with the bad offset."""
-    return deque(verifying(disk, path), maxlen=1)[0]
+    return deque(verifying(disk, path, READ_BLOCKS), maxlen=1)[0]
 
 
-def verifying(disk: Reader, path: str) -> Iterator[SnapshotFile]:
-    """Verify a file incrementally, yielding after the header and footer and after each block."""
+def verifying(disk: Reader, path: str, step_blocks: int = 1) -> Iterator[SnapshotFile]:
+    """Verify a file incrementally, yielding after the header and footer and after each step."""
     found = _described(disk, path)
     yield found
     digest = _hash_of(found.index, found.term, found.meta)
-    for block in found.blocks():
+    for block in found.blocks(step_blocks):
         digest.update(block)
         yield found
     if digest.digest() != found.digest:

@@ -12,6 +12,7 @@ import pytest_asyncio
 from http_node import serving
 from scripted_node import BytesBackup, ScriptedNode
 
+from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import StatusCode
 from kvraft.api.etcd import cluster, maintenance
 from kvraft.api.etcd.cluster import MemberDirectory, Urls
@@ -241,3 +242,11 @@ async def test_only_the_leader_moves_leadership_and_only_to_a_voter(http):
         assert (await move(targetID=target))["message"] == "etcdserver: bad leader transferee"
     assert (await move(targetID=known["n3"]), http.node.leader) == ({}, "n3")
     assert (await move(targetID=known["n1"]))["message"] == "etcdserver: not leader"
+
+
+async def test_defragment_succeeds_while_a_long_snapshot_continues(http, monkeypatch):
+    monkeypatch.setattr(RequestContext, "deadline", lambda *_: http.node.now() + 0.01)
+    deadlines = []
+    http.node.take_snapshot = lambda deadline, _done: deadlines.append(deadline)
+    assert await call(http, "maintenance/defragment") == {}
+    assert deadlines[0] > http.node.now() + 60
