@@ -215,6 +215,14 @@ groups:
           description: "Writes wait for fsync. Move other workloads off the disk, or give the node a faster disk."
           manual: 'docs/nodes.md, section "Memory and disk"'
 
+      - alert: KvraftDiskHung
+        expr: kvraft_disk_hung_seconds > 10
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has not responded for {{ $value | humanizeDuration }}."
+          description: "Check the disk or its volume. Writes stop while the disks of a majority hang."
+          manual: 'docs/recovery.md, section "Hung disks"'
+
       - alert: KvraftDiskDamaged
         expr: increase(kvraft_damaged_files_total[1h]) > 0
         labels: {severity: warning}

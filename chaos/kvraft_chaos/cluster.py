@@ -142,7 +142,7 @@ class LocalDisk:
 
     If the data directory is a separate file system, the full-disk fault really fills it. Otherwise
     the fault limits the process's file size, so that writes fail with EFBIG, which a node treats as
-    a full disk. In both cases the node then exits.
+    a full disk. The node exits if a write of its log fails.
     """
 
     def __init__(self, cluster: "ChaosCluster", name: str) -> None:

@@ -14,6 +14,7 @@ from kvraft_chaos.run.request import known
 from kvraft_chaos.simulation import (
     access_frontend,
     damage,
+    disk_faults,
     failure_file,
     members,
     report,
@@ -22,6 +23,7 @@ from kvraft_chaos.simulation import (
 from kvraft_chaos.simulation.access_clients import ACCESS
 from kvraft_chaos.simulation.campaign import Run
 from kvraft_chaos.simulation.damage import DAMAGE
+from kvraft_chaos.simulation.disk_faults import DISKS
 from kvraft_chaos.simulation.distance import DISTANCE
 from kvraft_chaos.simulation.etcd import workload as etcd
 from kvraft_chaos.simulation.members import MEMBERS
@@ -32,7 +34,8 @@ from kvraft_chaos.simulation.runs import found_by_schedule, run_seeds, try_mutan
 from kvraft_chaos.simulation.strangers import STRANGERS
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
-WORKLOAD_NAMES = (*WORKLOADS, ACCESS, etcd.ETCD, OPERATORS, DAMAGE, DISTANCE, MEMBERS, STRANGERS)
+WITH_OWN_FAULTS = (ACCESS, OPERATORS, DAMAGE, DISKS, DISTANCE, MEMBERS, STRANGERS)
+WORKLOAD_NAMES = (*WORKLOADS, etcd.ETCD, *WITH_OWN_FAULTS)
 SEEDS = range(1, 21)
 MUTANT_SEEDS = range(1, 6)
 """Default seeds for `--mutants`, which tests deliberately injected bugs. A few seeds suffice,
@@ -44,6 +47,7 @@ TRACE_LINES = 40
 COUNTED = {
     ACCESS: access_frontend.COUNTED,
     DAMAGE: damage.COUNTED,
+    DISKS: disk_faults.COUNTED,
     etcd.ETCD: etcd.COUNTED,
     MEMBERS: members.COUNTED,
     STRANGERS: strangers.COUNTED,
@@ -113,8 +117,7 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
             "--plan cannot be combined with --mutants, --replay, --workload, --upgrade-from, "
             "--liveness or --keep"
         )
-    has_own_faults = options.workload in (ACCESS, OPERATORS, DAMAGE, DISTANCE, MEMBERS, STRANGERS)
-    if has_own_faults and (options.liveness or options.upgrade_from):
+    if options.workload in WITH_OWN_FAULTS and (options.liveness or options.upgrade_from):
         parser.error(
             f"--workload {options.workload} cannot be combined with --liveness or --upgrade-from, "
             "because it injects its own faults"
@@ -156,6 +159,7 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
         f"{ACCESS} (users whose rights keep changing), "
         f"{etcd.ETCD} (clients of etcd's API, with a rolling upgrade in every third seed), "
         f"{OPERATORS} (operator mistakes), {DAMAGE} (file corruption on running nodes), "
+        f"{DISKS} (small, full and hung disks), "
         f"{DISTANCE} (long and uneven delays between the nodes), "
         f"{MEMBERS} (membership changes) or {STRANGERS} (reads without a credential from a closed "
         "cluster); the default is a random mix of client operations",

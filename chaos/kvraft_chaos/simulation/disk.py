@@ -656,9 +656,14 @@ class SimulatedWriter:
             self._run_calls()
         return call
 
-    def _run_calls(self) -> None:
+    def _waits_for_thaw(self, operation: Callable[[], None]) -> bool:
+        """If the disk is frozen, schedule another attempt of `operation`, and return True."""
         if self._speed.is_frozen:
-            self._after(0.01, self._run_calls)
+            self._after(0.01, operation)
+        return self._speed.is_frozen
+
+    def _run_calls(self) -> None:
+        if self._waits_for_thaw(self._run_calls):
             return
         while self._calls:
             self._calls.popleft().run()
@@ -674,6 +679,8 @@ class SimulatedWriter:
             _half_done(disk, self._chance, self._tasks[0][0])
 
     def _write(self) -> None:
+        if self._waits_for_thaw(self._write):
+            return
         batch = self._batch
         assert batch is not None
         try:
@@ -688,6 +695,8 @@ class SimulatedWriter:
         self._on_durable(durable)
 
     def _run_task(self) -> None:
+        if self._waits_for_thaw(self._run_task):
+            return
         fn, done = self._tasks[0]
         try:
             result = fn()

@@ -354,7 +354,7 @@ class Process:
         self.engine.on_durable(sequence)
 
     def _disk_error(self, error: StorageError) -> None:
-        self.disk_failed = True
+        self.disk_failed, self._node.disk_error = True, error
         self.fatal(str(error))
 
     def send(self, peer: str, message: bytes, *, bulk: bool) -> bool:
@@ -574,6 +574,8 @@ class SimulatedNode:
         self.asked: set[int] = set()
         """IDs of all read index requests that this node has sent to leaders, across restarts."""
         self.own_restarts = 0
+        self.disk_error: StorageError | None = None
+        """The error of the last failed log write or background task."""
         self.refusal: str | None = None
         """Why the last start failed, or why the last process stopped itself."""
         # The node's metadata, as read from disk when the node last refused to start or stopped

@@ -14,6 +14,7 @@ from kvraft_chaos.simulation.access_clients import ACCESS, AccessCampaign
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.campaign import Campaign, Run
 from kvraft_chaos.simulation.damage import DAMAGE, DamageCampaign
+from kvraft_chaos.simulation.disk_faults import DISKS, DiskCampaign
 from kvraft_chaos.simulation.distance import DISTANCE, DistanceCampaign
 from kvraft_chaos.simulation.etcd.workload import ETCD
 from kvraft_chaos.simulation.liveness import LivenessCampaign
@@ -35,6 +36,7 @@ CHUNK = 4
 _CAMPAIGNS: dict[str, Callable[[int, int, Switches, list[Fault] | None], Campaign]] = {
     ACCESS: AccessCampaign,
     DAMAGE: DamageCampaign,
+    DISKS: DiskCampaign,
     DISTANCE: DistanceCampaign,
 }
 

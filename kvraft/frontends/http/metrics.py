@@ -521,6 +521,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             GAUGE,
             "Age of the disk call that has exceeded the stall timeout, or 0 if there is none.",
             lambda seen: seen.counter("disk_hung_ms") / 1000,
+            alerts=True,
         ),
         Metric(
             "damaged_files_total",

@@ -211,6 +211,7 @@ CASES: dict[str, tuple[dict[str, str], str, str]] = {
         "20m",
         "22m",
     ),
+    "KvraftDiskHung": ({'kvraft_disk_hung_seconds{job="kv",instance="a"}': "0 3 63"}, "1m", "2m"),
     "KvraftDiskLow": (
         gauge("disk_free_bytes", 3 << 30) | gauge("disk_recommended_bytes", 4 << 30),
         "4m",
