@@ -17,7 +17,7 @@ from tests.harness.cluster import Cluster, Node
 from tests.harness.waiting import until
 from tests.support.node_memory import allowed, peak
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800)]
 
 logger = logging.getLogger(__name__)
 
