@@ -89,6 +89,8 @@ class AuthService:
         return await self._calls.view(context, lambda state: state.access, requirement=requirement)
 
     async def _apply(self, context: RequestContext, command: AccessCommand, response: Any) -> Any:
+        if context.timeout is None:  # the wait for a leader may have used up the default deadline
+            context = self._calls.step_of(context)
         result_of(await self._calls.submit(context, command), AccessResult)
         return self._with_header(response)
 

@@ -80,6 +80,8 @@ def etcd_methods(
         *paths: str,
         **more: Any,
     ) -> MethodSpec:
+        by_kind = {WRITE: translate_write, STREAM: translate_stream}
+        more.setdefault("translate", by_kind.get(kind, translate))
         return MethodSpec(
             method,
             function,
@@ -88,10 +90,15 @@ def etcd_methods(
             sizes=sizes,
             http_paths=tuple(prefix + path for prefix in HTTP_PREFIXES for path in paths),
             metadata_keys=(HAS_LEADER_KEY, FENCE_KEY),
-            translate={WRITE: translate_write, STREAM: translate_stream}.get(kind, translate),
             is_etcd=True,
             **more,
         )
+
+    def change(method: MethodDescriptor, function: Callable[..., Any], path: str) -> MethodSpec:
+        """Return the row of an account change, which clients may resend like a put, because its
+        only write is its last step. etcdctl sets no deadline, and so relies on resending.
+        """
+        return row(method, function, TASK, ADMIN, path, translate=translate_write)
 
     kv, watch, lease = descriptors(kv_pb2), descriptors(watch_pb2), descriptors(lease_pb2)
     lock, election, auth = descriptors(lock_pb2), descriptors(election_pb2), descriptors(auth_pb2)
@@ -138,26 +145,23 @@ def etcd_methods(
         row(admin["MoveLeader"], maintenance.MoveLeader, TASK, OPERATE,
             "maintenance/transfer-leadership"),
         row(admin["Downgrade"], maintenance.Downgrade, TASK, OPERATE, "maintenance/downgrade"),
-        row(auth["AuthEnable"], access.AuthEnable, TASK, ADMIN, "auth/enable"),
-        row(auth["AuthDisable"], access.AuthDisable, TASK, ADMIN, "auth/disable"),
+        change(auth["AuthEnable"], access.AuthEnable, "auth/enable"),
+        change(auth["AuthDisable"], access.AuthDisable, "auth/disable"),
         row(auth["AuthStatus"], access.AuthStatus, TASK, PUBLIC, "auth/status"),
         row(auth["Authenticate"], access.Authenticate, TASK, PUBLIC, "auth/authenticate"),
-        row(auth["UserAdd"], access.UserAdd, TASK, ADMIN, "auth/user/add"),
+        change(auth["UserAdd"], access.UserAdd, "auth/user/add"),
         row(auth["UserGet"], access.UserGet, TASK, PER_REQUEST, "auth/user/get"),
         row(auth["UserList"], access.UserList, TASK, ADMIN, "auth/user/list"),
-        row(auth["UserDelete"], access.UserDelete, TASK, ADMIN, "auth/user/delete"),
-        row(auth["UserChangePassword"], access.UserChangePassword, TASK, ADMIN,
-            "auth/user/changepw"),
-        row(auth["UserGrantRole"], access.UserGrantRole, TASK, ADMIN, "auth/user/grant"),
-        row(auth["UserRevokeRole"], access.UserRevokeRole, TASK, ADMIN, "auth/user/revoke"),
-        row(auth["RoleAdd"], access.RoleAdd, TASK, ADMIN, "auth/role/add"),
+        change(auth["UserDelete"], access.UserDelete, "auth/user/delete"),
+        change(auth["UserChangePassword"], access.UserChangePassword, "auth/user/changepw"),
+        change(auth["UserGrantRole"], access.UserGrantRole, "auth/user/grant"),
+        change(auth["UserRevokeRole"], access.UserRevokeRole, "auth/user/revoke"),
+        change(auth["RoleAdd"], access.RoleAdd, "auth/role/add"),
         row(auth["RoleGet"], access.RoleGet, TASK, PER_REQUEST, "auth/role/get"),
         row(auth["RoleList"], access.RoleList, TASK, ADMIN, "auth/role/list"),
-        row(auth["RoleDelete"], access.RoleDelete, TASK, ADMIN, "auth/role/delete"),
-        row(auth["RoleGrantPermission"], access.RoleGrantPermission, TASK, ADMIN,
-            "auth/role/grant"),
-        row(auth["RoleRevokePermission"], access.RoleRevokePermission, TASK, ADMIN,
-            "auth/role/revoke"),
+        change(auth["RoleDelete"], access.RoleDelete, "auth/role/delete"),
+        change(auth["RoleGrantPermission"], access.RoleGrantPermission, "auth/role/grant"),
+        change(auth["RoleRevokePermission"], access.RoleRevokePermission, "auth/role/revoke"),
         row(moving["ImportKeys"], migration.import_keys, WRITE, PER_REQUEST, takes_fences=True),
         row(moving["RenewLeases"], migration.renew_leases, WRITE, PER_REQUEST),
     ]  # fmt: skip

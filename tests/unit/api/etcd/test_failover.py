@@ -82,6 +82,8 @@ async def test_without_a_leader_each_kind_of_call_fails_in_its_own_words(etcd):
     etcd.node.is_leaderless = lambda: False
     set_quorum(etcd, is_reachable=False)
     assert await unavailable(kv.Put(PUT)) == "there is no connection available"
+    add = auth_pb2_grpc.AuthStub(etcd.channel).RoleAdd(auth_pb2.AuthRoleAddRequest(name="shop"))
+    assert await unavailable(add) == "there is no connection available"
     assert await unavailable(kv.Range(RANGE)) == "etcdserver: no leader"
     assert await unavailable(keep_alive(etcd)) == "etcdserver: server stopped"
     assert await unavailable(keep_alive(etcd, metadata=HAS_LEADER)) == "etcdserver: no leader"

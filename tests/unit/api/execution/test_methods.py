@@ -36,7 +36,12 @@ async def test_no_two_methods_share_an_http_path(methods):
 async def test_only_a_single_etcd_write_is_sent_to_another_node_when_there_is_no_quorum(methods):
     error = CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "")
     resent = {it.descriptor.name for it in methods.values() if it.translate(error) == NO_CONNECTION}
-    assert resent == {
+    accounts = {
+        *("AuthEnable", "AuthDisable", "UserAdd", "UserDelete", "UserChangePassword"),
+        *("UserGrantRole", "UserRevokeRole", "RoleAdd", "RoleDelete"),
+        *("RoleGrantPermission", "RoleRevokePermission"),
+    }
+    assert resent == accounts | {
         "Put",
         "DeleteRange",
         "Txn",
