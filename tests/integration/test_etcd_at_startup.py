@@ -6,12 +6,13 @@ import grpc.aio
 import pytest
 from method_samples import sample
 
-from kvraft.api.access.controller import CATCH_UP_S
+from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.services import Services
 from kvraft.node.in_memory import MemoryNode
 
 pytestmark = pytest.mark.asyncio
+ABOVE_DEFAULT_S = ServiceLimits().deadline_ms / 1000 + 1
 STATUS = "/etcdserverpb.Maintenance/Status"
 OBSERVE = "/v3electionpb.Election/Observe"
 
@@ -50,7 +51,7 @@ async def test_every_method_but_status_waits_for_the_first_leader(machines):
             return asyncio.create_task(call)
 
         calls = {path: start(path) for path in requests}
-        assert await start("/etcdserverpb.KV/Put", timeout=CATCH_UP_S + 2) != "OK"
+        assert await start("/etcdserverpb.KV/Put", timeout=ABOVE_DEFAULT_S) != "OK"
         impatient = start("/etcdserverpb.Auth/RoleList", metadata=[("hasleader", "true")])
         assert (await impatient, await calls[STATUS]) == ("UNAVAILABLE", "OK")
         assert {path for path, call in calls.items() if call.done()} == {STATUS}

@@ -13,6 +13,7 @@ from kvraft.api.common.context import FENCE_KEY, RequestContext
 from kvraft.api.common.errors import CallError, invalid, require, status_error
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions, fences_in
+from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.etcd.errors import NO_LEADER
 from kvraft.api.execution.gateway import Gateway, GetState, Handler, future_of
 from kvraft.core.checks.validation import fences_refusal, shown
@@ -92,6 +93,10 @@ class EtcdGateway(Gateway):
         async def handle(request: Any, context: RequestContext, *send: Any) -> Any:
             self._admit(context)
             try:
+                # A step of a lock or of a keepalive stream waits only briefly. Before the cluster
+                # exists, wait until the call's own deadline, but still answer `Status`.
+                if not self.cluster_id and context.requirement is not ANY_USER:
+                    await self.until_serving(context)
                 return await handler(request, context, *send)
             except CallError as error:
                 is_certain = error.outcome is Outcome.NOT_APPLIED
