@@ -73,6 +73,7 @@ from kvraft.replica.access.token_warnings import Expiries
 from kvraft.replica.backup_views import BackupView, BackupViews
 from kvraft.replica.cluster.cluster_name import ClusterNameProposer
 from kvraft.replica.cluster.defaults import DefaultsProposer
+from kvraft.replica.cluster.disk_space import DiskSpace, Level
 from kvraft.replica.cluster.growth import growth_warnings, unsafe_growth
 from kvraft.replica.cluster.leadership import (
     ClusterClock,
@@ -84,7 +85,6 @@ from kvraft.replica.cluster.learners import Learners, not_about
 from kvraft.replica.cluster.reconfiguration import BUSY, Reconfiguration
 from kvraft.replica.cluster.reports import Reports
 from kvraft.replica.cluster.upgrades import Upgrades, too_early, waits_for
-from kvraft.replica.disk_space import DiskSpace, Level
 from kvraft.replica.interface import NodeStatus, StateHash
 from kvraft.replica.large_commands import LargeCommands
 from kvraft.replica.leader_state import LeaderState

@@ -17,7 +17,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import Refused
 from kvraft.core.machine import StateMachine
-from kvraft.replica.disk_space import DiskSpace, Level
+from kvraft.replica.cluster.disk_space import DiskSpace, Level
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Done, RequestFailure
 from kvraft.replica.writes.forwarding import HasRoom, encode

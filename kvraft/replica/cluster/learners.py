@@ -8,9 +8,9 @@ from typing import Final
 
 from kvraft.consensus.interface import Consensus, ConsensusStatus
 from kvraft.problems import Code, Problem
+from kvraft.replica.cluster.disk_space import DiskSpace
 from kvraft.replica.cluster.leadership import LeadershipTransfer
 from kvraft.replica.cluster.reports import Reports, reports_disk
-from kvraft.replica.disk_space import DiskSpace
 
 NOT_THERE: Final = "the node has not answered yet"
 ADVICE: Final = {
@@ -80,9 +80,9 @@ class Learners:
         if report is None or (free := report.free_disk_bytes) is None:
             return None
         # Only the learner knows the size of its files, but older releases ignore the store's size.
-        own = [int(it.fields["needed_mib"]) for it in report.problems if it.code is Code.DISK_LOW]
-        if own or free < self._disk.snapshot_room_bytes:
-            return self._needs_disk(f"has {free >> 20} MiB", max(own, default=0))
+        told = [int(it.fields["needed_mib"]) for it in report.problems if it.code is Code.DISK_LOW]
+        if told or free < self._disk.snapshot_room_bytes:
+            return self._needs_disk(f"has {free >> 20} MiB", max(told, default=0))
         return None
 
     def _cause(self, name: str, status: ConsensusStatus) -> Problem | None:

@@ -1,6 +1,7 @@
 """Rejects commands when the store is full, or when disk space or memory is low."""
 
 from collections.abc import Mapping
+from typing import Protocol
 
 from kvraft.core.format.commands import (
     Acquire,
@@ -15,7 +16,6 @@ from kvraft.core.format.versions import LONG_HISTORY_SINCE
 from kvraft.core.machine import StateMachine
 from kvraft.core.tables.history import EVENT_BYTES
 from kvraft.problems import Code, Problem
-from kvraft.replica.disk_space import DiskSpace
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes, log_tail_bytes
 from kvraft.replica.outcomes import RequestFailure, denied_by
 from kvraft.replica.writes.traits import may_pass, takes_space
@@ -33,10 +33,17 @@ itself.
 """
 
 
+class DiskVerdict(Protocol):
+    """What the members' disks allow. `DiskSpace` documents the attributes."""
+
+    stops_growth: Problem | None
+    stops_log: Problem | None
+
+
 class SpaceGuard:
     """Rejects commands if the store is full, a member lacks memory, or disk space is low."""
 
-    def __init__(self, requests: RequestLimits, limits: ReplicaLimits, disk: DiskSpace) -> None:
+    def __init__(self, requests: RequestLimits, limits: ReplicaLimits, disk: DiskVerdict) -> None:
         self._disk = disk
         self._retry_ms = limits.retry_ms
         self.state_limit = requests.state_bytes
