@@ -7,7 +7,7 @@ import pytest
 from command_line import kvraft
 from migration_stores import PATIENT, ranks, visible
 
-from kvraft.cli.data.migration import batching, copying, revision_map, to_etcd
+from kvraft.cli.data.migration import batching, copying, leases, revision_map, to_etcd
 from kvraft.cli.data.migration.connection import Connection
 from kvraft.etcd import kv_pb2
 
@@ -201,3 +201,16 @@ def test_an_old_key_gets_its_short_lease_in_the_final_export(export, source, tar
 
     assert [it.lease for it in target.entries()] == [it.lease for it in source.entries()]
     assert ranks(target.entries(), "create_revision") == ranks(source.entries(), "create_revision")
+
+
+@pytest.mark.parametrize(("ample_s", "renewals"), [(30, [7]), (501, [7, 7])])
+def test_an_export_renews_early_only_if_little_time_is_left(export, monkeypatch, ample_s, renewals):
+    export("--keep-journal")
+    renewed, keep_alive = [], Connection.keep_alive
+    monkeypatch.setattr(leases, "SAMPLED_LEASES", 1)
+    monkeypatch.setattr(leases, "AMPLE_S", ample_s)
+    monkeypatch.setattr(
+        Connection, "keep_alive", lambda it, ids: renewed.extend(ids) or keep_alive(it, ids)
+    )
+
+    assert (export().exit_code, renewed) == (0, renewals)

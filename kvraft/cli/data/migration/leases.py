@@ -2,6 +2,7 @@
 
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from typing import Self
@@ -22,6 +23,10 @@ from kvraft_client.values import LeaseSummary
 
 POLL_S = 0.1
 SHORT_TTL_S = 600
+"""A lease with a lower TTL is likely to expire in the target between two passes."""
+SAMPLED_LEASES = 100
+AMPLE_S = 30
+"""So many leases with one TTL are not renewed before a copy if they have so much time left."""
 RENEWALS_PER_TTL = 4
 
 
@@ -153,16 +158,36 @@ class LeaseKeeper:
         self._thread.join()
 
     def hold(self, ttls: Mapping[int, int]) -> None:
-        """Grant each lease, or renew it if an earlier run or attempt has granted it."""
+        """Grant each lease, or keep it alive if an earlier run or attempt has granted it."""
 
         def grant(lease_id: int) -> None:
             while not self._is_granted(lease_id, ttls[lease_id]):
                 pass  # the lease expired between the two calls
 
+        left_s = self._ample_times(ttls) if self._target.name == "etcd" else {}
         for lease_id, ttl_s in ttls.items():
             self._periods[lease_id] = ttl_s / RENEWALS_PER_TTL
-            self._due[lease_id] = time.monotonic() + self._periods[lease_id]
-        concurrently(grant, self._target.keep_alive(list(ttls)))
+            self._due[lease_id] = time.monotonic() + left_s.get(lease_id, ttl_s) / RENEWALS_PER_TTL
+        concurrently(grant, self._target.keep_alive([it for it in ttls if it not in left_s]))
+
+    def _ample_times(self, ttls: Mapping[int, int]) -> dict[int, int]:
+        """Return the remaining seconds of the leases whose first renewal can wait.
+
+        etcd needs a message for each renewal. The last pass has renewed all leases together, so one
+        lease stands for all with its TTL. If another expires sooner, `renew_all` reports that.
+        """
+        by_ttl: dict[int, list[int]] = defaultdict(list)
+        with suppress(Rejected):  # without the list, all leases are renewed
+            for lease_id in filter(ttls.__contains__, self._target.lease_ids()):
+                by_ttl[ttls[lease_id]].append(lease_id)
+        times: dict[int, int] = {}
+        for alike in by_ttl.values():
+            if (
+                len(alike) >= SAMPLED_LEASES
+                and (left_s := self._target.lease(alike[0]).TTL) >= AMPLE_S
+            ):
+                times |= dict.fromkeys(alike, left_s)
+        return times
 
     def renew_all(self) -> None:
         """Renew all leases, so that their holders have a full TTL to switch to the target.
