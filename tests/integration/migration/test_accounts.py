@@ -9,6 +9,7 @@ from kvraft.etcd.permission_pb2 import Permission
 
 
 def test_additional_rights_are_named_and_kept(run_as_root, target):
+    target.api.auth("RoleAdd", name="root")  # allows everything in etcd too
     target.add_role("other", b"other/")
     target.client.access.update_role("other", grant="operate")
     target.client.access.add_user("other", roles=["other", "admin"])

@@ -16,7 +16,7 @@ from kvraft.cli.data.migration.accounts import (
 from kvraft.cli.data.migration.comparison import Comparison
 from kvraft.cli.data.migration.connection import PERMISSION_DENIED, Rejected
 from kvraft.core.checks.access_validation import access_refusal
-from kvraft.core.format.access_commands import AddUser, Grant, SetRole, Verb
+from kvraft.core.format.access_commands import ROOT, AddUser, Grant, SetRole, Verb
 from kvraft.core.format.limits import ROLE_BYTES, ROLES, ROLES_PER_USER, USERS, RequestLimits
 from kvraft.core.tables.access import role_for_etcd
 
@@ -49,6 +49,7 @@ class ImportedAccounts:
             (name, grant)
             for role in kv.access.roles()
             if not role.built_in
+            and role.name != ROOT
             and Fact(Part.ROLE, name := role_for_etcd(role.name)) in plan.expected
             for grant in role.grants
             if grant.verb not in ("read", "write")
