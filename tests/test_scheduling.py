@@ -13,7 +13,6 @@ ALLOWED = {
     ("api/execution/strangers.py", "call_soon"),
     ("net/tls_transport.py", "call_soon"),
     # These wait for files or name resolution.
-    ("api/native/backups.py", "run_in_executor"),
     ("net/cert_reload.py", "to_thread"),
     ("node/address_monitor.py", "to_thread"),
     ("node/config_monitor.py", "to_thread"),
