@@ -100,6 +100,17 @@ from kvraft.replica.outcomes import (
     denied_by,
     expire,
 )
+from kvraft.replica.peer_messages import (
+    Enforcing,
+    Forward,
+    ForwardReply,
+    HashReport,
+    HasRoom,
+    Report,
+    StillHashing,
+    WritingSnapshot,
+    decode,
+)
 from kvraft.replica.snapshots import Hashes, Snapshotter, StateLoading
 from kvraft.replica.stats.contention import Contention
 from kvraft.replica.stats.timings import Timings
@@ -115,18 +126,7 @@ from kvraft.replica.writes.batcher import (
 )
 from kvraft.replica.writes.catch_up import Throttle, log_room
 from kvraft.replica.writes.commit_delay import CommitDelay
-from kvraft.replica.writes.forwarding import (
-    Enforcing,
-    Forward,
-    Forwarder,
-    ForwardReply,
-    HashReport,
-    HasRoom,
-    Report,
-    StillHashing,
-    WritingSnapshot,
-    decode,
-)
+from kvraft.replica.writes.forwarding import Forwarder
 from kvraft.replica.writes.keepalives import KeepAlives
 from kvraft.replica.writes.retries import Retries
 from kvraft.replica.writes.space import SpaceGuard, contents_bytes

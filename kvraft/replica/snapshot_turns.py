@@ -10,7 +10,7 @@ from typing import Final
 
 from kvraft.consensus.interface import Consensus
 from kvraft.replica.limits import SNAPSHOT_DELAY_SHARE, ReplicaLimits
-from kvraft.replica.writes.forwarding import WritingSnapshot, encode
+from kvraft.replica.peer_messages import WritingSnapshot, encode
 
 SINCE_VERSION: Final = 7
 """The first version whose nodes can decode `WritingSnapshot`."""

@@ -12,9 +12,9 @@ from kvraft.core.snapshot import StateLoader
 from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits, snapshot_due_bytes
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, RequestFailure
+from kvraft.replica.peer_messages import HashReport, StillHashing, encode
 from kvraft.replica.snapshot_room import NO_ROOM, SnapshotRoom
 from kvraft.replica.snapshot_turns import SnapshotTurns
-from kvraft.replica.writes.forwarding import HashReport, StillHashing, encode
 
 # -- Taking snapshots
 #

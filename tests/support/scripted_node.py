@@ -18,11 +18,11 @@ from kvraft.replica.cluster.reports import PeerReport
 from kvraft.replica.interface import NodeStatus, StateHash
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
+from kvraft.replica.peer_messages import Report
 from kvraft.replica.stats.contention import Contention
 from kvraft.replica.stats.timings import Timings
 from kvraft.replica.streams.locks import LockHub
 from kvraft.replica.streams.watches import WatchHub
-from kvraft.replica.writes.forwarding import Report
 from kvraft.replica.writes.retries import Retries
 from kvraft.storage.snapshot_file import BLOCK_BYTES, SnapshotEncoder
 

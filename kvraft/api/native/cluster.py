@@ -58,9 +58,9 @@ from kvraft.core.format.versions import known_version
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Problem
 from kvraft.replica.interface import Node, NodeStatus, StateHash
+from kvraft.replica.peer_messages import Report
 from kvraft.replica.stats.contention import BOUNDS_MS, Contention, LockRow
 from kvraft.replica.stats.contention import Histogram as Counted
-from kvraft.replica.writes.forwarding import Report
 from kvraft.v1 import cluster_pb2, kv_pb2
 
 # -- Invariants and guards

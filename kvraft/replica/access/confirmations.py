@@ -8,7 +8,7 @@ from typing import Final
 from kvraft.consensus.interface import Consensus, Hello
 from kvraft.core.format.access_commands import Mode
 from kvraft.core.machine import StateMachine
-from kvraft.replica.writes.forwarding import Enforcing, encode
+from kvraft.replica.peer_messages import Enforcing, encode
 
 SINCE_VERSION: Final = 6
 """The first version whose nodes tell their peers that they enforce access control."""

@@ -20,7 +20,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.replica.cluster.disk_space import DiskSpace, Level
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Done, RequestFailure
-from kvraft.replica.writes.forwarding import HasRoom, encode
+from kvraft.replica.peer_messages import HasRoom, encode
 
 # -- Cluster time
 #

@@ -7,8 +7,8 @@ from typing import NamedTuple
 from kvraft.consensus.interface import Consensus, Hello
 from kvraft.core.format.limits import RequestLimits
 from kvraft.problems import Problem
+from kvraft.replica.peer_messages import Report, encode
 from kvraft.replica.stats.activity import ClusterActivity
-from kvraft.replica.writes.forwarding import Report, encode
 
 SINCE_VERSION = 4
 """The first cluster version in which nodes exchange status reports."""

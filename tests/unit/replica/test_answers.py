@@ -5,7 +5,7 @@ import pytest
 from kvraft.core.format.commands import Delete, Get, Put, RenewLeases, Txn
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.writes.forwarding import Forward, decode, encode
+from kvraft.replica.peer_messages import Forward, decode, encode
 
 LARGE = Txn(None, (Get(b"k"),))
 

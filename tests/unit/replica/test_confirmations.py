@@ -25,8 +25,8 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.access.credentials import Credential, Permit
+from kvraft.replica.peer_messages import Enforcing, decode, encode
 from kvraft.replica.streams.watches import Kind, WatchSpec
-from kvraft.replica.writes.forwarding import Enforcing, decode, encode
 
 
 def apply(rig, *commands):

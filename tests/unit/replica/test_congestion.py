@@ -25,8 +25,8 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.results import Refused
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.peer_messages import Forward, ForwardReply, decode, encode
 from kvraft.replica.writes.batcher import Congestion
-from kvraft.replica.writes.forwarding import Forward, ForwardReply, decode, encode
 
 LIMITS = ReplicaLimits(batch_commands=64, queue_burst=512, command_ms=0.8)
 """A quarter of everything: it takes a quarter of the time."""

@@ -22,7 +22,7 @@ from kvraft.core.format.limits import Amounts
 from kvraft.problems import Code
 from kvraft.replica.disk_estimate import disk_size, planned_snapshot_bytes, snapshot_bytes
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.writes.forwarding import Report, decode, encode
+from kvraft.replica.peer_messages import Report, decode, encode
 from kvraft.storage.directory import BALLAST_BYTES
 from kvraft.storage.gauge import DiskUsage
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.replica.writes.forwarding import HasRoom, Report, encode
+from kvraft.replica.peer_messages import HasRoom, Report, encode
 
 LEAST = 144
 """The free MiB that the leader of an empty store needs."""

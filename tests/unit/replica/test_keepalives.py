@@ -27,7 +27,7 @@ from kvraft.core.format.results import LeaseResult, RenewalResult
 from kvraft.replica.cluster.leadership import PAUSE_SHARE, ClusterClock
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
-from kvraft.replica.writes.forwarding import ForwardReply, decode, encode
+from kvraft.replica.peer_messages import ForwardReply, decode, encode
 
 TTL_MS = 2_000
 GATHER_S = ReplicaLimits().gather_ms / 1000 + 0.001

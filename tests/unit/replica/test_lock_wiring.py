@@ -15,8 +15,8 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.results import AcquireResult, LockRequestState
 from kvraft.problems import Code
 from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.peer_messages import Forward, ForwardReply, decode, encode
 from kvraft.replica.streams.locks import Waiter
-from kvraft.replica.writes.forwarding import Forward, ForwardReply, decode, encode
 
 
 def opened(rig, command) -> Waiter:

@@ -10,7 +10,7 @@ from kvraft.core.format.commands import LeaseGrant, Outcome, Put, Reason
 from kvraft.core.format.results import DeleteResult, PutResult
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import BUCKETS_PER_S, Answer, Caller, Deadlines
-from kvraft.replica.writes.forwarding import Forward, ForwardReply, decode, encode
+from kvraft.replica.peer_messages import Forward, ForwardReply, decode, encode
 
 # -- deadlines
 

@@ -39,7 +39,7 @@ from kvraft.core.format.results import (
 from kvraft.problems import Code
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
-from kvraft.replica.writes.forwarding import (
+from kvraft.replica.peer_messages import (
     Forward,
     ForwardReply,
     HashReport,

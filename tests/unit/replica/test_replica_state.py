@@ -3,7 +3,7 @@
 from kvraft.consensus.interface import Failure
 from kvraft.core.format.commands import Bootstrap, HashMarker, MemberDisk, Put, Reason
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.writes.forwarding import HashReport, decode, encode
+from kvraft.replica.peer_messages import HashReport, decode, encode
 from kvraft.scheduling.scheduler import Priority
 
 

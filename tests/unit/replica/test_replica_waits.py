@@ -12,7 +12,7 @@ from kvraft.core.frozen import FrozenState
 from kvraft.core.machine import StateMachine
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
-from kvraft.replica.writes.forwarding import ForwardReply, HashReport, StillHashing, decode, encode
+from kvraft.replica.peer_messages import ForwardReply, HashReport, StillHashing, decode, encode
 
 # -- leadership handed over
 

@@ -9,8 +9,8 @@ from kvraft.core.format.commands import Limit, Put, Reason, SetLimits
 from kvraft.core.format.limits import RequestLimits
 from kvraft.problems import Code
 from kvraft.replica.cluster.reports import SINCE_VERSION, TEXT_BYTES, shortened
+from kvraft.replica.peer_messages import Report, decode, encode
 from kvraft.replica.stats.activity import Activity, ClusterActivity
-from kvraft.replica.writes.forwarding import Report, decode, encode
 
 MIB = 1 << 20
 DISK_LOW = Code.DISK_LOW.of(free_mib=1, needed_mib=2)

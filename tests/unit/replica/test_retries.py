@@ -29,7 +29,7 @@ from kvraft.core.format.results import LeaseResult, Replayed, Resolved, SessionR
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
-from kvraft.replica.writes.forwarding import ForwardReply, decode, encode
+from kvraft.replica.peer_messages import ForwardReply, decode, encode
 
 COUNT = Update(b"n", (Action(ActionKind.ADD, 1),))
 PUT = Put(b"k", b"v")

@@ -6,8 +6,8 @@ import pytest
 
 from kvraft.core.format.commands import Entry, Put, encode_entry
 from kvraft.replica.limits import SNAPSHOT_DELAY_SHARE, ReplicaLimits
+from kvraft.replica.peer_messages import WritingSnapshot, encode
 from kvraft.replica.snapshot_turns import SINCE_VERSION
-from kvraft.replica.writes.forwarding import WritingSnapshot, encode
 
 DUE_BYTES = 120_000
 NOTICE = encode(WritingSnapshot())

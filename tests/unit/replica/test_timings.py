@@ -4,8 +4,8 @@ import pytest
 
 from kvraft.consensus.interface import Failure
 from kvraft.core.format.commands import Put
+from kvraft.replica.peer_messages import HashReport, encode
 from kvraft.replica.stats.timings import RECENT, Timings
-from kvraft.replica.writes.forwarding import HashReport, encode
 
 
 class Clock:

@@ -10,7 +10,7 @@ from kvraft.core.format.layouts import CodecError
 from kvraft.core.format.results import DeleteResult, Refused
 from kvraft.replica.access.mode_switch import closing_refusal, obstacles
 from kvraft.replica.outcomes import Answer
-from kvraft.replica.writes.forwarding import Enforcing, ForwardReply, Report, decode, encode
+from kvraft.replica.peer_messages import Enforcing, ForwardReply, Report, decode, encode
 
 LACKING = AccessDenial(Refused(Reason.PERMISSION_DENIED, "no"), Grant(Verb.WRITE, b"a", None))
 

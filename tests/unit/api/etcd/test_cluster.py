@@ -26,7 +26,7 @@ from kvraft.formats.etcd_snapshot import TAIL_BYTES, backup_size
 from kvraft.problems import Code
 from kvraft.replica.cluster.reports import PeerReport
 from kvraft.replica.outcomes import RequestFailure
-from kvraft.replica.writes.forwarding import Report
+from kvraft.replica.peer_messages import Report
 
 pytestmark = pytest.mark.asyncio
 
