@@ -195,7 +195,7 @@ class Driver:
         self._housekeeping.make_room()
 
     def counters(self) -> Mapping[str, int]:
-        memory, machine = self.replica.admission.memory, self.replica.machine
+        memory, machine = self.replica.space.memory, self.replica.machine
         limit = self._housekeeping.memory_limit
         return {
             "memory_limit_bytes": limit,
@@ -203,7 +203,7 @@ class Driver:
             "memory_needed_bytes": memory.needed_bytes(machine, limit),
             "disk_needed_bytes": self.replica.disk.needed_bytes,
             "disk_recommended_bytes": self.replica.disk.recommended_bytes,
-            "store_used_permille": int(self.replica.admission.fullness(machine) * 1000),
+            "store_used_permille": int(self.replica.space.fullness(machine) * 1000),
             **self._transport.counters,
             "fsyncs": self._writer.fsyncs,
             "log_bytes": self._writer.bytes,

@@ -190,7 +190,7 @@ class Server:
                 f"access control; {PEER_TLS_ADVICE}"
             )
         self._compose(loop)
-        self._replica.is_peer_port_open = is_peer_port_open
+        self._replica.enforcement.is_peer_port_open = is_peer_port_open
         members = MemberUrls(config, self._disk, self._engine, self._peer_tls)
         services = self._build_services(listeners, members)
         self._replica.reports.activity = services.traffic.activity

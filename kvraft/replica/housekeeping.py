@@ -50,12 +50,12 @@ class Housekeeping:
         self._watch_disk()
         self._watch_memory()
         self._watch_access()
-        self._replica.help_lagging_followers(self.memory_limit)
-        self._replica.free_deleted(self.memory_limit)
+        self._replica.resources.help_lagging_followers(self.memory_limit)
+        self._replica.resources.free_deleted(self.memory_limit)
 
     def _watch_disk(self) -> None:
         replica = self._replica
-        worst = next(iter(replica.check_disk()), None)
+        worst = next(iter(replica.resources.check_disk()), None)
         if worst is not None and worst.code is not self._disk_code:
             self._host.event(str(worst), warning=True)
         elif worst is None and self._disk_code is not None:
@@ -67,7 +67,7 @@ class Housekeeping:
             self._host.event(text, warning=True)
 
     def _watch_access(self) -> None:
-        problem = self._replica.access_problem()
+        problem = self._replica.enforcement.own_problem()
         if problem is not None and not self._has_warned:
             self._host.event(str(problem), warning=True)
         self._has_warned = problem is not None
@@ -80,9 +80,9 @@ class Housekeeping:
             self.memory_limit = limit
         replica = self._replica
         replica.tell_peers(self.memory_limit)
-        replica.fit_watches(self.memory_limit)
+        replica.resources.fit_watches(self.memory_limit)
         leads = replica.leader == replica.name
-        shortage = replica.admission.memory.shortage(replica.machine) if leads else None
+        shortage = replica.space.memory.shortage(replica.machine) if leads else None
         if shortage is not None and not self._is_short:
             self._host.event(f"rejecting writes that add data: {shortage}", warning=True)
         self._is_short = shortage is not None

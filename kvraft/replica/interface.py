@@ -8,8 +8,8 @@ from kvraft.consensus.interface import ConsensusStatus
 from kvraft.core.format.commands import Command
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Problem
+from kvraft.replica.access.enforcement import Enforcement
 from kvraft.replica.access.serving import Serving
-from kvraft.replica.access.token_warnings import Expiries
 from kvraft.replica.backup_views import BackupView
 from kvraft.replica.cluster.reports import PeerReport
 from kvraft.replica.outcomes import BarrierDone, Done, RequestFailure
@@ -75,6 +75,7 @@ class Node(Protocol):
     scheduler: Scheduler
     serving: Serving
     """Decides when `machine` may be served without a read barrier, and under which access mode."""
+    enforcement: Enforcement
     watches: WatchHub
     locks: LockHub
     retries: Retries
@@ -83,8 +84,6 @@ class Node(Protocol):
     timings: Timings
     applied_at: float
     """The time at which this node last applied a log entry, or at which it started."""
-    mode_index: int
-    """The log index at which this node last saw the access mode change, or 0."""
 
     @property
     def overloaded(self) -> RequestFailure | None:
@@ -116,21 +115,6 @@ class Node(Protocol):
 
     def upgrades_soon(self) -> bool:
         """Return whether nothing keeps the cluster from upgrading to its next version."""
-        ...
-
-    def access_obstacles(self) -> list[RequestFailure]:
-        """Return why the members' peer ports prevent switching access control on.
-
-        The leader enforces this itself when it receives `SetAccess`.
-        """
-        ...
-
-    def unconfirmed_members(self) -> list[str]:
-        """Return the members that have not told this node that they enforce access control."""
-        ...
-
-    def expiries(self) -> Expiries:
-        """Return the expiry times of tokens and administrator credentials in the local state."""
         ...
 
     def endpoints(self) -> Mapping[str, str]:

@@ -1,6 +1,7 @@
 """The replica's state that exists only while the node is the leader."""
 
 from dataclasses import dataclass
+from typing import Protocol
 
 from kvraft.core.machine import StateMachine
 from kvraft.replica.cluster.cluster_name import ClusterNameProposer
@@ -8,6 +9,7 @@ from kvraft.replica.cluster.defaults import DefaultsProposer
 from kvraft.replica.cluster.leadership import ClusterClock, MemberProposer, Ticker
 from kvraft.replica.cluster.reconfiguration import Reconfiguration
 from kvraft.replica.cluster.upgrades import Upgrades
+from kvraft.replica.node_view import NodeView
 from kvraft.replica.writes.batcher import Batcher
 
 
@@ -49,3 +51,9 @@ class LeaderState:
         batcher.flush(now, stamp_ms)
         if self.ticker.due(machine, stamp_ms):
             batcher.tick(now, stamp_ms)
+
+
+class LeaderView(NodeView, Protocol):
+    """A view of the replica that includes the leader's components."""
+
+    leader_state: LeaderState | None

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
+from types import SimpleNamespace
 
 from scheduling import loop_scheduler
 
@@ -90,7 +91,13 @@ class ScriptedNode:
         self.contention = Contention()
         self.timings = Timings(self.now)
         self.applied_at = self.now()
-        self.unix_ms, self.mode_index = lambda: 0, 0
+        self.unix_ms = lambda: 0
+        self.enforcement = SimpleNamespace(
+            mode_index=0,
+            obstacles=list,
+            unconfirmed_members=list,
+            expiries=lambda: Expiries(self.machine.access),
+        )
 
     def form(self) -> None:
         """Make the node a member of a cluster of three."""
@@ -216,15 +223,6 @@ class ScriptedNode:
 
     def upgrades_soon(self) -> bool:
         return False
-
-    def access_obstacles(self) -> list[RequestFailure]:
-        return []
-
-    def unconfirmed_members(self) -> list[str]:
-        return []
-
-    def expiries(self) -> Expiries:
-        return Expiries(self.machine.access)
 
     def endpoints(self) -> Mapping[str, str]:
         return {"n1": "127.0.0.1:4379", "n2": "127.0.0.1:4389"}

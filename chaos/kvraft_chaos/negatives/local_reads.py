@@ -14,7 +14,7 @@ from kvraft.replica.replica import Replica
 def read_at_once(self: Replica, deadline: float, done: BarrierDone, reads: int = 1) -> None:
     """Complete the read barrier immediately, as if the local state were up to date."""
     del deadline, reads
-    done(self._denied_locally())
+    done(self._availability.denied_locally())
 
 
 if __name__ == "__main__":

@@ -551,9 +551,9 @@ class Store(Replica):
     def on_leading(self, term: int) -> None:
         """Record the term in which this node became leader."""
         super().on_leading(term)
-        if self._leading and self._command_version == FIRST_VERSION:
+        if self.leader_state and self._command_version == FIRST_VERSION:
             # This node simulates the first release, which never raises the cluster version.
-            self._leading.upgrades.poll_at = inf
+            self.leader_state.upgrades.poll_at = inf
         self.leading.append(term)
 
     def propose(self, command: Command, done: ProposeDone) -> None:

@@ -124,7 +124,7 @@ class ServingChecks:
         on` command would report.
         """
         store = application(node)
-        return store.machine.access.mode is Mode.ON and not store.unconfirmed_members()
+        return store.machine.access.mode is Mode.ON and not store.enforcement.unconfirmed_members()
 
     # -- Calls
 

@@ -60,7 +60,7 @@ class AccessController:
     ) -> None:
         """`recovery` is the token that makes its bearer an administrator at this node."""
         self.node, self.recovery = node, recovery
-        self.refusals = Refusals(lambda: node.mode_index)
+        self.refusals = Refusals(lambda: node.enforcement.mode_index)
         self.audit = audit or Audit()
         self.refusals.listeners.append(self.audit.on_refusal)
         self._reported: tuple[float, Requirement | None] = (-inf, None)

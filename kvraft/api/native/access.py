@@ -274,7 +274,7 @@ class AccessService:
         def unconfirmed() -> list[str]:
             if node.machine.index < index:  # a follower can answer before it has applied the entry
                 return sorted({node.name, *(it.name for it in node.status().consensus.peers)})
-            return node.unconfirmed_members()
+            return node.enforcement.unconfirmed_members()
 
         until = min(node.now() + CONFIRMATION_S, context.deadline(self.calls.limits))
         while (pending := unconfirmed()) and node.now() < until:  # noqa: ASYNC110 - there is no event
@@ -287,14 +287,20 @@ class AccessService:
         del request
 
         def view(machine: StateMachine) -> pb.AccessStatusResponse:
-            access, now, expiries = machine.access, self._node.unix_ms(), self._node.expiries()
+            access, now, expiries = (
+                machine.access,
+                self._node.unix_ms(),
+                self._node.enforcement.expiries(),
+            )
             usable = (each for each in access.users.values() if each.is_usable(now))
             response = pb.AccessStatusResponse(
                 mode=f"ACCESS_MODE_{access.mode.name}",
                 users=len(access.users),
                 admins=sorted(each.name for each in usable if access.rights_of(each).is_admin),
                 obstacles=self._obstacles(context, machine),
-                pending_members=self._node.unconfirmed_members() if access.mode is Mode.ON else (),
+                pending_members=self._node.enforcement.unconfirmed_members()
+                if access.mode is Mode.ON
+                else (),
                 admins_expire_unix_ms=expiries.admin_unix_ms,
             )
             for user, token in expiries.due(now)[:EXPIRING_TOKENS]:
@@ -309,7 +315,7 @@ class AccessService:
         if (rights := self._controller.rights(context)) is None or not rights.is_admin:
             yield "this caller would lock itself out; use the credential of an administrator"
         if machine.access.mode is not Mode.ON:
-            yield from (failure_error(each).message for each in self._node.access_obstacles())
+            yield from (failure_error(each).message for each in self._node.enforcement.obstacles())
 
     async def ListRefusals(
         self, request: pb.ListRefusalsRequest, context: RequestContext
@@ -366,7 +372,7 @@ class AccessService:
         credential any more.
         """
         if self._controller.would_refuse(context, ADMIN):  # such a caller must cause no barrier
-            had_admin = self._node.expiries().has_permanent_admin
+            had_admin = self._node.enforcement.expiries().has_permanent_admin
         else:
             had_admin = await self._has_permanent_admin()
         answer = await self.calls.submit(context, command)
@@ -383,7 +389,7 @@ class AccessService:
         """Return whether an enabled administrator has a credential that never expires."""
         if self._node.quorum_reachable():
             await self._controller.catch_up()
-        return self._node.expiries().has_permanent_admin
+        return self._node.enforcement.expiries().has_permanent_admin
 
     def _change(self, request: Any, command: AccessCommand) -> CommandCall[Any]:
         return CommandCall(_identified(request, command), self._write)

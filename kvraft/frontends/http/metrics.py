@@ -123,11 +123,11 @@ class NodeSample:
     def next_expiry(self) -> float | None:
         node = self.access_controller.node
         now = node.unix_ms()
-        ends = (each.token.expires_unix_ms for each in node.expiries().tokens)
+        ends = (each.token.expires_unix_ms for each in node.enforcement.expiries().tokens)
         return next((end / 1000 for end in ends if end > now), None)
 
     def admin_expiry(self) -> float | None:
-        last = self.access_controller.node.expiries().admin_unix_ms
+        last = self.access_controller.node.enforcement.expiries().admin_unix_ms
         return None if last is None else last / 1000
 
     def refusals(self) -> Values:

@@ -244,7 +244,7 @@ class Rig:
 
     def set_disk(self, free_mib: int, files_mib: int = 0) -> None:
         self.consensus.usage = DiskUsage(free_mib << 20, files_mib << 20)
-        self.replica.check_disk()
+        self.replica.resources.check_disk()
 
     def submit(self, command) -> list:
         """Submit a command; return a list that gets the outcome."""

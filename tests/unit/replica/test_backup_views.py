@@ -31,7 +31,7 @@ def test_a_stalled_reader_loses_its_view_at_the_limit(make_rig, held_bytes, memo
     rig = make_rig(limits=ReplicaLimits(backup_held_bytes=held_bytes))
     rig.bootstrap()
     write(rig, 20)
-    rig.replica.fit_watches(memory)
+    rig.replica.resources.fit_watches(memory)
     slow = rig.replica.open_backup()
     blocks = slow.blocks()
     write(rig, most_values)

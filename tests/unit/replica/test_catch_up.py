@@ -26,7 +26,7 @@ class Writers:
         """Let the laggard receive so many writes in a second; return how many were made."""
         rig, count = self.rig, 0
         rig.consensus.lacking = {"n3": self.lacks}
-        rig.replica.help_lagging_followers(0)
+        rig.replica.resources.help_lagging_followers(0)
         for _ in range(POLLS_PER_S):
             assert all(isinstance(each[0], Answer) for each in self._waiting if each)
             self._waiting = [each for each in self._waiting if not each]

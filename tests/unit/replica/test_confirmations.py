@@ -76,13 +76,16 @@ def test_the_confirmation_of_an_earlier_switch_does_not_count(leader):
     first = switch(leader, Mode.ON)
     hear(leader, "n2", first)
     hear(leader, "n3", first)
-    assert (leader.replica.unconfirmed_members(), codes(leader)) == ([], [])
+    assert (leader.replica.enforcement.unconfirmed_members(), codes(leader)) == ([], [])
 
     switch(leader, Mode.OFF)
-    assert leader.replica.unconfirmed_members() == []
+    assert leader.replica.enforcement.unconfirmed_members() == []
     hear(leader, "n2", switch(leader, Mode.ON))
 
-    assert (leader.replica.unconfirmed_members(), codes(leader)) == (["n3"], ["ACCESS_UNCONFIRMED"])
+    assert (leader.replica.enforcement.unconfirmed_members(), codes(leader)) == (
+        ["n3"],
+        ["ACCESS_UNCONFIRMED"],
+    )
 
 
 def test_a_member_is_listed_until_its_removal_is_applied(leader):
@@ -91,10 +94,10 @@ def test_a_member_is_listed_until_its_removal_is_applied(leader):
     hear(leader, "n2", switch(leader, Mode.ON))
 
     leader.consensus.peers = ("n2",)  # the removal is in the log
-    assert leader.replica.unconfirmed_members() == ["n3"]
+    assert leader.replica.enforcement.unconfirmed_members() == ["n3"]
 
     apply(leader, Configure(2, peers[:2]))
-    assert leader.replica.unconfirmed_members() == []
+    assert leader.replica.enforcement.unconfirmed_members() == []
 
 
 @pytest.mark.parametrize(("is_replayed", "listed"), [(False, ["n3"]), (True, [])])
@@ -103,7 +106,7 @@ def test_a_member_of_an_older_release_is_listed_only_after_a_switch(leader, is_r
     leader.replica.serving.is_current = not is_replayed
     hear(leader, "n2", switch(leader, Mode.ON))
 
-    assert leader.replica.unconfirmed_members() == listed
+    assert leader.replica.enforcement.unconfirmed_members() == listed
 
 
 @pytest.mark.parametrize("mode", [Mode.OFF, Mode.DRY_RUN])

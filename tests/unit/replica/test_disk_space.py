@@ -47,7 +47,7 @@ def codes(rig):
 
 
 def refusal(rig, command):
-    denied = rig.replica.admission.check(command, rig.replica.machine)
+    denied = rig.replica.space.check(command, rig.replica.machine)
     assert denied is None or denied.outcome is Outcome.NOT_APPLIED
     return denied and denied.reason
 

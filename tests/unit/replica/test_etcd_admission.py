@@ -50,7 +50,7 @@ def test_the_size_limits_rise_with_cluster_version_5(rig, command, limit):
 
 
 def test_a_size_is_not_refused_while_the_upgrade_is_imminent(rig, monkeypatch):
-    monkeypatch.setattr("kvraft.replica.replica.waits_for", lambda *_: [])
+    monkeypatch.setattr("kvraft.replica.routing.waits_for", lambda *_: [])
     (denied,) = rig.submit(Put(b"k", bytes(MIB + 1)))
     assert (denied.reason, denied.outcome) == (Reason.NO_QUORUM, Outcome.NOT_APPLIED)
 

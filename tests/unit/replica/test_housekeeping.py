@@ -32,14 +32,15 @@ class Host:
 
 
 def fake_replica(**attributes):
-    replica = Mock(access_problem=Mock(return_value=None), **attributes)
-    replica.check_disk.return_value, replica.handover.watch_disk.return_value = [], None
+    replica = Mock(**attributes)
+    replica.enforcement.own_problem.return_value = None
+    replica.resources.check_disk.return_value, replica.handover.watch_disk.return_value = [], None
     return replica
 
 
 def test_a_peer_port_that_bypasses_access_control_is_logged_once_each_time():
     host, replica = Host(), fake_replica(leader="n2")
-    replica.access_problem.side_effect = [None, "open", "open", None, "open"]
+    replica.enforcement.own_problem.side_effect = [None, "open", "open", None, "open"]
     housekeeping = Housekeeping(replica, host, host.limit)
     for _ in range(5):
         housekeeping.check()
@@ -62,7 +63,7 @@ def test_a_limit_of_memory_that_changes_while_the_node_runs_is_told_to_all():
 def test_a_leader_says_once_that_it_accepts_only_what_frees_memory():
     host, replica = Host(), fake_replica()
     replica.leader = replica.name
-    replica.admission.memory.shortage.side_effect = ["too much", "too much", None, "too much"]
+    replica.space.memory.shortage.side_effect = ["too much", "too much", None, "too much"]
     housekeeping = Housekeeping(replica, host, host.limit)
     counts = []
     for _ in range(4):
@@ -81,7 +82,7 @@ def test_a_leader_whose_disk_is_nearly_full_says_to_whom_it_hands_over():
 def test_each_change_of_the_disk_warning_is_logged_once():
     host, replica = Host(), fake_replica(leader="n2")
     low, full = (code.of(free_mib=1, needed_mib=2) for code in (Code.DISK_LOW, Code.DISK_FULL))
-    replica.check_disk.side_effect = [[], [low], [low], [full, low], [], []]
+    replica.resources.check_disk.side_effect = [[], [low], [low], [full, low], [], []]
     housekeeping = Housekeeping(replica, host, host.limit)
     for _ in range(6):
         housekeeping.check()

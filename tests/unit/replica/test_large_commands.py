@@ -47,7 +47,7 @@ class Node:
             self.rig.runtime.loop.iterate()
 
     def held_keys(self, memory_limit=1 << 40):
-        self.replica.free_deleted(memory_limit)
+        self.replica.resources.free_deleted(memory_limit)
         self.settle()
         return sum(len(held.deleted.keys) for held in self.replica._large._held)
 
@@ -148,8 +148,8 @@ def test_the_records_stay_until_all_watches_are_matched(node):
     watchers = [node.watch(WatchSpec(Kind.KEY, key)) for key in KEYS]
     applying = published(node, DELETE)
 
-    node.replica.free_deleted(1 << 40)
-    node.replica.free_deleted(1)
+    node.replica.resources.free_deleted(1 << 40)
+    node.replica.resources.free_deleted(1)
     assert node.replica.open_backup() is None, "a backup waits for the end of the entry"
     while applying.step() is None:
         pass

@@ -29,7 +29,7 @@ def tell(rig, **mebibytes: int) -> None:
     """Let members say what they may use; 0: nothing, as older versions do."""
     for name, limit in mebibytes.items():
         rig.consensus.known[name] = replace(rig.consensus.hello(name), memory_limit=limit * MIB)
-    rig.replica.admission.memory.update(rig.replica.reports.memory_limits())
+    rig.replica.space.memory.update(rig.replica.reports.memory_limits())
 
 
 def put(rig, number: int, size: int) -> Reason | None:
@@ -74,7 +74,7 @@ def test_commands_that_free_memory_or_renew_leases_continue(rig):
 
 
 def test_leases_count_toward_memory(rig):
-    memory, machine = rig.replica.admission.memory, rig.replica.machine
+    memory, machine = rig.replica.space.memory, rig.replica.machine
     before = memory.needed_bytes(machine, 0)
     rig.submit(LeaseGrant(60_000))
     rig.tick()
@@ -104,7 +104,7 @@ def test_a_longer_history_without_room_is_refused(rig, history, refused):
     """Otherwise every write would be refused from then on."""
     tell(rig, n1=4000, n2=300)
     command = SetLimits((Limit("history_bytes", history),))
-    denied = rig.replica.admission.check(command, rig.replica.machine)
+    denied = rig.replica.space.check(command, rig.replica.machine)
 
     assert (denied is None) == (refused is None)
     if refused:

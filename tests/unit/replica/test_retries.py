@@ -149,7 +149,7 @@ def test_a_write_that_filled_the_store_still_gets_its_result(warm):
     outcomes = start(warm)
     apply(warm, depose(warm))
     elect(warm)
-    warm.replica.admission.state_limit = 1
+    warm.replica.space.state_limit = 1
     run(warm)
     assert isinstance(outcomes[0].result, UpdateResult)
     assert failure(start(warm)) == (Reason.NO_SPACE, Outcome.NOT_APPLIED)

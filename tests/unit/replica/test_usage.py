@@ -40,7 +40,7 @@ def machine():
 
 @pytest.fixture
 def admission(rig):
-    return rig.replica.admission
+    return rig.replica.space
 
 
 def below_use(admission, machine, **limits):

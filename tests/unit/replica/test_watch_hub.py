@@ -548,12 +548,12 @@ def test_all_rights_are_revoked_in_steps_but_no_watch_sends_another_event() -> N
 
 def test_watches_get_only_the_memory_that_the_store_does_not_need(rig) -> None:
     replica, allowed = rig.replica, 200 << 20
-    free = allowed - replica.admission.memory.needed_bytes(replica.machine, allowed)
-    replica.fit_watches(allowed)
+    free = allowed - replica.space.memory.needed_bytes(replica.machine, allowed)
+    replica.resources.fit_watches(allowed)
     assert LEAST_WATCHES < replica.watches.limit == free // WATCH_BYTES
-    replica.fit_watches(allowed // 4)
+    replica.resources.fit_watches(allowed // 4)
     assert replica.watches.limit == LEAST_WATCHES
-    replica.fit_watches(allowed * 100)
+    replica.resources.fit_watches(allowed * 100)
     assert replica.watches.limit == ReplicaLimits().watches
 
 

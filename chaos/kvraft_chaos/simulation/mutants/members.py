@@ -19,6 +19,7 @@ from kvraft.replica.cluster import leadership, member_checks
 from kvraft.replica.cluster.reconfiguration import Reconfiguration
 from kvraft.replica.outcomes import Done
 from kvraft.replica.replica import Replica
+from kvraft.replica.resources import Resources
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
 
 
@@ -168,7 +169,7 @@ def lone_learner_promoted() -> Patch:
 @mutant("a_learner_has_too_little_memory", "promoted")
 def small_learner_promoted() -> Patch:
     """Bug: a learner is promoted even if it has too little memory for the state."""
-    return replaced(Replica, "_too_small", _nothing)
+    return replaced(Resources, "too_small", _nothing)
 
 
 @mutant("the_leader_is_removed", "leads-without-a-vote")

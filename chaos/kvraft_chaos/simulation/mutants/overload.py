@@ -3,17 +3,17 @@
 from collections import OrderedDict
 from typing import Any
 
-from kvraft.replica import replica
+from kvraft.replica import replica, routing
 from kvraft.replica.writes.batcher import Batcher
 from kvraft.replica.writes.traits import EntryCosts
 from kvraft.scheduling.scheduler import Scheduler
-from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
+from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
 
 
 @mutant("leases_outlast_a_flood_of_writes", "keepalives-starved")
 def keepalives_wait_in_the_ordinary_queue() -> Patch:
     """Bug: keepalives wait behind all queued writes."""
-    return replaced(replica, "goes_first", lambda *_: False)
+    return together(*(replaced(it, "goes_first", lambda *_: False) for it in (replica, routing)))
 
 
 @mutant("writes_go_on_in_a_flood_of_keepalives", "writes-starved")

@@ -477,7 +477,7 @@ async def test_a_node_in_trouble_serves_nothing_that_it_would_refuse(frontend, t
         node = closed.node
         await closed.apply(Put(b"other/secret", b"v"))
         if trouble == "full":
-            node.admission.set_limits(1, {})
+            node.space.set_limits(1, {})
         elif trouble == "overloaded":
             node._batcher._congestion.room = 0
         else:

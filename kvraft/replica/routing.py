@@ -1,0 +1,200 @@
+"""Takes a valid command to the leader's queue, on this node or through the forwarder.
+
+A command that is rejected here was never proposed, so it is NOT_APPLIED.
+"""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final, cast
+
+from kvraft.consensus.interface import (
+    Role,
+)
+from kvraft.core.checks.validation import validate
+from kvraft.core.format.access_commands import Mode, SetAccess
+from kvraft.core.format.commands import (
+    Acquire,
+    As,
+    Command,
+    Configure,
+    Outcome,
+    Reason,
+    Request,
+)
+from kvraft.core.format.limits import RequestLimits
+from kvraft.core.format.versions import (
+    LARGE_VALUES_SINCE,
+)
+from kvraft.replica.access.enforcement import Enforcement
+from kvraft.replica.access.mode_switch import (
+    mode_set_by,
+)
+from kvraft.replica.access.serving import Serving
+from kvraft.replica.availability import Availability
+from kvraft.replica.cluster.growth import unsafe_growth
+from kvraft.replica.cluster.reconfiguration import BUSY
+from kvraft.replica.cluster.reports import Reports
+from kvraft.replica.cluster.upgrades import waits_for
+from kvraft.replica.leader_state import LeaderView
+from kvraft.replica.outcomes import (
+    Answer,
+    Done,
+    RequestFailure,
+)
+from kvraft.replica.peer_messages import (
+    Forward,
+    ForwardReply,
+)
+from kvraft.replica.writes.batcher import (
+    Batcher,
+    goes_first,
+    renewed_by,
+    will_queue,
+)
+from kvraft.replica.writes.forwarding import Forwarder
+from kvraft.replica.writes.space import SpaceGuard
+from kvraft.replica.writes.traits import TRAITS
+
+_LEADER: Final = Role.LEADER
+
+
+class WriteRouter:
+    """Forwards a command on a follower. On the leader, checks the command and queues it."""
+
+    def __init__(
+        self,
+        node: LeaderView,
+        request_limits: RequestLimits,
+        *,
+        availability: Availability,
+        serving: Serving,
+        enforcement: Enforcement,
+        space: SpaceGuard,
+        reports: Reports,
+        batcher: Batcher,
+        forwarder: Forwarder,
+        wake: Callable[[], None],
+    ) -> None:
+        self._node, self._consensus, self._now = node, node.consensus, node.now
+        self._request_limits = request_limits
+        self._old_request_limits = request_limits.of_old_versions()
+        self._availability, self._serving, self._enforcement = availability, serving, enforcement
+        self._space, self._reports = space, reports
+        self._batcher, self._forwarder, self._wake = batcher, forwarder, wake
+
+    def route(
+        self, command: Command, deadline: float, done: Done, *, is_renewal: bool = False
+    ) -> None:
+        """Pass a valid command to the leader, which may be this node."""
+        if not self._availability.has_accepted and (denied := self._availability.denied()):
+            done(denied)
+        elif self._consensus.role is _LEADER:
+            self._enqueue(command, deadline, done)
+        elif (leader := self._node.leader) is None:
+            done(self._availability.no_quorum("no leader is known"))
+        elif self._serving.requires_access and mode_set_by(command) not in (None, Mode.ON):
+            done(cast("RequestFailure", self._enforcement.switch_refusal(Mode.OFF)))
+        else:
+            self._forwarder.forward(
+                leader,
+                command,
+                now=self._now(),
+                deadline=deadline,
+                done=done,
+                is_urgent=is_renewal,
+                overtakes=is_renewal and self._knows_leases(command),
+            )
+
+    def route_in_shutdown(self, command: Command, deadline: float, done: Done) -> None:
+        """Like `route`, for a command that completes an earlier request during a shutdown."""
+        if self._consensus.role is _LEADER:
+            self._enqueue(command, deadline, done)
+            self._availability.has_accepted = False
+        elif (leader := self._node.leader) is None:
+            done(self._availability.no_quorum("no leader is known"))
+        else:
+            self._forwarder.forward(leader, command, now=self._now(), deadline=deadline, done=done)
+
+    def on_forward(self, peer: str, forward: Forward) -> None:
+        """Handle a command from a follower. A forwarded command is never forwarded again."""
+        node, deadline = self._node, self._now() + forward.left_ms / 1000
+
+        def reply(outcome: Answer | RequestFailure) -> None:
+            answer = ForwardReply(forward.request_id, outcome)
+            self._forwarder.answers.send(peer, answer, deadline)
+
+        if not self._availability.has_accepted and (denied := self._availability.denied()):
+            reply(denied)
+        elif self._consensus.role is not _LEADER:
+            text = f"{node.name} is not the leader"
+            reply(RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, node.leader))
+        elif (refused := validate(forward.command, self._request_limits)) is not None:
+            reply(Answer(refused, node.machine.revision, node.machine.index))
+        else:
+            self._enqueue(forward.command, deadline, reply)
+
+    def _enqueue(self, command: Command, deadline: float, done: Done) -> None:
+        machine, batcher = self._node.machine, self._batcher
+        bare = command.command if command.__class__ is As else command
+        kind = bare.__class__
+        if kind is Configure:
+            # A membership change takes effect before `apply`, which therefore cannot authorize it.
+            denial = machine.denial(command) if machine.access.mode is Mode.ON else None
+            if denial is None:
+                self._reconfigure(cast("Configure", bare), deadline, done)
+            else:
+                done(Answer(denial.refused, machine.revision, machine.index, denial))
+            return
+        denied = self._space.check(command, machine)
+        mutation = bare.mutation if bare.__class__ is Request else bare
+        if mutation.__class__ is SetAccess:
+            denied = self._enforcement.switch_refusal(mutation.mode)
+        if denied is not None:
+            done(denied)
+            return
+        if machine.version < LARGE_VALUES_SINCE and (early := self._too_large_yet(command)):
+            done(early)
+            return
+        if TRAITS[kind].is_urgent and goes_first(bare, machine):
+            expiry_ms = machine.first_expiry_ms(renewed_by(bare))
+            batcher.submit(
+                command, deadline, done, first=True, gather_from=self._now(), expiry_ms=expiry_ms
+            )
+        else:
+            can_wait = kind is Acquire and will_queue(command, machine)
+            batcher.submit(command, deadline, done, gather_from=self._now() if can_wait else None)
+        if not batcher.may_propose():  # the batcher wakes the loop when it has room
+            self._availability.has_accepted = True
+        elif not batcher.is_gathering:  # a delayed batch is proposed at the next timer tick
+            self._availability.has_accepted = True
+            self._wake()
+
+    def _knows_leases(self, renewal: Command) -> bool:
+        """Return whether this node has applied the grants of all leases that a command renews."""
+        bare = renewal.command if isinstance(renewal, As) else renewal
+        return all(map(self._node.machine.has_lease, renewed_by(bare)))
+
+    def _reconfigure(self, wanted: Configure, deadline: float, done: Done) -> None:
+        status, heard = self._consensus.status(), self._reports.heard(self._now())
+        if self._node.leader_state is None:
+            done(BUSY)
+        elif denied := unsafe_growth(self._node.machine.configuration, wanted, status, heard):
+            done(denied)
+        else:
+            self._node.leader_state.reconfiguration.request(
+                self._node.machine, wanted, deadline, done
+            )
+
+    def _too_large_yet(self, command: Command) -> Answer | RequestFailure | None:
+        """Enforce the size limits of old cluster versions. Only the leader knows the version."""
+        node, refused = self._node, validate(command, self._old_request_limits)
+        if refused is None:
+            return None
+        waits = "; ".join(waits_for(self._consensus, node.machine, LARGE_VALUES_SINCE))
+        if node.leader_state is None or not waits:  # the version is about to rise, so retry
+            return self._availability.no_quorum(
+                f"{node.name} is not yet at the cluster's newest version"
+            )
+        higher = f"the limit is higher from cluster version {LARGE_VALUES_SINCE}, but {waits}"
+        message = f"{refused.message}; {higher}"
+        return Answer(replace(refused, message=message), node.machine.revision, node.machine.index)
