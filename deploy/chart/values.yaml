@@ -22,6 +22,7 @@ tls: # existing Secrets with tls.crt, tls.key and ca.crt; if empty, the chart cr
   lifetimeSeconds: 31536000 # of the nodes' certificates that the chart issues
   clientAuth: none # with `optional`, a client certificate can identify a user
   clientCaSecret: "" # its ca.crt verifies client certificates; if empty, that of the client port does
+  clientCrl: false # if true, the nodes refuse the certificates that ca.crl of clientCaSecret revokes
 extraHosts: [] # further DNS names and IP addresses under which clients reach the nodes
 
 backup:

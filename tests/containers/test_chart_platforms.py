@@ -14,12 +14,14 @@ from kubernetes_namespace import (
     LIMIT_S,
     MANIFEST,
     ROOT,
+    SELECTOR,
     container_of,
     diagnosed,
     is_ready,
     namespace,
     uids,
 )
+from revocation_lists import crl
 from writer_checks import Writer
 
 from tests.containers.test_chart import (
@@ -75,6 +77,9 @@ spec:
           resources: {requests: {cpu: 50m}, limits: {cpu: 1}}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
 """
+BACKUPS = {"backup": {"schedule": "@yearly"}}
+USERS_CA = "secret generic users-ca --from-file ca.crt --from-file ca.crl"
+PYTHON = "kubectl exec -i deploy/kvraft-admin -- python -"
 READ_WITH_CERTIFICATE = """
 import http.client, pathlib, socket, ssl
 pathlib.Path("/tmp/user.pem").write_bytes({pem!r})
@@ -109,7 +114,7 @@ def cluster_id(kube):
 
 
 def test_a_namespace_administrator_installs_a_parent_chart_under_restrictions(kube, tmp_path):
-    parent, values = tmp_path / "shop", PARENT_VALUES["kvraft"] | {"image": IMAGE}
+    parent, values = tmp_path / "shop", PARENT_VALUES["kvraft"] | BACKUPS | {"image": IMAGE}
     (parent / "templates").mkdir(parents=True)
     chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", **DEPENDENCY}
     (parent / "Chart.yaml").write_text(yaml.safe_dump(chart))
@@ -121,6 +126,8 @@ def test_a_namespace_administrator_installs_a_parent_chart_under_restrictions(ku
 
     with tainted(kube):
         kube.run(f"{INSTALL_PARENT.strip()} --kube-as-user owner")
+        kube.run("kubectl create job backup --from cronjob/kvraft-backup")
+        kube.run(f"kubectl wait --for condition=complete job/backup --timeout {LIMIT_S}s")
 
     assert "open" in kvraft(kube, "get state").split()
     assert kube.run("kubectl exec kvraft-0 -- id -u").strip() == "1000680000"
@@ -145,7 +152,7 @@ def test_syncs_in_the_order_of_argo_cd_give_one_cluster(kube, tmp_path):
     def state():
         return cluster_id(kube), uids(kube.claims()), kvraft(kube, "get greeting")
 
-    values = {"image": IMAGE}
+    values = BACKUPS | {"image": IMAGE}
     argo_cd.sync(kube, values)
     kvraft(kube, "put greeting hello")
     first, secrets, pods = state(), secrets_of(kube), uids(kube.pods())
@@ -155,7 +162,8 @@ def test_syncs_in_the_order_of_argo_cd_give_one_cluster(kube, tmp_path):
 
     users = trustme.CA()
     users.cert_pem.write_to_path(tmp_path / "ca.crt")
-    kube.run("kubectl create secret generic users-ca --from-file ca.crt")
+    (tmp_path / "ca.crl").write_bytes(crl(users))
+    kube.run(f"kubectl create {USERS_CA}")
     values |= SETTINGS | CLIENT_CERTIFICATES
     values["podSecurityContext"] = {"runAsUser": 2000, "fsGroup": 2000}
     objects = argo_cd.sync(kube, values)
@@ -168,12 +176,20 @@ def test_syncs_in_the_order_of_argo_cd_give_one_cluster(kube, tmp_path):
     argo_cd.sync(kube, values := values | EXTRA_HOSTS)
     assert state() == first
     kvraft(kube, "user add ann --role admin --certificate ann.example.com")
-    pem = users.issue_cert("ann.example.com").private_key_and_cert_chain_pem.bytes()
+    ann = users.issue_cert("ann.example.com")
+    pem = ann.private_key_and_cert_chain_pem.bytes()
     code = READ_WITH_CERTIFICATE.format(pem=pem, host=EXTRA_HOSTS["extraHosts"][0])
-    assert kube.run("kubectl exec -i deploy/kvraft-admin -- python -", code).strip() == "200"
+    assert kube.run(PYTHON, code).strip() == "200"
+
+    ann.cert_chain_pems[0].write_to_path(tmp_path / "ann.crt")
+    (tmp_path / "ca.crl").write_bytes(crl(users, tmp_path / "ann.crt"))
+    kube.run(f"kubectl create {USERS_CA} --dry-run=client -o yaml | kubectl replace -f -")
+    kube.run(f"kubectl annotate pods {SELECTOR} updated=now")  # spares the kubelet's delay
+    until(lambda: kube.attempt(PYTHON, code).returncode, LIMIT_S, "a refusal of the certificate")
+    assert "is revoked" in kube.run(f"kubectl logs {SELECTOR}")
 
     secrets = secrets_of(kube)
-    kube.run(f"kubectl delete pvc --all --wait=false && kubectl delete pod {' '.join(pods)}")
+    kube.run(f"kubectl delete pvc {SELECTOR} --wait=false && kubectl delete pod {' '.join(pods)}")
     argo_cd.sync(kube, values, phases=("PreSync",))  # the phase Sync would time out
     empty = kube.await_pods(3, lambda pod: container_of(pod).get("started"))
     assert secrets_of(kube) == secrets, "the hook has planned a setup"

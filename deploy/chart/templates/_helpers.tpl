@@ -40,6 +40,9 @@ chart, so every value that chart 0.5 lacks can be missing.
 {{- if and $tls.clientCaSecret (not $verifiesClients) -}}
 {{- fail "tls.clientCaSecret would not be used, because the nodes request no certificates; set tls.clientAuth=optional" -}}
 {{- end -}}
+{{- if and $tls.clientCrl (not $tls.clientCaSecret) -}}
+{{- fail "tls.clientCrl has no list to read; set tls.clientCaSecret to a Secret with ca.crt and ca.crl" -}}
+{{- end -}}
 {{- $allowed := list "client_tls_close_expired" "etcd_progress_ms" "grpc_server" "login_ttl_s" "state_mib" -}}
 {{- range $name, $_ := .Values.settings -}}
 {{- if not (has $name $allowed) -}}

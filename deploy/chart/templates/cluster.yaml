@@ -143,6 +143,9 @@ spec:
             - {name: KVRAFT_METRICS_LISTEN, value: "[::]:4382"}
             - {name: KVRAFT_CLIENT_TLS_AUTH, value: {{ $values.tls.clientAuth -}} }
             - {name: KVRAFT_CLIENT_TLS_CA, value: /etc/kvraft/{{ empty .Values.tls.clientCaSecret | ternary "client-tls" "users-ca" }}/ca.crt}
+            {{- if .Values.tls.clientCrl }}
+            - {name: KVRAFT_CLIENT_TLS_CRL, value: /etc/kvraft/users-ca/ca.crl}
+            {{- end }}
             - {name: KVRAFT_CLIENT_TLS_CERT, value: /etc/kvraft/client-tls/tls.crt}
             - {name: KVRAFT_CLIENT_TLS_KEY, value: /etc/kvraft/client-tls/tls.key}
             - {name: KVRAFT_PEER_TLS_CA, value: /etc/kvraft/peer-tls/ca.crt}
@@ -218,7 +221,9 @@ spec:
         {{- end }}
         {{- with .Values.tls.clientCaSecret }}
         - name: users-ca
-          secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}
+          secret:
+            secretName: {{ quote . }}
+            items: [{key: ca.crt, path: ca.crt}{{ if $.Values.tls.clientCrl }}, {key: ca.crl, path: ca.crl}{{ end }}]
         {{- end }}
   volumeClaimTemplates:
     - metadata:

@@ -20,7 +20,9 @@ from typing import Final
 
 from kvraft.cli.deploy.site import CLIENT_PORT, PEER_PORT, STATUS_S, DeployError, Secret, Site, wait
 from kvraft.cli.ui.exit_status import tell
+from kvraft.formats.crl import certificate_id, revocation_lists
 from kvraft.formats.x509 import Certificate, certificates_in, in_force
+from kvraft.net.revocation import Revocations
 
 PORTS: Final = {"client": CLIENT_PORT, "peer": PEER_PORT}
 CA_DAYS: Final = 3_650
@@ -167,6 +169,19 @@ def check_users_ca(users: Secret, peer: Secret) -> None:
             "tls.clientCaSecret and the peer port share a CA, so any client certificate could act "
             "as a node; issue client certificates from another CA"
         )
+
+
+def check_revocation_lists(users: Secret) -> None:
+    """Raise DeployError if a node would not start with the secret's revocation lists."""
+    revocations = Revocations("ca.crl")
+    try:
+        cas = map(ssl.PEM_cert_to_DER_cert, _certificates(users["ca.crt"]))
+        revocations.authorities = [*map(certificate_id, cas)]
+        revocations.replace(revocation_lists(users.get("ca.crl", "").encode()))
+    except ValueError as error:
+        raise DeployError(
+            f"ca.crl of tls.clientCaSecret must hold revocation lists in PEM format: {error}"
+        ) from error
 
 
 def _distrust(secret: Secret) -> str:

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from kvraft.cli.deploy.kubernetes_api import Object, quantity
 from kvraft.cli.deploy.site import DeployError
-from kvraft.config import SETTINGS, ConfigError
+from kvraft.config import SETTINGS, ConfigError, GrpcServerKind
 
 Values = Mapping[str, Any]
 _MACRO: Final = re.compile(
@@ -35,14 +35,20 @@ def check_values(values: Values) -> None:
             f"backup.schedule={schedule!r} is not a schedule of a CronJob; give five fields, such "
             "as '0 3 * * *', or a macro such as @daily"
         )
+    verifies_clients = values["tls"]["clientAuth"] == "optional"
     for name, text in values["settings"].items():
         read = SETTINGS[name].type.read
         try:
             value = read(text, option=f"settings.{name}") if read else text
         except ConfigError as error:
             raise DeployError(str(error)) from None
-        if value and name.startswith("client_tls_") and values["tls"]["clientAuth"] == "none":
+        if value and name.startswith("client_tls_") and not verifies_clients:
             raise DeployError(f"settings.{name} needs tls.clientAuth=optional")
+        if value is GrpcServerKind.GRPCIO and verifies_clients:
+            raise DeployError(
+                f"settings.{name}={text} conflicts with tls.clientAuth=optional, because grpcio "
+                "cannot make certificates optional; remove one of the values"
+            )
 
 
 def check_change(present: Object, values: Values) -> None:

@@ -79,6 +79,11 @@ def _is_observed(workload: Object) -> bool:
 class Kubernetes(Site):
     def __init__(self, api: Api, values: Mapping[str, Any]) -> None:
         """`values` are the values of the chart."""
+        if "lifetimeSeconds" not in values["tls"]:
+            raise DeployError(
+                "the chart of 0.5 cannot run this image, because its admin pod neither bootstraps "
+                "nor renews certificates; repeat the command with the chart of the image's release"
+            )
         self._api, self._values = api, values
         self._given = {port: values["tls"][f"{port}Secret"] for port in certificates.PORTS}
         self.is_secure = values["secure"]
@@ -100,11 +105,15 @@ class Kubernetes(Site):
         return {file: b64decode(text).decode(errors="replace") for file, text in data.items()}
 
     def write(self, name: str, secret: Secret) -> None:
-        api, name, missing = self._api, self._secret_name(name), (HTTPStatus.NOT_FOUND,)
+        api, name = self._api, self._secret_name(name)
         body = _secret_object(name, secret)
         if not secret:
-            api.request("DELETE", f"secrets/{name}", tolerated=missing)
-        elif not api.request("PUT", f"secrets/{name}", body, missing):
+            api.request("DELETE", f"secrets/{name}", tolerated=(HTTPStatus.NOT_FOUND,))
+        elif present := api.get(f"secrets/{name}"):
+            # Other tools annotate Secrets, for example to copy the CA into further namespaces.
+            present["metadata"].pop("resourceVersion", None)  # so that the request can be repeated
+            api.request("PUT", f"secrets/{name}", present | {"data": body["data"]})
+        else:
             api.request("POST", "secrets", body)
 
     def deliver(self) -> None:
@@ -173,8 +182,7 @@ class Kubernetes(Site):
                 f"replicas={present['spec']['replicas']} first, which replaces the token"
             )
         wait(self._missing_secret)
-        if users_ca := self._values["tls"].get("clientCaSecret"):
-            certificates.check_users_ca(self._read_secret(users_ca), self.read("peer-tls"))
+        self._check_users_ca()
 
         backup_claim.provide(self._api, self._values)
         if self.is_secure:
@@ -244,6 +252,13 @@ class Kubernetes(Site):
             if name and not self._read_secret(name).get(file):
                 return f"the Secret {name} does not exist, or lacks {file}"
         return None
+
+    def _check_users_ca(self) -> None:
+        if name := self._values["tls"].get("clientCaSecret"):
+            users = self._read_secret(name)
+            certificates.check_users_ca(users, self.read("peer-tls"))
+            if self._values["tls"].get("clientCrl"):
+                certificates.check_revocation_lists(users)
 
     def _provide_secrets(self) -> None:
         certificates.provide(self)

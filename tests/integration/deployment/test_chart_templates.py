@@ -24,8 +24,10 @@ AFFINITY = {
     "nodeAffinity": {REQUIRED: {"nodeSelectorTerms": []}},
     "podAntiAffinity": {REQUIRED: [{"topologyKey": "rack"}]},
 }
+SPREAD = {"maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule"}
 PLATFORM = SCHEDULING | {
     "affinity": AFFINITY,
+    "topologySpreadConstraints": [SPREAD],
     "podLabels": {"team": "7"},
     "podAnnotations": {"note": "a: b"},
     "podSecurityContext": {"runAsUser": 1000680000, "runAsGroup": None, "fsGroup": ""},
@@ -79,6 +81,7 @@ def test_nodes_prefer_separate_zones_and_take_their_settings(objects):
 
     assert apart[REQUIRED] == AFFINITY["podAntiAffinity"][REQUIRED]
     assert "topology.kubernetes.io/zone" in json.dumps(apart)
+    assert spec["topologySpreadConstraints"] == [SPREAD]
     assert {"name": "KVRAFT_LOGIN_TTL_S", "value": "31536000"} in spec["containers"][0]["env"]
 
 
@@ -113,6 +116,13 @@ def test_permanent_roles_change_only_named_objects(objects):
         ({"podLabels": {"app.kubernetes.io/name": "shop"}}, "podLabels"),
         ({"extraHosts": ["a\n- b"]}, "extraHosts"),
         ({"tls": {"clientCaSecret": "users"}}, "tls.clientAuth"),
+        ({"tls": {"clientAuth": "optional", "clientCrl": True}}, "tls.clientCaSecret"),
+        ({"tls": {"lifetimeSeconds": 10**12}}, "lifetimeSeconds"),
+        (
+            {"topologySpreadConstraints": [SPREAD | {"whenUnsatisfiable": "No"}]},
+            "whenUnsatisfiable",
+        ),
+        ({"affinity": {"podAntiAffinity": {REQUIRED: [{"labelSelector": {}}]}}}, "topologyKey"),
     ],
 )
 def test_unsafe_values_are_refused(values, named):

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 import trustme
 import yaml
+from revocation_lists import crl
 
 from kvraft.cli.admin.voters import voter_problem
 from kvraft.cli.deploy import certificates, chart_checks
@@ -21,12 +22,14 @@ from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft_client.errors import KvraftError
 from kvraft_client.values import NodeStatus, PeerStatus
+from tests.harness.releases import text_of
 
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
 VALUES = yaml.safe_load((DEPLOY / "chart/values.yaml").read_text())
 *_, OPEN_SET = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
 OPEN_SET["spec"]["replicas"] = 3
 HOST = "kvraft-0.kvraft-peers.shop.svc"
+VERIFYING = VALUES["tls"] | {"clientAuth": "optional"}
 
 
 class MemoryApi:
@@ -48,9 +51,7 @@ class MemoryApi:
             return self.objects.pop(path, {})
         if method == "POST":
             path = f"{path}/{body['metadata']['name']}"
-        elif method == "PUT" and path not in self.objects:
-            assert 404 in tolerated
-            return {}
+        assert method != "PUT" or path in self.objects
         self.objects[path] = body
         return body
 
@@ -99,6 +100,17 @@ def test_a_later_hook_changes_no_secret_and_plans_nothing(installed, is_install,
     assert installed.objects == before
 
 
+def test_a_changed_secret_keeps_the_labels_and_annotations_of_other_tools(installed):
+    metadata = installed.objects["secrets/kvraft-ca"]["metadata"]
+    metadata["labels"]["team"], metadata["annotations"] = "shop", {"replicate-to": "shop"}
+    before = copy.deepcopy(metadata)
+    metadata["resourceVersion"] = "7"  # with which a repeated request would fail
+
+    Kubernetes(installed, VALUES).write("ca", {"ca.crt": "new"})
+
+    assert installed.objects["secrets/kvraft-ca"]["metadata"] == before
+
+
 def test_a_missing_token_is_recovered_without_a_bootstrap(installed):
     del installed.objects["secrets/kvraft-admin"]
 
@@ -109,6 +121,13 @@ def test_a_missing_token_is_recovered_without_a_bootstrap(installed):
 def test_the_claims_of_a_closed_cluster_are_neither_opened_nor_restored_over(installed, values):
     with pytest.raises(DeployError, match="is refused"):
         hook(installed, is_install=True, **values)
+
+
+def test_the_chart_of_0_5_is_refused_with_this_image():
+    values = yaml.safe_load(text_of("0.5", "deploy/chart/values.yaml"))
+
+    with pytest.raises(DeployError, match="chart"):
+        Kubernetes(MemoryApi(), values)
 
 
 def test_a_running_open_cluster_is_not_given_tls():
@@ -140,6 +159,7 @@ def scheduled(schedule):
         ("cpuLimit", {"cpuLimit": 0.4}),
         ("state_mib", {"settings": {"state_mib": "1Gi"}}),
         ("clientAuth", {"settings": {"client_tls_close_expired": "true"}}),
+        ("grpc_server", {"settings": {"grpc_server": "grpcio"}, "tls": VERIFYING}),
         ("fsGroup", {"podSecurityContext": {"runAsUser": 5, "fsGroup": 10001}}),
         *(
             ("backup.schedule", scheduled(each))
@@ -191,6 +211,22 @@ def test_the_ca_of_the_peers_cannot_issue_client_certificates():
     for trusted in ([ours], [other, ours.create_child_ca()]):
         with pytest.raises(DeployError, match="share a CA"):
             certificates.check_users_ca(secret_of(other, trusted=trusted), secret_of(ours))
+
+
+def test_a_revocation_list_with_which_no_node_would_start_is_refused():
+    api, users = MemoryApi(), trustme.CA()
+    tls = VERIFYING | {"clientCaSecret": "kvraft-users", "clientCrl": True}
+    site = Kubernetes(api, VALUES | {"tls": tls})
+
+    for unusable in (b"", b"text", crl(users)[:-60], crl(trustme.CA())):
+        site.write("users", secret_of(users) | {"ca.crl": unusable.decode()})
+        with pytest.raises(DeployError, match=r"ca\.crl"):
+            site.before()
+        assert [*api.objects] == ["secrets/kvraft-users"]
+
+    site.write("users", secret_of(users) | {"ca.crl": crl(users).decode()})
+    site.before()
+    assert "bootstrap" in site.read("setup")
 
 
 def secret_of(ca, name="*.kvraft-peers.shop.svc", trusted=None):
