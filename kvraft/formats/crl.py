@@ -56,9 +56,9 @@ def certificate_id(encoded: bytes) -> CertificateId:
 
 
 def revocation_lists(data: bytes) -> list[RevocationList]:
-    """Parse a DER file with one list, or a PEM file with several. Raises PemError or CrlError."""
-    is_der = data.startswith(bytes([der.SEQUENCE]))
-    blocks = [data] if is_der else pem.decoded(pem.revocation_lists(data))
+    """Parse a file with one or more lists in DER or in PEM format. Raises PemError or CrlError."""
+    is_der = data.startswith(bytes([der.SEQUENCE])) and b"-----BEGIN " not in data  # the tag is "0"
+    blocks = der.concatenated(data) if is_der else pem.decoded(pem.revocation_lists(data))
     try:
         return [_list(each) for each in blocks]
     except CrlError:

@@ -14,15 +14,28 @@ def elements(data: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the tag and content of each element. Raises ValueError if the data is truncated."""
     end = 0
     while end < len(data):
-        tag, size = data[end : end + 2]
-        start = end + 2
-        if size & 0x80:  # long form: the low bits give the size of the length field
-            start += size & 0x7F
-            size = int.from_bytes(data[end + 2 : start])
-        end = start + size
-        if end > len(data):
-            raise ValueError("a DER element is truncated")
+        tag, start, end = _header(data, end)
         yield tag, data[start:end]
+
+
+def concatenated(data: bytes) -> Iterator[bytes]:
+    """Yield the whole sequences of a file, in which white space may follow each of them."""
+    while data := data.lstrip():
+        _, _, end = _header(data, 0)
+        yield data[:end]
+        data = data[end:]
+
+
+def _header(data: bytes, offset: int) -> tuple[int, int, int]:
+    """Return the tag of the element at an offset, and the start and end of its content."""
+    tag, size = data[offset : offset + 2]
+    start = offset + 2
+    if size & 0x80:  # long form: the low bits give the size of the length field
+        start += size & 0x7F
+        size = int.from_bytes(data[offset + 2 : start])
+    if start + size > len(data):
+        raise ValueError("a DER element is truncated")
+    return tag, start, start + size
 
 
 def time_of(tag: int, text: bytes) -> datetime:

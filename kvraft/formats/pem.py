@@ -16,6 +16,7 @@ from tempfile import TemporaryDirectory
 CRL = "X509 CRL"
 _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
 _BEGIN = "-----BEGIN "
+_LEFTOVER = re.compile("-----END |\x06")  # DER's tag for an identifier, which every list contains
 _MAY_BE_KEY = re.compile(
     # Matches a PEM header, or 40 characters that look like random base64, and all text after it.
     r"-----BEGIN .*|(?=[a-z0-9+/=]{0,39}[A-Z])(?=[A-Z0-9+/=]{0,39}[a-z])(?=[A-Za-z+/=]{0,39}[0-9])"
@@ -38,7 +39,19 @@ def private_key(data: bytes) -> bytes:
 
 
 def revocation_lists(data: bytes) -> bytes:
-    return _tidy(data, CRL, "revocation list")
+    """Return a file's lists as clean PEM. Raises PemError if a list would be overlooked.
+
+    A skipped list would admit revoked certificates. The parts of a concatenated file may differ in
+    their encoding, and UTF-16 without its zero bytes is ASCII.
+    """
+    data = data.replace(b"\0", b"").lstrip(b"\xfe\xff")
+    found = _tidy(data, "CRL", "revocation list")
+    if _LEFTOVER.search(_BLOCK.sub("", _text(data))):
+        raise PemError(
+            "it has DER data or the end of a block outside its PEM blocks; save all lists in one "
+            "format"
+        )
+    return found
 
 
 def decoded(data: bytes) -> Iterator[bytes]:

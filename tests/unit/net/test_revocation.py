@@ -81,11 +81,36 @@ def handshake(client, server, session=None):
 
 
 @pytest.mark.parametrize("auth", [ClientAuth.REQUIRED, ClientAuth.OPTIONAL])
-@pytest.mark.parametrize("encoding", [Encoding.PEM, Encoding.DER])
-def test_only_the_listed_certificate_is_refused(site, encoding, auth):
-    site.start(crl(CA, site.stolen.cert, encoding=encoding), client_auth=auth)
+def test_only_the_listed_certificate_is_refused(site, auth):
+    site.start(crl(CA, site.stolen.cert), client_auth=auth)
     assert site.refuses_only_stolen()
     assert site.warnings() == []
+
+
+def as_der(text):
+    return x509.load_pem_x509_crl(text.encode()).public_bytes(Encoding.DER)
+
+
+SAVED = {
+    "DER": lambda *lists: b"".join(map(as_der, lists)),
+    "DER with line ends": lambda *lists: b"".join(as_der(it) + b"\r\n" for it in lists),
+    "CRLF": lambda *lists: "".join(lists).replace("\n", "\r\n").encode(),
+    "no last line end": lambda *lists: "".join(it.strip() for it in lists).encode(),
+    "UTF-8 marks": lambda *lists: b"".join(it.encode("utf-8-sig") for it in lists),
+    "UTF-16": lambda *lists: b"".join(it.encode("utf-16") for it in lists),
+    "UTF-16 appended": lambda first, last: first.encode() + last.encode("utf-16-le"),
+    "appended to UTF-16": lambda first, last: first.encode("utf-16") + last.encode(),
+    "comments": lambda *lists: "".join(f"01. März\n{it}\x1a" for it in lists).encode(),
+    "short label": lambda first, last: (first + last.replace("X509 ", "")).encode(),
+    "with its CA": lambda *lists: CA.cert_pem.bytes() + "".join(lists).encode(),
+}
+
+
+@pytest.mark.parametrize("form", SAVED)
+def test_the_last_list_of_a_file_counts_however_it_was_saved(site, form):
+    site.trust(CA, OTHER_CA)
+    site.start(SAVED[form](crl(OTHER_CA).decode(), crl(CA, site.stolen.cert).decode()))
+    assert site.refuses_only_stolen()
 
 
 def test_a_list_may_spell_its_issuer_differently(site):
@@ -142,7 +167,9 @@ UNUSABLE = {
     "DER certificate": ssl.PEM_cert_to_DER_cert(CA.cert_pem.bytes().decode()),
     "truncated PEM": crl(CA) + crl(CA)[:-40],
     "truncated DER": crl(CA, encoding=Encoding.DER)[:-1],
-    "two DER lists": crl(CA, encoding=Encoding.DER) * 2,
+    "PEM without its start": crl(CA) + crl(CA)[40:],
+    "DER after PEM": crl(CA) + crl(CA, encoding=Encoding.DER),
+    "PEM after DER": crl(CA, encoding=Encoding.DER) + crl(CA),
     "bad base64": b"-----BEGIN X509 CRL-----\nA\n-----END X509 CRL-----",
     "other CA": crl(OTHER_CA),
     "wrong signature": crl(OTHER_CA, issuer=name_of(CA), age_days=2),
