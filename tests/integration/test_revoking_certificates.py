@@ -1,13 +1,16 @@
-"""The manual's commands revoke a certificate on all client ports of a running node."""
+"""Running nodes refuse a revoked certificate on every port that verifies certificates."""
 
 import ssl
 from contextlib import ExitStack, suppress
 
 import pytest
+import trustme
 from guide import Page, Shell
 from listeners import PROBE, context_of, dial
+from revocation_lists import crl
 
 from kvraft_client import KvraftError
+from tests.harness.waiting import until
 
 
 def is_served(connection):
@@ -59,3 +62,36 @@ def test_a_revoked_certificate_loses_its_connections_and_gets_no_new_ones(machin
             revoked.put("a", "2", timeout=1.0)
         assert kept.get("a").version == 1
         node.logged("TLS handshake", "revoked", "clients.crl")
+
+
+@pytest.mark.long
+def test_a_revoked_leader_is_cut_off_until_it_has_a_new_certificate(machines, tmp_path):
+    authority, listed = trustme.CA(), tmp_path / "crl"
+    authority.cert_pem.write_to_path(tmp_path / "ca")
+    listed.write_bytes(crl(authority))
+
+    def issue(node):
+        pair = authority.issue_cert(node.name).private_key_and_cert_chain_pem
+        pair.write_to_path(node.folder / "pair")
+
+    for node in machines:
+        issue(node)
+        node.options += [f"--peer-tls-{it}={node.folder}/pair" for it in ("cert", "key")]
+        node.options += [f"--peer-tls-ca={tmp_path}/ca", f"--peer-tls-crl={listed}"]
+    revoked = machines.start().leader()
+    others = [node for node in machines if node is not revoked]
+
+    listed.write_bytes(crl(authority, revoked.folder / "pair"))
+
+    for node in others:
+        node.logged("connections closed: 2")
+    with others[0].client() as kv:
+        revision = kv.put("a", "1").mod_revision
+    revoked.logged("WARNING", "is revoked")
+    until(lambda: not revoked.is_leader())
+    assert not revoked.is_ready()
+    assert revoked.status().revision < revision
+
+    issue(revoked)
+    with revoked.client() as kv:
+        assert kv.get("a").version == 1

@@ -675,7 +675,10 @@ def cause(error: OSError) -> str:
         return f"the peer does not use TLS, and this node does; {SAME_ON_ALL}"
     # asyncio raises this bare error when the peer closes during a TLS handshake.
     if type(error) is ConnectionResetError and not error.args:
-        return f"the peer closed the TLS handshake, and probably does not use TLS; {SAME_ON_ALL}"
+        return (
+            f"the peer closed the TLS handshake, and probably does not use TLS; {SAME_ON_ALL}, or "
+            "check whether the peer's revocation list names this node's certificate"
+        )
     if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _OUT_OF_DATE:
         return _OUT_OF_DATE[error.verify_code]
     if isinstance(error, ssl.SSLError) and error.reason == "SSLV3_ALERT_CERTIFICATE_EXPIRED":
