@@ -82,6 +82,23 @@ def test_a_store_in_use_keeps_its_history_and_gets_the_order(
     assert not target.is_compacted(2)
 
 
+def test_a_lost_response_does_not_repeat_writes_in_a_store_in_use(run, source, target, monkeypatch):
+    import_keys, written = Connection.import_keys, []
+
+    def sent_twice(connection, request, metadata):
+        target.put({b"other": b""})
+        written.extend(each.key for each in request.keys if each.key.startswith(b"j/"))
+        import_keys(connection, request, metadata)
+        return import_keys(connection, request, metadata)
+
+    monkeypatch.setattr(Connection, "import_keys", sent_twice)
+    monkeypatch.setattr(copying, "IMPORTED_AT_ONCE", 1)
+    monkeypatch.setattr(revision_map, "SEGMENTS", 2)
+
+    assert (run("--prefix", "j/").exit_code, len(written)) == (0, 7)
+    assert visible(target.entries()[:-1]) == visible(source.entries())
+
+
 def test_a_running_watch_gets_a_restored_key(run, target):
     run()
     with target.client.watch("j/worker") as watch:

@@ -123,11 +123,15 @@ class Journal:
             self._give_up(error)
             del request.keys[-1]
             return self.import_keys(request, end)
-        if not response.succeeded:
-            return self.is_allowed and self._reload() == value
-        self._add(response.header.revision, span)
+        revisions = self.revisions
+        if response.succeeded:
+            self._add(response.header.revision, span)
+        elif self.is_allowed and self._reload() == value:  # an earlier attempt was applied
+            self.revisions = revisions  # the journal's key may lack the later segments
+        else:
+            return False
         if span:
-            self.revisions.extend(end, response.header.revision)
+            revisions.extend(end, self._revision)
         return True
 
     def write_accounts(self, accounts: list[Any]) -> None:
