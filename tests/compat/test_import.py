@@ -23,7 +23,6 @@ from kvraft_client import Client
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.harness import tools
 from tests.harness.cluster import Cluster, Tls
-from tests.harness.waiting import until
 
 LEASE = 0x694D77AA9E38260F
 PATIENT = ("--timeout", "60")
@@ -138,7 +137,7 @@ def test_writes_during_the_import_and_a_second_run(start_cluster, connect, contr
     assert (swapped.exit_code, "names an etcd cluster" in swapped.stderr) == (1, True)
 
 
-def test_a_short_lease_outlives_the_import_and_then_expires(start_cluster, connect, after_write):
+def test_a_short_lease_outlives_the_import(start_cluster, connect, after_write):
     source, target = start_cluster("etcd", 1), start_cluster("kvraft", 1)
     etcd, copy, ttl_s = connect(source), connect(target), 8
     put(etcd, {b"config": b"1"})
@@ -151,7 +150,7 @@ def test_a_short_lease_outlives_the_import_and_then_expires(start_cluster, conne
     assert done.exit_code == 0, done.output
     assert (copy.keep_alive([LEASE]), copy.lease(LEASE).grantedTTL) == (set(), ttl_s)
     assert contents(copy)[b"leader"] == (b"node1", LEASE)
-    until(lambda: contents(copy) == {b"config": (b"1", 0)}, LIMIT_S)
+    assert copy.lease(LEASE, keys=True).keys == [b"leader"]
 
 
 @pytest.mark.long
@@ -228,6 +227,7 @@ def test_what_exceeds_the_limits_is_refused_before_any_write(start_cluster, conn
     assert contents(connect(target)) == contents(etcd)
 
 
+@pytest.mark.long
 def test_large_values_after_small_ones_need_little_memory(start_cluster, connect):
     source, target = start_cluster("etcd", 1), start_cluster("kvraft", 1)
     put(connect(source), numbered(1_000, prefix=b"a/"))

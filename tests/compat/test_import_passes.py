@@ -1,6 +1,7 @@
 """Several passes of an import from a real etcd that is in use, checked with etcdctl."""
 
 import json
+import resource
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -12,9 +13,10 @@ from command_line import kvraft
 from google.protobuf.json_format import ParseDict
 from migration_stores import PATIENT, killed_after, ranks, visible
 
+from benchmarks.process import process_s
 from kvraft.cli.data.migration import copying
 from kvraft.cli.data.migration.access import Access
-from kvraft.cli.data.migration.connection import Connection
+from kvraft.cli.data.migration.connection import Connection, concurrently
 from kvraft.etcd import kv_pb2
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.harness import releases, tools
@@ -141,3 +143,35 @@ def test_a_cluster_of_release_0_5_gets_the_keys_with_warnings(start_writer, tmp_
         assert (done.exit_code, done.stderr.count("WARNING")) == (0, 2), done.output
         assert json.loads(done.stdout)["compared"] == ["values", "leases", "lock_queues"]
         assert len(listed(target)) == len(listed(source))
+
+
+@pytest.mark.long
+def test_leases_make_a_repeated_pass_at_most_four_times_as_expensive(start_cluster):
+    def processor_s(*, has_leases):
+        """Return the time of a repeated pass in the command, and in the command and both stores."""
+        source, target = start_cluster("etcd", 1), start_cluster("kvraft", 1)
+
+        def put(number):
+            if has_leases:
+                etcd.grant(number, 3_600)
+            fields = {"key": b"app/%d" % number, "value": bytes(100), "lease": number * has_leases}
+            etcd.txn(kv_pb2.TxnRequest(success=[{"request_put": fields}]), ())
+
+        def used():
+            command = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+            return command, command + process_s(source[0].pid) + process_s(target[0].pid)
+
+        with Connection(Access("etcd", endpoints_of(source)), LIMIT_S) as etcd:
+            concurrently(put, range(1, 5_001))
+        command = [sys.executable, "-m", "kvraft", *importing(source, target), "-o", "json"]
+        for loaded in (5_000, 0):
+            before = used()
+            shown = json.loads(subprocess.check_output(command, env=environment()))
+            assert (shown["loaded"], shown["leases"]) == (loaded, 5_000 * has_leases)
+        return [now - then for now, then in zip(used(), before, strict=True)]
+
+    for plain, leased in zip(
+        processor_s(has_leases=False), processor_s(has_leases=True), strict=True
+    ):
+        print(f"without leases: {plain:.2f} s; with leases: {leased:.2f} s")
+        assert leased <= 4 * plain

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from dataclasses import replace
 from itertools import count
+from unittest.mock import Mock
 
 import pytest
 from command_line import kvraft
@@ -695,6 +696,18 @@ def test_pages_shrink_when_large_values_follow_small_ones(run, source, target, m
     monkeypatch.setattr("kvraft.cli.data.batches.BYTES", 40_000)
 
     assert (run().exit_code, target.values()) == (0, source.values())
+
+
+def test_a_plan_keeps_no_values_in_memory(run, source, target, monkeypatch):
+    source.put(ABC)
+    target.put(dict.fromkeys(ABC, b"old"))
+    copier = Mock(wraps=copying.Copier)
+    monkeypatch.setattr(from_etcd, "Copier", copier)
+
+    assert run("--overwrite").exit_code == 0
+
+    _, plan = copier.call_args.args
+    assert [(it.source.value, it.target.value) for it in plan.writes] == [(b"", b"")] * len(ABC)
 
 
 def test_progress_is_printed_without_a_terminal(run, source, monkeypatch):
