@@ -43,7 +43,9 @@ DIFFERENCES: Final = {
     "election-timeout": _TIMING,
     "peer-client-cert-file": _ONE_PEER_PAIR,
     "peer-client-key-file": _ONE_PEER_PAIR,
-    "enable-v2": "kvraft has no v2 API, so programs that use it fail",
+    **dict.fromkeys(
+        ("enable-v2", "enable-v2v3", "proxy"), "kvraft has no v2 API, so programs that use it fail"
+    ),
 }
 """Advice for the etcd flags whose counterpart in kvraft behaves differently."""
 
@@ -105,11 +107,11 @@ RESTRICTIONS: Final = {
 
 _WITHOUT_EQUIVALENT: Final = (
     "backend-", "bootstrap-defrag-", "client-cert-file", "client-key-file", "compact-hash-",
-    "compaction-", "corrupt-check-", "discovery", "distributed-tracing-", "downgrade-check-",
-    "enable-", "experimental-", "feature-gates", "grpc-keepalive-", "initial-election-", "log-",
-    "logger", "max-learners", "max-snapshots", "max-wals", "memory-mlock", "pre-vote", "raft-",
-    "self-signed-", "snapshot-c", "socket-reuse-", "strict-reconfig-check", "unsafe-no-fsync",
-    "v2-deprecation", "warning-",
+    "compaction-", "corrupt-check-", "debug", "discovery", "distributed-tracing-",
+    "downgrade-check-", "enable-", "experimental-", "feature-gates", "grpc-keepalive-",
+    "initial-election-", "log-", "logger", "max-learners", "max-snapshots", "max-wals",
+    "memory-mlock", "pre-vote", "proxy-", "raft-", "self-signed-", "snapshot-c", "socket-reuse-",
+    "strict-reconfig-check", "unsafe-no-fsync", "v2-deprecation", "warning-",
 )  # fmt: skip
 """Name prefixes of etcd's other flags. None of them restricts access."""
 

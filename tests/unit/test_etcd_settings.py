@@ -29,7 +29,7 @@ def test_every_equivalent_exists_and_no_own_flag_is_taken_for_etcds():
 def test_the_guide_classifies_each_flag_like_the_command(heading, table):
     section = Page("moving-from-etcd.md").text.split(f"## {heading}\n")[1].split("\n## ")[0]
     without_later_columns = re.sub(r" \| .*", "", section)
-    assert {*re.findall(r"`--([\w-]+)`", without_later_columns)} == table.keys()
+    assert {*re.findall(r"`--(?:experimental-)?([\w-]+)`", without_later_columns)} == table.keys()
 
 
 def test_each_of_etcds_flags_gets_a_line(capsys):
