@@ -1,6 +1,5 @@
 """What the deployment steps need from Kubernetes or Compose, and how the steps wait."""
 
-import fcntl
 import tempfile
 import time
 from abc import ABC, abstractmethod
@@ -11,6 +10,7 @@ from typing import Final
 
 from kvraft.cli.admin.voters import certificate_problem, voter_problem
 from kvraft.cli.ui.exit_status import tell
+from kvraft.platforms import lock_file
 from kvraft_client import Client
 from kvraft_client.errors import OutcomeUnknown, Unavailable, UpgradePending
 from kvraft_client.values import NodeStatus
@@ -110,7 +110,7 @@ class Site(ABC):
     def certificate_lock(self) -> Iterator[None]:
         """Keep the automatic renewal from overwriting an operator's change of the CAs."""
         with self._lock_file().open("a") as file:
-            fcntl.flock(file, fcntl.LOCK_EX)
+            lock_file(file.fileno(), wait=True)
             yield
 
     def connect(self, endpoints: str | None = None, token: str | None = None) -> Client:
