@@ -137,13 +137,15 @@ class DiskSpace:
         voters = [peer for peer in self._consensus.status().peers if not peer.is_learner]
         levels = {peer.name: self._level_of(peer.name) for peer in voters if peer.connected}
 
-        def shortage(level: Level, code: Code) -> Problem | None:
+        def blocking(level: Level) -> str:
+            """Name the peers at that level, unless there is a quorum without them."""
             short = sorted(name for name in levels if levels[name] >= level)
             has_quorum = 2 * (1 + len(levels) - len(short)) > 1 + len(voters)
-            return code.of(members=", ".join(short)) if short and not has_quorum else None
+            return "" if has_quorum else ", ".join(short)
 
-        self._low_majority = shortage(Level.LOW, Code.QUORUM_DISK_LOW)
-        self._full_majority = shortage(Level.FULL, Code.QUORUM_DISK_FULL)
+        low, full = blocking(Level.LOW), blocking(Level.FULL)
+        self._low_majority = Code.QUORUM_DISK_LOW.of(members=low) if low else None
+        self._full_majority = Code.QUORUM_DISK_FULL.of(members=full) if full else None
         fresh = (self._reports.received_since(it, now - FRESH_S) for it in levels if not levels[it])
         serving = sum(report is not None and report.reaches_majority for report in fresh)
         self._is_dispensable = 2 * serving > 1 + len(voters)
@@ -155,27 +157,31 @@ class DiskSpace:
             free, needed = self.free_bytes, self.needed_bytes
             self.stops_growth = Code.LEADER_DISK_LOW.of(free_bytes=free, needed_bytes=needed)
         if self.level is Level.FULL:
-            self.stops_log = self._problem(Code.DISK_FULL, self._full_below)
+            self.stops_log = self._full()
 
     def problems(self, *, leads: bool) -> list[Problem]:
         """Return the warnings about disk space, the most serious one first."""
-        found = []
+        found, free, needed = [], self._free_mib, _mib(self.needed_bytes)
         if leads and self.stops_growth:
             only_deletes = self.stops_growth.after("only deletes are accepted: ")
             found = [self.stops_log, self.stops_growth] if self.stops_log else [only_deletes]
         elif self.level >= Level.LOW:
-            found = [self._problem(Code.DISK_LOW, self.needed_bytes)]
+            found = [Code.DISK_LOW.of(free_mib=free, needed_mib=needed)]
             if self.level is Level.FULL:
-                found.insert(0, self._problem(Code.DISK_FULL, self._full_below))
+                found.insert(0, self._full())
         if self.level is Level.FILLING:
             recommended = _mib(self.recommended_bytes)
             found.append(
-                self._problem(Code.DISK_FILLING, self.needed_bytes, recommended_mib=recommended)
+                Code.DISK_FILLING.of(free_mib=free, needed_mib=needed, recommended_mib=recommended)
             )
         return found
 
-    def _problem(self, code: Code, needed: int, **fields: int) -> Problem:
-        return code.of(free_mib=(self.free_bytes or 0) >> 20, needed_mib=_mib(needed), **fields)
+    def _full(self) -> Problem:
+        return Code.DISK_FULL.of(free_mib=self._free_mib, needed_mib=_mib(self._full_below))
+
+    @property
+    def _free_mib(self) -> int:
+        return (self.free_bytes or 0) >> 20
 
 
 def _mib(size: int) -> int:
