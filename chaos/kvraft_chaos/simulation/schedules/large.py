@@ -63,11 +63,14 @@ def observed(world: World, store: Store, command: Mutation | None) -> Findings:
     world.until(lambda: not watching.missing())
     term = world["A"].engine().term
 
-    async def keep_reading(read: EtcdRange) -> None:
+    async def read_locally(read: EtcdRange) -> Any:
         request = request_of(read)
         request.serializable = True
+        return await checks.run(client, Route("A", LIMIT_S), read, request)
+
+    async def keep_reading(read: EtcdRange) -> None:
         while True:
-            await checks.run(client, Route("A", LIMIT_S), read, request)
+            await read_locally(read)
             await asyncio.sleep(0.01)
 
     world.shared.load.fraction = 1.0
@@ -75,6 +78,10 @@ def observed(world: World, store: Store, command: Mutation | None) -> Findings:
     client.begin(keep_reading(EtcdRange(KEYS[0])))
     writes = [] if command is None else [store.begin(command, LIMIT_S)]
     world.until(lambda: is_halfway(world, "A"), LIMIT_S)
+    # A range takes more steps than the command, so the command must wait for a whole range.
+    with patch.object(world["A"].engine(), "continue_applying", lambda: True):
+        whole = client.begin(read_locally(EVERYTHING))
+        world.until(whole.done, LIMIT_S)
     reads = counters.get("etcd_reads", 0)
     writes.append(store.begin(PUT, LIMIT_S))
     world["A"].post(world["A"].ledger.snapshot)
@@ -84,7 +91,7 @@ def observed(world: World, store: Store, command: Mutation | None) -> Findings:
     world.until(lambda: not watching.missing() or world.invariants.violations, LIMIT_S)
     agree(world)
     return findings(
-        not_read=not has_read,
+        not_read=not has_read or isinstance(whole.result(), Failed),
         failed=any(isinstance(each.result(), Failed) for each in writes),
         keys_left=store.model.entries.keys() != {PUT.key},
         watch_lost=len(watching.watches) != 2,
