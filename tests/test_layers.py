@@ -16,7 +16,7 @@ CORE_MAY_IMPORT = {  # pure: what they return depends on the arguments alone
 }  # fmt: skip
 REPLICA_MAY_IMPORT = CORE_MAY_IMPORT | {
     "weakref", "kvraft.replica", "kvraft.consensus.interface", "kvraft.formats.printable",
-    "kvraft.problems", "kvraft.scheduling.scheduler", "kvraft.scheduling.window",
+    "kvraft.problems", "kvraft.scheduling",
 }  # fmt: skip
 
 

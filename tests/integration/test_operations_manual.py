@@ -33,6 +33,7 @@ ELSEWHERE = {
     "Restoring the store of Patroni",
     "Undoing a mistaken delete",
     "A crash in an expiry",
+    "Revoking certificates",
 }
 """Sections whose commands other tests run, such as `test_recovery_manual.py`."""
 PLAYED = set()

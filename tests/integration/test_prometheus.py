@@ -12,12 +12,14 @@ from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
+import grpc
 import pytest
 import trustme
 import yaml
 
 from kvraft.frontends.http.metrics import METRICS, PREFIX
 from kvraft_chaos.machine import free_ports
+from kvraft_chaos.observer import CHANNEL_OPTIONS, DEFRAGMENT
 from kvraft_client import Client
 from tests.harness.cluster import Cluster, Node
 from tests.harness.waiting import LIMIT_S, until
@@ -142,6 +144,9 @@ def test_writes_and_backups_appear_in_the_metrics(observed: Cluster, tmp_path: P
     with Client(proposers[0].endpoint, timeout=LIMIT_S) as client:
         client.snapshot(tmp_path / "backup")
     until(lambda: sample("last_backup_timestamp_seconds") >= begun)
+    assert sample("last_snapshot_timestamp_seconds") == 0  # a backup writes nothing to the disk
+    with grpc.insecure_channel(proposers[0].endpoint, CHANNEL_OPTIONS) as channel:
+        channel.unary_unary(DEFRAGMENT)(b"", timeout=LIMIT_S)
     until(lambda: sample("last_snapshot_timestamp_seconds") >= begun)
 
 

@@ -19,7 +19,7 @@ PERFORMANCE = (ROOT / "docs/performance.md").read_text()
 MANUAL = ("operations", "nodes", "members", "tls", "recovery", "monitoring", "troubleshooting")
 COMMANDS = (
     "locks", "contention", "bench", "snapshot save", "begin", "resume", "cluster start",
-    "member remove", "token create", "status", "upgrade",
+    "member remove", "token create", "status", "upgrade", "import",
 )  # fmt: skip
 """That the manual shows with options."""
 

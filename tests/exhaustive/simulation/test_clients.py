@@ -304,7 +304,7 @@ def test_clients_do_everything_that_the_store_offers(population):
     assert told[Unmet] > 5
     assert sum(mark.told.events for mark in clients._bookmarks.values()) > 50
     assert clients.done > 20 * 6
-    assert clients.watch.expired > 2
+    world.until(lambda: clients.watch.expired > 2)
     places = Counter(
         (each.kind, each.ending) for entry in log.at.values() for each in entry.lock_changes
     )

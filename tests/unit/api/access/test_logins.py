@@ -246,7 +246,7 @@ async def test_open_streams_outlast_the_lifetime_but_not_the_password(end):
 
         await node.closed.apply(end)
 
-        assert "invalid auth token" in (await watches()).response.cancel_reason
+        assert (await watches()).code == "UNAVAILABLE"  # clientv3 logs in again, and resumes
         assert (await pipeline(piped_renewal)).response.replies[0].HasField("error")
         ends = [await next_of(watch), await keepalive(renewal), await etcd_keepalive(etcd_renewal)]
         assert [each.code for each in ends] == [REFUSED] * 3
