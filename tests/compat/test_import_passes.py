@@ -23,6 +23,7 @@ from tests.harness import releases, tools
 from tests.harness.cluster import Cluster
 
 KEYS = [b"app/%02d" % number for number in range(60)]
+RELEASES = {"3.4": (tools.old_etcd, tools.old_etcdctl), "3.7": (tools.etcd, tools.etcdctl)}
 
 
 def control(cluster, *words, check=True):
@@ -88,10 +89,12 @@ def importing(source, target):
 @pytest.mark.parametrize(
     "seed", [1, *(pytest.param(it, marks=pytest.mark.long) for it in range(2, 7))]
 )
-@pytest.mark.parametrize("program", [tools.old_etcd, tools.etcd], ids=["3.4", "3.7"])
+@pytest.mark.parametrize("release", RELEASES)
 def test_random_writes_between_killed_passes(
-    start_writer, start_cluster, monkeypatch, program, seed
+    start_writer, start_cluster, monkeypatch, release, seed
 ):
+    program, etcdctl = RELEASES[release]
+    monkeypatch.setenv("ETCDCTL", str(etcdctl()))
     monkeypatch.setattr(copying, "IMPORTED_AT_ONCE", 4)
     writer, target = start_writer(program(), seed), start_cluster("kvraft", 1)
     source, random, statuses = writer.cluster, writer.random, []

@@ -288,8 +288,8 @@ def test_the_tables_name_flags_and_metrics_that_exist():
     def words_of(page):
         return set(re.findall(r"[\w-]+", (manual.ROOT / "docs/reference" / page).read_text()))
 
-    usage = subprocess.run([tools.etcd(), "--help"], capture_output=True, text=True, check=False)
-    flags = set(re.findall(r"^  (--[\w-]+)", usage.stdout + usage.stderr, re.MULTILINE))
+    usage = "".join(subprocess.getoutput(f"'{it()}' --help") for it in (tools.etcd, tools.old_etcd))
+    flags = set(re.findall(r"^  (--[\w-]+)", usage, re.MULTILINE))
     # `kvraft serve` takes --metrics for an abbreviation of --metrics-listen.
     assert {flag for flag in flags if not advice(flag[2:])} == {"--metrics"}
     for kind in ("Equivalent flags", "Flags that restrict access", "Flags that behave differently"):

@@ -92,17 +92,23 @@ def etcd() -> Path:
     return _etcd_program("etcd", "server")
 
 
+def _packaged(name: str, package: str) -> Path:
+    """Return the directory with the programs of a system package, without starting its service."""
+    unpack = "sh", "-c", f"dpkg-deb -x {package}_*.deb ."
+    return _installed(name, ("apt-get", "-qq", "download", package), unpack) / "usr/bin"
+
+
 def old_etcd() -> Path:
-    """Return the system's packaged etcd, which is 3.4 in Debian 12, without its service."""
-    unpack = "sh", "-c", "dpkg-deb -x etcd-server_*.deb ."
-    return (
-        _installed("old-etcd", ("apt-get", "-qq", "download", "etcd-server"), unpack)
-        / "usr/bin/etcd"
-    )
+    """Return the system's packaged etcd, which is 3.4 in Debian 12."""
+    return _packaged("old-etcd", "etcd-server") / "etcd"
 
 
 def etcdctl() -> Path:
     return _etcd_program("etcdctl", "etcdctl")
+
+
+def old_etcdctl() -> Path:
+    return _packaged("old-etcdctl", "etcd-client") / "etcdctl"
 
 
 def etcdutl() -> Path:
@@ -210,7 +216,8 @@ def main() -> int:
     """Install every tool that can be installed, and return 1 if any cannot."""
     status = 0
     for install, *arguments in (
-        *zip((etcd, old_etcd, etcdctl, etcdutl, patroni, kubernetes, old_coredns, caddy, grpcurl)),
+        *zip((etcd, old_etcd, etcdctl, old_etcdctl, etcdutl)),
+        *zip((patroni, kubernetes, old_coredns, caddy, grpcurl)),
         *((etcd_client, name) for name in ("failover", "logins")),
         *((etcd_library, name) for name in ("etcd3", "jetcd")),
         *((old_etcd_client, release) for release in OLD_ETCD_CLIENTS),
