@@ -58,7 +58,8 @@ def _quartiles(values: Sequence[float]) -> str:
 
 
 def _detail(figures: Sequence[Figure], name: str) -> str:
-    return _number(median(each.details[name] for each in figures)) if figures else "-"
+    values = [each.details[name] for each in figures if name in each.details]
+    return _number(median(values)) if values else "-"
 
 
 def published() -> list[str]:

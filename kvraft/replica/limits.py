@@ -204,8 +204,8 @@ class ReplicaLimits:
     Revisions are read whole, so one large revision can exceed the limit.
     """
     watch_pause_ms: float = 1.0
-    """Pause between rounds of watch delivery, per watch served in the last round. The pause limits
-    watch delivery to a tenth of the event loop's time.
+    """Pause between a busy node's rounds of watch delivery, per watch served in the last round. A
+    node that has been idle for half of the time since that round does not pause.
     """
     watch_gather_ms: float = 200.0
     """Maximum pause between two deliveries of watch events, however many watches there are."""

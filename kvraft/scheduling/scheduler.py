@@ -325,6 +325,11 @@ class Scheduler:
         finally:
             handler.close()
 
+    @property
+    def spent_s(self) -> float:
+        """The time for which all classes together have run."""
+        return sum([each.spent_s for each in self._classes])
+
     def usage(self) -> dict[Priority, ClassUsage]:
         """Return how long each class has run and waited."""
         return {

@@ -7,6 +7,7 @@ from kvraft.core.tables.history import Cause, Event, History, Revision
 from kvraft.core.tables.history_search import Scan, scan
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.streams.watches import Kind, Message, Watcher, WatchHub, WatchSpec
+from kvraft.scheduling.scheduler import Priority
 
 SMALL = ReplicaLimits(
     watches=5,
@@ -93,6 +94,15 @@ class WatchHubHarness:
 
     def write(self, *events: Event) -> None:
         self.hub.feed(self.past.write(*events))
+
+    def work(self, seconds: float) -> None:
+        """Let the node spend this time on other work."""
+
+        def spend() -> None:
+            self.loop.now += seconds
+
+        self.scheduler.run(Priority.CONSENSUS, spend)
+        self.time += seconds
 
     def tick(self, seconds: float = 0.0, *, is_led: bool = True) -> None:
         self.time += seconds

@@ -58,6 +58,7 @@ var actions = map[string]func(request) response{
 	"put_unwatched":  putUnwatched,
 	"put_watched":    putWatched,
 	"await_events":   awaitEvents,
+	"measure_delay":  measureDelay,
 	"grant_leases":   grantLeases,
 	"move_holders":   moveHolders,
 	"count_renewals": countRenewals,

@@ -19,11 +19,11 @@ from kvraft.api.etcd.errors import NO_USER_NAME, translate
 from kvraft.api.etcd.gateway import requires_leader
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.watch_events import Creation, creation_of, encoded, next_message
-from kvraft.api.execution.calls import Calls, OpenStreams, Send, arrived
+from kvraft.api.execution.calls import Calls, OpenStreams, Responses, Send, arrived, sending_all
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.etcd import watch_pb2
-from kvraft.replica.streams.watches import Change, EventsDroppedError, Message, Watcher
-from kvraft.scheduling.scheduler import Priority
+from kvraft.replica.streams.watches import Change, EventsDroppedError, Message, Tail, Watcher
+from kvraft.scheduling.scheduler import Priority, Scheduler
 
 NO_WATCH: Final = -1
 """The watch ID in the response to a rejected create request, and in a progress notification for all
@@ -53,6 +53,8 @@ class _Watch(NamedTuple):
     creation: Creation
     least_progress: int
     """The lowest revision that a progress report may name. A client resumes after that revision."""
+    encoded_id: bytes
+    """A response that has only the watch's ID."""
 
 
 class WatchStream:
@@ -81,9 +83,11 @@ class WatchStream:
         self._held_bytes = 0
         """Size of the events that wait for later fragments, which counts against the budget."""
         self._unanswered = Unanswered(calls.buffers, send)
+        self._send_paced = partial(_send_paced, send, self._scheduler)
 
     async def run(self, requests: AsyncIterator[watch_pb2.WatchRequest]) -> None:
         """Serve until the call is cancelled or fails. The client may stop sending before that."""
+        self._send_all = sending_all(requests, self._send_paced)
         reader = self._calls.spawn(partial(self._read, requests))
         try:
             while self._failure is None:
@@ -162,7 +166,8 @@ class WatchStream:
             else:  # clients give up a refused watch, but resume a failed stream at another node
                 raise
             return
-        self._watches[watch_id] = _Watch(watcher, creation, creation.start or revision)
+        encoded_id = watch_pb2.WatchResponse(watch_id=watch_id).SerializeToString()
+        self._watches[watch_id] = _Watch(watcher, creation, creation.start or revision, encoded_id)
         watcher.take()  # the hub's initial message, which `created` replaces
         self._ready[watch_id] = None
         await self._respond(watch_id, revision, created=True)
@@ -234,24 +239,52 @@ class WatchStream:
 
     # -- Events
 
-    def _on_news(self, watch_id: int) -> None:
+    def _on_news(self, watch_id: int) -> bool:
         self._ready[watch_id] = None
+        if self._work.is_set():
+            return True
         self._work.set()
+        return False
 
     async def _serve_ready(self) -> None:
-        """Send the next message of each watch that may have one, and any progress report."""
+        """Send the next message of each watch that may have one, and any progress report.
+
+        The small responses of watches that keep up are sent together.
+        """
         ready, self._ready = self._ready, {}
+        burst: list[bytes] = []
+        size = 0
         for watch_id in ready:
-            await self._serve(watch_id)
-            await self._scheduler.pause()
+            if (watch := self._watches.get(watch_id)) is None:
+                continue
+            if (tail := watch.watcher.take_tail(SMALL_BYTES)) is not None:
+                for header, events in tail.encoded or self._encode_tail(tail, watch):
+                    burst.append(response := header + watch.encoded_id + events)
+                    size += len(response)
+            if burst and (tail is None or size >= SMALL_BYTES):
+                await self._send_all(Responses(range(len(burst)), burst.__getitem__))
+                burst, size = [], 0
+            if tail is None:
+                await self._serve(watch_id, watch)
+                await self._scheduler.pause()
+        if burst:
+            await self._send_all(Responses(range(len(burst)), burst.__getitem__))
         if self._owes_progress:
             await self._report_progress()
 
-    async def _serve(self, watch_id: int) -> None:
+    def _encode_tail(self, tail: Tail, watch: _Watch) -> list[tuple[bytes, bytes]]:
+        """Encode the responses for some new revisions, once for all watches of the same keys."""
+        previous, chunks = watch.creation.spec.previous, tail.chunks
+        for group in [[it] for it in chunks] if _are_separate(len(chunks), watch) else [chunks]:
+            response = watch_pb2.WatchResponse()
+            self._headers.fill(response.header, group[-1].revision)
+            events = [encoded(it, previous=previous) for chunk in group for it in chunk.changes]
+            tail.encoded.append((response.SerializeToString(), b"".join(events)))
+        return tail.encoded
+
+    async def _serve(self, watch_id: int, watch: _Watch) -> None:
         """Send a watch's next message, if it has one."""
-        if (watch := self._watches.get(watch_id)) is None:
-            return
-        watcher, _, least_progress = watch
+        watcher, least_progress = watch.watcher, watch.least_progress
         was_behind = watcher.is_behind
         message = await next_message(watcher, self._scheduler)
         if watcher.is_behind or (message is not None and not watcher.wait_if_idle()):
@@ -283,8 +316,7 @@ class WatchStream:
         self, watch_id: int, watch: _Watch, message: Message, *, are_new: bool
     ) -> None:
         """Send a message's events. `are_new` is False for events from the history."""
-        revisions = len(set(map(_REVISION, message.changes)))
-        if are_new and revisions * len(watch.watcher.topic.readers) <= SEPARATE_RESPONSES:
+        if are_new and _are_separate(len(set(map(_REVISION, message.changes))), watch):
             groups = [(at, deque(group)) for at, group in groupby(message.changes, _REVISION)]
         else:
             groups = [(message.revision, deque(message.changes))]
@@ -376,6 +408,17 @@ class WatchStream:
         response = watch_pb2.WatchResponse(watch_id=watch_id, **fields)
         self._headers.fill(response.header, revision)
         await self._unanswered.send(response.SerializeToString() + events, lambda: self._held_bytes)
+
+
+def _are_separate(revisions: int, watch: _Watch) -> bool:
+    """Return whether each of this many new revisions gets a response of its own."""
+    return revisions * len(watch.watcher.topic.readers) <= SEPARATE_RESPONSES
+
+
+async def _send_paced(send: Send[bytes], scheduler: Scheduler, response: bytes) -> None:
+    """Send one response of a burst through a frontend that cannot send them together."""
+    await send(response)
+    await scheduler.pause()
 
 
 async def _fail(error: Callable[[], CallError]) -> None:

@@ -40,7 +40,7 @@ from kvraft.replica.access.credentials import ABSENT, OUTLIVED, Credential, Requ
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Done, RequestFailure
 from kvraft.replica.streams.locks import Waiter
-from kvraft.replica.streams.watches import WatchEnd, Watcher, WatchSpec
+from kvraft.replica.streams.watches import OnNews, WatchEnd, Watcher, WatchSpec
 from kvraft.replica.writes.retries import Cancellable
 from kvraft.v1 import kv_pb2
 
@@ -245,7 +245,7 @@ class Gateway:
         start: int | None,
         *,
         progress_ms: int | None,
-        notify: Callable[[], None],
+        notify: OnNews,
     ) -> Watcher:
         """Open a watch at revision `start` (None means now). The caller must close the watch.
 

@@ -1,10 +1,10 @@
 """Watches: matches events to watches, buffers the events, and wakes the watches' streams."""
 
-from collections import Counter, OrderedDict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from itertools import islice, takewhile
+from itertools import chain, islice, takewhile
 from math import ceil, inf
 from typing import NamedTuple, Protocol
 from weakref import WeakSet
@@ -185,6 +185,17 @@ class OversizedChunk(Chunk):
             yield Change(self.revision, self.events[number], *self._origin)
 
 
+class Tail:
+    """The newest revisions of a buffer, shared by all watches that have yet to send just these."""
+
+    __slots__ = ("chunks", "encoded", "first")
+
+    def __init__(self, first: int, chunks: list[Chunk]) -> None:
+        self.first, self.chunks = first, chunks
+        self.encoded: list[tuple[bytes, bytes]] = []
+        """Cache for etcd's API: the header and the events of each response."""
+
+
 class Topic:
     """A group of watches with the same keys and filters, and their shared buffer of events."""
 
@@ -192,6 +203,7 @@ class Topic:
         "_chunks",
         "_first",
         "_large_end",
+        "_tail",
         "keys",
         "members",
         "readers",
@@ -210,6 +222,7 @@ class Topic:
         self.size_bytes = 0
         self._chunks: list[Chunk] = []
         self._first = self._large_end = 0
+        self._tail: Tail | None = None
 
     def __len__(self) -> int:
         return len(self._chunks)
@@ -226,6 +239,7 @@ class Topic:
 
     def add(self, chunk: Chunk) -> None:
         self._chunks.append(chunk)
+        self._tail = None
         if not chunk.changes:
             self._large_end = self.end
         self.size_bytes += chunk.size
@@ -233,6 +247,19 @@ class Topic:
 
     def chunks_from(self, number: int) -> Iterator[Chunk]:
         return map(self._chunks.__getitem__, range(number - self._first, len(self._chunks)))
+
+    def tail(self, number: int, most_bytes: int) -> Tail | None:
+        """Return the revisions from `number` on, or None if there are none or they are large."""
+        if self._tail is not None and self._tail.first == number:
+            return self._tail
+        chunks = []
+        for chunk in self.chunks_from(number):
+            most_bytes -= chunk.size
+            if most_bytes < 0 or not chunk.changes:
+                return None
+            chunks.append(chunk)
+        self._tail = Tail(number, chunks) if chunks else None
+        return self._tail
 
     def trim(self) -> None:
         """Drop the buffered events that every watch in the group has already read."""
@@ -253,7 +280,7 @@ class Topic:
         if count := begin - self._first:
             self.size_bytes -= sum([chunk.size for chunk in self._chunks[:count]])
             del self._chunks[:count]
-            self._first = begin
+            self._first, self._tail = begin, None
 
 
 class Topics:
@@ -327,6 +354,10 @@ class Topics:
 # history. If those events are already compacted, it fails with the first revision that it missed.
 
 
+OnNews = Callable[[], bool | None]
+"""Wakes a watch's handler. It returns True if the handler was already awake for another watch."""
+
+
 class Message(NamedTuple):
     """One message on a watch stream."""
 
@@ -387,7 +418,7 @@ class Watcher:
         topic: Topic,
         position: int,
         progress_s: float,
-        on_news: Callable[[], None],
+        on_news: OnNews,
     ) -> None:
         """Create a watch that sends the events after revision `position`.
 
@@ -443,6 +474,25 @@ class Watcher:
         self._waiting = not self.is_behind
         return None
 
+    def take_tail(self, most_bytes: int) -> Tail | None:
+        """Take all new events and wait for more, as `take` and `wait_if_idle` would, but without
+        any work per event. Return None, and take nothing, unless the watch has only a few whole
+        revisions to send.
+        """
+        hub, topic = self._hub, self.topic
+        hub.check_rights(self)
+        hub.match(topic)
+        if self.next_chunk < 0 or self.ended or self._mark or self._part or not self.is_due:
+            return None
+        tail = topic.tail(self.next_chunk, most_bytes)
+        if tail is None or tail.chunks[0].revision <= self.position:
+            return None
+        self.next_chunk += len(tail.chunks)
+        self.position = self.sent_revision = tail.chunks[-1].revision
+        self.sent_at, self.is_due, self._waiting = hub.now(), False, True
+        hub.on_buffer_read(topic)
+        return tail
+
     def take_through(self, revision: int) -> Message | None:
         """Return the next buffered events up to `revision`, without waiting for the hub's next
         round of deliveries. Return None if none are left, or if the watch is behind or closed.
@@ -463,10 +513,12 @@ class Watcher:
         self._waiting = self.is_idle and not self._mark and self.ended is None
         return self._waiting
 
-    def wake(self) -> None:
-        if self._waiting:
-            self._waiting = False
-            self._on_news()
+    def wake(self) -> bool:
+        """Call `on_news` if the handler waits for it. Return whether that has woken a task."""
+        if not self._waiting:
+            return False
+        self._waiting = False
+        return not self._on_news()
 
     def mark(self) -> None:
         """Send a progress notification as the watch's next message."""
@@ -620,8 +672,8 @@ class Watcher:
 
 # -- All watches of one node
 #
-# New events wake a watch, which sends them once its client is ready. The more watches are woken,
-# the longer events are batched. Work that concerns many watches runs as the scheduler allows.
+# New events wake a watch, which sends them once its client is ready. Only a busy node batches
+# events. Work that concerns many watches runs as the scheduler allows.
 
 
 class Alarm(Protocol):
@@ -656,7 +708,11 @@ WATCH_ENDS = (
 
 
 WAKE_S = 1e-4
-"""Estimate of the time that a woken watch needs to send a message."""
+"""Estimate of the time that a woken handler needs to send a message."""
+BUSY_SHARE = 0.5
+"""Events are batched only if the node has worked for this share of the time since it last woke its
+watches.
+"""
 AT_ONCE = 256
 """Number of watches that are handled immediately after a change of access rights, a snapshot
 install or a shutdown. The rest are handled in later steps, but a watch's rights are checked before
@@ -748,7 +804,10 @@ class WatchHub:
         self._leaderless = _Sweep(scheduler, Priority.BULK, self._end_without_leader)
         self._due_progress = _Sweep(scheduler, Priority.BULK, self._check_progress)
         self._near_compaction = _Sweep(scheduler, Priority.BULK, self._mark_before_compaction)
-        self._flush_at = 0.0
+        self._flushed_at = self._longest_pause_s = self._spent_s = 0.0
+        """The time of the last round of deliveries, the longest pause after it, and the scheduler's
+        total of work at that time.
+        """
         self._alarm_at = 0.0
         self._is_led = True
         self._led_at = alarm.now()
@@ -784,7 +843,7 @@ class WatchHub:
         spec: WatchSpec,
         start: int | None,
         progress_ms: int | None,
-        on_news: Callable[[], None],
+        on_news: OnNews,
         permit: Permit = ANONYMOUS_PERMIT,
     ) -> Watcher | WatchEnd | RequestFailure:
         """Open a watch at revision `start`, or after the current revision if `start` is None.
@@ -890,13 +949,7 @@ class WatchHub:
         if due := self._marks.take_due(now):
             self._due_progress.extend(due)
         if self._news:
-            if now >= self._flush_at and not self._to_wake.is_running:
-                self._flush(now)
-            elif now >= self._flush_at:
-                self._alarm.wake()
-            elif self._alarm_at <= now:
-                self._alarm_at = self._flush_at
-                self._alarm.wake_in(self._flush_at - now)
+            self._flush_if_due(now)
 
     def fit_into(self, free_bytes: int) -> None:
         """Admit only as many watches as fit into the memory that the store does not need."""
@@ -1085,20 +1138,38 @@ class WatchHub:
         watcher.mark()
         self._to_wake.extend((watcher,))
 
-    def _flush(self, now: float) -> None:
-        """Wake the watches that have new events, then pause in proportion to their number."""
+    def _flush_if_due(self, now: float) -> None:
+        """Begin a round of deliveries once the node has time, or the longest pause is over."""
+        spent_s = self._scheduler.spent_s
+        pause_s = min((spent_s - self._spent_s) / BUSY_SHARE, self._longest_pause_s)
+        if now < (due_at := self._flushed_at + pause_s):
+            if not now < self._alarm_at <= due_at:
+                self._alarm_at = due_at
+                self._alarm.wake_in(due_at - now)
+        elif self._to_wake.is_running:
+            self._alarm.wake()
+        else:
+            self._flushed_at, self._spent_s = now, spent_s
+            self._flush()
+
+    def _flush(self) -> None:
+        """Wake the watches that have new events, one connection after another, so that a stream
+        serves all of its watches in one step.
+        """
         limits = self.limits
         woken = 0
+        by_connection: defaultdict[str, list[Watcher]] = defaultdict(list)
         for topic in self._news:
             woken += len(topic.readers)
-            self._to_wake.extend(topic.readers)
+            for reader in topic.readers:
+                by_connection[reader.connection].append(reader)
             if len(topic) > 1:
                 self._topics.shrink(topic)
         self._news.clear()
-        pause_ms = min(limits.watch_gather_ms, woken * limits.watch_pause_ms)
-        self._flush_at = now + pause_ms / 1000
+        self._to_wake.extend(chain.from_iterable(by_connection.values()))
+        self._longest_pause_s = min(limits.watch_gather_ms, woken * limits.watch_pause_ms) / 1000
 
     def _wake(self, watcher: Watcher) -> None:
         watcher.is_due = True
-        watcher.wake()
-        self._scheduler.reserve(WAKE_S)
+        if watcher.wake():
+            self._scheduler.reserve(WAKE_S)

@@ -1,6 +1,7 @@
 """The watch hub: which events and progress each watch gets, and when."""
 
 from dataclasses import replace
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -13,7 +14,7 @@ from kvraft.core.tables.history import Chunk
 from kvraft.replica.access.credentials import Permit
 from kvraft.replica.limits import LEAST_WATCHES, WATCH_BYTES, ReplicaLimits
 from kvraft.replica.outcomes import RequestFailure
-from kvraft.replica.streams.watches import AT_ONCE, Kind, Message, WatchEnd, WatchSpec
+from kvraft.replica.streams.watches import AT_ONCE, Kind, Message, WatchEnd, Watcher, WatchSpec
 from kvraft.scheduling.scheduler import Origin
 
 
@@ -351,7 +352,8 @@ def test_watches_are_bounded(harness: WatchHubHarness) -> None:
     assert "watches are open on this node (limit 5)" in denied.message
 
 
-def test_news_go_out_at_once_when_idle_and_are_gathered_when_many_watch() -> None:
+def delivered_once() -> tuple[WatchHubHarness, list[Watcher]]:
+    """Return a hub whose 50 watches have just sent an event, at the time 50."""
     harness = WatchHubHarness(replace(SMALL, watches=500))
     watchers = [harness.open() for _ in range(50)]
     for watcher in watchers:
@@ -361,15 +363,71 @@ def test_news_go_out_at_once_when_idle_and_are_gathered_when_many_watch() -> Non
     harness.tick()
     assert len(harness.called) == 50
     assert [keys(drain(watcher)) for watcher in watchers] == [[b"a"]] * 50
+    return harness, watchers
+
+
+def test_events_leave_at_once_when_the_node_has_time() -> None:
+    harness, watchers = delivered_once()
+    harness.work(0.001)
     harness.write(put(b"b"))
-    harness.tick(0.01)
-    harness.write(put(b"c"))
-    harness.tick(0.01)
+    harness.tick(0.002)
+    assert set(harness.called.values()) == {2}
+    assert keys(drain(watchers[0])) == [b"b"]
+
+
+@pytest.mark.parametrize(("worked_s", "pause_s"), [(0.015, 0.03), (0.04, 0.05)])
+def test_a_busy_node_batches_events_until_it_has_time_or_the_pause_is_over(
+    worked_s, pause_s
+) -> None:
+    harness, watchers = delivered_once()
+    harness.work(worked_s)
+    for key in (b"b", b"c"):
+        harness.write(put(key))
+        harness.tick(0.002)
     assert set(harness.called.values()) == {1}
-    assert harness.alarms == [pytest.approx(50.05)]
-    harness.tick(0.03)
+    assert harness.alarms == [pytest.approx(50 + pause_s)]
+    harness.tick(harness.alarms[0] - harness.time + 1e-9)
     assert set(harness.called.values()) == {2}
     assert keys(drain(watchers[0])) == [b"b", b"c"]
+
+
+def test_the_watches_of_a_stream_are_woken_together() -> None:
+    harness, woken = WatchHubHarness(replace(SMALL, watches=1_000)), []
+
+    def on_news(connection: str) -> bool:
+        woken.append(connection)
+        return woken.count(connection) > 1
+
+    for connection in "ab" * 500:
+        harness.scheduler.origin = Origin(connection)
+        drain(harness.hub.open(ALL, None, None, partial(on_news, connection)))
+    harness.write(put(b"a"))
+    harness.tick()
+    assert "".join(woken) == "a" * 500 + "b" * 500
+
+
+def test_watches_that_keep_up_share_the_tail_of_their_buffer(harness: WatchHubHarness) -> None:
+    first, second, slow = (harness.open() for _ in range(3))
+    later = harness.open(start=3)
+    for watcher in (first, second, slow, later):
+        drain(watcher)
+    harness.write(put(b"a"))
+    harness.write(put(b"b"))
+    harness.settle()
+
+    assert (slow.take_tail(300), later.take_tail(1_000)) == (None, None)
+    tail = first.take_tail(1_000)
+    assert second.take_tail(1_000) is tail
+    assert [chunk.revision for chunk in tail.chunks] == [2, 3]
+    assert (keys(drain(slow)), keys(drain(later))) == ([b"a", b"b"], [b"b"])
+    assert harness.hub._topics.size_bytes == 0
+
+    harness.write(put(b"c"))
+    harness.settle()
+    assert harness.called[first] == 2
+    assert keys(drain(first)) == [b"c"]
+    harness.hub.revoke_all(Refused(Reason.UNAUTHENTICATED, "locked"))
+    assert second.take_tail(1_000) is None
 
 
 def test_many_watches_are_woken_over_several_iterations() -> None:

@@ -83,6 +83,7 @@ def observed(world: World, store: Store, command: Mutation | None) -> Findings:
         whole = client.begin(read_locally(EVERYTHING))
         world.until(whole.done, LIMIT_S)
     reads = counters.get("etcd_reads", 0)
+    client.begin(keep_reading(EVERYTHING))  # this one begins in the middle of the command
     writes.append(store.begin(PUT, LIMIT_S))
     world["A"].post(world["A"].ledger.snapshot)
     world.until(lambda: not is_halfway(world, "A"), LIMIT_S)

@@ -9,10 +9,11 @@ from etcd_calls import apply, failure
 from grpc_wire import FRONTENDS
 
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.etcd.watch_events import creation_of
+from kvraft.api.etcd.watch_events import creation_of, fill_key_value
 from kvraft.core.format.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn
-from kvraft.etcd import mvcc_pb2, watch_pb2, watch_pb2_grpc
+from kvraft.etcd import mvcc_pb2, watch_pb2_grpc
 from kvraft.etcd.watch_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from kvraft.frontends.grpc.nghttp2.stream import Stream as Http2Stream
 from kvraft.replica.streams.watches import Kind
 from tests.harness.waiting import eventually
 
@@ -237,7 +238,8 @@ async def test_progress_is_not_reported_without_watches_or_before_a_start(etcd):
     assert [each.kv.mod_revision for each in events_of(await stream.settle())] == [3]
 
 
-async def test_progress_waits_for_past_events_but_not_for_the_next_delivery(etcd):
+async def test_progress_waits_for_past_events_but_not_for_the_next_delivery(etcd, monkeypatch):
+    monkeypatch.setattr("kvraft.replica.streams.watches.BUSY_SHARE", 1e-12)  # always busy
     limit_hub(etcd, watch_slice_revisions=1, watch_pause_ms=1e6, watch_gather_ms=1e6)
     for _ in range(30):
         await put(etcd, b"a")
@@ -342,15 +344,37 @@ async def test_an_event_is_encoded_once_for_all_watches(etcd, monkeypatch):
         await stream.create(**ALL)
         await stream.settle()
 
-    def counting(**fields) -> WatchResponse:
-        made.append(fields)
-        return WatchResponse(**fields)
+    def counting(into, key, record) -> None:
+        made.append(key)
+        fill_key_value(into, key, record)
 
-    monkeypatch.setattr(watch_pb2, "WatchResponse", counting)
+    monkeypatch.setattr("kvraft.api.etcd.watch_events.fill_key_value", counting)
     await put(etcd, b"a")
     for stream in streams * 2:
         assert (await stream.read()).events[0].kv.key == b"a"
-    assert made.count({}) == 1
+    assert made == [b"a"]
+
+
+async def test_the_watches_of_a_stream_get_an_event_in_one_write(etcd, monkeypatch):
+    stream, count, bursts = Stream(etcd), 50, []
+    for _ in range(count):
+        await stream.create(key=b"a")
+    await stream.settle()
+    write_small = Http2Stream.write_small
+
+    def counting(self, messages) -> None:
+        bursts.append(len(messages))
+        write_small(self, messages)
+
+    monkeypatch.setattr(Http2Stream, "write_small", counting)
+    monkeypatch.setattr(etcd.node.scheduler, "should_yield", lambda: False)
+    revision = await put(etcd, b"a")
+    responses = [await stream.read() for _ in range(count)]
+
+    assert [(it.watch_id, it.header.revision, keys_of([it], it.watch_id)) for it in responses] == [
+        (number, revision, [b"a"]) for number in range(count)
+    ]
+    assert bursts == [count]
 
 
 async def test_a_client_that_does_not_read_holds_little_memory_and_misses_nothing(etcd):
