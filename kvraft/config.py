@@ -11,6 +11,7 @@ import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import partial
 from itertools import combinations
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
@@ -19,6 +20,7 @@ from kvraft import etcd_settings, platforms
 from kvraft.consensus.interface import Frontends
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
+from kvraft.consensus.settings import ELECTION_TIMEOUTS_MS
 from kvraft.consensus.transport.framing import (
     EVERY_ADDRESS,
     MAX_ADDRESS_BYTES,
@@ -177,10 +179,10 @@ def _mebibytes(value: object, *, option: str) -> int:
     return int(text)
 
 
-def _milliseconds(value: object, *, option: str) -> int:
-    text = str(value)
-    if not (text.isascii() and text.isdigit()) or not 100 <= int(text) <= 3_600_000:
-        raise ConfigError(f"{option}: expected 100 to 3600000 milliseconds, got {text!r}")
+def _milliseconds(value: object, *, option: str, allowed: range = range(100, 3_600_001)) -> int:
+    text, least, most = str(value), allowed[0], allowed[-1]
+    if not (text.isascii() and text.isdigit()) or int(text) not in allowed:
+        raise ConfigError(f"{option}: expected {least} to {most} milliseconds, got {text!r}")
     return int(text)
 
 
@@ -232,6 +234,7 @@ SWITCH = ValueType(
 BOOLEAN = SWITCH._replace(argument={"metavar": "true|false", "nargs": "?", "const": "true"})
 MEBIBYTES = ValueType("integer", _mebibytes, {"metavar": "N"}, reads_empty=True)
 MILLISECONDS = MEBIBYTES._replace(read=_milliseconds)
+ELECTION_TIMEOUT = MEBIBYTES._replace(read=partial(_milliseconds, allowed=ELECTION_TIMEOUTS_MS))
 SECONDS = MEBIBYTES._replace(read=_seconds)
 
 
@@ -358,6 +361,10 @@ SETTINGS = {each.name: each for each in (
     Setting("etcd_progress_ms", MILLISECONDS,
             "Interval between the progress notifications of an idle etcd watch that has requested "
             "them, in milliseconds.", default="600000"),
+    Setting("election_timeout_ms", ELECTION_TIMEOUT,
+            "This node starts an election after one to two times this many milliseconds without a "
+            f"leader. From {ELECTION_TIMEOUTS_MS[0]} to {ELECTION_TIMEOUTS_MS[-1]}; a higher value "
+            "needs longer TTLs.", default=str(ELECTION_TIMEOUTS_MS[0])),
 )}  # fmt: skip
 
 
@@ -412,6 +419,7 @@ class ServerConfig:
     audit_log: Path | None
     state_mib: int
     etcd_progress_ms: int
+    election_timeout_ms: int
     http_listen: Address | None
     metrics_listen: Address | None
     """The listener for metrics and health probes, which requires no client certificate."""
@@ -812,6 +820,7 @@ def _build(settings: Values) -> ServerConfig:
         audit_log=_value(settings, "audit_log"),
         state_mib=_value(settings, "state_mib"),
         etcd_progress_ms=_value(settings, "etcd_progress_ms"),
+        election_timeout_ms=_value(settings, "election_timeout_ms"),
         http_listen=listeners["http_listen"],
         metrics_listen=listeners["metrics_listen"],
         http_hosts=frozenset(_value(settings, "http_host") or ())

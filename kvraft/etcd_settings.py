@@ -10,6 +10,7 @@ EQUIVALENTS: Final = {
     "advertise-client-urls": f"--advertise{_ADDRESS}",
     "initial-advertise-peer-urls": f"--peer-advertise{_ADDRESS}",
     "watch-progress-notify-interval": "--etcd-progress-ms, in milliseconds",
+    "election-timeout": "--election-timeout-ms, from 500 to 5000",
 }
 """The kvraft flag that behaves like an etcd flag, by the name of etcd's flag."""
 
@@ -18,7 +19,6 @@ _HISTORY: Final = (
     "set the bounds with `kvraft limits`"
 )
 _FIXED: Final = "kvraft's limit is fixed at etcd's default, so larger requests fail"
-_TIMING: Final = "kvraft's timing is fixed, so test kvraft on your network if you had raised it"
 _ONE_PEER_PAIR: Final = (
     "a node also dials with --peer-tls-cert and --peer-tls-key, so that certificate must allow "
     "server and client authentication"
@@ -39,8 +39,7 @@ DIFFERENCES: Final = {
     "auto-compaction-retention": _HISTORY,
     "max-request-bytes": _FIXED,
     "max-txn-ops": _FIXED,
-    "heartbeat-interval": _TIMING,
-    "election-timeout": _TIMING,
+    "heartbeat-interval": "kvraft's interval is fixed at etcd's default of 100 ms",
     "peer-client-cert-file": _ONE_PEER_PAIR,
     "peer-client-key-file": _ONE_PEER_PAIR,
     **dict.fromkeys(

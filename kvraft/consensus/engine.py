@@ -249,16 +249,22 @@ class RaftEngine:
         return self._shared.round_trip_s
 
     def quorum_reachable(self) -> bool:
+        return self._had_quorum_within(self._shared.timing.election_max_ms)
+
+    def has_recent_quorum(self) -> bool:
+        return self._had_quorum_within(self._shared.timing.recent_contact_ms)
+
+    def _had_quorum_within(self, limit_ms: int) -> bool:
         if not self._membership.permissions.may_vote:
             return False
-        now, limit_ms = self._shared.runtime.now(), self._shared.timing.election_max_ms
+        now = self._shared.runtime.now()
         if leader := self._leadership.current:
             return not self._shared.disk_stalled and leader.contact.has_quorum(now, limit_ms)
         elections = self._elections
         return (
             elections.leader is not None
             and now - elections.leader_seen <= limit_ms / 1000
-            and self._follower_contact.is_heard(now)
+            and self._follower_contact.is_heard(now, limit_ms)
             and not self._room.awaited_bytes
         )
 

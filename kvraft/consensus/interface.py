@@ -494,6 +494,9 @@ class Consensus(LinkListener, Protocol):
         the leader within the last election timeout.
         """
 
+    def has_recent_quorum(self) -> bool:
+        """Like `quorum_reachable`, but with a fixed limit instead of the election timeout."""
+
     def begin_snapshot(self) -> tuple[int, SnapshotSink]:
         """Start a snapshot of the applied state; return its log index and a writer for its data."""
 

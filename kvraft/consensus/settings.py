@@ -1,8 +1,15 @@
 """Timeouts and size limits of consensus, and a test switch for each safety check."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Final, Self
 
 # -- Time limits
+
+
+ELECTION_TIMEOUTS_MS: Final = range(500, 5_001)
+"""The values of the setting `election_timeout_ms`. The lowest is the default: a node may wait half
+as long for its disk. The highest keeps a failover below 11 s.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,10 +23,17 @@ class Timing:
     """Heartbeat interval. Five fit into the minimum election timeout, so a few may be lost."""
     election_min_ms: int = 500
     """Minimum election timeout, and the retry interval for unanswered requests. A node that heard
-    from its leader within this time refuses to vote (Raft thesis 4.2.3).
+    from its leader within this time refuses to vote (Raft thesis 4.2.3). The setting
+    `election_timeout_ms` changes it.
     """
     election_max_ms: int = 1_000
-    """Maximum election timeout. A leader cut off from a majority for this long steps down."""
+    """Maximum election timeout, which is twice the minimum. A leader cut off from a majority for
+    this long steps down.
+    """
+    recent_contact_ms: int = 1_000
+    """Age up to which a contact with a quorum postpones the cutoff for access control, whatever the
+    election timeout is.
+    """
     split_vote_min_ms: int = 100
     """Minimum delay before an election is retried after a split vote."""
     split_vote_max_ms: int = 200
@@ -111,6 +125,10 @@ class Timing:
     """Delay before repairing a file that was damaged again, because the disk may be broken."""
     event_repeat_ms: int = 10_000
     """Minimum interval between log lines about the same connection problem."""
+
+    def with_election_timeout(self, least_ms: int) -> Self:
+        """Return this timing with election timeouts from `least_ms` to twice that."""
+        return replace(self, election_min_ms=least_ms, election_max_ms=2 * least_ms)
 
 
 @dataclass(frozen=True, slots=True)

@@ -158,6 +158,9 @@ class Log:
     def known_peers(self) -> Mapping[str, Hello]:
         return {NAME: Hello(1, 0, NAME, 1, 1, 1, 1, NEWEST_VERSION, "")}
 
+    def has_recent_quorum(self) -> bool:
+        return self.quorum_reachable()
+
     def quorum_reachable(self) -> bool:
         return True
 

@@ -32,7 +32,7 @@ from kvraft.consensus.log.disk_queue import READ_WAIT_S
 from kvraft.consensus.log.journal import JournalError, NodeDisk, RecordError
 from kvraft.consensus.log.syncobj import UntestedLibraryError
 from kvraft.consensus.membership.identity import NodeIdentity
-from kvraft.consensus.settings import Flow, Timing
+from kvraft.consensus.settings import ELECTION_TIMEOUTS_MS, Flow, Timing
 from kvraft.consensus.transport.framing import EVERY_ADDRESS, Address, PeerListenError
 from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.format.access_commands import Mode
@@ -165,7 +165,7 @@ class Server:
         self._audit = AuditOutput(config.audit_log, config.name) if config.audit_log else None
         self._plain_passwords = PlainPasswords(has_tls=config.client_tls is not None)
         self._capacity: Capacity | None = None
-        self._timing = Timing()
+        self._timing = Timing().with_election_timeout(config.election_timeout_ms)
         self._limits = RequestLimits(state_bytes=config.state_mib << 20)
 
     async def run(self) -> None:
@@ -387,7 +387,7 @@ class Server:
             config.name,
             driver,
             consensus,
-            election_ms=self._timing.election_min_ms,
+            election_ms=ELECTION_TIMEOUTS_MS.start,
             version=version("kvraft"),
             limits=limits_within(allowed),
             request_limits=self._limits,

@@ -82,7 +82,7 @@ class Availability:
     def on_report(self, own: Report) -> None:
         """Take note of the report that this node sends to its peers."""
         self.hung_disk = next((it.fact for it in own.problems if it.code is Code.DISK_HUNG), "")
-        if own.reaches_majority:
+        if self._consensus.has_recent_quorum():
             self._majority_at = self._now()
 
     def on_following(self, leader: str | None, now: float) -> None:

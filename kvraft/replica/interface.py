@@ -102,6 +102,10 @@ class Node(Protocol):
         """Return whether requests that need a quorum can be served now."""
         ...
 
+    def has_recent_quorum(self) -> bool:
+        """Like `quorum_reachable`, but independent of this node's election timeout."""
+        ...
+
     def hung_disk(self) -> str:
         """Return the description of this node's hung disk, or "" if the disk responds."""
 

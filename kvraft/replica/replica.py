@@ -173,7 +173,7 @@ class Replica:
     ) -> None:
         """Create the replica, and its Raft engine by calling `build_consensus`.
 
-        - `election_ms`: the minimum election timeout. It also limits jumps of the cluster's clock.
+        - `election_ms`: the shortest election timeout of any node. It limits jumps of cluster time.
         - `idle_s`: the time since the data directory was last written.
         - `host_problems`: returns warnings about the machine and the settings.
         - `make_room`: restarts the process if memory runs low while a snapshot is being loaded.
@@ -429,6 +429,9 @@ class Replica:
 
     def quorum_reachable(self) -> bool:
         return self.consensus.quorum_reachable()
+
+    def has_recent_quorum(self) -> bool:
+        return self.consensus.has_recent_quorum()
 
     def hung_disk(self) -> str:
         return self._availability.hung_disk

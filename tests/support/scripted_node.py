@@ -209,6 +209,9 @@ class ScriptedNode:
             counters={"fsyncs": 11, "commands": 12},
         )
 
+    def has_recent_quorum(self) -> bool:
+        return self.quorum_reachable()
+
     def quorum_reachable(self) -> bool:
         return self.reachable
 

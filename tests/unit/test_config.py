@@ -8,6 +8,7 @@ import trustme
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.config import SETTINGS, ConfigError, load, misspelt, unused_tls
+from kvraft.consensus.settings import Timing
 from kvraft.core.format.limits import RequestLimits
 
 PEERS = "n1=127.0.0.1:4380,n2=127.0.0.1:4390,n3=127.0.0.1:4400"
@@ -23,6 +24,7 @@ def test_defaults():
     assert (config.rejoin, config.restore, config.client_tls) == (None, None, None)
     assert config.state_mib << 20 == RequestLimits().state_bytes
     assert config.etcd_progress_ms == ServiceLimits().etcd_progress_ms
+    assert Timing().with_election_timeout(config.election_timeout_ms) == Timing()
 
 
 @pytest.mark.parametrize(
@@ -390,6 +392,8 @@ BAD = [
     (["--client-tls-auth", "required"], "--client-tls-auth has no effect, because .* without TLS"),
     (["--client-tls-close-expired"], "--client-tls-close-expired has no effect, because"),
     (["--etcd-progress-ms", "99"], "--etcd-progress-ms: expected 100 to 3600000 milliseconds"),
+    (["--election-timeout-ms", "499"], "--election-timeout-ms: expected 500 to 5000 milliseconds"),
+    (["--election-timeout-ms", "5001"], "--election-timeout-ms: expected 500 to .* got '5001'"),
     (["--etcd-progress-ms", "5s"], "--etcd-progress-ms: expected 100 to .* got '5s'"),
     (["--state-mib", "0"], "--state-mib: expected 1 to"),
     (["--state-mib", "x"], "--state-mib: expected 1 to .* got 'x'"),

@@ -230,6 +230,9 @@ class PlainEngine:
         self._waiting[seen] = done
         self._machine.entry(b"", callback=seen)
 
+    def has_recent_quorum(self) -> bool:
+        return self.quorum_reachable()
+
     def quorum_reachable(self) -> bool:
         """Whether PySyncObj knows a leader. An isolated leader steps down only after 30 s."""
         return self._leader is not None

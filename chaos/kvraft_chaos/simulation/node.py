@@ -284,7 +284,7 @@ class Process:
             ),
             runtime=self,
             application=application,
-            timing=settings.timing,
+            timing=node.timing,
             flow=settings.flow,
             switches=node.switches,
         )
@@ -583,6 +583,8 @@ class SimulatedNode:
         self._refused_with = NodeMetadata()
         settings = shared.settings
         self.switches = settings.switches
+        self.timing = settings.timing
+        """The timeouts that the node will have when it next starts."""
         self._poll_pause, self._poll_jitter = settings.timing.tick_ms / 1000.0, settings.tick_jitter
         self._tick_delay = settings.tick_delay
         self._backlog: list[Callable[[], object]] = []

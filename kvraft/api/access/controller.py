@@ -118,7 +118,7 @@ class AccessController:
             or context.credential.is_recovery
         ):
             return
-        if node.cut_off_ms() >= STALE_RIGHTS_MS and not node.quorum_reachable():
+        if node.cut_off_ms() >= STALE_RIGHTS_MS and not node.has_recent_quorum():
             cause = f"the node has had no quorum for {STALE_RIGHTS_MS // 1000} s"
         elif node.leader == node.name or not (cause := node.hung_disk()):
             return

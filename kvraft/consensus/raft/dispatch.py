@@ -151,7 +151,8 @@ class Dispatcher:
         stalled ignores it too, because its new term would only depose the leader.
         """
         shared = self._shared
-        if shared.disk_stalled or not self._follower_contact.is_heard(shared.runtime.now()):
+        now, limit_ms = shared.runtime.now(), shared.timing.election_max_ms
+        if shared.disk_stalled or not self._follower_contact.is_heard(now, limit_ms):
             return
         if message.term == self._shared.term and peer == self._elections.leader:
             self._elections.campaign_for_transfer()

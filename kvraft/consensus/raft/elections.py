@@ -154,9 +154,9 @@ class FollowerContact:
             self._answered.append((message.number, now))
             self._links.send(leader, HeartbeatAck(message.term, message.number))
 
-    def is_heard(self, now: float) -> bool:
-        """Return whether the leader has received our responses within an election timeout."""
-        return now - self._heard_at <= self._shared.timing.election_max_ms / 1000
+    def is_heard(self, now: float, within_ms: int) -> bool:
+        """Return whether the leader has received our responses in the last `within_ms` ms."""
+        return now - self._heard_at <= within_ms / 1000
 
 
 # -- Elections

@@ -127,6 +127,9 @@ class FakeConsensus:
             self.name, self.role, self.term, None, at, at, at, at, snapshot, peers
         )
 
+    def has_recent_quorum(self) -> bool:
+        return self.quorum_reachable()
+
     def quorum_reachable(self) -> bool:
         return self.reachable
 

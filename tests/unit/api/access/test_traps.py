@@ -499,7 +499,7 @@ async def test_a_node_without_a_quorum_stops_serving_data_after_three_seconds(fr
     async with closed_node() as closed:
         node, cut_off_ms = closed.node, 2_999
         await closed.apply(Put(b"app/k", b"v"))
-        node.consensus.quorum_reachable, node.cut_off_ms = lambda: False, lambda: cut_off_ms
+        node.consensus.has_recent_quorum, node.cut_off_ms = lambda: False, lambda: cut_off_ms
         node.environment.iterate()
         calls = [
             (KV + "Get", {**OWN, "consistency": "CONSISTENCY_SERIALIZABLE"}),
