@@ -7,7 +7,7 @@ import raw_http2 as h2
 from frontend_node import serving
 
 from kvraft.api.common.errors import StatusCode
-from kvraft.frontends.grpc.nghttp2 import connection, frontend
+from kvraft.frontends.grpc.nghttp2 import frontend, lifetime
 from kvraft.frontends.grpc.status import TOO_MANY_CALLS
 from kvraft.v1 import kv_pb2, watch_pb2
 from tests.harness.waiting import eventually
@@ -61,12 +61,12 @@ async def test_a_deadline_on_a_slow_connection_ends_no_other_call(tls):
         served.put(b"k")
         client, streams = await served.connect(), range(1, 41, 2)
         client.send(gets(streams))
-        await eventually(lambda: any(each._is_full for each in served.connections))
+        await eventually(lambda: any(each._output.is_full for each in served.connections))
         other = await served.connect()
         for _ in range(20):
             await other.round_trip()
-        (slow,) = (each for each in served.connections if each._is_full)
-        expired = next(iter(slow._blocked))
+        (slow,) = (each for each in served.connections if each._output.is_full)
+        expired = next(iter(slow._output._blocked))
         expired.expire()
         statuses = [(await client.reply(stream)).status for stream in streams]
         assert statuses == [None if stream == expired.id else 0 for stream in streams]
@@ -123,7 +123,7 @@ async def test_a_stop_finishes_the_calls_that_were_sent_before_the_client_knew(t
 @pytest.mark.parametrize("count", [3, 4, 20])
 async def test_a_stop_delivers_the_unread_responses(monkeypatch, tls, count):
     """Depending on their size, the last responses wait in the kernel or in the node."""
-    monkeypatch.setattr(connection, "ROUND_TRIP_S", 0.01)
+    monkeypatch.setattr(lifetime, "ROUND_TRIP_S", 0.01)
     async with serving(tls) as served:
         served.put(b"k", bytes(150_000))
         client, streams = await served.connect(), range(1, 2 * count, 2)
@@ -152,7 +152,7 @@ async def test_a_stop_ends_the_remaining_calls_after_its_grace_period():
 
 
 async def test_a_retired_connection_ends_although_it_has_a_watch(monkeypatch, tls):
-    monkeypatch.setattr(connection, "RETIRE_S", 0.2)
+    monkeypatch.setattr(lifetime, "RETIRE_S", 0.2)
     async with serving(tls) as served:
         client = await served.connect()
         client.send(h2.call(1, "WatchService/Watch", WATCH))

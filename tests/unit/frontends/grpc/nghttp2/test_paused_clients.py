@@ -40,7 +40,7 @@ async def test_a_paused_client_of_a_proxy_holds_up_no_other(size, count):
 
 
 async def test_stalled_responses_are_evicted_when_memory_is_short(monkeypatch):
-    monkeypatch.setattr("kvraft.frontends.grpc.nghttp2.connection.STALL_S", 0.01)
+    monkeypatch.setattr("kvraft.frontends.grpc.nghttp2.lifetime.STALL_S", 0.01)
     read = own_pb2.GetRequest(key=b"k")
     async with serving(buffer_bytes=4 << 20) as served:
         served.put(b"k")
