@@ -1,6 +1,6 @@
 """All parts of the benchmarks, by the names that the command line uses."""
 
-from benchmarks.size import churn, large_store, leases, overload, watches
+from benchmarks.size import churn, large_store, leases, overload, pairs, watches
 from benchmarks.speed import (
     access,
     checker,
@@ -34,6 +34,7 @@ _SIZE = {
     "leases": leases.PART,
     "busy": leases.BUSY,
     "overload": overload.PART,
+    "pairs": pairs.PART,
     "large-store": large_store.PART,
     "churn": churn.PART,
 }

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from benchmarks.loads.programs import Program, go_program, started
@@ -54,13 +55,18 @@ class Load:
         return memory_mib(self.cluster[node].pid, "VmRSS") * (1 << 20)
 
 
+@contextmanager
+def driving(cluster: Cluster) -> Iterator[Load]:
+    """Run the Go program for a cluster that has started."""
+    command = [go_program("at_scale"), *(node.endpoint for node in cluster)]
+    # Linux shares the processors between sessions, and each node has its own.
+    with started(cluster, command, start_new_session=True) as program:
+        yield Load(cluster, program)
+
+
 def run(scenario: Callable[[Load, Trial], Iterable[Figure]], trial: Trial) -> Iterator[Figure]:
     """Run a scenario on a new cluster, and add the unprovoked elections to its figures."""
-    path = go_program("at_scale")
-    with trial.store.cluster() as cluster:
-        command = [path, *(node.endpoint for node in cluster.start())]
-        # Linux shares the processors between sessions, and each node has its own.
-        with started(cluster, command, start_new_session=True) as program:
-            load = Load(cluster, program)
-            yield from scenario(load, trial)
-            yield Figure("unprovoked elections", load.unprovoked_elections(), is_fault=True)
+    go_program("at_scale")  # a build beside running nodes could cause an election
+    with trial.store.cluster() as cluster, driving(cluster.start()) as load:
+        yield from scenario(load, trial)
+        yield Figure("unprovoked elections", load.unprovoked_elections(), is_fault=True)

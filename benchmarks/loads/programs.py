@@ -11,6 +11,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from kvraft_chaos.cluster import HOST
+from kvraft_chaos.machine import free_ports
 from tests.harness import tools
 from tests.harness.cluster import FOREIGN_VARIABLES, Cluster
 from tests.harness.releases import ROOT, environment_of
@@ -57,6 +59,17 @@ def started(cluster: Cluster, command: Sequence[object], **options: Any) -> Iter
             yield program
         finally:
             program.kill()
+
+
+@contextmanager
+def relayed(cluster: Cluster, mode: str) -> Iterator[Program]:
+    """Put go_client/relay between the nodes, which must not have started yet."""
+    for node, port in zip(cluster, free_ports(len(cluster)), strict=True):
+        node.relay = f"{HOST}:{port}"
+    routes = (f"{node.relay}={node.peer}" for node in cluster)
+    with started(cluster, [go_program("relay"), mode, *routes]) as relay:
+        relay.receive()
+        yield relay
 
 
 def make_backup(cluster: Cluster, keys: int) -> str:

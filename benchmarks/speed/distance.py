@@ -5,10 +5,8 @@ from contextlib import ExitStack, contextmanager
 from itertools import groupby
 
 from benchmarks.loads.callers import CLIENTV3, P50, PYTHON, RATE, Callers
-from benchmarks.loads.programs import go_program, started
+from benchmarks.loads.programs import relayed
 from benchmarks.part import Figure, Part, Store, Trial
-from kvraft_chaos.cluster import HOST
-from kvraft_chaos.machine import free_ports
 from tests.harness.cluster import Cluster
 
 LOADS = {
@@ -47,11 +45,7 @@ def _measure(trial: Trial) -> Iterator[Figure]:
 def _distant(store: Store, round_trip_ms: int) -> Iterator[Cluster]:
     with store.cluster() as cluster, ExitStack() as stack:
         if round_trip_ms:
-            for node, port in zip(cluster, free_ports(len(cluster)), strict=True):
-                node.relay = f"{HOST}:{port}"
-            routes = (f"{node.relay}={node.peer}" for node in cluster)
-            command = [go_program("relay"), f"{round_trip_ms / 2}ms", *routes]
-            stack.enter_context(started(cluster, command)).receive()
+            stack.enter_context(relayed(cluster, f"{round_trip_ms / 2}ms"))
         yield cluster.start()
 
 

@@ -24,14 +24,20 @@ COMMAND = sys.executable, "-m", "benchmarks"
 SELECTIONS = {
     "distance": ["--case=of 2 ms"],
     "growth": ["--case=10,000", "--case=65,536"],
+    "pairs": [
+        "--case=write flood + read flood",
+        "--case=large lists + large delete",
+        "--case=large values + leaked streams",
+        "--case=backup + slow follower",
+    ],
     "outage": ["--case=SIGSTOP, 1 sync", "--case=-9`, 4 processes"],
 }
-"""The other cases of these parts differ only in their numbers."""
+"""The other cases of these parts differ only in their numbers, or combine the same loads."""
 ROWS = {
     **{name: len(PARTS[name].cases) for name in ("throughput", "contention")},
     "distance": 14, "access": 3, "growth": 2, "failover": 2, "startup": 3, "outage": 4, "memory": 3,
     "mixed": 3, "checker": 8, "watches": 16, "leases": 9, "busy": 7, "overload": 19,
-    "large-store": 13, "churn": 11, "events": 14,
+    "large-store": 13, "churn": 11, "events": 14, "pairs": 8,
 }  # fmt: skip
 
 

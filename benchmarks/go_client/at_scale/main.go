@@ -36,10 +36,10 @@ var (
 
 // A request names an action, which uses only some of the other fields.
 type request struct {
-	Action                               string
+	Action, Name                         string
 	Node, Count, Clients, Callers, Batch int
 	TTL                                  int64
-	Rate, Seconds, Timeout               float64
+	Rate, Scale, Seconds, Timeout        float64
 	Nodes                                []int
 }
 
@@ -67,6 +67,11 @@ var actions = map[string]func(request) response{
 	"stop_writer":    stopWriter,
 	"saturate":       saturate,
 	"offer":          offer,
+
+	"prepare_disturbance": prepareDisturbance,
+	"disturb":             disturb,
+	"start_bystander":     startBystander,
+	"stop_bystanders":     stopBystanders,
 }
 
 // connect returns a client that reconnects promptly, so that gRPC's backoff is not measured.

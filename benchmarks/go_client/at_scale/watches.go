@@ -45,6 +45,15 @@ func openWatches(r request) response {
 	return response{}
 }
 
+// watch returns the responses of a key's watch, once the node has created it.
+func watch(client *clientv3.Client, key string) clientv3.WatchChan {
+	responses := client.Watch(context.Background(), key, clientv3.WithCreatedNotify())
+	if first := <-responses; !first.Created || first.Err() != nil {
+		log.Fatalf("cannot watch %s: %v", key, first.Err())
+	}
+	return responses
+}
+
 // checkEvents expects the number of each round as the key's next value.
 func checkEvents(key string, responses clientv3.WatchChan) {
 	round := 1

@@ -25,13 +25,17 @@ type outcomes struct{ completed, refused, failed samples }
 func (o *outcomes) put(client *clientv3.Client, number int, timeout float64) {
 	began := time.Now()
 	_, err := do(client, clientv3.OpPut(fmt.Sprintf("written/%04d", number%writtenKeys), value), seconds(timeout))
+	o.add(time.Since(began), err)
+}
+
+func (o *outcomes) add(took time.Duration, err error) {
 	switch {
 	case err == nil:
-		o.completed.add(time.Since(began))
+		o.completed.add(took)
 	case errors.Is(err, rpctypes.ErrTooManyRequests) || grpcstatus.Code(err) == codes.ResourceExhausted:
-		o.refused.add(time.Since(began))
+		o.refused.add(took)
 	default:
-		o.failed.add(time.Since(began))
+		o.failed.add(took)
 	}
 }
 

@@ -1,9 +1,10 @@
-// Command relay forwards TCP connections, and delays the data in each direction by a fixed time.
-// The delay does not limit the bandwidth.
+// Command relay forwards TCP connections, and either delays their data or limits its rate.
 //
-//	relay DELAY LISTEN=TARGET...
+//	relay DELAY|slow LISTEN=TARGET...
 //
-// DELAY is a duration such as 25ms. The program prints a line when all listeners are open.
+// DELAY is a duration such as 25ms, which applies in each direction and does not limit the bandwidth.
+// With slow, the input line "LISTEN BYTES" limits the bytes per second that reach one node, or lifts
+// the limit if BYTES is 0. The program prints a line when all listeners are open.
 package main
 
 import (
@@ -13,27 +14,55 @@ import (
 	"net"
 	"os"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 )
 
-const usage = "usage: relay DELAY LISTEN=TARGET..."
+const usage = "usage: relay DELAY|slow LISTEN=TARGET..."
 
 type chunk struct {
 	data     []byte
 	received time.Time
 }
 
+// slowBufferBytes keeps the kernel from buffering seconds of data in front of a slow link.
+const slowBufferBytes = 32 << 10
+
+// A link is the slow path to one node. All connections to that node share it.
+type link struct {
+	sync.Mutex
+	address        string
+	bytesPerSecond int
+}
+
+var slowLink atomic.Pointer[link]
+
+// pass waits until the slow link has carried the data, if the data goes to that link's node.
+func pass(data []byte, goesTo func(address string) bool) {
+	if slow := slowLink.Load(); slow != nil && slow.bytesPerSecond > 0 && goesTo(slow.address) {
+		slow.Lock()
+		defer slow.Unlock()
+		time.Sleep(time.Duration(len(data)) * time.Second / time.Duration(slow.bytesPerSecond))
+	}
+}
+
 // forward copies one direction of a connection, and closes the destination after the last byte.
-func forward(destination, source net.Conn, delay time.Duration) {
+func forward(destination, source net.Conn, delay time.Duration, onRead func(data []byte)) {
 	inTransit := make(chan chunk, 1<<14)
 	go func() {
 		defer close(inTransit)
 		buffer := make([]byte, 1<<16)
+		if delay == 0 {
+			source.(*net.TCPConn).SetReadBuffer(slowBufferBytes)
+			buffer = buffer[:slowBufferBytes/2]
+		}
 		for {
 			count, err := source.Read(buffer)
 			if err != nil {
 				return
 			}
+			onRead(buffer[:count])
 			inTransit <- chunk{bytes.Clone(buffer[:count]), time.Now()}
 		}
 	}()
@@ -57,8 +86,19 @@ func serve(listener net.Listener, target string, delay time.Duration) {
 			client.Close()
 			continue
 		}
-		go forward(server, client, delay)
-		go forward(client, server, delay)
+		// An etcd follower gets its entries over a connection that it has dialled itself, and names its
+		// own address in the first request.
+		var greeting atomic.Value
+		go forward(server, client, delay, func(data []byte) {
+			if greeting.Load() == nil {
+				greeting.Store(string(data))
+			}
+			pass(data, func(address string) bool { return address == listener.Addr().String() })
+		})
+		go forward(client, server, delay, func(data []byte) {
+			request, _ := greeting.Load().(string)
+			pass(data, func(address string) bool { return strings.Contains(request, "http://"+address) })
+		})
 	}
 }
 
@@ -69,7 +109,7 @@ func main() {
 		log.Fatal(usage)
 	}
 	delay, err := time.ParseDuration(os.Args[1])
-	if err != nil {
+	if err != nil && os.Args[1] != "slow" {
 		log.Fatal(usage)
 	}
 	for _, route := range os.Args[2:] {
@@ -81,5 +121,11 @@ func main() {
 		go serve(listener, target, delay)
 	}
 	fmt.Println(`"ready"`)
-	select {}
+	for {
+		next := &link{}
+		if _, err := fmt.Scanln(&next.address, &next.bytesPerSecond); err != nil {
+			return
+		}
+		slowLink.Store(next)
+	}
 }
