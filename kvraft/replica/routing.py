@@ -102,7 +102,6 @@ class WriteRouter:
                 deadline=deadline,
                 done=done,
                 is_urgent=is_renewal,
-                overtakes=is_renewal and self._knows_leases(command),
             )
 
     def route_in_shutdown(self, command: Command, deadline: float, done: Done) -> None:
@@ -168,11 +167,6 @@ class WriteRouter:
         elif not batcher.is_gathering:  # a delayed batch is proposed at the next timer tick
             self._availability.has_accepted = True
             self._wake()
-
-    def _knows_leases(self, renewal: Command) -> bool:
-        """Return whether this node has applied the grants of all leases that a command renews."""
-        bare = renewal.command if isinstance(renewal, As) else renewal
-        return all(map(self._node.machine.has_lease, renewed_by(bare)))
 
     def _reconfigure(self, wanted: Configure, deadline: float, done: Done) -> None:
         status, heard = self._consensus.status(), self._reports.heard(self._now())

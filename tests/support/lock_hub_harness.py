@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+from scheduling import ManualLoop
+
 from kvraft.core.format.commands import Acquire, Command, Entry, Outcome, Reason, Release
 from kvraft.core.format.results import AcquireResult, LockRequestState
 from kvraft.core.machine import StateMachine
@@ -31,6 +33,7 @@ class LockHubHarness:
         self.waiting: list[tuple[Command, float, Done]] = []
         self.probes: list[Done] = []
         self.calls: list[int] = []
+        self.scheduler = ManualLoop().scheduler
         self.hub = LockHub(self, limits, lambda: self.machine, self.submit)
 
     # -- doors

@@ -25,16 +25,18 @@ SLOW_REVIEWS: Final = 120
 @dataclass(slots=True, eq=False)
 class _Turn:
     size: int
+    connection: str
     reviews: int = 0
     admitted: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class ResponseGate:
-    """Admits responses in their order of arrival."""
+    """Admits responses. The connections alternate, so that one with many streams waits longest."""
 
     def __init__(self, budget: BufferBudget, scheduler: Scheduler) -> None:
-        self._budget = budget
-        self._waiting: OrderedDict[_Turn, None] = OrderedDict()
+        self._budget, self._scheduler = budget, scheduler
+        self._waiting: OrderedDict[str, OrderedDict[_Turn, None]] = OrderedDict()
+        """The waiting responses by connection, beginning with the connection that is next."""
         self._admitted: set[_Turn] = set()
         self._admitted_bytes = 0
         self._reviewing = Job(scheduler, Priority.BULK, self._review)
@@ -42,28 +44,36 @@ class ResponseGate:
     @asynccontextmanager
     async def turn(self, size: int) -> AsyncIterator[None]:
         """Wait for room for a response of `size` bytes. The body builds and sends the response."""
-        turn = _Turn(size)
-        self._waiting[turn] = None
+        turn = _Turn(size, self._scheduler.origin.connection)
+        self._waiting.setdefault(turn.connection, OrderedDict())[turn] = None
         try:
             self._admit()
             await turn.admitted.wait()
             yield
         finally:
-            self._waiting.pop(turn, None)
+            if not turn.admitted.is_set():
+                self._dequeue(turn)
             self._release(turn)
             self._admit()
 
     def _admit(self) -> None:
         room = self._budget.limit // GATE_SHARE
         while self._waiting:
-            turn = next(iter(self._waiting))
+            turn = next(iter(next(iter(self._waiting.values()))))
             if self._admitted and self._admitted_bytes + turn.size > room:
                 self._reviewing.wake_in(REVIEW_S)
                 return
-            del self._waiting[turn]
+            self._waiting.move_to_end(turn.connection)
+            self._dequeue(turn)
             self._admitted.add(turn)
             self._admitted_bytes += turn.size
             turn.admitted.set()
+
+    def _dequeue(self, turn: _Turn) -> None:
+        queue = self._waiting[turn.connection]
+        del queue[turn]
+        if not queue:
+            del self._waiting[turn.connection]
 
     def _release(self, turn: _Turn) -> None:
         if turn in self._admitted:

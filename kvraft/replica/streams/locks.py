@@ -22,6 +22,7 @@ from kvraft.replica.access.credentials import (
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Deadlines, Done, RequestFailure
 from kvraft.replica.streams.watches import Alarm
+from kvraft.scheduling.reserve import Reserve
 
 # -- One stream
 #
@@ -296,7 +297,9 @@ class LockHub:
         self._limits = limits
         self._machine = machine
         self._submit = submit
-        self._waiters: dict[Waiter, None] = {}
+        self._waiters: dict[Waiter, str] = {}
+        """The open streams, each with its client's connection."""
+        self._reserve = Reserve()
         self._by_key: dict[bytes, list[Waiter]] = {}
         self._permits: Permits[Waiter] = Permits(unix_ms, self._revoke)
         self._position_checks: Deadlines[Waiter] = Deadlines()
@@ -334,7 +337,8 @@ class LockHub:
         if not self._waiters:
             self._attach_at = self._alarm.now() + self._attach_period_s()
         waiter = Waiter(self, command, on_news, permit)
-        self._waiters[waiter] = None
+        self._waiters[waiter] = connection = self._alarm.scheduler.origin.connection
+        self._reserve.add(connection, 1)
         self._by_key.setdefault(command.key, []).append(waiter)
         sent: Command = command
         if submit is None and permit.credential.proofs:
@@ -422,7 +426,8 @@ class LockHub:
         if self._stopped is not None:
             return RequestFailure(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
         limit = self._limits.lock_streams
-        if len(self._waiters) >= limit and self._machine().would_wait(command):
+        beyond = self._reserve.beyond(limit, self._alarm.scheduler.origin.connection)
+        if len(self._waiters) >= limit + beyond and self._machine().would_wait(command):
             text = f"too many lock requests are waiting on this node (limit {limit})"
             return RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000)
         return None
@@ -459,7 +464,7 @@ class LockHub:
     def _forget(self, waiter: Waiter) -> None:
         if waiter not in self._waiters:
             return
-        del self._waiters[waiter]
+        self._reserve.add(self._waiters.pop(waiter), -1)
         self._position_checks.discard(waiter)
         if waiter.is_tracked:
             self._permits.discard(waiter)

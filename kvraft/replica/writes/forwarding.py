@@ -127,12 +127,10 @@ class Forwarder:
         deadline: float,
         done: Done,
         is_urgent: bool = False,
-        overtakes: bool = False,
     ) -> None:
         """Forward a command to the leader. It fails as NOT_APPLIED if it cannot be sent.
 
-        Other commands cannot use up the room for an urgent one, which may overtake them if the send
-        buffer is full. With `overtakes`, it always does.
+        Other commands cannot use up the room for an urgent one, which overtakes them.
         """
         beyond = len(self._sent) - self._limits.forwarded
         if (
@@ -153,11 +151,9 @@ class Forwarder:
         self._next_id += 1
         left_ms = int(max(0, min((deadline - now) * 1000, LEFT_MAX_MS)))
         message = encode(Forward(self._next_id, left_ms, command))
-        # Send commands on the low-priority queue, which keeps their order and delays no heartbeat.
+        # The low-priority queue keeps the order of the other commands, and delays no heartbeat.
         send = self._consensus.send_to_peer
-        if self._is_broken(leader) or not (
-            send(leader, message, bulk=not overtakes) or (is_urgent and send(leader, message))
-        ):
+        if self._is_broken(leader) or not send(leader, message, bulk=not is_urgent):
             text = f"the leader {leader} cannot be reached, or the send buffer for it is full"
             done(RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))
             return

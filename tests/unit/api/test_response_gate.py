@@ -9,6 +9,7 @@ from scheduling import ManualLoop
 
 from kvraft.api.common.buffers import STALL_S, BufferBudget
 from kvraft.api.common.response_gate import REVIEW_S, SLOW_REVIEWS, ResponseGate
+from kvraft.scheduling.scheduler import Origin
 
 MIB = 1 << 20
 
@@ -35,3 +36,19 @@ async def test_a_response_waits_only_while_it_would_evict_a_reader(unsent, is_re
             await asyncio.sleep(0)
 
     assert loop.now == waited_s
+
+
+@pytest.mark.asyncio
+async def test_a_connection_with_many_streams_does_not_hold_up_another():
+    loop, order = ManualLoop(), []
+    gate = ResponseGate(BufferBudget(8 * MIB, lambda: loop.now), loop.scheduler)
+
+    async def respond(connection):
+        loop.scheduler.origin = Origin(connection)
+        async with gate.turn(MIB):
+            order.append(connection)
+            await asyncio.sleep(0)
+
+    await asyncio.gather(*map(respond, "aaaaab"))
+
+    assert "".join(order) == "aabaaa"

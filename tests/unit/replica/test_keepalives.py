@@ -133,6 +133,16 @@ def test_a_command_for_several_leases_waits_for_the_next_renewal_of_each(followe
     assert outcomes == [Answer(RenewalResult((0, TTL_MS, TTL_MS)), 1, 10)]
 
 
+def test_a_lease_that_the_follower_lacks_does_not_put_others_behind_writes(follower, monkeypatch):
+    rig, queues = with_leases(follower, 1), []
+    monkeypatch.setattr(rig.consensus, "send_to_peer", lambda *_, bulk: queues.append(bulk) or True)
+
+    rig.submit(RenewLeases((1, 2)))
+    rig.submit(LeaseKeepAlive(2))  # its grant may be on the way to the leader
+
+    assert queues == [False, True]
+
+
 def test_a_command_has_a_bounded_number_of_leases(follower):
     with_leases(follower, RENEWED_LEASES + 3)
     keep(follower, *range(1, RENEWED_LEASES + 4))

@@ -20,6 +20,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.streams import locks
+from kvraft.scheduling.scheduler import Origin
 
 GRANTED = ("granted", [(b"l", 1)])
 
@@ -315,6 +316,18 @@ def test_a_stopping_node_ends_its_streams_and_accepts_none(held: LockHubHarness)
     denied = held.hub.acquire(acquire(b"b"), held.time + 1, lambda: None)
     assert isinstance(denied, RequestFailure)
     assert (denied.reason, denied.outcome) == (Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED)
+
+
+def test_a_connection_that_fills_the_streams_leaves_a_reserve_to_the_others() -> None:
+    harness = LockHubHarness(replace(SMALL, lock_streams=256))
+    harness.log(acquire(b"holder"))
+    harness.scheduler.origin = Origin("leaking")
+    for number in range(256):
+        harness.open(acquire(b"%d" % number))
+
+    assert isinstance(harness.hub.acquire(acquire(b"x"), harness.time, int), RequestFailure)
+    harness.scheduler.origin = Origin("healthy")
+    harness.open(acquire(b"x"))
 
 
 def test_streams_of_a_node_are_bounded(held: LockHubHarness) -> None:
