@@ -169,7 +169,7 @@ def test_the_last_release_is_upgraded_on_its_volumes(sandbox, tmp_path_factory):
     subprocess.run(["tar", "-xf", "release.tar"], cwd=checkout, check=True)
     write_project(sandbox)
     sandbox.type(shown.BUILD, checkout)
-    sandbox.type(shown.only(shown.blocks(old_page, "sh"), "kvraft status"))
+    sandbox.type(shown.only(shown.blocks(old_page, "sh"), "kvraft bootstrap"))
     kvraft(sandbox, "put orders/1 paid")
     old_version = kvraft(sandbox, "--version")
 

@@ -1,5 +1,7 @@
 """The automatic renewal of the certificates that `kvraft-deploy` has issued."""
 
+import subprocess
+import sys
 from datetime import UTC, datetime, timedelta
 from unittest.mock import Mock
 
@@ -13,6 +15,7 @@ from kvraft.cli.deploy.site import DeployError
 from kvraft.formats.x509 import certificates_in
 from kvraft_client.errors import Unavailable
 from tests.harness.cluster import Cluster
+from tests.harness.releases import environment_of
 from tests.harness.waiting import until
 
 RENEWED = {f"{port}-tls/tls.{kind}" for port in certificates.PORTS for kind in ("crt", "key")}
@@ -59,6 +62,22 @@ def test_certificates_are_renewed_once_under_the_same_ca(issued, days, is_due):
     assert changed_by(certificates.renew_due, project) == (RENEWED if is_due else set())
     assert not changed_by(Compose.before, project)
     certificates.check(project.read("client-tls"), project.read("peer-tls"), "n1")
+
+
+def test_the_certificates_of_release_0_5_are_renewed_when_due(tmp_path, monkeypatch):
+    code = (
+        "from pathlib import Path; from kvraft.cli.deploy.compose import Compose; "
+        "Compose(Path.cwd()).before()"
+    )
+    subprocess.run(
+        [sys.executable, "-c", code], cwd=tmp_path, env=environment_of("0.5"), check=True
+    )
+    project = Compose(tmp_path)
+    assert not changed_by(Compose.before, project)
+
+    set_clock(monkeypatch, 244)
+
+    assert changed_by(certificates.renew_due, project) == RENEWED
 
 
 @pytest.mark.parametrize("step", [Compose.before, certificates.renew])
