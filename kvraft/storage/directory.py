@@ -85,6 +85,8 @@ class DataDirectory:
         own = (self._identity, self._cluster, self._location.file, self.floor.file)
         self.small_files = (*own, *self.facts.files)
         self.ballast_path = f"{path}/{_BALLAST}"
+        self.lacks_ballast = False
+        """Whether the last call of `ensure_ballast` found too little space."""
 
     @classmethod
     def open(
@@ -190,6 +192,10 @@ class DataDirectory:
 
         It is created only if twice its size is free, so that it does not fill the disk again.
         """
+        self.lacks_ballast = not self._create_ballast(size)
+        return not self.lacks_ballast
+
+    def _create_ballast(self, size: int) -> bool:
         if self._disk.exists(self.ballast_path):
             if self._disk.size(self.ballast_path) == size:
                 return True

@@ -12,7 +12,7 @@ from kvraft.storage.wal import WriteAheadLog
 RELEASE_BYTES = BALLAST_BYTES // 4
 """Free space below which the reserve file is deleted, so that votes and metadata still fit."""
 RESTORE_BYTES = 16 * BALLAST_BYTES
-"""Free space above which a deleted reserve file is created again."""
+"""Free space above which a missing reserve file is created."""
 
 
 class DiskUsage(NamedTuple):
@@ -32,7 +32,7 @@ class DiskGauge:
         """Create the gauge, and take the first measurement (blocking)."""
         self._directory, self._wal, self._store = directory, wal, store
         self._closed: dict[int, int] = {}  # the size of each segment that no longer grows
-        self._has_released = False
+        self._owes_ballast = directory.lacks_ballast
         self.measure()
 
     def usage(self) -> DiskUsage:
@@ -55,9 +55,9 @@ class DiskGauge:
         directory, disk = self._directory, self._store.disk
         free = disk.free_bytes(directory.path)
         if free < RELEASE_BYTES and directory.release_after_enospc():
-            self._has_released = True
-        elif free > RESTORE_BYTES and self._has_released:
-            self._has_released = False
+            self._owes_ballast = True
+        elif free > RESTORE_BYTES and self._owes_ballast:
+            self._owes_ballast = False
             directory.ensure_ballast()
         else:
             return free

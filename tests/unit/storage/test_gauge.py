@@ -55,3 +55,13 @@ def test_the_reserve_file_is_released_on_a_full_disk_and_restored_later(files):
     files.disk.fill(left=1 << 30)
     files.gauge.measure()
     assert files.disk.exists(files.directory.ballast_path)
+
+
+def test_a_reserve_file_that_did_not_fit_at_startup_is_created_later(files):
+    files.disk.fill(left=1 << 20)
+    assert not files.directory.ensure_ballast()
+    gauge = DiskGauge(files.directory, files.wal, files.store)
+
+    files.disk.fill(left=1 << 30)
+    gauge.measure()
+    assert files.disk.exists(files.directory.ballast_path)
