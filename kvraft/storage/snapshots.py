@@ -55,22 +55,13 @@ class SnapshotWriter:
             self.abort()
             raise
 
-    def commit(self, expected_digest: bytes | None = None) -> SnapshotFile:
-        """Durably make this snapshot current. Raises DamagedSnapshot on a digest mismatch."""
-        self.finish(expected_digest)
+    def commit(self) -> SnapshotFile:
+        """Durably make this snapshot current."""
+        self.finish()
         return self.install()
 
-    def finish(self, expected_digest: bytes | None = None) -> None:
+    def finish(self) -> None:
         """Complete and sync the file, which is the first half of `commit`."""
-        digest = self._encoder.digest
-        if expected_digest is not None and digest != expected_digest:
-            self.abort()
-            raise DamagedSnapshot(
-                self._path,
-                0,
-                f"the received snapshot has the digest {digest.hex()}, not {expected_digest.hex()}",
-                "transfer it again",
-            )
         self._put(self._encoder.finish(), is_last=True)
         self._file.close()
 

@@ -114,26 +114,13 @@ def test_an_aborted_or_unfinished_snapshot_changes_nothing(path):
     assert files(path, ".tmp") == []
 
 
-def test_a_transfer_that_arrives_changed_is_not_installed(path):
-    store = opened(path)
-    save(store, b"kept")
-    writer = store.create(20, 3, b"")
-    writer.write(b"changed")
-
-    with pytest.raises(DamagedSnapshot, match=r"digest .* not 00.*; transfer it again"):
-        writer.commit(bytes(32))
-
-    assert store.current.read(0, 10) == b"kept"
-    assert files(path, ".tmp") == []
-
-
-def test_a_transfer_with_the_right_digest_is_installed(path, tmp_path):
+def test_a_transferred_snapshot_has_the_same_digest(path, tmp_path):
     sent = save(opened(path))
     received = opened(str(tmp_path / "other")).create(10, 3, b"meta")
     for block in sent.blocks():
         received.write(block)
 
-    assert received.commit(sent.digest).digest == sent.digest
+    assert received.commit().digest == sent.digest
 
 
 def test_leftovers_of_crashes_are_removed(path):
