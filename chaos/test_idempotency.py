@@ -60,11 +60,7 @@ class Payments:
         )
 
     async def audit(self, kv):
-        runs = AsyncRuns(kv)
-        async for job in runs.list(self._name):
-            if job.state == "running":  # the end of its process's lease would come later
-                await kv.release_lock(job.mark.lock, job.mark.token)
-        listed = {int(job.key): job.state async for job in runs.list(self._name)}
+        listed = {int(job.key): job.state async for job in AsyncRuns(kv).list(self._name)}
         inside = {
             int(key): int(value) for key, value in (await values(kv, f"{self._name}/")).items()
         }
@@ -107,9 +103,10 @@ async def worker(folder, name, number, calls):
             try:
                 assert await until_answered(pay, call) == call
             except (StillRunning, Unfinished) as told:
-                if getattr(told, "state", "") == "running":  # this process knows better soon
-                    left.append(call)
-                    await asyncio.sleep(0.1)
+                # A run in progress is no outcome: if it never began, its process withdraws it.
+                if isinstance(told, StillRunning) or told.state == "running":
+                    left.insert(0, call)
+                    await asyncio.sleep(0.25)
                     continue
             log.write(f"{call}\n")
 
