@@ -108,6 +108,14 @@ class DiskNemesis(Nemesis):
         for name, size in self._sizes.items():
             self._world[name].disk.capacity_bytes = size
 
+    def _may_lose_a_disk(self) -> bool:
+        """A minority's disk that the store has outgrown already counts as the one lost disk."""
+        small = [self._world[name] for name, size in self._sizes.items() if size < UNLIMITED_BYTES]
+        minority = small if 2 * len(small) < len(self._sizes) else []
+        return super()._may_lose_a_disk() and not any(
+            each.code is Code.DISK_LOW for node in minority for each in application(node).problems()
+        )
+
     def _small_disk(self, fault: Fault) -> None:
         for name in fault.nodes:
             self._sizes[name] = self._world[name].disk.capacity_bytes = int(fault.amount)
