@@ -17,6 +17,7 @@ from kvraft.replica.stats.contention import Contention
 from kvraft.replica.stats.timings import Timings
 from kvraft.replica.streams.locks import LockHub
 from kvraft.replica.streams.watches import WatchHub
+from kvraft.replica.writes.admission import Admission
 from kvraft.replica.writes.retries import Retries
 from kvraft.scheduling.scheduler import Scheduler
 
@@ -78,6 +79,7 @@ class Node(Protocol):
     enforcement: Enforcement
     watches: WatchHub
     locks: LockHub
+    admission: Admission
     retries: Retries
     """A wrapper for writes and reads that waits for a leader and retries failed attempts."""
     contention: Contention

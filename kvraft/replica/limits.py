@@ -46,7 +46,9 @@ class ReplicaLimits:
     """
     queue_wait_ms: int = 300
     """Maximum expected wait in the leader's command queue. If the wait would be longer, new
-    commands fail at once with OVERLOAD. The value is far below typical client timeouts.
+    commands fail at once with OVERLOAD. A write that has waited this long in a node's unparsed
+    input, behind more than `waiting_writes` others, is late. The value is far below typical client
+    timeouts.
     """
     queue_burst: int = 4_096
     """Number of commands that the leader accepts in a burst, regardless of their expected wait. The
@@ -77,7 +79,9 @@ class ReplicaLimits:
     fails with OVERLOAD. A client that sends one write at a time waits less than 600 ms.
     """
     retry_ms: int = 100
-    """Retry delay suggested to clients when there is no quorum, or when writes are throttled."""
+    """Retry delay suggested to clients when there is no quorum, or when writes are throttled. It is
+    also the shortest delay that an overloaded leader suggests.
+    """
     retry_soon_ms: int = 20
     """Retry delay suggested to clients during the first `soon_ms` after the leader is lost. It is
     short because a new leader is elected within 30 to 50 ms if the leader's process exits.
@@ -96,13 +100,14 @@ class ReplicaLimits:
     """Maximum number of writes of etcd clients, and separately of their reads, that wait on a node
     for a leader or for room in the leader's queue. `queue_bytes` limits their total size.
     """
-    retry_burst_ms: int = 2_000
-    """Time for which a node queues up to `retry_requests` writes of etcd clients while the leader's
-    queue is full. After that time, `retry_overload_requests` is the limit.
+    burst_ms: int = 2_000
+    """Time for which a node accepts writes that have to wait in its unparsed input, or for room in
+    the leader's queue. A longer overload is limited by `waiting_writes`. The rate at which a queue
+    drains is averaged over the same time.
     """
-    retry_overload_requests: int = 1_024
-    """Maximum number of writes of etcd clients that wait on a node during a lasting overload.
-    Further writes fail at once with OVERLOAD, as do those that would wait for half their timeout.
+    waiting_writes: int = 1_024
+    """Number of writes that may wait in a node's input, and separately for room in the leader's
+    queue, during a lasting overload. grpcio's server does not measure the wait in its input.
     """
     node_sessions: int = 16
     """Maximum number of sessions that a node holds for the writes of etcd clients. Each session

@@ -107,6 +107,7 @@ from kvraft.replica.stats.contention import Contention
 from kvraft.replica.stats.timings import Timings
 from kvraft.replica.streams.locks import LockHub
 from kvraft.replica.streams.watches import Alarm, WatchHub
+from kvraft.replica.writes.admission import Admission
 from kvraft.replica.writes.batcher import (
     AppliedBatch,
     Batcher,
@@ -205,8 +206,11 @@ class Replica:
         self.enforcement = Enforcement(self, self.serving, self.reports, availability.started_at)
         self.watches = WatchHub(environment, limits, lambda: self.machine, self.unix_ms)
         self.locks = LockHub(environment, limits, lambda: self.machine, self.submit, self.unix_ms)
+        self.admission = admission = Admission(limits)
         check = partial(validate, limits=self._request_limits)
-        self.retries = Retries(self, limits, validate=check, wake=environment.wake)
+        self.retries = Retries(
+            self, limits, policy=admission.retries, validate=check, wake=environment.wake
+        )
         self.contention = Contention()
         self.applied_at = environment.now()
         first_id = int(environment.random() * (1 << 53)) << 10
@@ -214,6 +218,7 @@ class Replica:
         self._batcher = Batcher(
             consensus,
             limits,
+            policy=admission.leader,
             costs=lambda earlier: EntryCosts(self.machine, limits.wide_cost, earlier),
             may_gather=lambda command: will_queue(command, self.machine),
             wake=environment.wake,
@@ -413,7 +418,7 @@ class Replica:
 
     @property
     def overloaded(self) -> RequestFailure | None:
-        overloaded = self._batcher.overloaded
+        overloaded = self.admission.leader.rejection
         return overloaded if overloaded is None or self._availability.denied() is None else None
 
     @property
@@ -495,7 +500,7 @@ class Replica:
     def expire(self) -> None:
         """Fail the requests whose deadline has passed. Called at each timer tick."""
         now = self.now()
-        self._batcher.clear_overload()
+        self.admission.leader.rejection = None
         if self.disk.is_near_limit:
             self.resources.update_disk()
         expire(self._expiring, now)

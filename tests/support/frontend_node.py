@@ -18,6 +18,7 @@ from kvraft.core.format.commands import Put
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.frontends.http.server import HttpServer
 from kvraft.net.tls import Certificates, TlsFiles
+from kvraft.replica.limits import ReplicaLimits
 from kvraft.scheduling.scheduler import BUDGET_S
 from tests.harness.waiting import eventually, use_own_time
 
@@ -40,9 +41,9 @@ def credentials(folder):
 class FrontendNode(logging.Handler):
     """Serves gRPC and HTTP on one port, and collects the errors of the log and the event loop."""
 
-    def __init__(self, limits, tls, budget_s=BUDGET_S):
+    def __init__(self, limits, tls, budget_s=BUDGET_S, policy=None):
         super().__init__(logging.ERROR)
-        self.node = ScriptedNode()
+        self.node = ScriptedNode(limits=ReplicaLimits(**policy or {}))
         self.node.scheduler = loop_scheduler(budget_s=budget_s)
         self.node.form()
         self.services = Services(self.node, limits=limits, etcd=EtcdServices)
@@ -96,9 +97,9 @@ class FrontendNode(logging.Handler):
 
 
 @asynccontextmanager
-async def serving(tls=None, budget_s=BUDGET_S, **limits):
+async def serving(tls=None, budget_s=BUDGET_S, policy=None, **limits):
     use_own_time()
-    served = FrontendNode(ServiceLimits(**limits), tls, budget_s)
+    served = FrontendNode(ServiceLimits(**limits), tls, budget_s, policy)
     logging.getLogger().addHandler(served)
     await served.server.start()
     try:

@@ -24,6 +24,7 @@ from kvraft.replica.stats.contention import Contention
 from kvraft.replica.stats.timings import Timings
 from kvraft.replica.streams.locks import LockHub
 from kvraft.replica.streams.watches import WatchHub
+from kvraft.replica.writes.admission import Admission
 from kvraft.replica.writes.retries import Retries
 from kvraft.storage.snapshot_file import BLOCK_BYTES, SnapshotEncoder
 
@@ -58,7 +59,7 @@ class BytesBackup:
 class ScriptedNode:
     """Applies at once, unless `script` holds an answer or `hold` keeps the callbacks."""
 
-    def __init__(self, name: str = "n1") -> None:
+    def __init__(self, name: str = "n1", limits: ReplicaLimits | None = None) -> None:
         self.name = name
         self.scheduler = loop_scheduler()
         self.machine = StateMachine()
@@ -85,8 +86,13 @@ class ScriptedNode:
         self.clock: Callable[[], float] | None = None
         self.watches = WatchHub(self, ReplicaLimits(), lambda: self.machine)
         self.locks = LockHub(self, ReplicaLimits(), lambda: self.machine, self.submit)
+        self.admission = Admission(limits := limits or ReplicaLimits())
         self.retries = Retries(
-            self, ReplicaLimits(), validate=lambda it: validate(it, self.requests), wake=self.wake
+            self,
+            limits,
+            policy=self.admission.retries,
+            validate=lambda it: validate(it, self.requests),
+            wake=self.wake,
         )
         self.contention = Contention()
         self.timings = Timings(self.now)

@@ -9,6 +9,7 @@ import asyncio
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import count
 from typing import Final
 
 from kvraft.api.etcd.services import EtcdServices
@@ -17,6 +18,7 @@ from kvraft.etcd.kv_pb2 import PutRequest
 from kvraft.etcd.lease_pb2 import LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from kvraft.etcd.watch_pb2 import WatchRequest, WatchResponse
 from kvraft.replica.limits import ReplicaLimits
+from kvraft.replica.writes.admission import Cause
 from kvraft_chaos.simulation.application import Bounds, Store
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.etcd.calls import EtcdClient, Failed, Route, received
@@ -34,7 +36,6 @@ PREFIX, PREFIX_END = b"w/", b"w0"
 TTL_S: Final = 2
 RENEWAL_S: Final = TTL_S / 3
 """As with etcd's Go client, this is the interval between the keepalives of a lease."""
-WRITE_TIMEOUT_S: Final = 5.0
 RETRY_S: Final = 0.1
 STARVED_S: Final = 1.0
 """The longest time without any successful write, and the longest wait for a keepalive's answer."""
@@ -59,6 +60,7 @@ class Crowd:
     """Number of watches on one stream to the leader. Each follower serves one additional watch.
     Every watch gets an event for every put.
     """
+    write_timeout_s: float = 5.0
 
 
 class Overload:
@@ -80,6 +82,10 @@ class Overload:
         self._revisions: list[list[int]] = []
         """For each watch, the revisions of its events."""
         self._written_at = 0.0
+        self._values = (b"%d" % number for number in count())
+        self._refused: set[bytes] = set()
+        """The values of the puts that have failed with a known outcome."""
+        self._applied: set[bytes] = set()
 
     def run(self, seconds: float) -> None:
         """Overload the cluster for `seconds`, or until the first violation, and let it recover."""
@@ -140,6 +146,15 @@ class Overload:
             self._report("no-recovery", f"{self._writer.open_calls} puts have not ended")
         if lagging := self._lagging_watches():
             self._report("missed-event", f"{lagging} watches lack the newest events")
+        if wrong := self._refused & self._applied:
+            self._report("refused-but-applied", f"{len(wrong)} refused puts have been applied")
+
+    def require_rejections(self, *causes: Cause) -> None:
+        """Report a run in which the admission policy has rejected no write for one of `causes`."""
+        counts = [self._store(name).admission.rejected for name in self._world.names]
+        for cause in causes:
+            if not any(each[cause] for each in counts) and not self._world.invariants.violations:
+                self._report("not-overloaded", f"no write was rejected as {cause}")
 
     def _check_promises(self) -> None:
         world = self._world
@@ -154,8 +169,8 @@ class Overload:
         """Return the number of watches that lack events. Every revision of the run is a put, so
         each watch must receive one event per revision.
         """
-        count = self._store("A").machine.revision + 1 - self._start
-        return sum(len(each) < count for each in self._revisions)
+        puts = self._store("A").machine.revision + 1 - self._start
+        return sum(len(each) < puts for each in self._revisions)
 
     def _store(self, name: str) -> Store:
         store = self._world[name].ledger
@@ -165,13 +180,16 @@ class Overload:
     # -- The clients
 
     async def _write(self, key: bytes) -> None:
-        route = Route(self._chance.pick(self._world.names), WRITE_TIMEOUT_S)
+        route = Route(self._chance.pick(self._world.names), self._crowd.write_timeout_s)
         await asyncio.sleep(self._chance.between(0.0, RETRY_S))
         while not self._is_over:
-            response = await self._writer.call("KV/Put", route, PutRequest(key=key))
+            put = PutRequest(key=key, value=next(self._values))
+            response = await self._writer.call("KV/Put", route, put)
             if not isinstance(response, Failed):
                 self._written_at = self._world.now
             elif response.is_temporary:
+                if not response.is_unknown:
+                    self._refused.add(put.value)
                 await asyncio.sleep(RETRY_S)
             else:
                 self._report("wrong-error", f"a put failed: {response}")
@@ -200,10 +218,10 @@ class Overload:
                 renew(response.ID)
         self._report("keepalives-starved", f"a keepalive was refused: {response}")
 
-    async def _watch(self, node: str, count: int) -> None:
+    async def _watch(self, node: str, number: int) -> None:
         stream = self._watcher.open("Watch/Watch", Route(node))
         request = {"key": PREFIX, "range_end": PREFIX_END, "start_revision": self._start}
-        watches: list[list[int]] = [[] for _ in range(count)]
+        watches: list[list[int]] = [[] for _ in range(number)]
         self._revisions += watches
         for _ in watches:
             stream.send(WatchRequest(create_request=request))
@@ -215,4 +233,5 @@ class Overload:
                 if event.kv.mod_revision != (due := self._start + len(revisions)):
                     self._report("missed-event", f"got {event.kv.mod_revision} instead of {due}")
                 revisions.append(event.kv.mod_revision)
+                self._applied.add(event.kv.value)
         self._report("missed-event", f"the watches on {node} have ended: {response}")

@@ -126,17 +126,6 @@ class ServiceLimits:
     """Number of calls that a node reserves for connections with few open calls, so that a few
     stalled clients cannot use up the limit on calls. grpcio's server has no such reserve.
     """
-    input_wait_ms: int = 300
-    """A write counts as late if it has waited this long to be parsed, behind more than
-    `input_writes` writes, and about as many writes are still waiting. grpcio's server does not
-    measure this wait.
-    """
-    input_writes: int = 1_024
-    """Number of writes that may wait in a node's input for any length of time."""
-    input_burst_ms: int = 2_000
-    """Once late writes have arrived for this long, further late writes fail with OVERLOAD. Before
-    that, a late write fails only if it has waited for half of its timeout.
-    """
     buffer_bytes: int = 256 << 20
     """Memory budget for unfinished requests and unread responses, across all connections. Above the
     budget, a node ends the calls that have stalled longest. A node that knows its memory limit uses

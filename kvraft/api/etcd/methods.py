@@ -38,6 +38,8 @@ from kvraft.api.execution.methods import (
     MethodSpec,
     descriptors,
 )
+from kvraft.core.format.commands import LeaseRevoke
+from kvraft.core.format.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdTxn
 from kvraft.etcd import (
     auth_pb2,
     cluster_pb2,
@@ -107,15 +109,16 @@ def etcd_methods(
     return [
         row(kv["Range"], keys.range, READ, PER_REQUEST, "kv/range", takes_fences=True),
         row(kv["RangeStream"], keys.RangeStream, STREAM, PER_REQUEST),
-        row(kv["Put"], keys.put, WRITE, PER_REQUEST, "kv/put", takes_fences=True, is_shed=True),
+        row(kv["Put"], keys.put, WRITE, PER_REQUEST, "kv/put", takes_fences=True, command=EtcdPut),
         row(kv["DeleteRange"], keys.delete_range, WRITE, PER_REQUEST,
-            "kv/deleterange", takes_fences=True),
-        row(kv["Txn"], keys.txn, WRITE, PER_REQUEST, "kv/txn", takes_fences=True, is_shed=True),
+            "kv/deleterange", takes_fences=True, command=EtcdDelete),
+        row(kv["Txn"], keys.txn, WRITE, PER_REQUEST, "kv/txn", takes_fences=True, command=EtcdTxn),
         row(kv["Compact"], keys.compact, WRITE, PER_REQUEST, "kv/compaction"),
         row(watch["Watch"], watches.Watch, STREAM, PER_REQUEST, "watch", encode=bytes),
-        row(lease["LeaseGrant"], leases.grant, WRITE, PER_REQUEST, "lease/grant", is_shed=True),
+        row(lease["LeaseGrant"], leases.grant, WRITE, PER_REQUEST, "lease/grant",
+            command=EtcdLeaseGrant),
         row(lease["LeaseRevoke"], leases.revoke, WRITE, PER_REQUEST,
-            "lease/revoke", "kv/lease/revoke"),
+            "lease/revoke", "kv/lease/revoke", command=LeaseRevoke),
         row(lease["LeaseKeepAlive"], leases.LeaseKeepAlive, STREAM, PER_REQUEST,
             "lease/keepalive", renews=True),
         row(lease["LeaseTimeToLive"], leases.time_to_live, READ, PER_REQUEST,

@@ -41,6 +41,7 @@ from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Done, RequestFailure
 from kvraft.replica.streams.locks import Waiter
 from kvraft.replica.streams.watches import OnNews, WatchEnd, Watcher, WatchSpec
+from kvraft.replica.writes.admission import Cause
 from kvraft.replica.writes.retries import Cancellable
 from kvraft.v1 import kv_pb2
 
@@ -86,7 +87,8 @@ class Gateway:
         self.access_controller = access_controller or AccessController(node)
         self._limits = limits
         self.now, self.scheduler = node.now, node.scheduler
-        self.endpoints = node.endpoints
+        self.endpoints, self.admission = node.endpoints, node.admission
+        self._is_late = node.admission.input.is_late
         self._confirmed_at = -inf
         """Start time of the last successful read barrier. The local state is at least that new."""
 
@@ -330,14 +332,16 @@ class Gateway:
         """The error with which an overloaded node rejects new commands; None if not overloaded."""
         return self._node.overloaded
 
-    def rejects_write(self, left_s: float, coming: int) -> bool:
-        """Return whether a write of this API would fail with OVERLOAD.
+    def screen(
+        self, arrival: tuple[float, int], now: float, deadline: float | None, coming: int
+    ) -> Cause | None:
+        """Return why a write must be rejected before it is decoded, or None.
 
-        The write has `left_s` seconds until its deadline, and `coming` is the number of calls that
-        will start before it.
+        `InputPolicy.is_late` explains the times, which are on the frontend's clock. `coming` is the
+        number of calls that will start before this write.
         """
-        del left_s, coming
-        return False
+        del coming
+        return Cause.INPUT_WAIT if self._is_late(arrival, now, deadline) else None
 
     def fill_header(self, header: kv_pb2.ResponseHeader, revision: int) -> None:
         node = self._node

@@ -20,7 +20,9 @@ from kvraft.api.common.requests import Unreadable
 from kvraft.api.common.requirements import PER_REQUEST, Unchecked
 from kvraft.api.execution.gateway import Handler
 from kvraft.api.execution.unary import DataMethod
+from kvraft.core.format.commands import Command
 from kvraft.replica.access.credentials import Requirement
+from kvraft.replica.writes.traits import TRAITS
 
 LARGEST_MESSAGE_BYTES: Final = (1 << 31) - 1
 
@@ -97,9 +99,9 @@ class MethodSpec:
     """
     is_polled: bool = False
     """Whether the console polls the method, and so omits it from its graph of requests."""
-    is_shed: bool = False
-    """Whether an overloaded node may reject calls of this method without decoding them (load
-    shedding). A method that releases a lock or a lease is never shed.
+    command: type[Command] | None = None
+    """The type of command that a WRITE submits. If it is given, an overloaded node may reject a
+    call without decoding it, unless `TRAITS` exempts the command.
     """
     renews: bool = False
     """Whether the requests are keepalives. They are cheap, and other input must not delay them."""
@@ -128,6 +130,10 @@ class MethodSpec:
     def name(self) -> str:
         """The name in logs and metrics, such as "KVService/Put"."""
         return f"{self.descriptor.containing_service.name}/{self.descriptor.name}"
+
+    @cached_property
+    def is_shed(self) -> bool:
+        return self.command is not None and TRAITS[self.command].is_shed
 
     @cached_property
     def path(self) -> str:

@@ -424,6 +424,7 @@ class PipelineStream:
         for call_id, reply in zip(refused, response.replies[begin:], strict=False):
             reply.id = call_id
         del refused[:count]
+        self._gateway.admission.leader.on_repeated(count)
 
     async def _write(self, response: kv_pb2.PipelineResponse) -> None:
         stall_ms = self._limits.pipeline_stall_ms

@@ -70,6 +70,7 @@ class NodeSample:
         self.consensus = self.status.consensus
         self.access_controller = services.access_controller
         self.host, self.buffers = services.host_status, services.buffers
+        self.rejected = services.gateway.admission.rejected
         self._classes = services.gateway.scheduler.usage()
         self.backlog = services.backlog.counts()
         self.uses, self.allowances = services.capacity.uses(), services.strangers.allowances
@@ -322,6 +323,15 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             NodeSample.requests,
             ("method", "reason"),
             alerts=True,
+        ),
+        Metric(
+            "admission_rejections_total",
+            COUNTER,
+            "Writes that the node has rejected with OVERLOAD, by `cause`: `input_wait`, "
+            "`retry_wait`, `leader_wait` or `leader_full`. The leader also counts the attempts "
+            "that a node repeats for etcd clients.",
+            lambda seen: {(str(cause),): count for cause, count in seen.rejected.items()},
+            ("cause",),
         ),
         Metric(
             "access_mode",

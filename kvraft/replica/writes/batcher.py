@@ -1,7 +1,7 @@
-"""The leader's command queue. It batches commands into log entries and sheds load when full."""
+"""The leader's command queue. It batches commands into log entries, and bounds its memory."""
 
 from collections import OrderedDict
-from collections.abc import Callable, Sequence, Sized
+from collections.abc import Callable, Sequence
 from math import inf
 from typing import NamedTuple
 
@@ -27,6 +27,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.tables.access import AuditRecord
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Done, RequestFailure
+from kvraft.replica.writes.admission import LeaderPolicy
 from kvraft.replica.writes.catch_up import Throttle, is_slowed
 from kvraft.replica.writes.commit_delay import CommitDelay
 from kvraft.replica.writes.traits import EntryCosts, may_pass
@@ -34,17 +35,6 @@ from kvraft.scheduling.window import Window
 
 OVERHEAD_BYTES = 64
 """Memory used by a queued command in addition to its encoding."""
-
-# -- Admission control, based on the expected wait
-#
-# A command that waits for seconds will time out anyway. The leader therefore rejects new commands
-# if the expected wait, at the queue's recent drain rate, exceeds `queue_wait_ms` (Little's law). To
-# absorb short bursts, a queue that was recently empty accepts up to `queue_burst` commands
-# regardless of the wait (Nichols and Jacobson 2012, "Controlling Queue Delay").
-
-
-PACE_DECAY = 0.875
-"""Decay factor for the moving average of the queue's drain rate (about eight log entries)."""
 
 
 def goes_first(command: Command, machine: StateMachine) -> bool:
@@ -71,64 +61,10 @@ def will_queue(command: Command, machine: StateMachine) -> bool:
     return isinstance(command, Acquire) and command.wait_ms != 0 and machine.would_wait(command)
 
 
-class Congestion:
-    """Estimates how fast the leader's command queue drains. Updated once per log entry."""
-
-    def __init__(self, limits: ReplicaLimits) -> None:
-        self._limits = limits
-        self._wait_s = limits.queue_wait_ms / 1000
-        self.command_s = limits.command_ms / 1000
-        """Estimated time in seconds that the leader needs per queued command."""
-        self._count = float(limits.batch_commands)
-        self._spent_s = self._count * self.command_s
-        self.at = -inf
-        """Time at which the last entry was proposed."""
-        self.behind = 0
-        """Number of commands in the last proposed entry; 0 if the queue was empty afterwards."""
-        self._backlog_since = inf
-        """Time at which the current backlog started; infinite if the queue has been emptied."""
-        self.room = 0
-        """Queue length at which new commands are rejected."""
-        self._update_room()
-
-    def proposed(self, now: float, batch: Sized, *, more: bool) -> None:
-        """Update the estimate of the queue's drain rate after `batch` was proposed.
-
-        `more` says whether commands are still queued. Without a backlog, setting `at` is enough.
-        """
-        if self.behind:  # cap each sample, so that a single stall does not distort the drain rate
-            self._spent_s = self._spent_s * PACE_DECAY + min(now - self.at, self._wait_s)
-            self._count = self._count * PACE_DECAY + self.behind
-            self.command_s = self._spent_s / self._count
-        self.at = now
-        if more:
-            self.behind = len(batch)
-            self._backlog_since = min(self._backlog_since, now)
-            self._update_room()
-        else:
-            self.cleared()
-
-    def cleared(self) -> None:
-        self.behind = 0
-        self._backlog_since = inf
-        self._update_room()
-
-    def _update_room(self) -> None:
-        limits = self._limits
-        room = int(self._wait_s / self.command_s) if self.command_s > 0 else limits.queue_commands
-        if self.at - self._backlog_since < self._wait_s:
-            room = max(room, limits.queue_burst)
-        self.room = min(room, limits.queue_commands)
-
-
 # -- Batching: commands that arrive while an entry is in flight share the next entry
 #
 # Each caller gets exactly one response: a result, NOT_APPLIED if its command was never proposed, or
 # UNKNOWN if the command was proposed and its outcome is not known.
-
-
-RETRY_MIN_MS, RETRY_MAX_MS = 100, 1_000
-"""An OVERLOAD error suggests the expected queue wait as the retry delay, within these bounds."""
 
 
 class _Waiting(Caller[Answer | RequestFailure]):
@@ -170,6 +106,7 @@ class Batcher:
         consensus: Consensus,
         limits: ReplicaLimits,
         *,
+        policy: LeaderPolicy,
         costs: Callable[[Sequence[EntryCosts]], EntryCosts],
         may_gather: Callable[[Command], bool],
         wake: Callable[[], None],
@@ -202,9 +139,7 @@ class Batcher:
         self.stamp_ms = 0
         """The timestamp of the last proposed entry."""
         self._queue: OrderedDict[_Waiting, None] = OrderedDict()
-        self._congestion = Congestion(limits)
-        self.overloaded: RequestFailure | None = None
-        """The error for the last command rejected as OVERLOAD; cleared at each proposal or tick."""
+        self._policy = policy
         self.deadlines: Deadlines[_Waiting] = Deadlines()
         self.queue_bytes = 0
         self._in_flight: list[InFlightEntry] = []
@@ -241,14 +176,14 @@ class Batcher:
         be delayed for batching, until `gather_ms` after the given time. `expiry_ms` is when the
         first lease that the command renews would expire.
         """
-        ahead, congestion = len(self._queue), self._congestion
+        ahead = len(self._queue)
         if urgent := len(self._first):
             ahead += urgent if first else min(urgent, ahead)
-        if ahead >= congestion.room or ahead * congestion.command_s > deadline - congestion.at > 0:
+        if not self._policy.admits(ahead, deadline):
             beyond = ahead - self._limits.queue_commands
             is_spare = beyond < self._limits.queue_spare_commands and (first or may_pass(command))
             if not (is_spare or (first and self._has_urgent_room(0))):
-                done(self._refusal(ahead))
+                done(self._policy.reject(ahead, self.queue_bytes, is_full=beyond >= 0))
                 return
         encoded, command = encode_known(command)
         waiting = _Waiting(command, encoded, deadline, done)
@@ -256,7 +191,7 @@ class Batcher:
         if beyond > 0:
             is_spare = beyond <= self._limits.queue_spare_bytes and (first or may_pass(command))
             if not (is_spare or (first and self._has_urgent_room(waiting.size))):
-                done(self._refusal(ahead))
+                done(self._policy.reject(ahead, self.queue_bytes, is_full=True))
                 return
         if self._throttle.lacking and is_slowed(command):
             slowed = self._throttle.admit(len(encoded), deadline, done)
@@ -290,8 +225,8 @@ class Batcher:
         if now < self._gather_until and self.is_gathering:
             return
         while (self._first or self._queue) and self.may_propose():
-            delay, congestion, queued = self._delay, self._congestion, len(self._queue)
-            is_backlog = congestion.behind or self.queue_bytes >= self._limits.batch_bytes
+            delay, policy, queued = self._delay, self._policy, len(self._queue)
+            is_backlog = policy.behind or self.queue_bytes >= self._limits.batch_bytes
             if delay.is_active and not (self._first or is_backlog) and delay.holds(now, queued):
                 return
             costs = self._costs([each.costs for each in self._in_flight])
@@ -299,14 +234,14 @@ class Batcher:
             if delay.is_active or queued >= self._limits.commit_delay_commands:
                 # A window's spacing already delays entries, so a commit delay would add nothing.
                 delay.proposed(now, queued - len(self._queue) if self._window.size == 1 else 0)
-            self.overloaded = None
+            policy.rejection = None
             is_left = bool(self._first or self._queue)
             # Commands that did not fit into this entry are proposed without a batching delay.
             self._may_gather = not is_left
             if batch:
-                if is_left or congestion.behind:
-                    congestion.proposed(now, batch, more=is_left)
-                congestion.at = now
+                if is_left or policy.behind:
+                    policy.on_proposed(now, len(batch), is_backlog=is_left)
+                policy.proposed_at = now
                 self._propose(stamp_ms, batch, now, costs, cost)
 
     def may_propose(self) -> bool:
@@ -367,34 +302,15 @@ class Batcher:
             else:
                 waiting.finish(late_proposed())
 
-    def clear_overload(self) -> None:
-        self.overloaded = None
-
     def refuse_queued(self, failure: RequestFailure) -> None:
         """Fail all unproposed commands with `failure`, whose outcome must be NOT_APPLIED."""
         refused = (*self._first, *self._queue)
         self._first, self._queue, self.queue_bytes = OrderedDict(), OrderedDict(), 0
         self.expiries_ms.clear()
-        self._congestion.cleared()
-        self._may_gather, self.overloaded = True, None
+        self._policy.on_empty()
+        self._may_gather, self._policy.rejection = True, None
         for waiting in refused:
             self._finish(waiting, failure)
-
-    def _refusal(self, ahead: int) -> RequestFailure:
-        limits, wait_ms = self._limits, int(ahead * self._congestion.command_s * 1000)
-        text = (
-            f"the write queue is too long: {ahead} commands are waiting, the queue holds "
-            f"{self.queue_bytes} bytes, and the estimated wait is {wait_ms} ms (limits: "
-            f"{limits.queue_commands} commands, {limits.queue_bytes} bytes, and "
-            f"{limits.queue_wait_ms} ms or the request's deadline)"
-        )
-        retry_ms = min(max(wait_ms, RETRY_MIN_MS), RETRY_MAX_MS)
-        failure = RequestFailure(
-            Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms
-        )
-        if ahead >= self._congestion.room:
-            self.overloaded = failure
-        return failure
 
     def _take(self, now: float, costs: EntryCosts) -> tuple[list[_Waiting], int]:
         """Dequeue the commands for one log entry, and return them with their estimated apply cost.

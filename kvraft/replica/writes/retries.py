@@ -24,14 +24,13 @@ from kvraft.core.format.commands import (
     encode_command,
     unwrapped,
 )
-from kvraft.core.format.etcd_commands import EtcdDelete
 from kvraft.core.format.results import Refused, Replayed, Resolved
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
-from kvraft.replica.writes.overload import Overload
+from kvraft.replica.writes.admission import RetryPolicy
 from kvraft.replica.writes.retry_queue import Retried, RetryQueue
 from kvraft.replica.writes.sessions import SessionPool, Submitter
-from kvraft.replica.writes.traits import may_pass
+from kvraft.replica.writes.traits import traits_of
 
 TEMPORARY: Final = frozenset(
     {
@@ -49,13 +48,6 @@ SESSION_CLOSE_S: Final = 0.5
 """Deadline for closing a session. A shutdown waits this long at most, and a session that stays
 open expires by itself.
 """
-ANSWER_S: Final = 1.0
-"""Time that an overloaded cluster needs to answer a write that the leader accepts."""
-_OVERLOADED: Final = RequestFailure(
-    Reason.OVERLOAD,
-    Outcome.NOT_APPLIED,
-    "the leader's queue has been full for a while, and too many writes are waiting on this node",
-)
 
 
 class Attempts(Submitter, Protocol):
@@ -80,11 +72,12 @@ class Retries:
         node: Attempts,
         limits: ReplicaLimits,
         *,
+        policy: RetryPolicy,
         validate: Callable[[Command], Refused | None],
         wake: Callable[[], None],
     ) -> None:
         """`wake` schedules a loop iteration, in which the node calls `tick` if it is due."""
-        self.node, self.validate = node, validate
+        self.node, self.policy, self.validate = node, policy, validate
         self._limits, self._wake = limits, wake
         self.sessions = SessionPool(node, limits, self._on_opened)
         self.writes = RetryQueue(limits)
@@ -97,9 +90,6 @@ class Retries:
         """The highest revision in any result so far. A follower can receive a result from the
         leader before it has applied that entry itself.
         """
-        self.in_flight = 0
-        """The number of attempts of writes that have no outcome yet."""
-        self._overload: Overload | None = None
         self._stopping: RequestFailure | None = None
         self._has_stopped = False
 
@@ -117,8 +107,8 @@ class Retries:
         if isinstance(command.command if command.__class__ is As else command, _WRITES):
             request = _Write(self, command, deadline, done)
             if self.writes.waiting:  # new writes would otherwise starve the waiting ones
-                if self.is_overloaded(deadline - self.node.now()) and not _may_release(command):
-                    request.give_up(_OVERLOADED)
+                if self.is_overloaded(deadline - self.node.now()) and traits_of(command).is_shed:
+                    request.give_up(self.policy.reject())
                 else:
                     request.wait(None, first=False)
                 return request
@@ -137,26 +127,21 @@ class Retries:
         `left_s` is the time until the write's deadline, and `coming` is the number of other writes
         that will be submitted before it.
         """
-        waiting, overload = len(self.writes.waiting), self._overload
-        if overload is None or not waiting:
-            return False
-        return overload.rejects(waiting + coming, self.in_flight, left_s)
+        waiting = len(self.writes.waiting)
+        return waiting > 0 and self.policy.is_too_long(waiting + coming, left_s)
 
     def on_attempted(self, outcome: Answer | RequestFailure) -> None:
-        """Adjust the limit on writes in flight to the outcome of an attempt.
-
-        The limit shrinks under overload, because rejected attempts also cost processing time.
-        """
-        self.in_flight -= 1
+        """Report the outcome of a write's attempt to the admission policy."""
+        policy = self.policy
+        policy.in_flight -= 1
         if not isinstance(outcome, RequestFailure):
-            if self._overload is not None:
-                self._overload.on_completed()
+            if policy.is_overloaded:
+                policy.on_completed()
         elif outcome.reason is Reason.OVERLOAD:
-            self._overload = self._overload or Overload(self._limits, self.node.now())
-            self._overload.on_rejected(self.in_flight)
+            policy.on_leader_full(self.node.now())
             self.due_at = -inf
         elif outcome.reason is not Reason.DEADLINE:  # writes must outlast an election
-            self._overload = None
+            policy.end_overload()
 
     def is_temporary(self, failure: RequestFailure) -> bool:
         """Return whether a later attempt may succeed."""
@@ -180,31 +165,21 @@ class Retries:
 
     def tick(self, now: float) -> None:
         """Attempt the waiting requests, fail the overdue ones, and close idle sessions."""
-        window = self._update_overload(now)
-        if self.others.step(now) | self.writes.step(now, window - self.in_flight):
+        policy = self.policy
+        if policy.is_overloaded:
+            policy.update(now, is_waiting=bool(self.writes.waiting))
+        if policy.has_lasted:  # a rejection tells a client more than a timeout does
+            self.writes.reject_too_late(now, policy)
+        if self.others.step(now) | self.writes.step(now, policy.window - policy.in_flight):
             self._wake()
         if not self.writes.waiting:
             idle_s = 0 if self._stopping else self._limits.node_session_idle_ms / 1000
             for session_id in self.sessions.take_idle(now, idle_s):
                 self._close(session_id, now + SESSION_CLOSE_S)
-        if self.writes.waiting or self.others.waiting or self._stopping or self._overload:
+        if self.writes.waiting or self.others.waiting or self._stopping or policy.is_overloaded:
             self.due_at = -inf
         else:
             self.due_at = now + SESSION_POLL_S if self.sessions else inf
-
-    def _update_overload(self, now: float) -> float:
-        """Reject waiting writes that can no longer finish in time because of a lasting overload.
-
-        Returns the maximum number of writes that may be in flight.
-        """
-        if (overload := self._overload) is None:
-            return inf
-        overload.update(now, is_waiting=bool(self.writes.waiting))
-        if overload.has_lasted:  # a rejection tells a client more than a timeout does
-            self.writes.reject_too_late(now, _OVERLOADED)
-        elif overload.is_over and not self.writes.waiting:
-            self._overload = None
-        return overload.window
 
     def on_leader(self) -> None:
         """Attempt the waiting requests without further delay, because there is a new leader."""
@@ -303,9 +278,8 @@ class _Command:
         else:
             if not self.size:
                 self.size = len(encode_command(self._command))
-                halfway = (retries.node.now() + self.deadline) / 2
-                self.last_chance = max(self.deadline - ANSWER_S, halfway)
-            if self.is_followed_up or _may_release(self._command):
+                self.last_chance = retries.policy.last_chance(retries.node.now(), self.deadline)
+            if self.is_followed_up or not traits_of(self._command).is_shed:
                 self.last_chance = inf
             retries.queue(self._queue(), self, cause, first=first)
 
@@ -384,7 +358,7 @@ class _Write(_Command):
                 write = Request(write, None, identity)
             command = As(command.caller, write, True) if isinstance(command, As) else write
         submit = node.follow_up if self.is_followed_up else node.submit
-        retries.in_flight += 1
+        retries.policy.in_flight += 1
         submit(command, self.deadline, self._on_outcome)
 
     def _wait_for_session(self) -> None:
@@ -440,8 +414,3 @@ class _Write(_Command):
         self._release()
         if self._done is not None:
             self.attempt()
-
-
-def _may_release(command: Command) -> bool:
-    """Return whether a write may end a lock or a lease. etcd's locks end with a delete."""
-    return may_pass(command) or isinstance(unwrapped(command), EtcdDelete)

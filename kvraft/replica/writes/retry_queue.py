@@ -7,6 +7,7 @@ from typing import Protocol
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Deadlines, RequestFailure
+from kvraft.replica.writes.admission import RetryPolicy
 
 _LATE = RequestFailure(
     Reason.DEADLINE, Outcome.NOT_APPLIED, "the deadline passed while the request waited"
@@ -101,11 +102,11 @@ class RetryQueue:
                 request.attempt()
         return False
 
-    def reject_too_late(self, now: float, failure: RequestFailure) -> None:
+    def reject_too_late(self, now: float, policy: RetryPolicy) -> None:
         """Fail the requests at the head of the queue whose `last_chance` has passed."""
         while self.waiting and (request := next(iter(self.waiting))).last_chance <= now:
             self.remove(request)
-            request.give_up(failure)
+            request.give_up(policy.reject())
 
     def reject(self, failure: RequestFailure, *, keep_follow_ups: bool) -> None:
         """Fail the waiting requests with `failure`."""

@@ -233,12 +233,17 @@ def _is_set(command: GuardPrefix | SetInvariant) -> bool:
     return not command.is_removal
 
 
-def may_pass(command: Command) -> bool:
-    """Return whether a command is accepted even when the leader is overloaded."""
+def traits_of(command: Command) -> "Traits":
+    """Return the traits of a command, or of the mutation that it wraps."""
     if command.__class__ is As:
         command = command.command
     mutation = command.mutation if isinstance(command, Request) else command
-    return TRAITS[mutation.__class__].passes
+    return TRAITS[mutation.__class__]
+
+
+def may_pass(command: Command) -> bool:
+    """Return whether a command is accepted even when the leader is overloaded."""
+    return traits_of(command).passes
 
 
 # -- The table
@@ -253,11 +258,20 @@ class Traits(NamedTuple):
     """Whether the leader accepts the command even when overloaded, like a keepalive or a release.
     This does not imply priority: a release must not overtake commands that need its lock or lease.
     """
+    may_unlock: bool = False
+    """Whether the command may end a lock of etcd's API, which is a key. The leader may reject such
+    a command, but a node does not reject it because of its wait on that node.
+    """
     is_urgent: bool = False
     """Whether the command may skip the leader's queue, as keepalives do."""
     takes_space: bool | Callable[[Any], bool] = False
     cost: Callable[[EntryCosts, Any], int] | None = None
     """The function that estimates the command's apply cost. None means the cost of a put."""
+
+    @property
+    def is_shed(self) -> bool:
+        """Whether a node may reject the command because of its wait on that node."""
+        return not (self.passes or self.may_unlock)
 
 
 TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
@@ -273,10 +287,10 @@ TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
     CompareAndSet: Traits("compare_and_set", takes_space=True),
     Update: Traits("update", takes_space=_update_grows, cost=EntryCosts.update),
     DetachingUpdate: Traits("update", takes_space=_update_grows, cost=EntryCosts.update),
-    Delete: Traits("delete"),
-    DeleteRange: Traits("delete", cost=EntryCosts.wide),
+    Delete: Traits("delete", may_unlock=True),
+    DeleteRange: Traits("delete", may_unlock=True, cost=EntryCosts.wide),
     EtcdPut: Traits(takes_space=True),
-    EtcdDelete: Traits(cost=EntryCosts.etcd_delete),
+    EtcdDelete: Traits(may_unlock=True, cost=EntryCosts.etcd_delete),
     EtcdRange: Traits(),
     EtcdTxn: Traits(takes_space=_etcd_txn_grows, cost=EntryCosts.etcd_txn),
     EtcdLeaseGrant: Traits(takes_space=True),

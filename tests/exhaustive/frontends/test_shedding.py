@@ -8,8 +8,7 @@ from frontend_node import serving
 
 from kvraft.core.format.commands import LeaseGrant, Put
 from kvraft.etcd import kv_pb2 as etcd_pb2
-from kvraft.frontends.grpc.nghttp2 import connection, shedding
-from kvraft.frontends.grpc.nghttp2.shedding import Shedder
+from kvraft.frontends.grpc.nghttp2 import connection
 from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import kv_pb2, lease_pb2
 
@@ -21,15 +20,25 @@ FEW = range(1, 21, 2)
 ETCD_PUT = "/etcdserverpb.KV/Put"
 NO_TIME_S = 1e-6
 """With this budget, a loop iteration parses one slice of input."""
-ALWAYS_LATE = {"input_wait_ms": 0, "input_burst_ms": 0, "input_writes": 50}
+ALWAYS_LATE = {"queue_wait_ms": 0, "burst_ms": 0, "waiting_writes": 50}
 
 
 def puts(served):
     return sum(isinstance(command, Put) for command, _ in served.node.submitted)
 
 
+def rejections(served):
+    return {cause: count for cause, count in served.node.admission.rejected.items() if count}
+
+
+def fill_retry_queue(served, rejects):
+    """Make an overload last, and let `rejects` decide about each new write of etcd's API."""
+    retries = served.node.retries
+    retries.policy._waited_s, retries.is_overloaded = 60.0, rejects
+
+
 async def test_late_writes_are_not_applied_but_reads_and_revocations_are_served(tls):
-    async with serving(tls, NO_TIME_S, **ALWAYS_LATE) as served:
+    async with serving(tls, NO_TIME_S, ALWAYS_LATE) as served:
         served.node.apply(LeaseGrant(60_000, 7))
         others = {
             401: h2.call(401, "KVService/Get", kv_pb2.GetRequest(key=b"k")),
@@ -45,12 +54,14 @@ async def test_late_writes_are_not_applied_but_reads_and_revocations_are_served(
         assert {each.reset for each in rejected} == {None}
         assert len(rejected) > len(STREAMS) / 4
         assert puts(served) == len(replies) - len(rejected)
-        assert replies[STREAMS[-1]].status == 0, "a short queue is served, however long it waits"
+        assert replies[STREAMS[49]].status == 0, "a short queue is served, however long it waits"
+        assert rejections(served) == {"input_wait": len(rejected)}
+        assert served.node.scheduler.usage()[Priority.CONSENSUS].waits == 0
 
 
 async def test_an_etcd_client_gets_the_error_that_etcd_has_for_overload():
-    async with serving(None, NO_TIME_S, **ALWAYS_LATE) as served:
-        served.node.retries.is_overloaded = lambda *_: True
+    async with serving(None, NO_TIME_S, ALWAYS_LATE) as served:
+        fill_retry_queue(served, lambda *_: True)
         client = await served.connect()
         client.send(h2.call(1, ETCD_PUT, etcd_pb2.PutRequest(key=b"k")))
         reply = await client.reply(1)
@@ -58,17 +69,16 @@ async def test_an_etcd_client_gets_the_error_that_etcd_has_for_overload():
         assert served.node.submitted == []
 
 
-async def test_accepted_writes_are_answered_although_heavy_work_gets_no_time(monkeypatch):
-    monkeypatch.setattr(shedding, "SLICES_AT_ONCE", 1)
-    async with serving(None, NO_TIME_S, **ALWAYS_LATE) as served:
-        shedder, heavy = served.router.shedder, served.node.scheduler._classes[Priority.HEAVY]
+async def test_accepted_writes_are_answered_although_heavy_work_gets_no_time():
+    async with serving(None, NO_TIME_S, ALWAYS_LATE) as served:
+        heavy = served.node.scheduler._classes[Priority.HEAVY]
         numbers = count()
 
         def is_late(*_):
             heavy.is_resting |= (number := next(numbers)) == 3
             return number not in range(3, 15)
 
-        shedder.is_late = is_late
+        served.services.gateway._is_late = is_late
         client = await served.connect()
         client.send(*(h2.call(n, "KVService/Put", PUT) for n in STREAMS))
         await client.until(lambda: any(each.messages for each in client.replies.values()))
@@ -79,15 +89,16 @@ async def test_accepted_writes_are_answered_although_heavy_work_gets_no_time(mon
 async def test_the_writes_that_arrive_together_are_rejected_together_and_all_counted():
     async with serving() as served:
         shedder, asked = served.router.shedder, []
-        served.node.retries.is_overloaded = lambda *_: asked.append(1) or True
+        fill_retry_queue(served, lambda *_: asked.append(1) or True)
         client = await served.connect()
         put, get = etcd_pb2.PutRequest(key=b"k"), kv_pb2.GetRequest(key=b"k")
         client.send(*(h2.call(n, ETCD_PUT, put) for n in FEW), h2.call(99, "KVService/Get", get))
         assert {(await client.reply(stream)).status for stream in FEW} == {8}
         assert (await client.reply(99)).status == 0
-        assert (len(asked), shedder.writes) == (1, len(FEW))
+        assert (len(asked), shedder.policy.writes) == (1, len(FEW))
+        assert rejections(served) == {"retry_wait": len(FEW)}
 
-        served.node.retries.is_overloaded = lambda *_: False
+        fill_retry_queue(served, lambda *_: False)
         client.send(h2.call(101, ETCD_PUT, put))
         await client.until(lambda: served.node.submitted or client.replies[101].has_ended)
         assert served.node.submitted
@@ -95,7 +106,7 @@ async def test_the_writes_that_arrive_together_are_rejected_together_and_all_cou
 
 async def test_a_rejection_for_a_short_timeout_does_not_extend_to_longer_timeouts():
     async with serving() as served:
-        served.node.retries.is_overloaded = lambda left_s, *_: left_s < 5
+        fill_retry_queue(served, lambda left_s, *_: left_s < 5)
         client = await served.connect()
         put, timeouts = etcd_pb2.PutRequest(key=b"k"), {1: "5S", 3: "1M", 5: "4S"}
         client.send(*(h2.call(n, ETCD_PUT, put, **{"grpc-timeout": timeouts[n]}) for n in timeouts))
@@ -105,7 +116,7 @@ async def test_a_rejection_for_a_short_timeout_does_not_extend_to_longer_timeout
 async def test_only_a_limited_number_of_rejected_writes_may_wait_for_their_requests(monkeypatch):
     monkeypatch.setattr(connection, "REJECTED_WRITES", 3)
     async with serving() as served:
-        served.node.retries.is_overloaded = lambda *_: True
+        fill_retry_queue(served, lambda *_: True)
         client = await served.connect()
         client.send(*(h2.headers(stream, ETCD_PUT) for stream in FEW))
         assert {(await client.reply(stream)).status for stream in FEW[3:]} == {8}
@@ -141,17 +152,17 @@ async def test_the_frames_of_two_streams_keep_their_messages_apart():
 
 
 @pytest.mark.parametrize(
-    "limit", [{"input_wait_ms": 60_000}, {"input_burst_ms": 60_000}, {"input_writes": 1_000}]
+    "limit", [{"queue_wait_ms": 60_000}, {"burst_ms": 60_000}, {"waiting_writes": 1_000}]
 )
 async def test_a_burst_within_any_of_the_limits_is_served(limit):
-    async with serving(None, NO_TIME_S, **ALWAYS_LATE | limit) as served:
+    async with serving(None, NO_TIME_S, ALWAYS_LATE | limit) as served:
         client = await served.connect()
         client.send(*(h2.call(stream, "KVService/Put", PUT) for stream in STREAMS))
         assert {(await client.reply(stream)).status for stream in STREAMS} == {0}
 
 
 async def test_late_keepalives_are_answered_although_heavy_work_gets_no_time():
-    async with serving(None, NO_TIME_S, input_wait_ms=1) as served:
+    async with serving(None, NO_TIME_S, {"queue_wait_ms": 1}) as served:
         served.node.apply(LeaseGrant(60_000, 7))
         heavy = served.node.scheduler._classes[Priority.HEAVY]
         keepalive = h2.message(lease_pb2.KeepAliveRequest(lease_id=7))
@@ -163,29 +174,6 @@ async def test_late_keepalives_are_answered_although_heavy_work_gets_no_time():
         reply = await client.reply(1)
         heavy.is_resting = False
         assert (reply.status, len(reply.messages)) == (0, 1_103)
-
-
-async def test_a_burst_ends_with_half_of_a_timeout_or_with_its_time():
-    async with serving() as served:
-        now, client = 100.0, object()
-        shedder = Shedder(served.services, lambda: now)
-        shedder.on_queued(client, 1 << 20)
-        shedder.on_parsed(client, 8_000, 20)
-        assert not shedder.is_late((99.0, 0), deadline=100.9), "it waited for other work"
-        shedder.writes = 2_000
-        assert not shedder.is_late((99.8, 0), deadline=100.1)
-        assert not shedder.is_late((99.0, 0), deadline=104.0)
-        assert shedder.is_late((99.0, 0), deadline=100.9)
-        now = 103.0
-        assert not shedder.is_late((100.5, 0), deadline=None), "it arrived during the burst"
-        assert shedder.is_late((101.5, 0), deadline=None)
-        now = 110.0
-        assert not shedder.is_late((109.0, 0), deadline=None), "this is a new burst"
-        now = 112.0
-        assert not shedder.is_late((110.5, 0), deadline=None)
-        shedder.on_parsed(client, (1 << 20) - 8_000, 2_600)
-        shedder.on_queued(client, 1 << 20)
-        assert not shedder.is_late((111.5, 0), deadline=None), "the node had caught up"
 
 
 async def test_reading_ahead_is_bounded_and_ends_with_the_connection():

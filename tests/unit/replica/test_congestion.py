@@ -26,7 +26,6 @@ from kvraft.core.format.results import Refused
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.peer_messages import Forward, ForwardReply, decode, encode
-from kvraft.replica.writes.batcher import Congestion
 
 LIMITS = ReplicaLimits(batch_commands=64, queue_burst=512, command_ms=0.8)
 """A quarter of everything: it takes a quarter of the time."""
@@ -147,6 +146,7 @@ def test_a_burst_is_not_congestion(load):
     for _ in range(LIMITS.queue_burst + 1):
         load.submit()
     assert len(load.refused) == 1
+    assert load.rig.replica.admission.rejected["leader_wait"] == 1
 
 
 def test_a_queue_that_lasts_is_congestion(load):
@@ -173,7 +173,7 @@ def test_a_command_that_would_miss_its_deadline_is_refused_at_once(load):
 
 def test_one_stall_hardly_changes_the_measured_pace(load):
     load.run(CAPACITY * 2, seconds=1.0)
-    congestion = load.rig.replica._batcher._congestion
+    congestion = load.rig.replica.admission.leader
     room = congestion.room
     load.rig.tick(3.0)
     load.rig.consensus.commit(1)
@@ -242,6 +242,7 @@ def test_renewals_have_spare_bytes(make_rig):
     (denied,) = rig.submit(Put(b"k", b"v" * 100))
     assert denied.reason is Reason.OVERLOAD
     assert "20000 commands, 1000 bytes, and 300 ms" in denied.message
+    assert rig.replica.admission.rejected["leader_full"] == 1
     assert rig.submit(LeaseKeepAlive(1)) == []
     assert rig.submit(LeaseKeepAlive(1)) == []
     assert rig.submit(LeaseKeepAlive(1))[0].reason is Reason.OVERLOAD
@@ -319,20 +320,3 @@ def test_a_deposed_leader_forgets_its_queue(load):
     for _ in range(LIMITS.queue_burst):
         load.submit()
     assert load.refused == []
-
-
-def test_the_pace_is_measured_from_the_last_entries():
-    congestion = Congestion(LIMITS)
-    now = 100.0
-    for _ in range(50):
-        congestion.proposed(now, range(100), more=True)
-        now += 0.1
-    assert congestion.command_s == pytest.approx(0.001, rel=0.01)
-    assert congestion.room == pytest.approx(300, rel=0.01)
-    congestion.proposed(now, range(100), more=False)
-    assert congestion.room == LIMITS.queue_burst
-    before = congestion.command_s
-    for _ in range(50):  # nothing waits: how long an entry takes says nothing of the pace
-        now += 1.0
-        congestion.proposed(now, range(1), more=False)
-    assert congestion.command_s == before

@@ -479,6 +479,7 @@ def test_a_lasting_overload_rejects_the_waiting_writes_before_they_time_out(over
     follower.tick(0.2)
     rejected = [failure(each) for each in outcomes if each]
     assert rejected == [(Reason.OVERLOAD, Outcome.NOT_APPLIED)] * 1_100
+    assert follower.replica.admission.rejected["retry_wait"] == 1_100
     assert release == []
 
 

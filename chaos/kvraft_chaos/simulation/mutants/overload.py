@@ -4,7 +4,9 @@ from collections import OrderedDict
 from typing import Any
 
 from kvraft.replica import replica, routing
+from kvraft.replica.writes.admission import RetryPolicy
 from kvraft.replica.writes.batcher import Batcher
+from kvraft.replica.writes.retry_queue import RetryQueue
 from kvraft.replica.writes.traits import EntryCosts
 from kvraft.scheduling.scheduler import Scheduler
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
@@ -14,6 +16,18 @@ from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, to
 def keepalives_wait_in_the_ordinary_queue() -> Patch:
     """Bug: keepalives wait behind all queued writes."""
     return together(*(replaced(it, "goes_first", lambda *_: False) for it in (replica, routing)))
+
+
+@mutant("leases_outlast_a_flood_of_writes", "refused-but-applied")
+def a_rejected_write_stays_in_the_retry_queue() -> Patch:
+    """Bug: a node tells the client that a write was rejected, and still attempts the write."""
+
+    def only_tells(self: RetryQueue, now: float, policy: RetryPolicy) -> None:
+        for request in self.waiting:
+            if request.last_chance <= now:
+                request.give_up(policy.reject())
+
+    return replaced(RetryQueue, "reject_too_late", only_tells)
 
 
 @mutant("writes_go_on_in_a_flood_of_keepalives", "writes-starved")

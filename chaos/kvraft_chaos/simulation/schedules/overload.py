@@ -1,10 +1,11 @@
 """Scripted tests in which work takes time, and the nodes have more of it than they can do."""
 
+from kvraft.replica.writes.admission import Cause
 from kvraft_chaos.simulation.overload import SETTINGS, Crowd, Overload
 from kvraft_chaos.simulation.schedule import Findings, schedule
 from kvraft_chaos.simulation.world import World
 
-WRITES = Crowd(writers=300, holders=10, eager_holders=0, watches=1)
+WRITES = Crowd(writers=300, holders=10, eager_holders=0, watches=1, write_timeout_s=2.0)
 KEEPALIVES = Crowd(writers=4, holders=10, eager_holders=120, watches=1)
 EVENTS = Crowd(writers=4, holders=10, eager_holders=0, watches=450)
 SECONDS = 2.5
@@ -16,9 +17,11 @@ timeout.
 @schedule(settings=SETTINGS)
 def leases_outlast_a_flood_of_writes(world: World) -> Findings:
     """The leader queues writes that take seconds to process. Keepalives must overtake these writes,
-    so that no lease expires.
+    so that no lease expires. The admission policy must reject writes, which are then never applied.
     """
-    Overload(world, WRITES).run(SECONDS)
+    overload = Overload(world, WRITES)
+    overload.run(SECONDS + 0.5)  # a node rejects nothing during the first 2 s
+    overload.require_rejections(Cause.LEADER_WAIT, Cause.RETRY_WAIT)
     return set()
 
 

@@ -101,10 +101,9 @@ class Backlog:
         data, arrival = self.parts.pop(0)
         if len(data) > size:
             self.parts.insert(0, (data[size:], arrival))
-        shedder, writes = self._shedder, self._shedder.writes
         assert self._parse is not None, "a closed backlog is empty"
         self._parse(data[:size], arrival)
-        shedder.on_parsed(self, min(len(data), size), shedder.writes - writes)
+        self._shedder.on_parsed(self, min(len(data), size))
         may_read = self.reads_ahead() if self.parts else not self._output.is_full
         if self._transport.is_closing():
             return

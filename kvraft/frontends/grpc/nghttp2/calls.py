@@ -163,8 +163,8 @@ class Router:
             _keep_metadata(stream, headers, keys)
         if stream.metadata != caller.trusted:
             self._judge(stream, caller)
-        if method.is_shed and self._sheds(stream, method, caller, arrival):
-            return self.shedder.reject(method)
+        if method.is_shed and (cause := self._screen(stream, method, caller, arrival)):
+            return self.shedder.reject(method, cause)
         if method.data is not None:
             stream.is_unary, stream.call = True, _DataCall(self, stream, method, caller)
             return None
@@ -173,14 +173,11 @@ class Router:
             call.start(call)
         return None
 
-    def _sheds(self, stream: Stream, method: Method, caller: Client, arrival: Arrival) -> bool:
-        """Return whether to reject a new write because the node is overloaded."""
+    def _screen(self, stream: Stream, method: Method, caller: Client, at: Arrival) -> str | None:
+        """Return why the admission policy rejects a new write, or None."""
         assert method.data is not None, "only single writes are shed"
-        caller.writes = True
-        is_late = self.shedder.is_late(arrival, stream.deadline)
-        left_s = inf if stream.deadline is None else stream.deadline - self.loop.time()
-        coming = len(self.starter.waiting)
-        return is_late or method.data.gateway.rejects_write(left_s, coming)
+        caller.writes, coming = True, len(self.starter.waiting)
+        return method.data.gateway.screen(at, self.loop.time(), stream.deadline, coming)
 
     def admit_http(self, stream: Stream, headers: Headers, caller: Client) -> None:
         """Admit a plain HTTP request, or end its stream if the node has too many open calls.
@@ -435,7 +432,7 @@ class _TaskCall(_Call, Bursts):
         waiting = count - (self._arrival is not None)  # a handler that waits gets the first one
         if self._method.renews and waiting and size <= KEEPALIVE_BYTES * count:
             self._caller.renews = True
-            router.shedder.keepalives += waiting
+            router.shedder.cheap += waiting
             router.scheduler.reserve(KEEPALIVE_S * waiting + MESSAGE_S * (count - waiting))
         else:
             router.scheduler.reserve(min(MESSAGE_S * count + BYTE_S * size, MESSAGE_MAX_S * count))

@@ -479,7 +479,7 @@ async def test_a_node_in_trouble_serves_nothing_that_it_would_refuse(frontend, t
         if trouble == "full":
             node.space.set_limits(1, {})
         elif trouble == "overloaded":
-            node._batcher._congestion.room = 0
+            node.admission.leader.room = 0
         else:
             node.stop_accepting()
         assert (await closed.call(frontend, KV + "Put", OWN, "editor")).code != "OK"

@@ -6,12 +6,14 @@ import pytest
 import pytest_asyncio
 from closed_node import closed_node
 from google.protobuf.descriptor_pool import Default
+from method_samples import sample
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.requirements import ADMIN
 from kvraft.api.etcd.errors import NO_CONNECTION
 from kvraft.api.execution.methods import STREAM, TASK, MethodSpec, path_of
 from kvraft.core.format.commands import Outcome, Reason
+from kvraft.replica.writes.traits import TRAITS, traits_of
 
 pytestmark = pytest.mark.asyncio
 PUT = "/kvraft.v1.KVService/Put"
@@ -51,6 +53,14 @@ async def test_only_a_single_etcd_write_is_sent_to_another_node_when_there_is_no
         "ImportKeys",
         "RenewLeases",
     }
+
+
+async def test_a_row_names_the_command_that_its_function_submits(methods):
+    named = [each for each in methods.values() if each.command is not None]
+    assert {each.is_shed for each in named} == {True, False}
+    for each in named:
+        command = each.function(each.request(**sample(each.path, 1))).command
+        assert traits_of(command) == TRAITS[each.command], each.name
 
 
 async def test_a_row_must_state_a_right_that_will_be_checked(methods):

@@ -280,6 +280,7 @@ async def test_requests_refused_unread_are_counted_too(http, wire):
         await pipe.receive(5)
 
     assert await growth(http, ask) == {("KVService/Put", "OVERLOAD"): 5}
+    assert (await scraped(http))["admission_rejections_total", "leader_wait"] == 5
 
 
 async def test_a_client_that_does_not_wait_is_counted(http, wire):
