@@ -128,14 +128,22 @@ class DiskSpace:
 
     def _level_of(self, peer: str) -> Level:
         """Return LOW or FULL if a peer reports that level, and otherwise AMPLE."""
+        levels = (_REPORTED.get(code, Level.AMPLE) for code in self._warnings_of(peer))
+        return max(levels, default=Level.AMPLE)
+
+    def _warnings_of(self, peer: str) -> set[Code]:
         report = self._reports.received_since(peer, -inf)
-        codes = () if report is None else (each.code for each in report.problems)
-        return max((_REPORTED.get(code, Level.AMPLE) for code in codes), default=Level.AMPLE)
+        return set() if report is None else {each.code for each in report.problems}
 
     def update_peers(self, now: float) -> None:
         """Check whether the peers with enough space form a quorum, with or without this node."""
         voters = [peer for peer in self._consensus.status().peers if not peer.is_learner]
-        levels = {peer.name: self._level_of(peer.name) for peer in voters if peer.connected}
+        # A rejoining peer counts towards no quorum, and its disk does not hold the store yet.
+        levels = {
+            peer.name: self._level_of(peer.name)
+            for peer in voters
+            if peer.connected and Code.JOINING not in self._warnings_of(peer.name)
+        }
 
         def blocking(level: Level) -> str:
             """Name the peers at that level, unless there is a quorum without them."""

@@ -156,6 +156,14 @@ def test_the_leader_refuses_only_for_followers_that_its_quorum_needs(rig):
     assert refusal(rig, PUT) is None
 
 
+def test_the_space_of_a_rejoining_peer_makes_no_quorum(rig):
+    hear(rig, "n2", Code.JOINING.of(node="n2", detail="rejoining", leader="n1", absent="nobody"))
+    hear(rig, "n3", LOW)
+    assert (refusal(rig, PUT), refusal(rig, DELETE)) == (Reason.NO_SPACE, None)
+    hear(rig, "n2")
+    assert refusal(rig, PUT) is None
+
+
 def test_a_follower_reports_low_space_at_the_next_tick(follower):
     consensus = follower.consensus
     consensus.known = {it: replace(consensus.hello(it), command_version=6) for it in ("n1", "n2")}
