@@ -16,8 +16,9 @@ async def test_no_later_revision_is_sent_after_a_half_sent_one():
     service, served = Mock(), []
     service.calls.spawn = lambda work: asyncio.create_task(work())
     stream = WatchStream(service, Mock(), AsyncMock())
+    stream._watches = dict.fromkeys((1, 2), Mock(**{"watcher.take_tail.return_value": None}))
 
-    async def fail_in_the_middle(watch_id):
+    async def fail_in_the_middle(watch_id, _watch):
         served.append(watch_id)
         stream._on_news(watch_id + 1)
         await asyncio.sleep(0)  # the other task now waits for its turn
