@@ -104,8 +104,8 @@ SCENARIOS = {
 }  # fmt: skip
 """By workload, and a word where it has more than one."""
 LONGER_MS = {
-    **dict.fromkeys(("append", "fenced-counter", "register", "register-http"), 9_000),
-    "fenced-counter-http": 13_000,
+    **dict.fromkeys(("bank", "fenced-counter", "register", "register-http", "set"), 9_000),
+    **dict.fromkeys(("append", "fenced-counter-http"), 13_000),
 }
 """These scenarios block the clients for most of `RUN_MS`, which leaves too few operations."""
 NOT_SIMULATED = {"clock-jump"}
