@@ -165,7 +165,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail."
           description: >-
             The cluster is overloaded or has lost its quorum. The `reason` label of `kvraft_requests_total` shows which.
-          manual: 'docs/recovery.md, section "Overload"'
+          manual: 'docs/troubleshooting.md, section "Overload"'
 
       - alert: KvraftRequestsSlow
         expr: >-
@@ -239,7 +239,7 @@ groups:
         annotations:
           summary: "The event loop of {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time."
           description: "Reduce the number of concurrent callers, or combine operations into transactions."
-          manual: 'docs/recovery.md, section "Overload"'
+          manual: 'docs/troubleshooting.md, section "Overload"'
 
       - alert: KvraftSpaceLow
         expr: max by (job) (kvraft_state_bytes / kvraft_state_limit_bytes) > 0.85
@@ -249,7 +249,7 @@ groups:
           summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of its size limit."
           description: >-
             Delete keys, or raise `state_bytes` with `kvraft limits`. A full store rejects writes but accepts deletes.
-          manual: 'docs/recovery.md, section "Running out of space"'
+          manual: 'docs/troubleshooting.md, section "Running out of space"'
 
       # Requires growth in both the last hour and the last 15 minutes, so that a finished bulk import does not fire it.
       - alert: KvraftSpaceRunsOut
@@ -262,7 +262,7 @@ groups:
           summary: "{{ $labels.job }} will reach its size limit within four hours at the current growth rate."
           description: >-
             Delete keys, or raise `state_bytes` with `kvraft limits`. A full store rejects writes but accepts deletes.
-          manual: 'docs/recovery.md, section "Running out of space"'
+          manual: 'docs/troubleshooting.md, section "Running out of space"'
 
       - alert: KvraftMemoryLow
         expr: >-
@@ -286,7 +286,7 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space left."
           description: >-
             Free disk space, or delete keys. The store rejects writes before its next snapshot stops fitting on the disk.
-          manual: 'docs/recovery.md, section "Running out of space"'
+          manual: 'docs/troubleshooting.md, section "Running out of space"'
 
       - alert: KvraftLeasesNearLimit
         expr: max by (job) (kvraft_leases / kvraft_leases_limit) > 0.85
@@ -319,7 +319,7 @@ groups:
           description: >-
             The table of results stored for retries is nearly full. Combine writes into transactions, or raise
             `outcome_bytes` with `kvraft limits`.
-          manual: 'docs/recovery.md, section "Running out of space"'
+          manual: 'docs/troubleshooting.md, section "Running out of space"'
 
       - alert: KvraftNearLimit
         # The excluded resources have rules of their own. Strangers may fill their allowance without harm.

@@ -165,12 +165,21 @@ def anchors_of(page: Path) -> set[str]:
 
 
 RELEASED_LINKS = {
-    "monitoring.md": {"learners-and-voters", "locks-and-contention", "metrics", "slow-requests"},
+    "idempotency.md": {"idempotent-functions"},
+    "monitoring.md": {
+        "access-control", "learners-and-voters", "locks-and-contention", "metrics",
+        "resource-limits", "slow-requests",
+    },
     "nodes.md": {"limits", "memory-and-disk"},
     "operations.md": {"alerts", "back-up", "something-is-wrong", "upgrade"},
-    "recovery.md": {"a-node-that-takes-no-part", "damaged-files", "overload", "space"},
-    "tls.md": {"renewing"},
-}
+    "recipes/retry_queue.md": {"queue-with-retries-and-dead-letters"},
+    "recovery.md": {
+        "a-node-that-takes-no-part", "damaged-files", "loss-of-a-majority", "overload",
+        "running-out-of-space", "space",
+    },
+    "tls.md": {"access-and-tls", "renewing", "renewing-certificates"},
+    "troubleshooting.md": {"symptoms", "troubleshooting", "warning-codes"},
+}  # fmt: skip
 """The anchors that the alerts and messages of released versions link to."""
 
 
