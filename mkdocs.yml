@@ -30,11 +30,12 @@ nav:
       - tutorial.md
       - guarantees.md
       - glossary.md
+      - contents.md
   - Guides:
       - Clients: [client.md, shell.md, conditions.md, locks.md, http.md, other-languages.md]
       - Integrations: [frameworks.md, idempotency.md, middleware.md, schedulers.md, cron.md]
-      - Migration: [etcd.md, moving-from-etcd.md, coming-from.md, moving.md]
-      - Testing: [testing-your-program.md, chaos.md, drills.md]
+      - Migration: [etcd.md, patroni.md, moving-from-etcd.md, coming-from.md]
+      - Testing: [testing-your-program.md, chaos.md]
       - Recipes:
           - recipes/README.md
           - recipes/bookings.md
@@ -53,8 +54,10 @@ nav:
           - recipes/transfer.md
           - recipes/work_queue.md
   - Operations:
-      - Deployment: [operations.md, nodes.md, compose.md, kubernetes.md, kubernetes-platforms.md, kubernetes-manifest.md, tls.md, security.md, members.md]
-      - Incidents: [monitoring.md, troubleshooting.md, recovery.md, performance.md]
+      - Installation: [operations.md, compose.md, kubernetes.md, kubernetes-platforms.md, kubernetes-manifest.md]
+      - Configuration: [sizing.md, nodes.md, tls.md, security.md]
+      - Maintenance: [upgrading.md, members.md, performance.md]
+      - Incidents: [monitoring.md, troubleshooting.md, recovery.md]
   - Reference:
       - Python:
           - Client: reference/python.md

@@ -27,11 +27,12 @@ def shown():
     """The commands of the page, in order, but for those against a cluster of one's own.
 
     `tests/test_docs_chaos.py` runs these, with stand-ins for the operator's programs.
+    `tests/integration/test_drills.py` runs the drills.
     """
     blocks = re.findall(r"^```console\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL)
     lines = "".join(blocks).replace("\\\n", "").splitlines()
     commands = [shlex.split(line.removeprefix("$ "), comments=True) for line in lines]
-    return [words for words in commands if "--endpoints" not in words]
+    return [words for words in commands if not {"--endpoints", "drill"} & set(words)]
 
 
 def shortened(words):

@@ -151,7 +151,7 @@ groups:
         annotations:
           summary: "The nodes of {{ $labels.job }} run different kvraft versions."
           description: "Finish the rolling upgrade on the remaining nodes."
-          manual: 'docs/operations.md, section "Upgrade"'
+          manual: 'docs/upgrading.md, section "Rolling upgrade"'
 
       - alert: KvraftRefusals
         # Logins are left out, because anybody can send more wrong passwords than a node can check.
@@ -204,7 +204,7 @@ groups:
         annotations:
           summary: "The p99 fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}."
           description: "Writes wait for fsync. Move other workloads off the disk, or give the node a faster disk."
-          manual: 'docs/nodes.md, section "Memory and disk"'
+          manual: 'docs/sizing.md, section "Sizing"'
 
       - alert: KvraftFsyncVerySlow
         expr: histogram_quantile(0.99, rate(kvraft_fsync_seconds_bucket[5m])) > 0.5
@@ -213,7 +213,7 @@ groups:
         annotations:
           summary: "The p99 fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}."
           description: "Writes wait for fsync. Move other workloads off the disk, or give the node a faster disk."
-          manual: 'docs/nodes.md, section "Memory and disk"'
+          manual: 'docs/sizing.md, section "Sizing"'
 
       - alert: KvraftDiskHung
         expr: kvraft_disk_hung_seconds > 10
@@ -273,7 +273,7 @@ groups:
           summary: "A node of {{ $labels.job }} needs {{ $value | humanizePercentage }} of its memory limit."
           description: >-
             Give the smallest node more memory, or delete keys. At 100%, the store rejects writes but accepts deletes.
-          manual: 'docs/nodes.md, section "Memory and disk"'
+          manual: 'docs/sizing.md, section "Sizing"'
 
       # Nodes of releases before 0.6 recommend no size.
       - alert: KvraftDiskLow

@@ -28,7 +28,7 @@ from scripts.stage_site import site_paths
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 GUARANTEES = (ROOT / "docs/guarantees.md").read_text()
-NODES = (ROOT / "docs/nodes.md").read_text()
+SIZING = (ROOT / "docs/sizing.md").read_text()
 TROUBLESHOOTING = (ROOT / "docs/troubleshooting.md").read_text()
 MIB = 1 << 20
 
@@ -45,7 +45,7 @@ def test_the_documented_retention_is_that_of_the_code() -> None:
         ("confirm", f"{applies.attach_ms // 1_000} s"),
     )
     sizes = (f"{each >> 20} MiB" for each in (applies.history_bytes, HISTORY_LEAST_BYTES))
-    assert not missing_figures(NODES, ("default", *sizes))
+    assert not missing_figures(SIZING, ("default", *sizes))
     hour, ten_minutes = 3_600_000, 600_000
     assert (applies.history_ms, applies.session_idle_ms) == (hour, hour)
     assert applies.key_retention_ms == ten_minutes
@@ -81,7 +81,7 @@ def most_that_fits(allowed: int, value_bytes: int) -> int:
 
 def test_the_documented_memory_table_is_that_of_the_store() -> None:
     row = r"^\| ([\d,]+) MiB \| (\d+) MiB \| (\d+) MiB \|$"
-    rows = re.findall(row, NODES, re.MULTILINE)
+    rows = re.findall(row, SIZING, re.MULTILINE)
 
     assert rows
     for allowed, *told in rows:

@@ -85,7 +85,7 @@ class Meter:
 
 
 def size_the_history_as_in_the_manual(cluster, access):
-    examples = blocks((manual.ROOT / "docs/nodes.md").read_text(), "sh")
+    examples = blocks((manual.ROOT / "docs/sizing.md").read_text(), "sh")
     (command,) = [each for each in examples if "history_bytes" in each]
     options = [f"--endpoints={cluster[0].endpoint}", f"--timeout={LIMIT_S}"]
     options += tls_options(access.tls, "root", "--ca --cert --key")

@@ -15,20 +15,24 @@ from tests.compat.programs import environment
 from tests.harness import tools
 from tests.harness.cluster import Cluster
 
-PAGE = Page("etcd.md")
+PAGE, PATRONI_PAGE = Page("etcd.md"), Page("patroni.md")
 (CONNECT,) = PAGE.take("Connecting")
 (GATEWAY,) = PAGE.take("The JSON gateway", ["toml"])
 (WITH_TLS,) = PAGE.take("Connecting with TLS")
 ROOT_USER, WITHOUT_ROOT = PAGE.take("1. Create the user root")
 USERS = PAGE.take("2. Create a user for each program")
 ENABLE, LOG_IN = PAGE.take("3. Enable authentication and log in")
-NEW_PASSWORD = re.sub(r"\$ patronictl .*\n", "", "".join(PAGE.take("Changing a password")))
+NEW_PASSWORD = re.sub(r"\$ patronictl .*\n", "", "".join(PATRONI_PAGE.take("Changing a password")))
 """test_patroni.py runs the whole procedure."""
 (BACKUP,) = PAGE.take("Taking a backup")
 (DISABLE,) = PAGE.take("Disabling authentication")
-(PATRONI,) = PAGE.take("Patroni", ["yaml"])
-_API_SERVER, HISTORY = PAGE.take("Kubernetes")  # test_kubernetes.py starts the API server
-SECURITY = Page("security.md")
+_API_SERVER, API_SERVER_USER = PAGE.take("Kubernetes")  # test_kubernetes.py starts the API server
+(PATRONI,) = PATRONI_PAGE.take("Configuring Patroni", ["yaml"])
+(DELETE_KEYS,) = PATRONI_PAGE.take("Restoring the store")
+PATRONI_PAGE.take("Creating the user")  # in test_closing_a_cluster.py
+PATRONI_PAGE.take("Moving from etcd")  # in test_moving.py
+(HISTORY,) = Page("sizing.md").take("History size")
+SECURITY, TLS = Page("security.md"), Page("tls.md")
 TAKE_THE_LEAD = """
 import json, sys
 from patroni.dcs.etcd3 import Etcd3
@@ -41,8 +45,8 @@ assert store.attempt_to_acquire_leader()
 """
 
 
-def test_every_block_of_the_etcd_page_has_a_test():
-    assert PAGE.untested() == []
+def test_every_block_of_the_pages_on_etcd_and_patroni_has_a_test():
+    assert PAGE.untested() + PATRONI_PAGE.untested() == []
 
 
 @pytest.fixture
@@ -55,8 +59,8 @@ def test_the_guide_secures_a_store_for_patroni_and_restores_its_backup(node, etc
     places = addresses_of([node.endpoint] * 3) | {"10.0.0.1:4381": node.http}
     places |= dict.fromkeys(("/etc/kvraft", "/etc/patroni"), tmp_path)
     shell = Shell(tmp_path, places, [etcdctl.parent])
-    _, client_tls = SECURITY.take("Enabling TLS", ["toml"])
-    *_, trust = SECURITY.take("Enabling TLS")
+    _, client_tls = TLS.take("Enabling TLS", ["toml"])
+    *_, trust = TLS.take("Enabling TLS")
     *_, certificate = SECURITY.take("3. Give each user a credential")
 
     def start(settings, *options):
@@ -92,15 +96,14 @@ def test_the_guide_secures_a_store_for_patroni_and_restores_its_backup(node, etc
 
     assert_api_server_has_its_rights(2)
     shell.run("etcdctl user delete kube-apiserver", "etcdctl role delete registry")
-    *_, same_user_with_kvraft = SECURITY.take("A cluster that is never open")
-    shell.run("rm kube-apiserver.*", same_user_with_kvraft)
+    shell.run("rm kube-apiserver.*", API_SERVER_USER)
     assert_api_server_has_its_rights(3)
 
     shell.run(BACKUP)
     node.data = tmp_path / "restored"
     start(GATEWAY + client_tls, "--restore", str(tmp_path / "backup.kvraft"))
     assert "one" in shell.run("etcdctl get /service/shop/leader")[0]
-    shell.run(*Page("recovery.md").take("Restoring the store of Patroni"))
+    shell.run(DELETE_KEYS)
     assert shell.run("etcdctl get --prefix /service/shop/") == [""]
     shell.run(DISABLE)
 
@@ -112,7 +115,7 @@ def test_a_key_imported_from_etcd_is_read_with_etcdctl(start_cluster, etcdctl):
         return subprocess.check_output([etcdctl, *words], env=environment(), text=True)
 
     control("--endpoints", source[0].endpoint, "put", "seat/14C", "alice")
-    _kvraft, *importing = manual.example("docs/moving.md", "sh", source).split()
+    _kvraft, *importing = manual.example("docs/shell.md", "sh", source).split()
     done = kvraft(*importing, KVRAFT_ENDPOINTS=target[0].endpoint)
     _prompt, _etcdctl, *reading = manual.example("README.md", "console", target).split()
 

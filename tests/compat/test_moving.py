@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 import trustme
+from reader import section
 
 from kvraft.etcd_settings import advice
 from tests.compat import manual
@@ -29,6 +30,7 @@ from tests.harness.waiting import until
 
 GUIDE = (manual.ROOT / "docs/moving-from-etcd.md").read_text()
 SECTIONS = dict(re.findall(r"^#+ ([^\n]*)\n(.*?)(?=^#|\Z)", GUIDE, re.MULTILINE | re.DOTALL))
+SECTIONS["Patroni"] = section("docs/patroni.md", "Moving from etcd")  # the guide links to it
 OBJECTS = int(os.environ.get("KVRAFT_TEST_OBJECTS", "20000"))
 DOWN_S, RECOVERY_S = 20, 30
 """The longest outage of Kubernetes' API, and the time in which its controllers must work again."""

@@ -41,7 +41,7 @@ class Member:
         self._address, self._api = addresses(2)
         self._password = folder.joinpath("password").read_text()
         users = {"superuser": "admin", "replication": "replicator"}
-        shown = yaml.safe_load(manual.example("docs/etcd.md", "yaml", store))
+        shown = yaml.safe_load(manual.example("docs/patroni.md", "yaml", store))
         settings = {
             "scope": "shop",
             "name": name,
@@ -198,8 +198,8 @@ def seconds_to_take_over(successor, fault):
 
 
 def change_the_password(shell, members):
-    """Follow docs/etcd.md, and return the new password."""
-    pause, change, resume = Page("etcd.md").take("Changing a password")
+    """Follow docs/patroni.md, and return the new password."""
+    pause, change, resume = Page("patroni.md").take("Changing a password")
     shell.run(pause)
     password = (shell.folder / "patroni.password").read_text().strip()
     for file in (each.settings for each in members):
@@ -209,13 +209,13 @@ def change_the_password(shell, members):
 
 
 def start_again_without_keys(shell, primary, replica):
-    """Follow docs/recovery.md, in a store whose leader key names a former primary."""
+    """Follow docs/patroni.md, in a store whose leader key names a former primary."""
     until(lambda: not primary.would_start_paused(), LIMIT_S)
     for member in (replica, primary):
         member.process.terminate()
         member.process.wait(LIMIT_S)
     shell.run(f"kvraft put /service/shop/leader {replica.name}")
-    shell.run(*Page("recovery.md").take("Restoring the store of Patroni"))
+    shell.run(*Page("patroni.md").take("Restoring the store"))
     primary.start()
     until(primary.is_primary, LIMIT_S)
     replica.start()

@@ -1,4 +1,4 @@
-"""Three real nodes: from open to closed under traffic, and docs/security.md as it is shown."""
+"""Three real nodes: from open to closed under traffic, and the manual's security procedures."""
 
 import itertools
 import json
@@ -27,10 +27,10 @@ from kvraft_client.testing import LocalCluster
 from tests.harness.waiting import LIMIT_S, until
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = Page("security.md")
+PAGE, TLS, OPERATIONS = Page("security.md"), Page("tls.md"), Page("operations.md")
 (ENDPOINTS,) = PAGE.take("Security")
-INSTALL, RESTART, TRUST = PAGE.take("Enabling TLS")
-PEER_TLS, CLIENT_TLS = PAGE.take("Enabling TLS", ["toml"])
+INSTALL, RESTART, TRUST = TLS.take("Enabling TLS")
+PEER_TLS, CLIENT_TLS = TLS.take("Enabling TLS", ["toml"])
 (ADMINISTRATOR,) = PAGE.take("1. Create an administrator")
 (USERS,) = PAGE.take("2. Create roles and users")
 TOKEN, PASSWORD, CERTIFICATE = PAGE.take("3. Give each user a credential")
@@ -38,13 +38,13 @@ DRY_RUN = PAGE.take("4. Find missing rights in a dry run")
 (ON,) = PAGE.take("5. Switch access control on")
 (CHECK,) = PAGE.take("6. Check the result")
 (OFF,) = PAGE.take("Disabling access control")
-(DISTRUST,) = PAGE.take("Disabling TLS")
+(DISTRUST,) = TLS.take("Disabling TLS")
 (INTEGRATIONS,) = PAGE.take("Grants for the Python integrations")
 (BACKUPS,) = PAGE.take("Backups")
 (NODES,) = PAGE.take("Compose and Kubernetes")
-NEVER_OPEN = PAGE.take("A cluster that is never open")
-(NEVER_OPEN_SETTINGS,) = PAGE.take("A cluster that is never open", ["toml"])
-TO_RESTORED, CLOSE_RESTORED = PAGE.take("Restoring the backup of an open cluster")
+NEVER_OPEN = OPERATIONS.take("A cluster that is never open")
+(NEVER_OPEN_SETTINGS,) = OPERATIONS.take("A cluster that is never open", ["toml"])
+TO_RESTORED, CLOSE_RESTORED = Page("recovery.md").take("Restoring the backup of an open cluster")
 ROTATE = PAGE.take("Expiry and rotation")
 (DISABLE,) = PAGE.take("Revocation")
 (LEASES,) = PAGE.take("Leases")
@@ -262,7 +262,9 @@ def test_the_security_page_then_a_restart_and_a_restore(dev_cluster, tmp_path):
 
 
 def test_the_guide_creates_a_cluster_that_is_never_open_and_recovers_it(machines, tmp_path):
-    random, install, bootstrap, close, patroni, kubernetes = NEVER_OPEN
+    random, install, bootstrap, close = NEVER_OPEN
+    (patroni,) = Page("patroni.md").take("Creating the user")
+    _, kubernetes = Page("etcd.md").take("Kubernetes")
     shell = Shell(tmp_path, addresses_of(each.endpoint for each in machines))
     shell.places["-o kvraft"] = f"-o {os.getuid()}"
     for number, machine in enumerate(machines, 1):

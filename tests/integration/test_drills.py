@@ -31,7 +31,7 @@ from kvraft_client import OutcomeUnknown, Unavailable
 from tests.harness.waiting import own_time
 
 KVRAFT = (sys.executable, "-m", "kvraft", "drill")
-PAGE = Path(__file__).resolve().parents[2] / "docs/drills.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/chaos.md"
 DRILL_SECONDS = 60
 """Under 10 where nothing else runs; a machine that builds something needs a few times that."""
 

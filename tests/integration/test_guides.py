@@ -19,7 +19,8 @@ DOCS = Path(__file__).resolve().parents[2] / "docs"
 CONDITIONS = (DOCS / "conditions.md").read_text()
 CLIENT = (DOCS / "client.md").read_text()
 LOCKS = (DOCS / "locks.md").read_text()
-SHELL = (DOCS / "shell.md").read_text()
+SHELL, _ = (DOCS / "shell.md").read_text().split("\n## Importing and exporting keys\n")
+"""`cli/test_cli_import.py` runs the examples of the second part."""
 
 
 def test_the_examples_of_conditions(module_cluster, tmp_path):

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from command_line import kvraft
+from guide import mutual_tls_settings
 from upgrades import VERSIONS, in_use
 
 from kvraft.consensus.raft.repair import REPAIRED
@@ -26,11 +27,17 @@ from tests.harness.releases import LAST_RELEASE
 from tests.harness.waiting import LIMIT_S, be_patient, until
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = "operations", "nodes", "members", "tls", "recovery", "monitoring", "troubleshooting"
+PAGES = (
+    "operations", "upgrading", "sizing", "nodes", "members", "tls", "recovery", "monitoring",
+    "troubleshooting",
+)  # fmt: skip
 MANUAL = "".join((ROOT / f"docs/{name}.md").read_text() for name in PAGES)
 ELSEWHERE = {
     "Locks and contention",
-    "Restoring the store of Patroni",
+    "A cluster that is never open",
+    "Enabling TLS",
+    "Disabling TLS",
+    "Restoring the backup of an open cluster",
     "Undoing a mistaken delete",
     "A crash in an expiry",
     "Revoking certificates",
@@ -48,13 +55,14 @@ def shown(section, language="sh"):
     return [block.strip() for block in found]
 
 
-INSTALL, ENABLE, STATUS = shown("Install and start")
+INSTALL, ADD_USER = shown("Installation")
+ENABLE, STATUS = shown("An open cluster")
 FROM_WHEEL, FROM_GIT = shown("Installing from a wheel or a git URL")
-(SETTINGS,) = shown("Install and start", "toml")
-(UNIT,) = shown("Install and start", "ini")
+(SETTINGS,) = shown("An open cluster", "toml")
+(UNIT,) = shown("Installation", "ini")
 SAVE, CHECK = shown("Back up")[0].splitlines()
 REPLACE, REJOIN = shown("Replacing a disk")
-(UPGRADE,) = shown("Upgrade")
+(UPGRADE,) = shown("Rolling upgrade")
 CAUGHT_UP = UPGRADE.splitlines()[-1]
 RESTART = "\n".join(line for line in UPGRADE.splitlines() if line not in INSTALL)
 (SERVE,) = shown("Settings")
@@ -72,7 +80,7 @@ GROW, LIST = shown("Adding members")[0].splitlines()
 MOVE, CONFIRM_MOVE = shown("Moving a node")
 SERVE_FIRST, BEGIN_FIRST, GROW_FIRST = shown("From one node to three")[0].splitlines()
 (CERTIFICATES,) = shown("Certificates")
-(TLS_SETTINGS,) = shown("Nodes", "toml")
+TLS_SETTINGS = mutual_tls_settings()
 (WITH_TLS,) = shown("Clients")
 (EXPIRES,) = shown("Renewing certificates")
 SAVE_STOPPED, RESUME = shown("Conflicting histories")
@@ -515,7 +523,7 @@ def test_the_service_and_the_container_run_the_same_command(tmp_path):
     build, folder, run = DOCKER.replace("\\\n", "").splitlines()
     assert run.endswith(f" kvraft {SERVE.removeprefix('kvraft ')}")
     run = run.removesuffix(SERVE.removeprefix("kvraft "))
-    assert [line for line in (*ENABLE.splitlines(), build, run) if not understood(line)] == []
+    assert [line for line in (ADD_USER, ENABLE, build, run) if not understood(line)] == []
     own = folder.replace("10001", str(os.getuid()), 1).replace("10001", str(os.getgid()))
     subprocess.run(shlex.split(own.replace("/var/lib", str(tmp_path))), check=True)
 

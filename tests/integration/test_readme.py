@@ -16,7 +16,10 @@ ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text()
 MONITORING = (ROOT / "docs/monitoring.md").read_text()
 PERFORMANCE = (ROOT / "docs/performance.md").read_text()
-MANUAL = ("operations", "nodes", "members", "tls", "recovery", "monitoring", "troubleshooting")
+MANUAL = (
+    "operations", "upgrading", "sizing", "nodes", "members", "tls", "recovery", "monitoring",
+    "troubleshooting",
+)  # fmt: skip
 COMMANDS = (
     "locks", "contention", "bench", "snapshot save", "begin", "resume", "cluster start",
     "member remove", "token create", "status", "upgrade", "import",

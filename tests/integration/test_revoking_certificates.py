@@ -5,7 +5,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 import trustme
-from guide import Page, Shell
+from guide import Page, Shell, mutual_tls_settings
 from listeners import PROBE, context_of, dial
 from revocation_lists import crl
 
@@ -27,11 +27,8 @@ def test_a_revoked_certificate_loses_its_connections_and_gets_no_new_ones(machin
     create, revoke = page.take("Revoking certificates")
     shell.issue_certificates()
     shell.run(create)
-    (settings := tmp_path / "n1.toml").write_text(
-        shell.here(
-            "\n".join(page.take(it, ["toml"])[0] for it in ("Nodes", "Revoking certificates"))
-        )
-    )
+    (with_list,) = page.take("Revoking certificates", ["toml"])
+    (settings := tmp_path / "n1.toml").write_text(shell.here(mutual_tls_settings() + with_list))
     node.serve("--single", f"--config={settings}", f"--http-listen={node.http}")
     node.logged("serving clients")
     ca = {"ca": f"{tmp_path}/clients-ca.pem"}

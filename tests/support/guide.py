@@ -110,6 +110,11 @@ class Shell:
         )  # fmt: skip
 
 
+def mutual_tls_settings():
+    """Return the settings of docs/tls.md for a node that requires a certificate of everyone."""
+    return re.sub(r".*optional.*\n", "", "".join(Page("tls.md").take("Enabling TLS", ["toml"])))
+
+
 def addresses_of(endpoints):
     """Return the `places` of the manual's three machines."""
     return {f"10.0.0.{number}:4379": each for number, each in enumerate(endpoints, 1)}

@@ -18,7 +18,7 @@ from kvraft.cli.data import importing
 from kvraft.cli.data.exports import ExportError, read
 from tests.harness.waiting import be_patient, until
 
-MANUAL = Path(__file__).parents[3] / "docs/moving.md"
+MANUAL = Path(__file__).parents[3] / "docs/shell.md"
 DATA = {"app/": b"", "app/bin": b"\0\xff", "app/name": "Käse\n".encode(), "ключ": b"{}"}
 
 
@@ -303,7 +303,8 @@ def test_the_commands_of_the_manual_run(node, tmp_path, monkeypatch):
         (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     monkeypatch.setenv("KVRAFT_ENDPOINTS", node.endpoint)
-    commands = re.findall(r"^\$ ((?:.*\|\n)*.*)$", MANUAL.read_text(), re.MULTILINE)
+    section = MANUAL.read_text().split("\n## Importing and exporting keys\n")[1]
+    commands = re.findall(r"^\$ ((?:.*\|\n)*.*)$", section, re.MULTILINE)
     if shutil.which("jq") is None:
         commands = [each for each in commands if "jq" not in each]
     command = ["sh", "-ec", "\n".join(commands)]

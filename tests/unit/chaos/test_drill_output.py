@@ -16,7 +16,7 @@ from kvraft_chaos.drills.output import Drill, Output
 from kvraft_chaos.drills.run import DRILLS, run
 from tests.harness.waiting import own_time
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/drills.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/chaos.md"
 
 
 class FakeEnvironment:
@@ -136,7 +136,9 @@ def test_all_eight_drills_ask_something():
 
 
 def test_the_documentation_has_the_question_of_each_drill():
-    assert re.findall(r"^- `(.+?)`: ", PAGE.read_text(), re.MULTILINE) == list(DRILLS)
+    section = PAGE.read_text().split("\n## Drills\n")[1].split("\n## ")[0]
+
+    assert re.findall(r"^- `(.+?)`: ", section, re.MULTILINE) == list(DRILLS)
 
 
 def test_the_environment_is_removed_after_the_drill():

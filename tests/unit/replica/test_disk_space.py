@@ -85,7 +85,7 @@ def test_the_estimate_covers_the_snapshot_with_its_history(rig, size):
 
 
 def test_the_manuals_sizes_follow_from_the_estimate():
-    manual = (Path(__file__).parents[3] / "docs/nodes.md").read_text().replace(",", "")
+    manual = (Path(__file__).parents[3] / "docs/sizing.md").read_text().replace(",", "")
     rows = re.findall(r"\| (\d+) MiB \| (\d+) \| (\d+) MiB \| (\d+) MiB \| (\d+) MiB \|", manual)
     assert rows
     for data, keys, history, advised, least in (map(int, row) for row in rows):
