@@ -1,4 +1,4 @@
-"""The compare-and-set examples of docs/other-languages.md print what the page shows."""
+"""The examples of docs/other-languages.md print what the page shows."""
 
 import os
 import shlex
@@ -25,6 +25,10 @@ def test_compare_and_set_with_plain_stubs(reader):
     # -S hides the editable installation of kvraft, so that only the generated stubs remain.
     libraries = shlex.quote(sysconfig.get_path("platlib"))
     assert reader.run(f"PYTHONPATH={libraries} python -S build/stubs/cas.py") == output
+
+
+def test_retries_in_a_session(reader):
+    reader.follow(section(PAGE, "Safe retries"))
 
 
 @pytest.mark.timeout(900)  # the first use compiles grpcurl
