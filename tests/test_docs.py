@@ -24,6 +24,7 @@ from kvraft_client.policy.retry import BURST, PER_SECOND, RetrySettings
 from kvraft_client.values import ClientWarningCode
 from scripts.generate_state_diagram import diagram
 from scripts.stage_site import site_paths
+from tests.harness.releases import RELEASES
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
@@ -107,6 +108,13 @@ def test_the_modules_that_the_architecture_names_exist() -> None:
 
     assert named
     assert {name for name in named if not any(file.endswith(f"/{name}") for file in files)} == set()
+
+
+@pytest.mark.parametrize(("release", "commit"), RELEASES.items())
+def test_the_changelog_names_the_commit_of_each_release(release: str, commit: str) -> None:
+    section = (ROOT / "CHANGELOG.md").read_text().split(f"\n## {release}.0")[1].split("\n## ")[0]
+
+    assert f"`{commit}`" in section
 
 
 def test_the_membership_diagram_is_current() -> None:
