@@ -11,8 +11,9 @@ from scripts.reference.markdown import code, fenced, line, prose, table
 from scripts.reference.source import definition
 
 WIDTH = 88
+PACKAGE = "kvraft_client"
 PAGES = {
-    "python.md": ("Python client API", ["kvraft_client"]),
+    "python.md": ("Python client API", [PACKAGE]),
     "python-builders.md": (
         "Python API: conditions, actions, operations and grants",
         [
@@ -49,10 +50,28 @@ def page(title: str, modules: Sequence[str]) -> Iterator[str]:
         if level == 3:
             yield f"## {path}"
         yield from _docstring(module)
+        if path == PACKAGE:
+            yield from _public_modules()
         exported = _exported(module)
         for name, member in exported.items():
             twin = exported.get(name.removeprefix("Async")) if name.startswith("Async") else None
             yield from _section(name, member, level, twin)
+
+
+def _public_modules() -> Iterator[str]:
+    """Yield the section that lists the modules of all pages."""
+    yield "## Public modules"
+    rows = []
+    for name, (_, modules) in PAGES.items():
+        for path in modules:
+            anchor = f"#{path.replace('.', '')}" if len(modules) > 1 else ""
+            summary = re.split(r"(?<=\.)\s", definition(path).docstring.value)[0]
+            rows.append([f"[{code(path)}]({name}{anchor})", line(summary)])
+    yield table(["Module", "Purpose"], rows)
+    yield (
+        f"Import the clients, their results and their exceptions from {code(PACKAGE)}. The "
+        f"exceptions are also in {code(PACKAGE + '.errors')}. All other modules are internal."
+    )
 
 
 def _exported(module: Any) -> dict[str, Any]:
@@ -155,12 +174,16 @@ def _signature(name: str, function: Any) -> str:
 
 
 def _value(default: Any) -> str:
-    """Return a default value, with the name of a constant replaced by its literal."""
+    """Return a default value, with the name of a constant replaced by its literal.
+
+    Any other private name is shown as `...`.
+    """
     if isinstance(default, griffe.ExprName) and default.canonical_path.startswith("kvraft"):
         constant = definition(default.canonical_path)
         if constant.is_attribute and isinstance(constant.value, str):
             return constant.value
-    return str(default)
+    is_private = isinstance(default, griffe.ExprName) and default.name.startswith("_")
+    return "..." if is_private else str(default)
 
 
 def _docstring(member: Any) -> Iterator[str]:

@@ -65,6 +65,19 @@ def test_every_exported_name_and_its_methods_have_a_section(module_name, name_of
     assert {each for each in methods if not {each, each.removeprefix("Async")} & headings} == set()
 
 
+def test_the_python_pages_show_no_private_name():
+    text = "".join(path.read_text("utf-8") for path in FOLDER.glob("python*.md"))
+
+    assert set(re.findall(r"\b_[A-Za-z]\w*", text)) <= {"_ms"}  # the suffix for milliseconds
+
+
+def test_the_manual_imports_only_public_modules():
+    public = set(re.findall(r"^\| \[`(kvraft_client[\w.]*)`\]", page("python.md"), re.MULTILINE))
+    text = "".join(path.read_text("utf-8") for path in (ROOT / "docs").rglob("*.md"))
+
+    assert set() < set(re.findall(r"\bfrom (kvraft_client[\w.]*) import", text)) <= public
+
+
 def commands(command, path="kvraft"):
     yield path, command
     if isinstance(command, TyperGroup):
