@@ -164,7 +164,8 @@ def _signature(name: str, function: Any) -> str:
             parts.append("*")
         annotation = f": {each.annotation}" if each.annotation else ""
         default = f" = {_value(each.default)}" if each.default is not None and not stars else ""
-        parts.append(f"{stars}{each.name}{annotation}{default}")
+        shown = each.name.lstrip("_") if stars else each.name  # the prefix marks it as unused
+        parts.append(f"{stars}{shown}{annotation}{default}")
     start = f"{'async ' if 'async' in function.labels else ''}{name}("
     end = f") -> {function.returns}" if function.returns and function.name != "__init__" else ")"
     text = start + ", ".join(parts) + end
