@@ -22,7 +22,7 @@ MANUAL = (
 )  # fmt: skip
 COMMANDS = (
     "locks", "contention", "bench", "snapshot save", "begin", "resume", "cluster start",
-    "member remove", "token create", "status", "upgrade", "import",
+    "member remove", "token create", "status", "upgrade", "import", "list",
 )  # fmt: skip
 """That the manual shows with options."""
 
@@ -64,6 +64,7 @@ def test_the_manual_names_only_options_that_exist():
     text = parser().format_help()
     text += "".join(help_of(*each.split()) for each in COMMANDS)
     text += "--json"  # taken wherever -o json is, which the help shows
+    text += " --now --server-side"  # of systemctl and kubectl
 
     assert shown
     assert {option for option in shown if option not in text} == set()
