@@ -57,10 +57,11 @@ def visit(console, tokens):
     """Open a view as a user who has logged in."""
 
     def open_as(fragment, user="root"):
-        if console.page.tell("location.protocol") != "http:":
-            console.open("")  # the storage belongs to the node's origin
-        console.page.tell(f"sessionStorage.setItem('kvraft-token', '{tokens.get(user, '')}')")
+        # Only the new page gets the token. The old page keeps polling until it is replaced.
+        source = f"sessionStorage.setItem('kvraft-token', '{tokens.get(user, '')}')"
+        script = console.page.call("Page.addScriptToEvaluateOnNewDocument", source=source)
         console.open(fragment)
+        console.page.call("Page.removeScriptToEvaluateOnNewDocument", **script)
         console.shows(user or "Log in", selector="#session" if user else "#view")
 
     return open_as
