@@ -650,13 +650,16 @@ class CommitNotices:
         self.check_at = _NEVER
         """Time of the next check for followers that have not been sent the commit index."""
         self._notify_at = _NEVER  # time by which the followers must be sent the newest commit index
+        self._committed_at = shared.runtime.now()
         self._due = 0  # at the next check, send this commit index to followers that lack it
 
     def schedule(self) -> None:
         """Schedule sending the commit index to the followers, because it has advanced."""
         self.newest = self._shared.syncobj.commit
         now, pause_s = self._shared.runtime.now(), self._shared.timing.tell_commit_ms / 1000
-        if min(self._shared.round_trip_s, now - self._replication.sent_at) > 2 * pause_s:
+        quiet_s, self._committed_at = now - self._committed_at, now
+        in_transit_s = min(self._shared.round_trip_s, now - self._replication.sent_at)
+        if quiet_s > 2 * pause_s or in_transit_s > 2 * pause_s:  # no append is likely to follow
             self._replication.send_commit(self.newest)
             return
         self._notify_at = now + pause_s

@@ -47,16 +47,32 @@ def commit(world):
     return soon(world, lambda: outcome.acknowledged)
 
 
-def test_a_commit_without_a_next_append_is_announced_within_the_pause(world):
+def hear_busy(world):
+    """Begin to listen right after a commit, so that the leader expects further writes."""
+    commit(world)
+    world.run(2 * DELAY)
+    return hear(world)
+
+
+def test_a_commit_after_a_quiet_time_is_announced_at_once(world):
     heard = hear(world)
-    soon(world, lambda: heard)  # a heartbeat, so that the next one is far away
+    world.run(3 * SOON)
+    commit(world)
+    assert soon(world, world.converged) < SOON / 2
+    assert [to for _, to, _ in notices(heard)] == ["B", "C"]
+
+
+def test_a_commit_without_a_next_append_is_announced_within_the_pause(world):
+    beats = hear(world)
+    soon(world, lambda: beats)  # a heartbeat, so that the next one is far away
+    heard = hear_busy(world)
     commit(world)
     assert soon(world, world.converged) < 2 * SOON
     assert [to for _, to, _ in notices(heard)] == ["B", "C"]
 
 
 def test_the_next_append_announces_a_commit(world):
-    heard = hear(world)
+    heard = hear_busy(world)
     for _ in range(10):  # each takes less than the pause
         commit(world)
     assert not notices(heard)
@@ -66,7 +82,7 @@ def test_the_next_append_announces_a_commit(world):
 
 def test_the_pause_counts_from_the_last_commit(world):
     """Each of several slow commits is announced by the next append."""
-    heard = hear(world)
+    heard = hear_busy(world)
     for _ in range(20):
         commit(world)
         world.run(SOON * 0.5)
@@ -104,6 +120,7 @@ def test_a_deposed_leader_announces_no_commit(world):
 
 def test_reads_on_a_follower_do_not_wait_for_the_pause(world):
     """The round of heartbeats that confirms the leader tells it."""
+    commit(world)  # only the first commit after a quiet time is announced at once
     commit(world)
     read = world.read("B")
     assert soon(world, lambda: read.done) < SOON * 0.6  # two round trips take less
@@ -134,6 +151,8 @@ def acknowledges_before_it_applies(world, monkeypatch):
         if target == "B":
             world["B"].wake()
 
+    commit(world)  # the leader announces the first commit after a quiet time at once
+    soon(world, world.converged)
     world.network.streams.taps.append(woken)
     monkeypatch.setattr(follower, "apply", applied)
     monkeypatch.setattr(world.network, "send", sent)
