@@ -261,7 +261,7 @@ class MemoryNode(Replica):
     def serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> InProcessCall:
         return InProcessCall(self.services, path, answer, **more)
 
-    def submit(self, command: Command, deadline: float, done: Done) -> None:
+    def submit(self, command: Command, deadline: float, done: Done, connection: str = "") -> None:
         """Submit a command. Membership changes are rejected, since there is only one node."""
         if isinstance(unwrapped(command), Configure):
             text = "a store in memory has one node, and its members cannot be changed"
@@ -270,9 +270,9 @@ class MemoryNode(Replica):
             self._loses_answer = False
             text = "the write's response was dropped because the test called lose_answer()"
             lost = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
-            super().submit(command, deadline, lambda _: done(lost))
+            super().submit(command, deadline, lambda _: done(lost), connection)
         else:
-            super().submit(command, deadline, done)
+            super().submit(command, deadline, done, connection)
 
     def lose_answer(self) -> None:
         """Apply the next write, but report its outcome as unknown."""

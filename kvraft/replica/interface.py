@@ -87,9 +87,8 @@ class Node(Protocol):
     applied_at: float
     """The time at which this node last applied a log entry, or at which it started."""
 
-    @property
-    def overloaded(self) -> RequestFailure | None:
-        """The error with which an overloaded node rejects new commands; None if not overloaded."""
+    def overload(self, connection: str) -> RequestFailure | None:
+        """Return the error that a further command of a connection would get for overload."""
         ...
 
     @property
@@ -135,8 +134,11 @@ class Node(Protocol):
         """Return the wall-clock time, by which tokens expire."""
         ...
 
-    def submit(self, command: Command, deadline: float, done: Done) -> None:
-        """Replicate and apply a command. A follower forwards it to the leader, without retries."""
+    def submit(self, command: Command, deadline: float, done: Done, connection: str = "") -> None:
+        """Replicate and apply a command. A follower forwards it to the leader, without retries.
+
+        `connection` is the client's address. An overloaded leader divides its queue among them.
+        """
         ...
 
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:

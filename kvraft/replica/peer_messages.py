@@ -38,10 +38,12 @@ class _Kind(IntEnum):
     ENFORCING = 10  # sent only to peers that support version 6
     STILL_HASHING = 11  # sent only to peers that support version 6
     WRITING_SNAPSHOT = 12  # sent only to peers that support version 7
+    FORWARD_WITH_CONNECTION = 13  # added in cluster version 7
 
 
 _HEAD = struct.Struct("<BB")
 _FORWARD_HEAD = struct.Struct("<BBQI")
+_CONNECTION_HEAD = struct.Struct("<BBQIH")
 _ANSWER_HEAD = struct.Struct("<BBQqQ")
 _DENIED_HEAD = struct.Struct("<BBQiHHH")
 _HASH_HEAD = struct.Struct("<BBQQqB")
@@ -60,6 +62,8 @@ class Forward:
     request_id: int
     left_ms: int
     command: Command
+    connection: str = ""
+    """The client's address. It is empty for the follower's own commands, and before version 7."""
 
 
 @value
@@ -144,8 +148,7 @@ def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
     """Encode a peer message. Set `with_codes` to False for peers too old for warning codes."""
     match message:
         case Forward():
-            head = _FORWARD_HEAD.pack(_Kind.FORWARD, VERSION, message.request_id, message.left_ms)
-            return head + encode_command(message.command)
+            return _forward_head(message) + encode_command(message.command)
         case ForwardReply():
             return _encode_reply(message.request_id, message.outcome)
         case HashReport():
@@ -158,6 +161,14 @@ def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
             return _encode_activity(message) + _encode_report(message, with_codes=with_codes)
         case Enforcing():
             return _ENFORCING.pack(_Kind.ENFORCING, VERSION, message.index, message.is_required)
+
+
+def _forward_head(message: Forward) -> bytes:
+    if not message.connection:
+        return _FORWARD_HEAD.pack(_Kind.FORWARD, VERSION, message.request_id, message.left_ms)
+    kind, address = _Kind.FORWARD_WITH_CONNECTION, message.connection.encode()
+    head = _CONNECTION_HEAD.pack(kind, VERSION, message.request_id, message.left_ms, len(address))
+    return head + address
 
 
 def _encode_activity(report: Report) -> bytes:
@@ -216,6 +227,11 @@ def decode(data: bytes) -> PeerMessage:
 
 def _decode_body(kind: int, data: bytes) -> PeerMessage:  # noqa: PLR0911 - one for each kind
     match kind:
+        case _Kind.FORWARD_WITH_CONNECTION:
+            _, _, request_id, left_ms, size = _CONNECTION_HEAD.unpack_from(data)
+            end = _CONNECTION_HEAD.size + size
+            address = data[_CONNECTION_HEAD.size : end].decode()
+            return Forward(request_id, left_ms, decode_command(data[end:]), address)
         case _Kind.FORWARD:
             _, _, request_id, left_ms = _FORWARD_HEAD.unpack_from(data)
             return Forward(request_id, left_ms, decode_command(data[_FORWARD_HEAD.size :]))

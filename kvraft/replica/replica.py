@@ -335,7 +335,7 @@ class Replica:
 
     # -- called by the API layer; `interface.Node` documents these methods
 
-    def submit(self, command: Command, deadline: float, done: Done) -> None:
+    def submit(self, command: Command, deadline: float, done: Done, connection: str = "") -> None:
         refused = validate(command, self._request_limits)
         if refused is not None:
             done(Answer(refused, self.machine.revision, self.machine.index))
@@ -355,14 +355,16 @@ class Replica:
             self._keepalives.add(command, deadline, done)
             self._keepalives.flush(self.now())
         else:
-            self._router.route(command, deadline, done)
+            self._router.route(command, deadline, done, connection)
 
-    def follow_up(self, command: Command, deadline: float, done: Done) -> None:
+    def follow_up(
+        self, command: Command, deadline: float, done: Done, connection: str = ""
+    ) -> None:
         """Submit a valid command that completes an earlier request, even during a shutdown."""
         if self._availability.is_stopping:
             self._router.route_in_shutdown(command, deadline, done)
         else:
-            self.submit(command, deadline, done)
+            self.submit(command, deadline, done, connection)
 
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
         if not self._availability.has_accepted and (denied := self._availability.denied()):
@@ -416,9 +418,8 @@ class Replica:
             return denied
         return None if self._large.is_applying else self._backups.open(self.machine)
 
-    @property
-    def overloaded(self) -> RequestFailure | None:
-        overloaded = self.admission.leader.rejection
+    def overload(self, connection: str) -> RequestFailure | None:
+        overloaded = self.admission.leader.rejections.get(connection)
         return overloaded if overloaded is None or self._availability.denied() is None else None
 
     @property
@@ -500,7 +501,7 @@ class Replica:
     def expire(self) -> None:
         """Fail the requests whose deadline has passed. Called at each timer tick."""
         now = self.now()
-        self.admission.leader.rejection = None
+        self.admission.leader.rejections.clear()
         if self.disk.is_near_limit:
             self.resources.update_disk()
         expire(self._expiring, now)

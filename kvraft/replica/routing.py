@@ -23,6 +23,7 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.versions import (
+    FAIR_QUEUE_SINCE,
     LARGE_VALUES_SINCE,
 )
 from kvraft.replica.access.enforcement import Enforcement
@@ -83,13 +84,19 @@ class WriteRouter:
         self._batcher, self._forwarder, self._wake = batcher, forwarder, wake
 
     def route(
-        self, command: Command, deadline: float, done: Done, *, is_renewal: bool = False
+        self,
+        command: Command,
+        deadline: float,
+        done: Done,
+        connection: str = "",
+        *,
+        is_renewal: bool = False,
     ) -> None:
         """Pass a valid command to the leader, which may be this node."""
         if not self._availability.has_accepted and (denied := self._availability.denied()):
             done(denied)
         elif self._consensus.role is _LEADER:
-            self._enqueue(command, deadline, done)
+            self._enqueue(command, deadline, done, connection)
         elif (leader := self._node.leader) is None:
             done(self._availability.no_quorum("no leader is known"))
         elif self._serving.requires_access and mode_set_by(command) not in (None, Mode.ON):
@@ -102,12 +109,13 @@ class WriteRouter:
                 deadline=deadline,
                 done=done,
                 is_urgent=is_renewal,
+                connection=connection if self._node.machine.version >= FAIR_QUEUE_SINCE else "",
             )
 
     def route_in_shutdown(self, command: Command, deadline: float, done: Done) -> None:
         """Like `route`, for a command that completes an earlier request during a shutdown."""
         if self._consensus.role is _LEADER:
-            self._enqueue(command, deadline, done)
+            self._enqueue(command, deadline, done, "")
             self._availability.has_accepted = False
         elif (leader := self._node.leader) is None:
             done(self._availability.no_quorum("no leader is known"))
@@ -130,9 +138,9 @@ class WriteRouter:
         elif (refused := validate(forward.command, self._request_limits)) is not None:
             reply(Answer(refused, node.machine.revision, node.machine.index))
         else:
-            self._enqueue(forward.command, deadline, reply)
+            self._enqueue(forward.command, deadline, reply, forward.connection or peer)
 
-    def _enqueue(self, command: Command, deadline: float, done: Done) -> None:
+    def _enqueue(self, command: Command, deadline: float, done: Done, connection: str) -> None:
         machine, batcher = self._node.machine, self._batcher
         bare = command.command if command.__class__ is As else command
         kind = bare.__class__
@@ -161,7 +169,8 @@ class WriteRouter:
             )
         else:
             can_wait = kind is Acquire and will_queue(command, machine)
-            batcher.submit(command, deadline, done, gather_from=self._now() if can_wait else None)
+            gather_from = self._now() if can_wait else None
+            batcher.submit(command, deadline, done, connection, gather_from=gather_from)
         if not batcher.may_propose():  # the batcher wakes the loop when it has room
             self._availability.has_accepted = True
         elif not batcher.is_gathering:  # a delayed batch is proposed at the next timer tick

@@ -37,9 +37,9 @@ LONGEST = 1_500
 class FailingNode(MemoryNode):
     failure = None
 
-    def submit(self, command, deadline, done):
+    def submit(self, command, deadline, done, connection=""):
         if self.failure is None:
-            super().submit(command, deadline, done)
+            super().submit(command, deadline, done, connection)
         else:
             done(self.failure)
 

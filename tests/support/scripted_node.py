@@ -141,7 +141,7 @@ class ScriptedNode:
     def now(self) -> float:
         return self.clock() if self.clock else time.monotonic()
 
-    def submit(self, command: Command, deadline: float, done: Done) -> None:
+    def submit(self, command: Command, deadline: float, done: Done, connection: str = "") -> None:
         refused = validate(command, self.requests)
         if refused is not None:
             done(Answer(refused, self.machine.revision, self.machine.index))
@@ -152,8 +152,13 @@ class ScriptedNode:
             return
         self._when_released(command, lambda: done(self.apply(command)))
 
-    def follow_up(self, command: Command, deadline: float, done: Done) -> None:
-        self.submit(command, deadline, done)
+    def follow_up(
+        self, command: Command, deadline: float, done: Done, connection: str = ""
+    ) -> None:
+        self.submit(command, deadline, done, connection)
+
+    def overload(self, connection: str) -> RequestFailure | None:
+        return self.overloaded
 
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
         self.barriers += [deadline] * reads

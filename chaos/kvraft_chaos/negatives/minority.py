@@ -44,13 +44,13 @@ class MinorityReplica(Replica):
         self._bug = bug
         super().__init__(*arguments, **options)
 
-    def submit(self, command: Command, deadline: float, done: Done) -> None:
+    def submit(self, command: Command, deadline: float, done: Done, connection: str = "") -> None:
         bare, machine = unwrapped(command), self.machine
         result = self._bug(
             bare.mutation if isinstance(bare, Request) else bare, machine.revision + 1
         )
         if result is None or self.quorum_reachable():
-            super().submit(command, deadline, done)
+            super().submit(command, deadline, done, connection)
         else:
             done(Answer(result, machine.revision, machine.index))
 

@@ -47,7 +47,9 @@ class Attempts(Protocol):
     layer implement it.
     """
 
-    def submit(self, command: Command, deadline: float, done: Done) -> Cancellable | None: ...
+    def submit(
+        self, command: Command, deadline: float, done: Done, connection: str = ""
+    ) -> Cancellable | None: ...
 
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None: ...
 
@@ -324,7 +326,9 @@ class Submission:
             if mode is Mode.ON:
                 self._refuse(failure)
                 return
-        self._pending = self._attempts.submit(command, self._deadline, self._on_outcome)
+        self._pending = self._attempts.submit(
+            command, self._deadline, self._on_outcome, self._context.caller
+        )
 
     def _catch_up(self) -> None:
         self._is_current = True

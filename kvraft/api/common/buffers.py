@@ -87,6 +87,9 @@ class BufferBudget:
         else:
             self._large.pop(holder, None)
 
+    def is_half_full(self) -> bool:
+        return self.used > self.limit // 2
+
     def stalled_bytes(self) -> int:
         """Return the memory of the large holders that have stalled, which are evicted first."""
         since = self._now() - STALL_S

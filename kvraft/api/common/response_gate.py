@@ -5,13 +5,13 @@ event. If all copies were made at once, the memory budget would evict clients th
 """
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
 from kvraft.api.common.buffers import BufferBudget
+from kvraft.scheduling.round_robin import RoundRobin
 from kvraft.scheduling.scheduler import Job, Priority, Scheduler
 
 GATE_SHARE: Final = 8
@@ -35,8 +35,7 @@ class ResponseGate:
 
     def __init__(self, budget: BufferBudget, scheduler: Scheduler) -> None:
         self._budget, self._scheduler = budget, scheduler
-        self._waiting: OrderedDict[str, OrderedDict[_Turn, None]] = OrderedDict()
-        """The waiting responses by connection, beginning with the connection that is next."""
+        self._waiting: RoundRobin[_Turn] = RoundRobin()
         self._admitted: set[_Turn] = set()
         self._admitted_bytes = 0
         self._reviewing = Job(scheduler, Priority.BULK, self._review)
@@ -45,35 +44,29 @@ class ResponseGate:
     async def turn(self, size: int) -> AsyncIterator[None]:
         """Wait for room for a response of `size` bytes. The body builds and sends the response."""
         turn = _Turn(size, self._scheduler.origin.connection)
-        self._waiting.setdefault(turn.connection, OrderedDict())[turn] = None
+        self._waiting.add(turn.connection, turn)
         try:
             self._admit()
             await turn.admitted.wait()
             yield
         finally:
             if not turn.admitted.is_set():
-                self._dequeue(turn)
+                self._waiting.remove(turn.connection, turn)
             self._release(turn)
             self._admit()
 
     def _admit(self) -> None:
         room = self._budget.limit // GATE_SHARE
         while self._waiting:
-            turn = next(iter(next(iter(self._waiting.values()))))
+            turn = self._waiting.peek()
             if self._admitted and self._admitted_bytes + turn.size > room:
                 self._reviewing.wake_in(REVIEW_S)
                 return
-            self._waiting.move_to_end(turn.connection)
-            self._dequeue(turn)
+            self._waiting.end_turn()
+            self._waiting.remove(turn.connection, turn)
             self._admitted.add(turn)
             self._admitted_bytes += turn.size
             turn.admitted.set()
-
-    def _dequeue(self, turn: _Turn) -> None:
-        queue = self._waiting[turn.connection]
-        del queue[turn]
-        if not queue:
-            del self._waiting[turn.connection]
 
     def _release(self, turn: _Turn) -> None:
         if turn in self._admitted:

@@ -241,8 +241,9 @@ def build_range(
     """Answer a range request. `response` holds the header.
 
     A page in key order may exceed the size limit. It is then only measured here, and read a second
-    time while the frontend sends it. Other requests fail, because clients take a shortened page for
-    the last one.
+    time while the frontend sends it. So is any large range in key order while memory is short,
+    because it would otherwise displace responses that clients are still reading. Other oversized
+    requests fail, because clients take a shortened page for the last one.
     """
     selection, encoded, size = Selection(space, request, point), EncodedResponse(), 0
     before, max_bytes = space.response_bytes, space.limits.largest_etcd_response()
@@ -251,13 +252,16 @@ def build_range(
             if not size:
                 space.expected_bytes = before + selection.expected_bytes(rows)
                 yield
+            is_whole, may_defer = size == encoded.size, space.may_defer and is_in_key_order(request)
             size += len(data := _encoded(request, rows))
-            if before + size <= max_bytes:
+            if before + size > max_bytes:
+                if not (may_defer and request.limit > 0):
+                    raise too_large(max_bytes)
+                if before + space.deferred_bytes + size > RESPONSE_MOST_BYTES:
+                    raise too_large(RESPONSE_MOST_BYTES)
+                is_whole = False
+            if is_whole and not (may_defer and size >= LARGE_BYTES and space.lacks_memory()):
                 encoded.add(data)
-            elif not (space.may_defer and request.limit > 0 and is_in_key_order(request)):
-                raise too_large(max_bytes)
-            elif before + space.deferred_bytes + size > RESPONSE_MOST_BYTES:
-                raise too_large(RESPONSE_MOST_BYTES)
             else:
                 encoded = EncodedResponse()
             space.response_bytes = before + encoded.size

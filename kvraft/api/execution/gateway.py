@@ -87,7 +87,11 @@ class Gateway:
         self.access_controller = access_controller or AccessController(node)
         self._limits = limits
         self.now, self.scheduler = node.now, node.scheduler
-        self.endpoints, self.admission = node.endpoints, node.admission
+        self.endpoints, self.admission, self.overload = (
+            node.endpoints,
+            node.admission,
+            node.overload,
+        )
         self._is_late = node.admission.input.is_late
         self._confirmed_at = -inf
         """Start time of the last successful read barrier. The local state is at least that new."""
@@ -156,7 +160,7 @@ class Gateway:
             return Submission(
                 self.access_controller, self._attempts, context, command, deadline, done
             )
-        return self._attempts.submit(command, deadline, done)
+        return self._attempts.submit(command, deadline, done, context.caller)
 
     def _submit_audited(
         self, context: RequestContext, command: Command, bare: Audited, deadline: float, done: Done
@@ -327,20 +331,14 @@ class Gateway:
         """The limits that are stored in the state machine, and so are equal on all nodes."""
         return self._node.machine.limits
 
-    @property
-    def overload(self) -> RequestFailure | None:
-        """The error with which an overloaded node rejects new commands; None if not overloaded."""
-        return self._node.overloaded
-
     def screen(
-        self, arrival: tuple[float, int], now: float, deadline: float | None, coming: int
+        self, arrival: tuple[float, int], now: float, deadline: float | None, connection: str
     ) -> Cause | None:
         """Return why a write must be rejected before it is decoded, or None.
 
-        `InputPolicy.is_late` explains the times, which are on the frontend's clock. `coming` is the
-        number of calls that will start before this write.
+        `InputPolicy.is_late` explains the times, which are on the frontend's clock.
         """
-        del coming
+        del connection
         return Cause.INPUT_WAIT if self._is_late(arrival, now, deadline) else None
 
     def fill_header(self, header: kv_pb2.ResponseHeader, revision: int) -> None:

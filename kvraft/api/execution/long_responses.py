@@ -106,6 +106,8 @@ class Workspace:
     """An estimate of the final size."""
     may_defer: bool = False
     """Whether the frontend can send `Deferred` fields."""
+    lacks_memory: Callable[[], bool] = bool
+    """Returns whether a large response should be deferred even if it is within the size limit."""
     deferred_bytes: int = 0
 
 
@@ -147,10 +149,11 @@ class LongResponse:
     def is_large(self) -> bool:
         return self.expected_bytes >= LARGE_BYTES
 
-    def allow_deferring(self) -> None:
+    def allow_deferring(self, lacks_memory: Callable[[], bool]) -> None:
         """Declare, after the first slice, that the owner can send `Deferred` fields."""
         if self._running is not None:
-            self._running[0].may_defer = True
+            space = self._running[0]
+            space.may_defer, space.lacks_memory = True, lacks_memory
 
     def begin(self, get_state: GetState, queue: "SliceQueue", on_slice: Callable[[], None]) -> None:
         """Prepare the response, so that `take` can build its first slice. `on_slice` is called

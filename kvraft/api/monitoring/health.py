@@ -9,6 +9,7 @@ from kvraft.core.format.commands import Outcome, Reason
 from kvraft.problems import Code
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import RequestFailure
+from kvraft.scheduling.reserve import Reserve
 
 READ_S = 1.0
 """Timeout of the read barrier that checks the node's health. While a client watches the node's
@@ -22,6 +23,7 @@ class Health:
     def __init__(self, node: Node, limits: ServiceLimits) -> None:
         self._node, self._limits = node, limits
         self._watches = self.limited_watches = 0
+        self._reserve = Reserve()
         self.is_serving = False
         self._reading: asyncio.Future[None] | None = None
         self._read_at = 0.0
@@ -32,7 +34,12 @@ class Health:
         self._timer: asyncio.TimerHandle | None = None
 
     async def watch(
-        self, report: Callable[[], Awaitable[None]], *, probe: bool, is_stranger: bool = False
+        self,
+        report: Callable[[], Awaitable[None]],
+        connection: str,
+        *,
+        probe: bool,
+        is_stranger: bool = False,
     ) -> None:
         """Call `report` now and whenever health changes. If `probe` is set, run a check first.
 
@@ -40,10 +47,14 @@ class Health:
         callers, instead of the limit on health watches.
         """
         limit = self._limits.watches
-        if self.limited_watches >= limit and not is_stranger:
+        if (
+            self.limited_watches >= limit + self._reserve.beyond(limit, connection)
+            and not is_stranger
+        ):
             text = f"too many health watches are open (limit {limit})"
             raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=limit)
         self._watches += 1
+        self._reserve.add(connection, 1)
         self.limited_watches += not is_stranger
         try:
             if probe:
@@ -59,6 +70,7 @@ class Health:
                 await changed.wait()
         finally:
             self._watches -= 1
+            self._reserve.add(connection, -1)
             self.limited_watches -= not is_stranger
 
     @property

@@ -15,6 +15,7 @@ from kvraft.api.execution.calls import Send
 from kvraft.api.execution.gateway import Gateway
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.interface import Node
+from kvraft.scheduling.reserve import Reserve
 from kvraft.v1 import cluster_pb2
 
 POLL_S: Final = 0.05
@@ -35,7 +36,7 @@ class MemberWatches:
     def __init__(self, node: Node, limits: ServiceLimits, gateway: Gateway) -> None:
         self._node, self._limits, self._gateway = node, limits, gateway
         self._access_revision = 0
-        self.count = 0
+        self.count, self._reserve = 0, Reserve()
         self._endpoints: dict[str, str] = {}
         self._changed = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
@@ -51,10 +52,11 @@ class MemberWatches:
         """Send the members' client addresses now and after each change, until the node stops."""
         del request
         limit = self._limits.member_watches
-        if self.count >= limit:
+        if self.count >= limit + self._reserve.beyond(limit, context.caller):
             text = f"too many watches of the members are open (limit {limit})"
             raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=limit)
         self.count += 1
+        self._reserve.add(context.caller, 1)
         try:
             if self._timer is None:
                 self._poll()
@@ -74,6 +76,7 @@ class MemberWatches:
                 await changed.wait()
         finally:
             self.count -= 1
+            self._reserve.add(context.caller, -1)
 
     def note_poll(self, request: cluster_pb2.MembersRequest) -> None:
         """Record a request for the member list, if its client may depend on polling."""

@@ -269,7 +269,8 @@ class PipelineStream:
 
     async def _begin_all(self, message: kv_pb2.PipelineRequest) -> None:
         gateway, limits, should_yield = self._gateway, self._limits, self._scheduler.should_yield
-        refused, overload, on_ready = self._refused, gateway.overload, self._on_ready
+        caller = self._context.caller
+        refused, overload, on_ready = self._refused, gateway.overload(caller), self._on_ready
         piped = self._traffic.piped
         count = len(message.calls)
         if not 0 < count <= limits.pipeline_batch:
@@ -294,7 +295,7 @@ class PipelineStream:
                     _start_reads(reads)
                     contexts.clear()  # a login can end during the pause
                     await self._pause()
-                    overload, allowance = gateway.overload, self._allowance()
+                    overload, allowance = gateway.overload(caller), self._allowance()
                 if (context := contexts.get(key := (kind, given.timeout_ms))) is None:
                     context = contexts[key] = self._context_of(*key, now)
                 call = _Call(gateway, self._slices, context, on_ready)
@@ -303,7 +304,7 @@ class PipelineStream:
                 self._open_bytes += size
                 self._begin_one(call, given, reads)
                 if call.outcome is not None:  # overload may be why the call finished at once
-                    overload = gateway.overload
+                    overload = gateway.overload(caller)
         finally:
             _start_reads(reads)
             if refused:

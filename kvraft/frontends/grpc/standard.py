@@ -91,6 +91,7 @@ class HealthService:
         name = decoded(request).service
         await self._health.watch(
             lambda: send(self._response(name)),
+            context.caller,
             probe=name != LIVENESS,
             is_stranger=self._strangers.includes(context.credential),
         )

@@ -7,7 +7,8 @@ A write passes up to three queues, and each queue reports its progress to this m
 3. The leader's queue, which the writes of all APIs pass.
 
 Each queue absorbs a burst, but must then stay short (Nichols and Jacobson 2012, "Controlling Queue
-Delay"). `TRAITS` states which commands are exempt, and each queue bounds its own memory.
+Delay"). In each queue, the connection with the most writes is the first to be rejected.
+`TRAITS` states which commands are exempt, and each queue bounds its own memory.
 """
 
 from enum import StrEnum, auto
@@ -199,9 +200,9 @@ class LeaderPolicy:
         self.command_s = self._rate.write_s
         self.proposed_at = -inf
         """Time at which the last entry was proposed."""
-        self.rejection: RequestFailure | None = None
-        """The error that any further command would get, until the next proposal or timer tick. A
-        pipeline sends it without decoding its calls.
+        self.rejections: dict[str, RequestFailure] = {}
+        """By connection, the error that a further command would get until the next proposal or
+        timer tick. A pipeline sends it without decoding its calls.
         """
         self._cause = Cause.LEADER_WAIT
         self.behind = 0
@@ -213,7 +214,18 @@ class LeaderPolicy:
         """Return whether a command may wait behind `ahead` others."""
         return ahead < self.room and not ahead * self.command_s > deadline - self.proposed_at > 0
 
-    def reject(self, ahead: int, queue_bytes: int, *, is_full: bool) -> RequestFailure:
+    def admits_share(self, ahead: int, deadline: float, own: int, connections: int) -> bool:
+        """Return whether a command that `admits` has rejected may wait nevertheless, because its
+        connection has only `own` commands in a queue that `connections` connections share.
+
+        One share stays free, so that a queue with equal shares stops growing at `room`.
+        """
+        has_share = own < self.room // (connections + 1) and ahead < self._limits.queue_commands
+        return has_share and not ahead * self.command_s > deadline - self.proposed_at > 0
+
+    def reject(
+        self, connection: str, ahead: int, queue_bytes: int, *, is_full: bool
+    ) -> RequestFailure:
         """Count a rejection, and return its error. `is_full` says that the queue lacks memory."""
         limits, wait_ms = self._limits, int(ahead * self.command_s * 1000)
         text = (
@@ -229,11 +241,11 @@ class LeaderPolicy:
         cause = Cause.LEADER_FULL if is_full else Cause.LEADER_WAIT
         self._rejected[cause] += 1
         if ahead >= self.room:
-            self.rejection, self._cause = failure, cause
+            self.rejections[connection], self._cause = failure, cause
         return failure
 
     def on_repeated(self, count: int) -> None:
-        """Count the calls that have received `rejection` without asking the queue."""
+        """Count the calls that have received one of `rejections` without asking the queue."""
         self._rejected[self._cause] += count
 
     def on_proposed(self, now: float, commands: int, *, is_backlog: bool) -> None:

@@ -1,8 +1,9 @@
 """The leader's command queue. It batches commands into log entries, and bounds its memory."""
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
 from math import inf
+from operator import attrgetter
 from typing import NamedTuple
 
 from kvraft.consensus.interface import Applied, Consensus, Failure
@@ -68,12 +69,15 @@ def will_queue(command: Command, machine: StateMachine) -> bool:
 
 
 class _Waiting(Caller[Answer | RequestFailure]):
-    __slots__ = ("command", "encoded", "size")
+    __slots__ = ("command", "connection", "encoded", "size")
 
-    def __init__(self, command: Command, encoded: bytes, deadline: float, done: Done) -> None:
+    def __init__(
+        self, command: Command, encoded: bytes, deadline: float, done: Done, connection: str
+    ) -> None:
         self.deadline = deadline
         self._done = done
         self.command = command
+        self.connection = connection
         self.encoded = encoded
         self.size = len(encoded) + OVERHEAD_BYTES
 
@@ -139,6 +143,10 @@ class Batcher:
         self.stamp_ms = 0
         """The timestamp of the last proposed entry."""
         self._queue: OrderedDict[_Waiting, None] = OrderedDict()
+        self._shares: Counter[str] | None = None
+        """The number of queued commands by connection. It is counted once per log entry, and only
+        if the queue is too long.
+        """
         self._policy = policy
         self.deadlines: Deadlines[_Waiting] = Deadlines()
         self.queue_bytes = 0
@@ -157,7 +165,7 @@ class Batcher:
         is encoded as a keepalive for a nonexistent lock request, which all versions ignore.
         """
         encoded, command = encode_known(Attach((nonce,)))
-        self._nonce = _Waiting(command, encoded, inf, lambda _: None)
+        self._nonce = _Waiting(command, encoded, inf, lambda _: None, "")
         self.stamp_ms = cluster_time_ms
 
     def submit(  # noqa: C901 - the hot path, where a further call would cost time
@@ -165,6 +173,7 @@ class Batcher:
         command: Command,
         deadline: float,
         done: Done,
+        connection: str = "",
         *,
         first: bool = False,
         gather_from: float | None = None,
@@ -182,22 +191,26 @@ class Batcher:
         if not self._policy.admits(ahead, deadline):
             beyond = ahead - self._limits.queue_commands
             is_spare = beyond < self._limits.queue_spare_commands and (first or may_pass(command))
-            if not (is_spare or (first and self._has_urgent_room(0))):
-                done(self._policy.reject(ahead, self.queue_bytes, is_full=beyond >= 0))
+            if not is_spare and not (
+                self._has_urgent_room(0)
+                if first
+                else self._takes_share(connection, ahead, deadline)
+            ):
+                done(self._policy.reject(connection, ahead, self.queue_bytes, is_full=beyond >= 0))
                 return
         encoded, command = encode_known(command)
-        waiting = _Waiting(command, encoded, deadline, done)
+        waiting = _Waiting(command, encoded, deadline, done, connection)
         beyond = self.queue_bytes + waiting.size - self._limits.queue_bytes
         if beyond > 0:
             is_spare = beyond <= self._limits.queue_spare_bytes and (first or may_pass(command))
             if not (is_spare or (first and self._has_urgent_room(waiting.size))):
-                done(self._policy.reject(ahead, self.queue_bytes, is_full=True))
+                done(self._policy.reject(connection, ahead, self.queue_bytes, is_full=True))
                 return
         if self._throttle.lacking and is_slowed(command):
             slowed = self._throttle.admit(len(encoded), deadline, done)
             if slowed is None:
                 return
-            waiting = _Waiting(command, encoded, deadline, slowed)
+            waiting = _Waiting(command, encoded, deadline, slowed, connection)
         (self._first if first else self._queue)[waiting] = None
         if expiry_ms < inf:
             self.expiries_ms[waiting] = expiry_ms
@@ -207,6 +220,16 @@ class Batcher:
             self._gather_until = gather_from + self._limits.gather_ms / 1000
         self.deadlines.add(waiting)
         self.queue_bytes += waiting.size
+
+    def _takes_share(self, connection: str, ahead: int, deadline: float) -> bool:
+        """Count a command against its connection's share of a long queue, if the share has room."""
+        if self._shares is None:
+            self._shares = Counter(map(attrgetter("connection"), self._queue))
+        shares = self._shares
+        if not self._policy.admits_share(ahead, deadline, shares[connection], len(shares)):
+            return False
+        shares[connection] += 1
+        return True
 
     def _has_urgent_room(self, size: int) -> bool:
         """Return whether a high-priority command of `size` bytes fits into the queue's reserve.
@@ -234,7 +257,8 @@ class Batcher:
             if delay.is_active or queued >= self._limits.commit_delay_commands:
                 # A window's spacing already delays entries, so a commit delay would add nothing.
                 delay.proposed(now, queued - len(self._queue) if self._window.size == 1 else 0)
-            policy.rejection = None
+            self._shares = None
+            policy.rejections.clear()
             is_left = bool(self._first or self._queue)
             # Commands that did not fit into this entry are proposed without a batching delay.
             self._may_gather = not is_left
@@ -308,7 +332,8 @@ class Batcher:
         self._first, self._queue, self.queue_bytes = OrderedDict(), OrderedDict(), 0
         self.expiries_ms.clear()
         self._policy.on_empty()
-        self._may_gather, self._policy.rejection = True, None
+        self._policy.rejections.clear()
+        self._may_gather, self._shares = True, None
         for waiting in refused:
             self._finish(waiting, failure)
 

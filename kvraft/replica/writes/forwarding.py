@@ -127,6 +127,7 @@ class Forwarder:
         deadline: float,
         done: Done,
         is_urgent: bool = False,
+        connection: str = "",
     ) -> None:
         """Forward a command to the leader. It fails as NOT_APPLIED if it cannot be sent.
 
@@ -150,7 +151,7 @@ class Forwarder:
             command = replace(command, is_forced=False)
         self._next_id += 1
         left_ms = int(max(0, min((deadline - now) * 1000, LEFT_MAX_MS)))
-        message = encode(Forward(self._next_id, left_ms, command))
+        message = encode(Forward(self._next_id, left_ms, command, connection))
         # The low-priority queue keeps the order of the other commands, and delays no heartbeat.
         send = self._consensus.send_to_peer
         if self._is_broken(leader) or not send(leader, message, bulk=not is_urgent):

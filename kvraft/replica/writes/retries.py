@@ -93,7 +93,9 @@ class Retries:
         self._stopping: RequestFailure | None = None
         self._has_stopped = False
 
-    def submit(self, command: Command, deadline: float, done: Done) -> Cancellable:
+    def submit(
+        self, command: Command, deadline: float, done: Done, connection: str = ""
+    ) -> Cancellable:
         """Submit a command that has no request ID, and call `done` once with its outcome.
 
         The outcome is one of the following:
@@ -105,15 +107,16 @@ class Retries:
         """
         request: _Command
         if isinstance(command.command if command.__class__ is As else command, _WRITES):
-            request = _Write(self, command, deadline, done)
+            request = _Write(self, command, deadline, done, connection)
             if self.writes.waiting:  # new writes would otherwise starve the waiting ones
-                if self.is_overloaded(deadline - self.node.now()) and traits_of(command).is_shed:
+                left_s = deadline - self.node.now()
+                if self.is_overloaded(connection, left_s) and traits_of(command).is_shed:
                     request.give_up(self.policy.reject())
                 else:
                     request.wait(None, first=False)
                 return request
         else:
-            request = _Command(self, command, deadline, done)
+            request = _Command(self, command, deadline, done, connection)
         request.attempt()
         return request
 
@@ -121,14 +124,12 @@ class Retries:
         """Call `done(None)` when the local state is current enough for a linearizable read."""
         self.node.read_barrier(deadline, _Read(self, deadline, done, reads).on_outcome, reads)
 
-    def is_overloaded(self, left_s: float, coming: int = 0) -> bool:
-        """Return whether to reject a new write, because it would only wait and time out.
-
-        `left_s` is the time until the write's deadline, and `coming` is the number of other writes
-        that will be submitted before it.
+    def is_overloaded(self, connection: str, left_s: float) -> bool:
+        """Return whether to reject a connection's new write, because it would only wait and time
+        out. `left_s` is the time until the write's deadline.
         """
-        waiting = len(self.writes.waiting)
-        return waiting > 0 and self.policy.is_too_long(waiting + coming, left_s)
+        ahead = self.writes.ahead_of(connection)
+        return ahead > 0 and self.policy.is_too_long(ahead, left_s)
 
     def on_attempted(self, outcome: Answer | RequestFailure) -> None:
         """Report the outcome of a write's attempt to the admission policy."""
@@ -205,7 +206,7 @@ class Retries:
     def _close(self, session_id: int, deadline: float) -> None:
         """Close a session, so that the cluster frees the write results still stored for it."""
         command = self.node.machine.access.as_node(SessionClose(session_id))
-        closing = _Command(self, command, deadline, lambda _: None)
+        closing = _Command(self, command, deadline, lambda _: None, "")
         closing.is_followed_up = True  # a leader that shuts down must wait for its successor
         closing.attempt()
 
@@ -224,7 +225,7 @@ _WRITES: Final = Mutation | Request
 class _Read:
     __slots__ = ("_done", "_reads", "_retries", "deadline")
 
-    size, is_followed_up, last_chance = 0, False, inf
+    connection, size, is_followed_up, last_chance = "", 0, False, inf
 
     def __init__(self, retries: Retries, deadline: float, done: BarrierDone, reads: int) -> None:
         self._retries, self.deadline, self._done, self._reads = retries, deadline, done, reads
@@ -250,14 +251,18 @@ class _Command:
         "_done",
         "_identity",
         "_retries",
+        "connection",
         "deadline",
         "is_followed_up",
         "last_chance",
         "size",
     )
 
-    def __init__(self, retries: Retries, command: Command, deadline: float, done: Done) -> None:
+    def __init__(
+        self, retries: Retries, command: Command, deadline: float, done: Done, connection: str
+    ) -> None:
         self._retries, self._command, self.deadline = retries, command, deadline
+        self.connection = connection
         self._done: Done | None = done
         self.size, self.is_followed_up, self.last_chance = 0, False, inf
         self._identity: SessionRequestId | None = None
@@ -266,7 +271,7 @@ class _Command:
     def attempt(self) -> None:
         node = self._retries.node
         submit = node.follow_up if self.is_followed_up else node.submit
-        submit(self._command, self.deadline, self._on_outcome)
+        submit(self._command, self.deadline, self._on_outcome, self.connection)
 
     def wait(self, cause: RequestFailure | None, *, first: bool = True) -> None:
         """Wait for the next attempt, unless the command is cancelled or invalid."""
@@ -359,7 +364,7 @@ class _Write(_Command):
             command = As(command.caller, write, True) if isinstance(command, As) else write
         submit = node.follow_up if self.is_followed_up else node.submit
         retries.policy.in_flight += 1
-        submit(command, self.deadline, self._on_outcome)
+        submit(command, self.deadline, self._on_outcome, self.connection)
 
     def _wait_for_session(self) -> None:
         self.wait(None)

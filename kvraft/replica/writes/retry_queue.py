@@ -8,6 +8,7 @@ from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Deadlines, RequestFailure
 from kvraft.replica.writes.admission import RetryPolicy
+from kvraft.scheduling.round_robin import RoundRobin
 
 _LATE = RequestFailure(
     Reason.DEADLINE, Outcome.NOT_APPLIED, "the deadline passed while the request waited"
@@ -17,6 +18,7 @@ _LATE = RequestFailure(
 class Retried(Protocol):
     """A request that can be attempted several times."""
 
+    connection: str
     deadline: float
     size: int
     """The size of the request's command in bytes."""
@@ -34,12 +36,15 @@ class Retried(Protocol):
 
 
 class RetryQueue:
-    """Attempts waiting requests in order, and pauses whenever the cluster rejects one of them."""
+    """Attempts the waiting requests of each connection in order, and lets the connections take
+    turns. The queue pauses whenever the cluster rejects a request.
+    """
 
     def __init__(self, limits: ReplicaLimits) -> None:
         self._limits = limits
         self.waiting: OrderedDict[Retried, int] = OrderedDict()
-        """The waiting requests, each with the bytes that it counts toward the limit."""
+        """The waiting requests, oldest first, with the bytes that count toward the limit."""
+        self._turns: RoundRobin[Retried] = RoundRobin()
         self._deadlines: Deadlines[Retried] = Deadlines()
         self._bytes = 0
         self._resume_at = -inf
@@ -59,6 +64,7 @@ class RetryQueue:
             return
         self.waiting[request] = counted = 0 if request.is_followed_up else request.size
         self.waiting.move_to_end(request, last=not first)
+        self._turns.add(request.connection, request, first=first)
         self._deadlines.add(request)
         self._bytes += counted
 
@@ -66,9 +72,14 @@ class RetryQueue:
         """Remove a request, if it is queued."""
         if request in self.waiting:
             self._bytes -= self.waiting.pop(request)
+            self._turns.remove(request.connection, request)
             self._deadlines.discard(request)
         if not self.waiting:
             self._cause = _LATE
+
+    def ahead_of(self, connection: str) -> int:
+        """Return how many requests would be attempted before a new one of a connection."""
+        return min(len(self.waiting), self._turns.ahead_of(connection))
 
     def pause(self, now: float, cause: RequestFailure | None) -> None:
         """Make no attempt for a short time. `cause` is the error of the last attempt, if any."""
@@ -92,7 +103,8 @@ class RetryQueue:
         while self.waiting and now >= self._resume_at and most > 0:
             if count <= 0 or size <= 0:
                 return True
-            request = next(iter(self.waiting))
+            request = self._turns.peek()
+            self._turns.end_turn()
             count, size = count - 1, size - request.size
             self.remove(request)
             if request.deadline <= now:

@@ -24,9 +24,13 @@ class Submitter(Protocol):
 
     def now(self) -> float: ...
 
-    def submit(self, command: Command, deadline: float, done: Done) -> None: ...
+    def submit(
+        self, command: Command, deadline: float, done: Done, connection: str = ""
+    ) -> None: ...
 
-    def follow_up(self, command: Command, deadline: float, done: Done) -> None:
+    def follow_up(
+        self, command: Command, deadline: float, done: Done, connection: str = ""
+    ) -> None:
         """Submit a command that completes an earlier request. A shutdown does not reject it."""
 
 

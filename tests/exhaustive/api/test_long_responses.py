@@ -264,6 +264,20 @@ async def test_many_large_responses_fit_a_small_budget_one_after_another(etcd):
     assert etcd.services.buffers.evictions == 0
 
 
+@pytest.mark.parametrize("limits", [ServiceLimits(buffer_bytes=16 << 20)])
+async def test_slow_readers_of_large_ranges_do_not_evict_each_other(etcd):
+    keys = sorted(fill(etcd, 500, 10_000))
+    clients = [await h2.RawClient.connect(etcd.address, start=h2.opening(1)) for _ in range(6)]
+    for client in clients:
+        client.send(h2.call(1, RANGE, RangeRequest(**ALL)))
+        await client.until(lambda client=client: client.replies[1].body)
+    assert etcd.services.buffers.evictions == 0
+    for client in clients:
+        client.send(h2.stream_windows(h2.HUGE))
+        assert keys_of(RangeResponse.FromString((await client.reply(1)).messages[0])) == keys
+        client.abort()
+
+
 async def test_a_small_read_overtakes_a_large_response_on_its_connection(etcd):
     fill(etcd, 24, 1_000_000)
     client = await h2.RawClient.connect(etcd.address)

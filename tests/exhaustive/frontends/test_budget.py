@@ -9,9 +9,10 @@ from contextlib import contextmanager
 import pytest
 import raw_http2 as h2
 from frontend_node import MEGABYTE, serving
+from google.protobuf.empty_pb2 import Empty
 
 from kvraft.api.common.buffers import SMALL_BYTES, BufferBudget
-from kvraft.core.format.commands import Put
+from kvraft.core.format.commands import LeaseGrant, Put
 from kvraft.frontends.http.metrics import METRICS, NodeSample
 from kvraft.v1 import kv_pb2, lease_pb2, watch_pb2
 from kvraft_client import AsyncClient
@@ -91,6 +92,40 @@ async def test_a_call_beside_stalled_watches_is_answered(tls):
         await eventually(lambda: served.budget.used > 10 * MEGABYTE)
         client.send(h2.call(21, "KVService/Get", kv_pb2.GetRequest(key=b"other")))
         assert (await client.reply(21)).status == 0
+
+
+async def test_the_response_to_a_keepalive_overtakes_a_large_event():
+    async with serving() as served:
+        served.node.apply(LeaseGrant(60_000, 7))
+        client = await served.connect(h2.opening(0))
+        client.send(h2.call(1, "WatchService/Watch", WATCH))
+        await eventually(lambda: served.node.watches)
+        served.put(b"k")
+        await eventually(lambda: served.budget.used > MEGABYTE)
+        client.send(h2.call(3, "LeaseService/KeepAlive", lease_pb2.KeepAliveRequest(lease_id=7)))
+        await client.until(lambda: client.replies[3].fields)
+        client.send(h2.stream_windows(h2.HUGE))
+        await client.until(lambda: client.replies[3].body)
+        assert len(client.replies[1].body) < MEGABYTE / 10
+
+
+@pytest.mark.parametrize(
+    ("method", "limit"),
+    [
+        ("/grpc.health.v1.Health/Watch", "watches"),
+        ("ClusterService/WatchMembers", "member_watches"),
+    ],
+)
+async def test_leaked_watches_of_the_health_or_the_members_lock_nobody_out(method, limit):
+    async with serving(**{limit: 256}) as served:
+        leaking, other, request = await served.connect(), await served.connect(), Empty()
+        leaking.send(*(h2.call(stream, method, request) for stream in range(1, 513, 2)))
+        await leaking.until(lambda: sum(bool(it.body) for it in leaking.replies.values()) == 256)
+        leaking.send(h2.call(513, method, request))
+        assert (await leaking.reply(513)).status == 8
+        other.send(h2.call(1, method, request))
+        await other.until(lambda: other.replies[1].body or other.replies[1].has_ended)
+        assert other.replies[1].status is None
 
 
 # -- Eviction

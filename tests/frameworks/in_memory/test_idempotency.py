@@ -390,7 +390,7 @@ def losing(node, monkeypatch, few_tries):
     lost = threading.Event()
     submit = node.submit
 
-    def swallow(command, deadline, done):
+    def swallow(command, deadline, done, *_):
         if lost.is_set():
             node.apply(command)
             done(RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, "the leader is gone"))

@@ -1,6 +1,7 @@
 """Overload at the leader: who may queue, by how long it would wait, and who always may."""
 
 from dataclasses import dataclass, field
+from itertools import cycle
 from typing import Any
 
 import pytest
@@ -52,7 +53,7 @@ class Load:
     took_s: list[float] = field(default_factory=list)
     refused: list[RequestFailure] = field(default_factory=list)
 
-    def submit(self, command=PUT, patience_s: float = 5.0) -> None:
+    def submit(self, command=PUT, patience_s: float = 5.0, connection: str = "flood") -> None:
         begun = self.rig.runtime.time
 
         def done(outcome: Answer | RequestFailure) -> None:
@@ -62,7 +63,7 @@ class Load:
             else:
                 self.took_s.append(self.rig.runtime.time - begun)
 
-        self.rig.replica.submit(command, begun + patience_s, done)
+        self.rig.replica.submit(command, begun + patience_s, done, connection)
 
     def run(self, rate: float, seconds: float, patience_s: float = 5.0) -> None:
         """Offer `rate` puts a second, in steps of 10 ms."""
@@ -166,7 +167,7 @@ def test_a_command_that_would_miss_its_deadline_is_refused_at_once(load):
     load.reset()
     load.submit(patience_s=0.1)
     assert [denied.reason for denied in load.refused] == [Reason.OVERLOAD]
-    assert load.rig.replica.overloaded is None, "others have more time"
+    assert load.rig.replica.overload("flood") is None, "others have more time"
     load.submit(patience_s=1.0)
     assert len(load.refused) == 1
 
@@ -262,11 +263,39 @@ def test_leases_survive_an_overload(load):
     assert not [each for each in outcomes if isinstance(each.result, Refused)]
 
 
+def test_a_full_queue_still_has_a_share_for_another_connection(load):
+    fill_queue(load)
+    load.reset()
+    share = load.rig.replica.admission.leader.room // 3  # of two connections, and a free one
+    for _ in range(share):
+        load.submit(connection="calm")
+    assert (load.refused, load.rig.replica.overload("calm")) == ([], None)
+    load.submit(connection="calm")
+    load.submit()
+    assert [each.reason for each in load.refused] == [Reason.OVERLOAD] * 2
+
+
+@pytest.mark.parametrize("connections", [4, 100, 100_000])
+def test_the_shares_of_many_connections_do_not_lengthen_the_wait(load, connections):
+    names, submit = cycle(map(str, range(connections))), load.submit
+    load.submit = lambda patience_s: submit(connection=next(names))
+    load.run(CAPACITY * 4, seconds=1.5)
+    load.reset()
+    load.run(CAPACITY * 4, seconds=1.0)
+    assert max(load.took_s) <= LIMITS.queue_wait_ms / 1000 + 4 * ENTRY_S
+
+
+def test_the_clients_of_a_follower_have_their_own_shares(load):
+    fill_queue(load)
+    load.rig.replica.on_peer_message("n2", encode(Forward(1, 5_000, PUT, "calm")))
+    assert not load.rig.consensus.sent
+
+
 def test_forwarded_commands_are_treated_alike(load):
     fill_queue(load)
     consensus = load.rig.consensus
     for number, command in enumerate((PUT, *URGENT, *ENDING)):
-        load.rig.replica.on_peer_message("n2", encode(Forward(number, 5_000, command)))
+        load.rig.replica.on_peer_message("n2", encode(Forward(number, 5_000, command, "flood")))
     ((peer, payload),) = consensus.sent
     reply = decode(payload)
     assert isinstance(reply, ForwardReply)
@@ -286,17 +315,17 @@ def test_a_follower_has_spare_room_for_renewals(make_rig):
 def test_the_replica_is_crowded_until_there_is_room(load):
     replica = load.rig.replica
     load.rig.tick()
-    assert replica.overloaded is None
+    assert replica.overload("flood") is None
     for _ in range(LIMITS.queue_burst + 1):
         load.submit()
-    assert replica.overloaded is load.refused[0]
+    assert replica.overload("flood") is load.refused[0]
     replica.tick()
-    assert replica.overloaded is None, "an entry has made room"
+    assert replica.overload("flood") is None, "an entry has made room"
 
     fill_queue(load)
-    assert replica.overloaded is not None
+    assert replica.overload("flood") is not None
     load.rig.consensus.reachable = False
-    assert replica.overloaded is None, "there is a better reason to refuse"
+    assert replica.overload("flood") is None, "there is a better reason to refuse"
 
 
 def test_a_new_leader_queues_at_most_a_burst_before_its_own_entry(make_rig):
@@ -311,10 +340,10 @@ def test_a_new_leader_queues_at_most_a_burst_before_its_own_entry(make_rig):
 def test_a_deposed_leader_forgets_its_queue(load):
     load.run(CAPACITY * 2, seconds=1.5)
     fill_queue(load)
-    assert load.rig.replica.overloaded is not None
+    assert load.rig.replica.overload("flood") is not None
     load.rig.replica.on_following("n2", 2, "heard n2")
     assert {denied.reason for denied in load.refused} == {Reason.NOT_LEADER}
-    assert load.rig.replica.overloaded is None
+    assert load.rig.replica.overload("flood") is None
     load.rig.lead()
     load.reset()
     for _ in range(LIMITS.queue_burst):

@@ -58,6 +58,7 @@ MESSAGES = (
     Forward(3, 1500, Request(Txn(ABOVE, (Get(b"k"),)), None, SessionRequestId(7, 3, 2))),
     Forward(3, 1500, SetInvariant(b"k", True, minimum=-1)),
     Forward(3, 1500, SessionOpen()),
+    Forward(3, 1500, Put(b"k", b"v"), "[::1]:50000"),
     Forward(3, 1500, Resolve(KeyRequestId(b"i"))),
     ForwardReply(4, Answer(DeleteResult(2), 17, 19)),
     ForwardReply(4, Answer(Unmet(1, (0,), ()), 17, 19)),
@@ -113,6 +114,13 @@ def test_a_command_is_forwarded_to_the_leader_and_its_answer_passed_on(follower)
     follower.replica.on_peer_message("n2", encode(ForwardReply(forward.request_id, answer)))
 
     assert outcome == [answer]
+
+
+@pytest.mark.parametrize(("version", "named"), [(6, ""), (7, "10.0.0.1:50000")])
+def test_a_forwarded_command_names_its_connection_from_version_7(follower, version, named):
+    follower.replica.machine.version = version
+    follower.replica.submit(Put(b"k", b"v"), follower.deadline, [].append, "10.0.0.1:50000")
+    assert forwarded(follower).connection == named
 
 
 def test_an_answer_from_another_node_is_ignored(follower):

@@ -35,9 +35,9 @@ COUNT = Update(b"n", (Action(ActionKind.ADD, 1),))
 PUT = Put(b"k", b"v")
 
 
-def start(rig, command=COUNT) -> list:
+def start(rig, command=COUNT, connection="flood") -> list:
     outcomes: list = []
-    rig.replica.retries.submit(command, rig.deadline, outcomes.append)
+    rig.replica.retries.submit(command, rig.deadline, outcomes.append, connection)
     return outcomes
 
 
@@ -443,9 +443,18 @@ def test_a_lasting_overload_rejects_a_write_that_would_wait_for_half_of_its_time
     follower.tick(2.1)
     complete(follower, accepted, 600)  # the other 600 then take about two seconds
     retries = follower.replica.retries
-    assert not retries.is_overloaded(left_s=6.0)
-    assert retries.is_overloaded(left_s=3.0)
-    assert retries.is_overloaded(left_s=6.0, coming=400)
+    assert not retries.is_overloaded("flood", left_s=6.0)
+    assert retries.is_overloaded("flood", left_s=3.0)
+
+
+def test_a_write_of_another_connection_is_neither_rejected_nor_waits_for_a_flood(overloaded):
+    follower, accepted, _ = overloaded
+    follower.tick(2.1)
+    assert failure(start(follower, PUT)) == (Reason.OVERLOAD, Outcome.NOT_APPLIED)
+    assert start(follower, COUNT, "calm") == []
+    complete(follower, accepted, 40)
+    sent = [forwarded(follower).command.mutation for _ in range(2)]
+    assert sent == [PUT, COUNT]
 
 
 @pytest.mark.parametrize(("calm_s", "is_rejected"), [(0.5, True), (1.1, False)])
@@ -491,7 +500,7 @@ def test_brief_rejections_do_not_add_up_to_a_lasting_overload(warm_follower):
         start(follower, PUT)
         reply(follower, forwarded(follower), FULL)
         follower.tick(0.01)
-        assert not follower.replica.retries.is_overloaded(left_s=0.01, coming=2_000)
+        assert not follower.replica.retries.policy.has_lasted
         follower.tick(0.05)
         complete(follower, [], 1)
         follower.tick(0.5)

@@ -97,7 +97,9 @@ def keepalive_acknowledged_before_commit() -> Patch:
     """Bug: the leader acknowledges a lease keepalive before it is committed."""
     submit = Replica.submit
 
-    def answers_first(self: Replica, command: Command, deadline: float, done: Done) -> None:
+    def answers_first(
+        self: Replica, command: Command, deadline: float, done: Done, connection: str = ""
+    ) -> None:
         machine = self.machine
         if isinstance(command, LeaseKeepAlive):
             lease = machine.describe_lease(command.lease_id)
@@ -106,7 +108,7 @@ def keepalive_acknowledged_before_commit() -> Patch:
                 done(Answer(told, machine.revision, machine.index))
                 submit(self, command, deadline, lambda _: None)
                 return
-        submit(self, command, deadline, done)
+        submit(self, command, deadline, done, connection)
 
     return replaced(Replica, "submit", answers_first)
 

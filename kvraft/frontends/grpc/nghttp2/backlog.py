@@ -37,6 +37,7 @@ class Backlog:
         self._output, self._lifetime = output, lifetime
         self._transport, self._caller = output.transport, output.caller
         self._scheduler, self._shedder = router.scheduler, router.shedder
+        self._heavy_steps = router.heavy_steps
         self.parts: list[tuple[bytes, Arrival]] = []
         """The data of each socket read, with its arrival."""
         self._is_turn_due = self.is_at_eof = False
@@ -62,13 +63,13 @@ class Backlog:
         return self._caller.writes and has_room and self._output.is_reading_user()
 
     def _wait_for_turn(self, *, is_heavy: bool) -> None:
-        if self._caller.reservation.is_over_share():
-            priority = Priority.STRANGER
-        else:
-            priority = Priority.HEAVY if is_heavy or self._output.is_heavy() else Priority.LIGHT
         self._is_turn_due = True
-        step = self._parse_if_light if priority is Priority.LIGHT else self._parse_all
-        self._scheduler.soon(priority, step)
+        if self._caller.reservation.is_over_share():
+            self._scheduler.soon(Priority.STRANGER, self._parse_all)
+        elif is_heavy or self._output.is_heavy():
+            self._heavy_steps.soon(self._caller.account, self._parse_all)
+        else:
+            self._scheduler.soon(Priority.LIGHT, self._parse_if_light)
 
     def _parse_if_light(self) -> None:
         """Parse the queued input at the priority of light clients. If the input has grown large

@@ -4,9 +4,10 @@ every other call gets a task.
 
 import asyncio
 import logging
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from typing import Any, Final, Self
@@ -42,6 +43,7 @@ from kvraft.frontends.metadata import (
     status_for,
     token_credential,
 )
+from kvraft.scheduling.fair_steps import Account, FairSteps
 from kvraft.scheduling.scheduler import Priority
 
 logger = logging.getLogger("kvraft")
@@ -91,6 +93,7 @@ class Client:
     """
     renews: bool = False
     """Whether the client has sent several lease keepalives without waiting for a response."""
+    account: Account = field(default_factory=Account)
 
     def credential(self, metadata: Metadata) -> Credential:
         tokens = (str(value) for key, value in metadata if key in TOKEN_KEYS)
@@ -105,6 +108,7 @@ class Router:
         self.loop = asyncio.get_running_loop()
         self.starter, self._strangers = Starter(self.scheduler), services.strangers
         self.shedder = Shedder(services, self.loop.time)
+        self.heavy_steps = FairSteps(self.scheduler, time.thread_time)
         self.tasks: set[asyncio.Task[None]] = set()
         self.open_streams = 0
         """Number of admitted streams on all connections. The connections keep the count."""
@@ -176,8 +180,8 @@ class Router:
     def _screen(self, stream: Stream, method: Method, caller: Client, at: Arrival) -> str | None:
         """Return why the admission policy rejects a new write, or None."""
         assert method.data is not None, "only single writes are shed"
-        caller.writes, coming = True, len(self.starter.waiting)
-        return method.data.gateway.screen(at, self.loop.time(), stream.deadline, coming)
+        caller.writes = True
+        return method.data.gateway.screen(at, self.loop.time(), stream.deadline, caller.address)
 
     def admit_http(self, stream: Stream, headers: Headers, caller: Client) -> None:
         """Admit a plain HTTP request, or end its stream if the node has too many open calls.
@@ -336,7 +340,7 @@ class _DataCall(_Call):
             if (response := self._call.respond(self._method.response())) is None:
                 if (long := self._call.long) is not None:
                     self._stream.is_large = long.is_large
-                    long.allow_deferring()
+                    long.allow_deferring(self._router.services.buffers.is_half_full)
                     long.is_held_back = self._stream.is_held_back
                     self._stream.retain(long.built_bytes - self._stream.retained)
             elif type(response) is not EncodedResponse:
@@ -471,6 +475,7 @@ class _TaskCall(_Call, Bursts):
         pace, origin = self._router.scheduler.pace, stream.origin(self._caller.address)
         if method.renews:
             origin = origin._replace(is_urgent=True)
+            stream.send_first()
         try:
             context = self._context()
             stream.credential = context.credential

@@ -50,7 +50,7 @@ the calls after that point as unprocessed although it passes them on to the node
 HEADER_FIELDS: Final = 256
 OUTPUT_BYTES: Final = 256 << 10
 """Maximum amount of response data in one write to the socket."""
-_LOWEST: Final = ngh2.Priority(urgency=7)
+_HIGHEST, _LOWEST = ngh2.Priority(urgency=0), ngh2.Priority(urgency=7)
 
 
 class Events(Protocol):
@@ -240,6 +240,11 @@ class Engine:
         """End a response without trailers, after its queued data."""
         with suppress(NGH2Error):
             self._session.end_stream(stream_id)
+
+    def send_first(self, stream_id: int) -> None:
+        """Let this stream overtake the others."""
+        with suppress(NGH2Error):
+            self._session.set_stream_priority(stream_id, _HIGHEST, ignore_client_signal=True)
 
     def send_last(self, stream_id: int) -> None:
         """Let other streams overtake this one. By default, older streams send their data first."""

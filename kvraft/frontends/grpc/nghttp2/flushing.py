@@ -5,6 +5,7 @@ from collections import OrderedDict
 from functools import partial
 from typing import Final, Protocol
 
+from kvraft.scheduling.fair_steps import Account, FairSteps
 from kvraft.scheduling.scheduler import Priority, Scheduler
 
 LINGER_S: Final = 0.05
@@ -29,7 +30,8 @@ class Output(Protocol):
 class Flusher:
     """Sends the output of a frontend's connections in steps of the scheduler."""
 
-    def __init__(self, scheduler: Scheduler) -> None:
+    def __init__(self, scheduler: Scheduler, heavy_steps: FairSteps) -> None:
+        self._heavy_steps = heavy_steps
         self._scheduler, self._loop = scheduler, asyncio.get_running_loop()
         self._batch: list[Output] = []
         """The lightly loaded connections that one queued scheduler step will flush. More
@@ -38,13 +40,13 @@ class Flusher:
         self._lingering: OrderedDict[Output, float] = OrderedDict()
         """The time at which each connection must reply to its last ping, earliest first."""
 
-    def flush_soon(self, output: Output, *, is_heavy: bool) -> None:
-        """Schedule building and sending a connection's responses. Lightly loaded connections do not
-        wait behind those with `is_heavy`.
-        """
-        if is_heavy:
-            self._scheduler.soon(Priority.HEAVY, partial(self._flush, [output]))
-        elif 0 < len(self._batch) < FLUSH_BATCH:
+    def flush_heavy(self, output: Output, account: Account) -> None:
+        """Schedule building and sending the responses of a connection with many calls."""
+        self._heavy_steps.soon(account, partial(self._flush, [output]))
+
+    def flush_light(self, output: Output) -> None:
+        """Like `flush_heavy`, for a connection that must not wait behind the heavy ones."""
+        if 0 < len(self._batch) < FLUSH_BATCH:
             self._batch.append(output)
         else:
             self._batch = [output]

@@ -27,8 +27,9 @@ class Nghttp2Frontend:
         self._router = Router(services)
         self._connections: set[Connection] = set()
         buffer = memoryview(bytearray(RECEIVE_BYTES))
+        flusher = Flusher(scheduler, self._router.heavy_steps)
         self._shared = Shared(
-            self._router, Flusher(scheduler), self._connections, buffer, ThrottledLog(), http
+            self._router, flusher, self._connections, buffer, ThrottledLog(), http
         )
         self._check_s = min(CHECK_S, services.limits.keepalive_ms / 4_000)
         self._checking = Job(scheduler, Priority.BACKGROUND, self._check)

@@ -157,7 +157,10 @@ class Output:
     def flush_soon(self) -> None:
         if not self._is_flush_due:
             self._is_flush_due = True
-            self._flusher.flush_soon(self, is_heavy=len(self.streams) > FAIR_SHARE_STREAMS)
+            if len(self.streams) > FAIR_SHARE_STREAMS:
+                self._flusher.flush_heavy(self, self.caller.account)
+            else:
+                self._flusher.flush_light(self)
 
     def send_promptly(self) -> None:
         is_alone = len(self.streams) <= FEW_STREAMS and not self._is_flush_due

@@ -249,6 +249,10 @@ class Stream:
         """Return whether a large response must wait until the client has read earlier ones."""
         return self._link.holds_back(self)
 
+    def send_first(self) -> None:
+        """Let the responses overtake the queued data of the connection's other streams."""
+        self._link.engine.send_first(self.id)
+
     def send_headers(self, metadata: Metadata) -> None:
         if not self.has_ended:
             self.has_headers = True

@@ -93,7 +93,7 @@ async def test_a_node_that_has_not_applied_the_switch_confirms_no_member(monkeyp
         assert (await closed.call(*switch)).response.pending_members == []
         submit = closed.node.submit
 
-        def answer_early(command, deadline, done):  # as the leader answers a lagging follower
+        def answer_early(command, deadline, done, *_):  # as the leader answers a lagging follower
             submit(command, deadline, lambda it: done(replace(it, index=it.index + 1_000)))
 
         closed.node.submit = answer_early

@@ -229,7 +229,7 @@ class Follower(MemoryNode):
     upstream = None
     missed = ()
 
-    def submit(self, command, deadline, done):
+    def submit(self, command, deadline, done, *_):
         (self.upstream or super()).submit(command, deadline, done)
 
     def read_barrier(self, deadline, done, reads=1):

@@ -472,7 +472,7 @@ async def test_enabling_waits_for_the_first_reports_of_the_members(store, monkey
     silent = [RequestFailure(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, "n2 has not reported")] * 3
     plain = store.node.submit
 
-    def submit(command, deadline, done):
+    def submit(command, deadline, done, *_):
         return done(silent.pop()) if silent else plain(command, deadline, done)
 
     monkeypatch.setattr(store.node, "submit", submit)

@@ -135,7 +135,7 @@ async def test_a_removal_passes_the_safety_checks(http, monkeypatch):
 
     added = (await call(http, "cluster/member/add", **NEW))["member"]
     silent = RequestFailure(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, "no quorum afterwards")
-    monkeypatch.setattr(node, "submit", lambda _command, _deadline, done: done(silent))
+    monkeypatch.setattr(node, "submit", lambda _command, _deadline, done, *_: done(silent))
     monkeypatch.setattr("kvraft.api.native.members.RETRY_FOR_S", 0)
     refused = await call(http, "cluster/member/remove", ID=added["ID"])
     assert (refused["code"], "not enough started members" in refused["message"]) == (9, True)

@@ -82,7 +82,7 @@ async def test_the_answer_of_a_node_that_runs_out_of_time_arrives(wire: Wire) ->
     """The node answers at the deadline it was given, which is before that of the client."""
     node, left = wire.node, []
 
-    def late(command, deadline, done) -> None:
+    def late(command, deadline, done, *_) -> None:
         left.extend([call.time_remaining(), deadline - node.now()])
         done(RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, "proposed, no answer yet"))
 

@@ -177,7 +177,7 @@ async def test_no_stream_leaves_an_exception_that_nobody_retrieves(wire: Wire) -
     uncaught: list[str] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, found: uncaught.append(str(found)))
     answers: asyncio.Queue = asyncio.Queue()
-    wire.node.submit = lambda command, deadline, done: answers.put_nowait(done)
+    wire.node.submit = lambda command, deadline, done, *_: answers.put_nowait(done)
     stream = wire.channel.stream_stream("/kvraft.v1.LeaseService/KeepAlive")(timeout=20.0)
     await stream.write(ask(1).SerializeToString())
     await stream.write(b"\xff")

@@ -65,7 +65,7 @@ async def test_only_new_work_is_refused(node: ScriptedNode, pipe: Pipe) -> None:
 async def test_the_rest_of_a_message_gets_the_first_refusal(node: ScriptedNode, pipe: Pipe) -> None:
     submit, full_at = node.submit, 3
 
-    def filling(command: Command, deadline: float, done: Done) -> None:
+    def filling(command: Command, deadline: float, done: Done, *_: str) -> None:
         if len(node.submitted) < full_at:
             submit(command, deadline, done)
         else:
@@ -129,7 +129,7 @@ class TestBounds:
 async def test_the_rest_of_a_message_of_places_is_refused_unread(
     node: ScriptedNode, pipe: Pipe
 ) -> None:
-    def full(command: Command, deadline: float, done: Done) -> None:
+    def full(command: Command, deadline: float, done: Done, *_: str) -> None:
         node.submitted.append((command, deadline))
         node.overloaded = CROWDED
         done(CROWDED)

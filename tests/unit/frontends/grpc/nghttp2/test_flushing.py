@@ -6,7 +6,16 @@ import pytest
 from scheduling import ManualLoop
 
 from kvraft.frontends.grpc.nghttp2.flushing import FLUSH_BATCH, LINGER_S, Flusher
+from kvraft.scheduling.fair_steps import Account, FairSteps
 from kvraft.scheduling.scheduler import BUDGET_S
+
+
+def flusher_of(loop):
+    return Flusher(loop.scheduler, FairSteps(loop.scheduler, lambda: loop.now))
+
+
+def flush_soon(flusher, output, *, is_heavy):
+    flusher.flush_heavy(output, Account()) if is_heavy else flusher.flush_light(output)
 
 
 class Lingering:
@@ -21,7 +30,7 @@ class Lingering:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("pinged_before", [False, True])
 async def test_an_earlier_ping_does_not_end_the_wait_of_a_later_one(pinged_before):
-    flusher, early, late = Flusher(ManualLoop().scheduler), Lingering(), Lingering()
+    flusher, early, late = flusher_of(ManualLoop()), Lingering(), Lingering()
     if pinged_before:
         flusher.linger(late)
     flusher.linger(early)
@@ -53,9 +62,9 @@ class Recorded:
 @pytest.mark.asyncio
 async def test_a_batch_of_connections_is_built_before_any_of_them_is_sent():
     loop, log = ManualLoop(), []
-    flusher = Flusher(loop.scheduler)
+    flusher = flusher_of(loop)
     for _ in range(FLUSH_BATCH + 1):
-        flusher.flush_soon(Recorded(loop, log), is_heavy=False)
+        flush_soon(flusher, Recorded(loop, log), is_heavy=False)
     loop.iterate()
 
     expected = ["build"] * FLUSH_BATCH + ["flush"] * FLUSH_BATCH + ["build", "flush"]
@@ -66,10 +75,10 @@ async def test_a_batch_of_connections_is_built_before_any_of_them_is_sent():
 @pytest.mark.parametrize("is_heavy", [False, True])
 async def test_light_and_heavy_connections_do_not_wait_behind_each_other(is_heavy):
     loop, log = ManualLoop(), []
-    flusher, others = Flusher(loop.scheduler), [Recorded(loop, log, 0.001) for _ in range(300)]
+    flusher, others = flusher_of(loop), [Recorded(loop, log, 0.001) for _ in range(300)]
     for each in others:
-        flusher.flush_soon(each, is_heavy=not is_heavy)
-    flusher.flush_soon(last := Recorded(loop, log), is_heavy=is_heavy)
+        flush_soon(flusher, each, is_heavy=not is_heavy)
+    flush_soon(flusher, last := Recorded(loop, log), is_heavy=is_heavy)
 
     loop.iterate()
     assert ("flush", last) in log

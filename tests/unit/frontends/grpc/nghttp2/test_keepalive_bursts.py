@@ -84,7 +84,7 @@ async def test_a_failed_burst_ends_the_stream():
     async with closed_node(Mode.OFF) as node:
         await node.apply(LeaseGrant(60_000, 1))
         failure = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off")
-        node.node.submit = lambda _command, _deadline, done: done(failure)
+        node.node.submit = lambda _command, _deadline, done, *_: done(failure)
         assert await renew(node, OWN, 1, 1) == ([], 14)
 
 
