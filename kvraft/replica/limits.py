@@ -92,6 +92,10 @@ class ReplicaLimits:
     """
     forwarded: int = 10_000
     """Maximum number of unanswered commands that a follower has forwarded to the leader."""
+    forward_batch_bytes: int = 16 << 10
+    """Maximum size of the forwarded commands, or of their responses, that share one message between
+    nodes. A larger command has a message of its own.
+    """
     deposed_ms: int = 500
     """Time that a follower waits for a former leader to respond to forwarded commands. The follower
     then reports their outcome as UNKNOWN.

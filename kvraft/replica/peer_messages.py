@@ -4,6 +4,7 @@ A message has a kind byte, a version byte and a body. Malformed messages raise `
 """
 
 import struct
+from collections.abc import Sequence
 from dataclasses import replace
 from enum import IntEnum
 
@@ -39,11 +40,22 @@ class _Kind(IntEnum):
     STILL_HASHING = 11  # sent only to peers that support version 6
     WRITING_SNAPSHOT = 12  # sent only to peers that support version 7
     FORWARD_WITH_CONNECTION = 13  # added in cluster version 7
+    BATCH = 14  # added in cluster version 7
 
 
+_BATCHED = frozenset(
+    (
+        _Kind.FORWARD,
+        _Kind.FORWARD_WITH_CONNECTION,
+        _Kind.ANSWER,
+        _Kind.ANSWER_WITH_DENIAL,
+        _Kind.FAILURE,
+    )
+)
 _HEAD = struct.Struct("<BB")
 _FORWARD_HEAD = struct.Struct("<BBQI")
 _CONNECTION_HEAD = struct.Struct("<BBQIH")
+_PART_HEAD = struct.Struct("<H")
 _ANSWER_HEAD = struct.Struct("<BBQqQ")
 _DENIED_HEAD = struct.Struct("<BBQiHHH")
 _HASH_HEAD = struct.Struct("<BBQQqB")
@@ -72,6 +84,13 @@ class ForwardReply:
 
     request_id: int
     outcome: Answer | RequestFailure
+
+
+@value
+class Batch:
+    """Small forwarded commands, or small responses, that travel as one message."""
+
+    messages: tuple[Forward | ForwardReply, ...]
 
 
 @value
@@ -141,16 +160,18 @@ _NOTICES: dict[int, type[_Notice]] = {
     _Kind.ROOM: HasRoom,
 }
 _NOTICE_KINDS = {notice: kind for kind, notice in _NOTICES.items()}
-PeerMessage = Forward | ForwardReply | HashReport | _Notice | Report | Enforcing
+PeerMessage = Forward | ForwardReply | Batch | HashReport | _Notice | Report | Enforcing
 
 
-def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
+def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:  # noqa: PLR0911 - one for each kind
     """Encode a peer message. Set `with_codes` to False for peers too old for warning codes."""
     match message:
         case Forward():
             return _forward_head(message) + encode_command(message.command)
         case ForwardReply():
             return _encode_reply(message.request_id, message.outcome)
+        case Batch():
+            return join(list(map(encode, message.messages)))
         case HashReport():
             digest = bytes.fromhex(message.digest)
             fields = (message.nonce, message.index, message.revision, len(digest))
@@ -161,6 +182,25 @@ def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
             return _encode_activity(message) + _encode_report(message, with_codes=with_codes)
         case Enforcing():
             return _ENFORCING.pack(_Kind.ENFORCING, VERSION, message.index, message.is_required)
+
+
+def join(parts: Sequence[bytes]) -> bytes:
+    """Encode a `Batch` of encoded messages below 64 KiB each. A single message stays as it is."""
+    if len(parts) == 1:
+        return parts[0]
+    framed = [_PART_HEAD.pack(len(part)) + part for part in parts]
+    return _HEAD.pack(_Kind.BATCH, VERSION) + b"".join(framed)
+
+
+def _decode_batch(data: bytes) -> Batch:
+    messages, end = [], _HEAD.size
+    while end < len(data):
+        start = end + _PART_HEAD.size
+        end = start + _PART_HEAD.unpack_from(data, end)[0]
+        if not start < end <= len(data) or data[start] not in _BATCHED:
+            raise CodecError(f"malformed batch of peer messages at byte {start}")
+        messages.append(decode(data[start:end]))
+    return Batch(tuple(messages))  # type: ignore[arg-type]  # `_BATCHED` has only these kinds
 
 
 def _forward_head(message: Forward) -> bytes:
@@ -225,7 +265,7 @@ def decode(data: bytes) -> PeerMessage:
         raise CodecError(f"malformed peer message of {len(data)} bytes: {error}") from error
 
 
-def _decode_body(kind: int, data: bytes) -> PeerMessage:  # noqa: PLR0911 - one for each kind
+def _decode_body(kind: int, data: bytes) -> PeerMessage:  # noqa: C901, PLR0911 - one for each kind
     match kind:
         case _Kind.FORWARD_WITH_CONNECTION:
             _, _, request_id, left_ms, size = _CONNECTION_HEAD.unpack_from(data)
@@ -241,6 +281,8 @@ def _decode_body(kind: int, data: bytes) -> PeerMessage:  # noqa: PLR0911 - one 
             return ForwardReply(request_id, Answer(result, revision, index))
         case _Kind.FAILURE | _Kind.ANSWER_WITH_DENIAL:
             return _decode_failure(data) if kind == _Kind.FAILURE else _decode_denial(data)
+        case _Kind.BATCH:
+            return _decode_batch(data)
         case _Kind.HASH:
             _, _, nonce, index, revision, size = _HASH_HEAD.unpack_from(data)
             digest = data[_HASH_HEAD.size :]

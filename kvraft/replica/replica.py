@@ -52,6 +52,7 @@ from kvraft.core.format.results import (
 from kvraft.core.format.versions import (
     ACCESS_SINCE,
     FIRST_VERSION,
+    FORWARDED_BATCHES_SINCE,
     NEWEST_VERSION,
 )
 from kvraft.core.machine import Paused, StateMachine
@@ -89,6 +90,7 @@ from kvraft.replica.outcomes import (
     expire,
 )
 from kvraft.replica.peer_messages import (
+    Batch,
     Enforcing,
     Forward,
     ForwardReply,
@@ -214,6 +216,13 @@ class Replica:
         self.contention = Contention()
         self.applied_at = environment.now()
         first_id = int(environment.random() * (1 << 53)) << 10
+        self._forwarder = Forwarder(
+            consensus,
+            limits,
+            first_id,
+            may_batch=lambda: self.machine.version >= FORWARDED_BATCHES_SINCE,
+            wake=environment.wake,
+        )
         self._throttle = Throttle(consensus, limits, self.now)
         self._batcher = Batcher(
             consensus,
@@ -227,9 +236,9 @@ class Replica:
             now=self.now,
             throttle=self._throttle,
             unix_ms=self._entry_unix_ms,
+            together=self._forwarder.answers.together,
         )
         self._readers = Readers(consensus, limits, self.timings, self.serving)
-        self._forwarder = Forwarder(consensus, limits, first_id)
         self._router = WriteRouter(
             self,
             self._request_limits,
@@ -479,6 +488,8 @@ class Replica:
         keepalives = self._keepalives
         if keepalives.ready:
             keepalives.flush(now)
+        if self._forwarder.unsent:
+            self._forwarder.flush()
         # Cluster time stands still during a large command and on a full disk, as no keepalive can
         # be applied either.
         if self.leader_state and not self._large.is_applying:
@@ -681,7 +692,7 @@ class Replica:
         if self.leader_state:
             self.leader_state.members.join(name, disk_id, command_version, self.now())
 
-    def on_peer_message(self, peer: str, payload: bytes) -> None:
+    def on_peer_message(self, peer: str, payload: bytes) -> None:  # noqa: C901 - one case for each kind
         try:
             message = decode(payload)
         except CodecError as error:
@@ -692,6 +703,8 @@ class Replica:
                 self._router.on_forward(peer, message)
             case ForwardReply():
                 self._forwarder.on_reply(peer, message)
+            case Batch():
+                self._forwarder.answers.together(self._router.on_batch, peer, message)
             case HashReport():
                 self._hashes.on_report(peer, message)
             case StillHashing():

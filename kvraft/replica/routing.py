@@ -23,7 +23,6 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.versions import (
-    FAIR_QUEUE_SINCE,
     LARGE_VALUES_SINCE,
 )
 from kvraft.replica.access.enforcement import Enforcement
@@ -43,6 +42,7 @@ from kvraft.replica.outcomes import (
     RequestFailure,
 )
 from kvraft.replica.peer_messages import (
+    Batch,
     Forward,
     ForwardReply,
 )
@@ -109,7 +109,7 @@ class WriteRouter:
                 deadline=deadline,
                 done=done,
                 is_urgent=is_renewal,
-                connection=connection if self._node.machine.version >= FAIR_QUEUE_SINCE else "",
+                connection=connection,
             )
 
     def route_in_shutdown(self, command: Command, deadline: float, done: Done) -> None:
@@ -121,6 +121,13 @@ class WriteRouter:
             done(self._availability.no_quorum("no leader is known"))
         else:
             self._forwarder.forward(leader, command, now=self._now(), deadline=deadline, done=done)
+
+    def on_batch(self, peer: str, batch: Batch) -> None:
+        for message in batch.messages:
+            if isinstance(message, Forward):
+                self.on_forward(peer, message)
+            else:
+                self._forwarder.on_reply(peer, message)
 
     def on_forward(self, peer: str, forward: Forward) -> None:
         """Handle a command from a follower. A forwarded command is never forwarded again."""

@@ -29,11 +29,13 @@ can have any size.
 """
 MANY_LEASES_SINCE = 6
 """The first cluster version with `RenewLeases`, and in which only memory limits the leases."""
-FAIR_QUEUE_SINCE = 7
-"""From this version, a forwarded command names the client's connection."""
 LARGE_COMMANDS_SINCE = 6
 """The first cluster version in which a delete of etcd's API can remove any number of keys, and a
 lease of etcd's API can have any number of keys.
+"""
+FORWARDED_BATCHES_SINCE = 7
+"""The first cluster version in which forwarded commands name the client's connection, and in which
+small commands and small responses share a peer message.
 """
 
 

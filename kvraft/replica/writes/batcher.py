@@ -119,12 +119,13 @@ class Batcher:
         now: Callable[[], float],
         throttle: Throttle,
         unix_ms: Callable[[], int],
+        together: Callable[..., None],
     ) -> None:
         """Create an empty command queue.
 
         `costs` creates an estimator for the time that a batch takes to apply. `may_gather` returns
         whether a command can be delayed in order to form a larger batch. `unix_ms` returns the
-        wall-clock time for an entry, or 0.
+        wall-clock time for an entry, or 0. `together` is `Answers.together`.
         """
         self._consensus = consensus
         self._limits = limits
@@ -133,7 +134,7 @@ class Batcher:
         self._wake = wake
         self._delay, self._window, self._now = delay, window, now
         self._throttle = throttle
-        self._unix_ms = unix_ms
+        self._unix_ms, self._together = unix_ms, together
         self._first: OrderedDict[_Waiting, None] = OrderedDict()
         """High-priority commands, such as keepalives, which are proposed before all others. While
         other commands wait, they get half of each entry.
@@ -403,7 +404,7 @@ class Batcher:
                     )
                 if not self.is_gathering:
                     self._wake()
-            self._answer(batch, outcome)
+            self._together(self._answer, batch, outcome)
 
         self._consensus.propose(payload, done)
 

@@ -1,10 +1,10 @@
 """Forwards commands from followers to the leader, and returns the leader's responses."""
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from math import inf
-from typing import NamedTuple
+from typing import NamedTuple, TypeVarTuple
 
 from kvraft.consensus.interface import Consensus
 from kvraft.core.format.commands import (
@@ -17,9 +17,11 @@ from kvraft.core.format.results import RenewalResult
 from kvraft.core.format.versions import records_replacements
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Done, RequestFailure
-from kvraft.replica.peer_messages import Forward, ForwardReply, encode
+from kvraft.replica.peer_messages import Forward, ForwardReply, encode, join
 from kvraft.replica.writes.batcher import late_proposed
 from kvraft.replica.writes.traits import may_pass
+
+Arguments = TypeVarTuple("Arguments")
 
 # -- Responses to followers
 #
@@ -36,9 +38,14 @@ class _Held(NamedTuple):
 class Answers:
     """The leader's responses that are waiting for buffer space on a follower's connection."""
 
-    def __init__(self, consensus: Consensus, limits: ReplicaLimits) -> None:
-        self._consensus = consensus
+    def __init__(
+        self, consensus: Consensus, limits: ReplicaLimits, may_batch: Callable[[], bool]
+    ) -> None:
+        self._consensus, self._may_batch = consensus, may_batch
         self._small_bytes = limits.small_answer_bytes
+        self._batch_count = limits.forward_batch_bytes // limits.small_answer_bytes
+        self._batches: dict[str, list[bytes]] | None = None
+        """While `together` runs, the small responses for each follower."""
         self._held: dict[str, deque[_Held]] = {}
 
     def send(self, peer: str, reply: ForwardReply, until: float) -> None:
@@ -47,12 +54,31 @@ class Answers:
         Small responses and those to keepalives overtake the log entries on the connection.
         """
         message, outcome = encode(reply), reply.outcome
-        if len(message) <= self._small_bytes or (
-            isinstance(outcome, Answer) and isinstance(outcome.result, RenewalResult)
-        ):
+        if isinstance(outcome, Answer) and isinstance(outcome.result, RenewalResult):
             self._consensus.send_to_peer(peer, message)
+        elif len(message) <= self._small_bytes:
+            if self._batches is None:
+                self._consensus.send_to_peer(peer, message)
+            else:
+                self._batches.setdefault(peer, []).append(message)
         elif peer in self._held or not self._consensus.send_to_peer(peer, message, bulk=True):
             self._held.setdefault(peer, deque()).append(_Held(reply, until))
+
+    def together(self, work: Callable[[*Arguments], None], *arguments: *Arguments) -> None:
+        """Call `work`, and then send the small responses that it has caused in few messages."""
+        if self._batches is not None:
+            work(*arguments)
+            return
+        batches: dict[str, list[bytes]] = {}
+        self._batches = batches
+        try:
+            work(*arguments)
+        finally:
+            self._batches = None
+        for peer, messages in batches.items():
+            count = self._batch_count if self._may_batch() else 1
+            for start in range(0, len(messages), count):
+                self._consensus.send_to_peer(peer, join(messages[start : start + count]))
 
     def step(self, now: float) -> None:
         """Send queued responses while there is buffer space, and drop the expired responses."""
@@ -94,15 +120,29 @@ class _Sent(Caller[Answer | RequestFailure]):
 class Forwarder:
     """Forwards commands to the leader, and tracks them until the leader responds."""
 
-    def __init__(self, consensus: Consensus, limits: ReplicaLimits, first_id: int) -> None:
+    def __init__(
+        self,
+        consensus: Consensus,
+        limits: ReplicaLimits,
+        first_id: int,
+        *,
+        may_batch: Callable[[], bool],
+        wake: Callable[[], None],
+    ) -> None:
         """Forwarded commands are numbered from `first_id`, which must be random.
 
         Otherwise, after a restart, a late response to an old command could match a new command.
+        `may_batch` returns whether the cluster has reached `FORWARDED_BATCHES_SINCE`. `wake`
+        schedules a loop iteration, in which the node calls `flush`.
         """
         self._consensus = consensus
         self._limits = limits
         self._next_id = first_id
-        self.answers = Answers(consensus, limits)
+        self._may_batch, self._wake = may_batch, wake
+        self.unsent: dict[_Sent, bytes] = {}
+        """The small commands of this loop iteration with their messages, all for one leader."""
+        self._unsent_to, self._unsent_bytes = "", 0
+        self.answers = Answers(consensus, limits, may_batch)
         """Responses to the commands that other nodes have forwarded to this node."""
         self.deadlines: Deadlines[_Sent] = Deadlines()
         self._sent: dict[int, _Sent] = {}
@@ -151,16 +191,41 @@ class Forwarder:
             command = replace(command, is_forced=False)
         self._next_id += 1
         left_ms = int(max(0, min((deadline - now) * 1000, LEFT_MAX_MS)))
-        message = encode(Forward(self._next_id, left_ms, command, connection))
-        # The low-priority queue keeps the order of the other commands, and delays no heartbeat.
-        send = self._consensus.send_to_peer
-        if self._is_broken(leader) or not send(leader, message, bulk=not is_urgent):
-            text = f"the leader {leader} cannot be reached, or the send buffer for it is full"
-            done(RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))
-            return
-        self.forwarded += 1
+        may_batch = self._may_batch()
+        message = encode(Forward(self._next_id, left_ms, command, connection if may_batch else ""))
         sent = self._sent[self._next_id] = _Sent(self._next_id, leader, deadline, done)
         self.deadlines.add(sent)
+        if is_urgent:
+            self._send(leader, message, [sent], bulk=False)
+            return
+        room = self._limits.forward_batch_bytes if may_batch else 0
+        while self.unsent and (
+            self._unsent_bytes + len(message) > room or self._unsent_to != leader
+        ):
+            self.flush()
+        if len(message) > room:
+            self._send(leader, message, [sent], bulk=True)
+            return
+        if not self.unsent:
+            self._unsent_to = leader
+            self._wake()
+        self.unsent[sent] = message
+        self._unsent_bytes += len(message)
+
+    def flush(self) -> None:
+        """Send the commands in `unsent` as one message, except those that have already failed."""
+        unsent, self.unsent, self._unsent_bytes = self.unsent, {}, 0
+        if waiting := [sent for sent in unsent if sent.waits]:
+            message = join([unsent[sent] for sent in waiting])
+            self._send(self._unsent_to, message, waiting, bulk=True)
+
+    def _send(self, leader: str, message: bytes, commands: list[_Sent], *, bulk: bool) -> None:
+        """The queue for `bulk` messages keeps their order, and delays no heartbeat."""
+        if not self._is_broken(leader) and self._consensus.send_to_peer(leader, message, bulk=bulk):
+            self.forwarded += len(commands)
+            return
+        text = f"the leader {leader} cannot be reached, or the send buffer for it is full"
+        self._finish(commands, RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))
 
     def _reads_force(self, leader: str) -> bool:
         """Return whether the leader's release can decode the `force` flag of a member removal.
