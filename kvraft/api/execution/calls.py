@@ -47,8 +47,12 @@ class Bursts(ABC):
     __slots__ = ()
 
     @abstractmethod
-    def take_arrived(self, most: int) -> list[Any]:
-        """Return up to `most` of the requests that the iterator would yield without waiting."""
+    def listen(self, on_arrival: Callable[[], None] | None) -> None:
+        """Call `on_arrival` whenever requests or their end arrive, instead of waking a task."""
+
+    @abstractmethod
+    def take_arrived(self, most: int) -> list[Any] | None:
+        """Return up to `most` of the requests that have arrived; None after the last one."""
 
     @abstractmethod
     async def send_all(self, responses: Responses) -> None:
@@ -59,7 +63,7 @@ def arrived(requests: AsyncIterator[T], most: int) -> list[T]:
     """Return up to `most` requests that have already arrived, without waiting. The result is empty
     if the frontend does not support batches.
     """
-    return requests.take_arrived(most) if isinstance(requests, Bursts) else []
+    return (requests.take_arrived(most) or []) if isinstance(requests, Bursts) else []
 
 
 def sending_all(requests: AsyncIterator[Any], send: Send[Any]) -> Send[Responses]:
@@ -97,9 +101,11 @@ class Calls:
         self.requests = requests
         self.limits = limits
 
-    def start(self, context: RequestContext, work: Call) -> Execution:
-        """Start a call, which the caller must close."""
-        execution = Execution(self.gateway, self.slices, context)
+    def start(
+        self, context: RequestContext, work: Call, *on_ready: Callable[[Any], None]
+    ) -> Execution:
+        """Start a call, which the caller must close. `Execution` explains `on_ready`."""
+        execution = Execution(self.gateway, self.slices, context, *on_ready)
         execution.work = work
         execution.start()
         return execution

@@ -5,6 +5,7 @@ repeats unanswered keepalives therefore adds very little load to a node that has
 """
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
@@ -13,10 +14,9 @@ from typing import Any, NamedTuple
 
 from kvraft.api.common.buffers import CALL_BYTES, Unanswered
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError
 from kvraft.api.common.requests import Unreadable
 from kvraft.api.common.requirements import ANY_USER
-from kvraft.api.execution.calls import Calls, Responses, Send, arrived
+from kvraft.api.execution.calls import Bursts, Calls, Responses, Send
 from kvraft.api.execution.executor import CommandCall, Execution
 from kvraft.core.format.commands import LeaseKeepAlive, RenewLeases
 from kvraft.core.format.limits import RENEWED_LEASES
@@ -65,53 +65,71 @@ class KeepAliveStream:
         send_all: Send[Responses],
     ) -> None:
         self._calls, self._messages, self._context = calls, messages, context
-        # This queue needs no size limit, because `keepalives_in_flight` limits its keepalives.
-        self._asked: asyncio.Queue[Execution | _Burst | CallError | None] = asyncio.Queue()
+        self._asked: deque[Execution | _Burst] = deque()
+        """The calls in progress, oldest first. `keepalives_in_flight` limits their keepalives."""
         self._in_flight = 0
-        self._was_answered = asyncio.Event()
-        self._reader: asyncio.Task[None] | None = None
+        is_stranger = calls.gateway.access_controller.would_refuse(context, ANY_USER)
+        # Each refusal of a stranger costs a read barrier, and the first one ends the stream.
+        self._most = 1 if is_stranger else calls.limits.keepalives_in_flight
+        self._is_reading = True
+        self._error: Exception | None = None
+        self._has_news, self._was_answered = asyncio.Event(), asyncio.Event()
+        self._on_room: Callable[[], None] = self._was_answered.set
         self._unanswered = Unanswered(calls.buffers, send_all)
 
     async def run(self, requests: AsyncIterator[Any]) -> None:
-        """Serve until the client closes the stream; raise CallError if a keepalive fails."""
-        self._reader = reader = self._calls.spawn(partial(self._read, requests))
-        try:
-            while (item := await self._asked.get()) is not None:
-                if isinstance(item, CallError):
-                    raise item
-                await (self._answer_burst(item) if isinstance(item, _Burst) else self._answer(item))
-            await reader  # propagates any exception of the reader task
-        finally:
-            reader.cancel()  # if the task has failed, this stops asyncio from logging it
-            self._asked = asyncio.Queue()  # frees the keepalives without a garbage collection
+        """Serve until the client closes the stream; raise CallError if a keepalive fails.
 
-    def stop(self, reason: CallError) -> None:
-        """Stop reading requests. Answer the pending ones, then fail the stream with `reason`."""
-        if self._reader is not None:
-            self._reader.cancel()
-        self._asked.put_nowait(reason)
+        If the frontend offers callbacks, this task wakes only to send responses.
+        """
+        close: Callable[[], object]
+        if isinstance(requests, Bursts):
+            self._on_room, close = partial(self._take, requests), partial(requests.listen, None)
+            requests.listen(self._on_room)
+            self._on_room()
+        else:
+            close = self._calls.spawn(partial(self._read, requests)).cancel
+        try:
+            await self._answer_all()
+        finally:
+            close()
+            self._asked.clear()  # frees the keepalives without a garbage collection
+            self._on_room, self._error = self._was_answered.set, None
+
+    def stop(self, reason: Exception | None) -> None:
+        """Stop reading requests. Answer the pending ones, then end the stream with `reason`."""
+        if self._is_reading:
+            self._is_reading, self._error = False, reason
+            self._has_news.set()
 
     # -- Requests
 
+    def _take(self, requests: Bursts) -> None:
+        """Submit the requests that have arrived, as far as there is room for them."""
+        try:
+            while self._is_reading and (room := self._most - self._in_flight) > 0:
+                if (taken := requests.take_arrived(min(room, RENEWED_LEASES))) is None:
+                    self.stop(None)
+                if not taken:
+                    return
+                self._submit(taken)
+        except Exception as error:  # noqa: BLE001 - fail this stream, not its connection
+            self.stop(error)
+
     async def _read(self, requests: AsyncIterator[Any]) -> None:
-        is_stranger = self._calls.gateway.access_controller.would_refuse(self._context, ANY_USER)
-        # Each refusal of a stranger costs a read barrier, and the first one ends the stream.
-        limit = self._calls.limits.keepalives_in_flight
-        most = 1 if is_stranger else limit
         try:
             async for request in requests:
-                room = min(most - self._in_flight, RENEWED_LEASES)
-                self._submit([request, *arrived(requests, room - 1)])
+                if not self._is_reading:
+                    return
+                self._submit([request])
                 del request  # an idle stream must not keep its last message
-                self._unanswered.update()
-                while self._in_flight == most:
+                while self._in_flight == self._most:
                     self._was_answered.clear()
                     await self._was_answered.wait()
-                    most = limit  # the node may only have lacked the caller's login
-        except CallError as error:
-            self._asked.put_nowait(error)
+        except Exception as error:  # noqa: BLE001 - `run` raises it
+            self.stop(error)
         finally:
-            self._asked.put_nowait(None)
+            self.stop(None)
 
     def _submit(self, requests: list[Any]) -> None:
         """Renew the leases of several requests with one command. Use one command per request if a
@@ -124,26 +142,47 @@ class KeepAliveStream:
         if len(lease_ids) > 1 and min(lease_ids) > 0 and self._calls.gateway.merges_keepalives:
             renewed = tuple(dict.fromkeys(lease_ids))
             execution = self._start(CommandCall(RenewLeases(renewed), list.append))
-            self._asked.put_nowait(_Burst(lease_ids, renewed, execution))
+            self._asked.append(_Burst(lease_ids, renewed, execution))
         else:
             for lease_id in lease_ids:
-                self._asked.put_nowait(self._start(self._messages.call(lease_id)))
+                self._asked.append(self._start(self._messages.call(lease_id)))
+        self._unanswered.update()
         if len(readable) < len(requests):
             raise requests[len(readable)].error()
 
     def _start(self, call: CommandCall[Any]) -> Execution:
-        return self._calls.start(self._calls.step_of(self._context), call)
+        return self._calls.start(self._calls.step_of(self._context), call, self._on_outcome)
+
+    def _on_outcome(self, _execution: Execution) -> None:
+        self._has_news.set()
 
     # -- Responses
 
+    async def _answer_all(self) -> None:
+        asked = self._asked
+        while asked or self._is_reading:
+            item = asked[0] if asked else None
+            if isinstance(item, Execution) and item.outcome is not None:
+                asked.popleft()
+                await self._answer(item)
+            elif isinstance(item, _Burst) and item.execution.outcome is not None:
+                asked.popleft()
+                await self._answer_burst(item)
+            else:
+                self._has_news.clear()
+                await self._has_news.wait()
+        if self._error is not None:
+            raise self._error
+
     async def _answer(self, execution: Execution) -> None:
-        response = await self._response_of(execution)
+        with closing(execution):
+            response = execution.respond(self._messages.response_type())
         lease_id = getattr(response, self._messages.lease_field)
         await self._reply([lease_id], {lease_id: response})
 
     async def _answer_burst(self, burst: _Burst) -> None:
         with closing(burst.execution):
-            (outcome,) = await burst.execution.response(list)
+            (outcome,) = burst.execution.respond([])
         _, response_type, write = self._messages
         if not (isinstance(outcome, Answer) and isinstance(outcome.result, RenewalResult)):
             write(burst.lease_ids[0], response_type(), outcome)  # raises the error
@@ -180,4 +219,5 @@ class KeepAliveStream:
         in_order = Responses(lease_ids, message)
         await self._unanswered.send(in_order, lambda: CALL_BYTES * (self._in_flight - 1))
         self._in_flight -= len(lease_ids)
-        self._was_answered.set()
+        self._most = self._calls.limits.keepalives_in_flight  # the caller is no stranger
+        self._on_room()

@@ -413,6 +413,7 @@ class _TaskCall(_Call, Bursts):
     _task: asyncio.Task[None] | None = None
     _timer: asyncio.TimerHandle | None = None
     _arrival: asyncio.Future[None] | None = None
+    _listener: Callable[[], None] | None = None
     _sent_in: float | None = None
     """The start time of the scheduler slice in which the handler sent its last message."""
     _requests: deque[bytes | None]
@@ -433,7 +434,10 @@ class _TaskCall(_Call, Bursts):
         router, count, size = self._router, len(messages), sum(map(len, messages))
         if router.starter.waiting:
             router.starter.start()  # a message may release the lock of an earlier write
-        waiting = count - (self._arrival is not None)  # a handler that waits gets the first one
+        is_awaited = self._arrival is not None or (
+            self._listener is not None and not self._requests
+        )
+        waiting = count - is_awaited  # a handler that waits gets the first one
         if self._method.renews and waiting and size <= KEEPALIVE_BYTES * count:
             self._caller.renews = True
             router.shedder.cheap += waiting
@@ -517,6 +521,8 @@ class _TaskCall(_Call, Bursts):
 
     def _enqueue(self, messages: Sequence[bytes | None]) -> None:
         self._requests += messages
+        if self._listener is not None:
+            self._listener()
         arrival, self._arrival = self._arrival, None
         if arrival is not None and not arrival.done():
             arrival.set_result(None)
@@ -524,8 +530,17 @@ class _TaskCall(_Call, Bursts):
     def __aiter__(self) -> Self:
         return self
 
-    def take_arrived(self, most: int) -> list[Any]:
+    def listen(self, on_arrival: Callable[[], None] | None) -> None:
+        self._listener = on_arrival
+
+    def take_arrived(self, most: int) -> list[Any] | None:
         requests, size = self._requests, 0
+        if not requests:
+            if self._listener is not None:
+                self._stream.resume()
+            return []
+        if requests[0] is None:
+            return None
         taken: list[bytes] = []
         while requests and len(taken) < most and size < SMALL_REQUEST_BYTES:
             if (data := requests[0]) is None:
@@ -533,8 +548,7 @@ class _TaskCall(_Call, Bursts):
             requests.popleft()
             taken.append(data)
             size += len(data)
-        if taken:
-            self._stream.retain(-size - MESSAGE_OVERHEAD_BYTES * len(taken))
+        self._stream.retain(-size - MESSAGE_OVERHEAD_BYTES * len(taken))
         decoded = {data: self._method.decode(data) for data in set(taken)}  # clients repeat them
         return list(map(decoded.__getitem__, taken))
 
