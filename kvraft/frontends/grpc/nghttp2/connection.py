@@ -214,6 +214,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def on_settings(self) -> None:
         self._lifetime.is_established = True
+        self._output.end_lingering()
         self._output.flush_soon()
 
     def on_finished(self) -> None:

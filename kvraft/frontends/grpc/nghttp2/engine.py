@@ -50,6 +50,8 @@ the calls after that point as unprocessed although it passes them on to the node
 HEADER_FIELDS: Final = 256
 OUTPUT_BYTES: Final = 256 << 10
 """Maximum amount of response data in one write to the socket."""
+_PING_ACK, _PING_BYTES = bytes.fromhex("000008 06 01 00000000"), 17
+"""The header of the frame that acknowledges a ping, and the size of that frame."""
 _HIGHEST, _LOWEST = ngh2.Priority(urgency=0), ngh2.Priority(urgency=7)
 
 
@@ -83,7 +85,7 @@ class Events(Protocol):
 class Engine:
     """The server side of an HTTP/2 connection, without I/O."""
 
-    __slots__ = ("_repair", "_reset_by_client", "_session", "unsent")
+    __slots__ = ("_is_cut", "_repair", "_reset_by_client", "_session", "held", "unsent")
 
     def __init__(self, limits: ServiceLimits) -> None:
         configuration = ngh2.Configuration(
@@ -92,6 +94,10 @@ class Engine:
             max_inbound_header_list_size=limits.header_bytes,
             max_inbound_header_count=HEADER_FIELDS,
         )
+        self._is_cut = False
+        """Whether the output so far may end inside a frame."""
+        self.held = b""
+        """The acknowledgement of a ping that `send` has held back."""
         self._reset_by_client = 0
         """The last stream that the client has reset. The report of its end follows at once."""
         self._repair = HeaderRepair(limits.header_bytes)
@@ -120,14 +126,22 @@ class Engine:
         else:
             self._report(events)
 
-    def send(self, write: Callable[[bytes], None], events: Events) -> int:
-        """Pass the next frames to `write`, and return their size. Sending can close streams."""
-        session = self._session
+    def send(self, write: Callable[[bytes], None], events: Events, *, hold: bool = False) -> int:
+        """Pass the next frames to `write`, and return their size. Sending can close streams.
+
+        With `hold`, the acknowledgement of a ping waits for a call without it.
+        """
+        was_cut, self._is_cut = self._is_cut, self.unsent() > OUTPUT_BYTES
         try:  # without a limit, the binding copies the data only once
-            data = session.data_to_send(OUTPUT_BYTES if self.unsent() > OUTPUT_BYTES else None)
+            data = self._session.data_to_send(OUTPUT_BYTES if self._is_cut else None)
         except NGH2Error:
             events.on_failed()
             return 0
+        if self.held:
+            if not hold or self._is_cut:
+                data, self.held = self.held + data, b""
+        elif hold and data.startswith(_PING_ACK) and not (was_cut or self._is_cut):
+            data, self.held = data[_PING_BYTES:], data[:_PING_BYTES]
         if data:
             write(data)
         self._report(events)

@@ -9,7 +9,7 @@ from kvraft.scheduling.fair_steps import Account, FairSteps
 from kvraft.scheduling.scheduler import Priority, Scheduler
 
 LINGER_S: Final = 0.05
-"""Longest time for which the reply to a ping waits for a response that can share its packet."""
+"""Longest time for which the acknowledgement of a ping is delayed."""
 FLUSH_BATCH: Final = 64
 """Maximum number of connections whose responses are built before any of them is sent."""
 

@@ -17,8 +17,8 @@ Large responses are counted separately, and delay only other large responses.
 """
 QUIET_BYTES: Final = 16 << 10
 """grpc-go and grpcio ping after each response to size their windows. If fewer bytes than this were
-exchanged since the last ping, the node delays the ping's acknowledgement until the next response,
-which saves a socket write and a socket read per call.
+exchanged since the last ping, the node delays the ping's acknowledgement by up to `LINGER_S`. The
+client sends no further ping meanwhile, which saves a socket read per call.
 """
 FEW_STREAMS: Final = 4
 """A streamed message is sent at once on a connection with up to this many streams. On other
@@ -117,7 +117,7 @@ class Output:
     def on_parsed(self) -> None:
         """Send the frames with which the engine has reacted to a slice of input."""
         if self._is_lingering and self.traffic < QUIET_BYTES and not self._blocked:
-            pass  # the reply to a ping waits for the next response
+            pass  # the acknowledgement of a ping waits
         elif not self._is_flush_due and self.engine.has_output():
             self.flush_soon()
         self._enforce_budget()
@@ -127,6 +127,7 @@ class Output:
             self._is_lingering = True
             self._flusher.linger(self)
         else:
+            self._is_lingering = False
             self.flush_soon()
         self.traffic = 0
 
@@ -183,6 +184,7 @@ class Output:
 
     def end_lingering(self) -> None:
         if self._is_lingering:
+            self._is_lingering = False
             self.flush_soon()
 
     def build_responses(self) -> None:
@@ -220,11 +222,12 @@ class Output:
         if owner is None:
             return
         if not self.is_full:
-            self._is_lingering = False
             if self._half_open:
                 self._send_with_resets(owner)
             else:
-                self.traffic += engine.send(self.transport.write, owner)
+                hold = self._is_lingering and self.traffic < QUIET_BYTES and not self._blocked
+                self.traffic += engine.send(self.transport.write, owner, hold=hold)
+            self._is_lingering = self._is_lingering and bool(engine.held)
         self._update_unsent()
         self._enforce_budget()
         if self._ready:
