@@ -8,7 +8,7 @@ class ReplicaLimits:
     """Queue sizes, batch sizes and intervals of a node."""
 
     batch_commands: int = 256
-    """Maximum number of commands in one log entry. Larger batches gave no measurable gain."""
+    """Maximum number of commands in one log entry. A larger batch saves no more processor time."""
     batch_bytes: int = 1 << 20
     """Maximum size of a batch of commands. A larger command gets a log entry of its own."""
     batch_cost: int = 256
@@ -21,8 +21,8 @@ class ReplicaLimits:
     """
     entries_in_flight: int = 1
     """Number of uncommitted log entries after which further commands wait for the next batch. One
-    extra entry may follow an entry with one command, unless `commit_delay_ms` applies. In
-    benchmarks, a value of 2 halved the batch size and cut throughput by a third, because each entry
+    extra entry may follow an entry with one command, unless `commit_delay_ms` applies. A
+    larger number makes the batches smaller, which lowers the throughput, because each entry
     has a fixed CPU cost. If the round trip to the followers is most of a commit's latency, the
     leader widens this window to as many as 17 entries.
     """

@@ -24,13 +24,6 @@ LEAST_WINDOW, WINDOW_GROWTH, WINDOW_KEPT = 64, 32, 0.75
 growth per window of completed writes, and the fraction that remains after a rejection. As in TCP's
 congestion control, the windows of all nodes therefore approach the same size.
 """
-RECOVERY: Final = 2.0
-"""Each second without waiting writes subtracts this many seconds from an overload's duration.
-Brief rejections therefore never add up to a lasting overload, and a queue that is empty for a
-moment does not reset the duration.
-"""
-ANSWER_S: Final = 1.0
-"""Time that an overloaded cluster needs to answer a write that the leader accepts."""
 RETRY_MAX_MS: Final = 1_000
 """The leader suggests the expected wait as the retry delay, between `retry_ms` and this value."""
 
@@ -81,11 +74,6 @@ class DrainRate:
         return self._seconds / (self._writes or inf)
 
 
-def _longest_wait_s(timeout_s: float) -> float:
-    """Return how long a write may wait on a node. Its commit needs the rest of its timeout."""
-    return timeout_s / 2
-
-
 class InputPolicy:
     """Treats the unparsed input of all connections as one queue.
 
@@ -100,7 +88,7 @@ class InputPolicy:
         self._first_late = self._last_late = -inf
         """The times at which the first and the last late write of the present overload arrived."""
 
-    def is_late(self, arrival: tuple[float, int], now: float, deadline: float | None) -> bool:
+    def is_late(self, arrival: tuple[float, int], now: float) -> bool:
         """Count a write, and return whether it has waited so long that it must be rejected.
 
         `arrival` holds the time at which the write was read, and the value of `writes` then.
@@ -112,9 +100,7 @@ class InputPolicy:
         if arrived_at - self._last_late > self._burst_s:
             self._first_late = arrived_at
         self._last_late = max(self._last_late, arrived_at)
-        if arrived_at - self._first_late >= self._burst_s:
-            return True
-        return deadline is not None and now - arrived_at > _longest_wait_s(deadline - arrived_at)
+        return arrived_at - self._first_late >= self._burst_s
 
     def on_empty(self) -> None:
         """Note that the node has caught up, so that the next late write begins a new burst."""
@@ -139,7 +125,9 @@ class RetryPolicy:
         self.window = inf
         """The maximum number of attempts in flight. Rejected attempts cost processor time too."""
         self._waited_s = 0.0
-        """The overload's duration: time with waiting writes, minus `RECOVERY` times the rest."""
+        """The overload's duration: the time with waiting writes, minus the time without. Brief
+        rejections therefore never add up, and a queue that is empty for a moment resets nothing.
+        """
         self._rate = DrainRate(self._limits)
 
     @property
@@ -147,16 +135,19 @@ class RetryPolicy:
         """Whether the overload is more than a burst."""
         return self._waited_s >= self._burst_s
 
-    def is_too_long(self, waiting: int, left_s: float) -> bool:
-        """Return whether a write with `left_s` to its deadline must not join `waiting` others."""
+    def is_too_long(self, waiting: int, now: float, deadline: float) -> bool:
+        """Return whether a write must not wait behind `waiting` others."""
         if not self.has_lasted:
             return False
-        wait_s = (waiting + self.in_flight) * self._rate.write_s
-        return waiting >= self._limits.waiting_writes or wait_s > _longest_wait_s(left_s)
+        attempt_at = now + (waiting + self.in_flight) * self._rate.write_s
+        return waiting >= self._limits.waiting_writes or attempt_at > self.last_chance(
+            now, deadline
+        )
 
-    def last_chance(self, now: float, deadline: float) -> float:
-        """Return until when a write that begins to wait now could still meet its deadline."""
-        return max(deadline - ANSWER_S, now + _longest_wait_s(deadline - now))
+    @staticmethod
+    def last_chance(now: float, deadline: float) -> float:
+        """Return until when a write may wait. Its commit needs the other half of its time."""
+        return (now + deadline) / 2
 
     def reject(self) -> RequestFailure:
         """Count a rejection, and return its error."""
@@ -183,7 +174,7 @@ class RetryPolicy:
             self._waited_s = min(max(self._waited_s, 0.0) + passed_s, 2 * self._burst_s)
             self._rate.add(passed_s, 0)
         else:
-            self._waited_s -= passed_s * RECOVERY
+            self._waited_s -= passed_s
         self._is_waiting = is_waiting
         if self._waited_s < 0 and not is_waiting:
             self.end_overload()

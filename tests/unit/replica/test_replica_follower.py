@@ -120,6 +120,7 @@ def test_a_command_is_forwarded_to_the_leader_and_its_answer_passed_on(follower)
 def test_a_forwarded_command_names_its_connection_from_version_7(follower, version, named):
     follower.replica.machine.version = version
     follower.replica.submit(Put(b"k", b"v"), follower.deadline, [].append, "10.0.0.1:50000")
+    follower.tick()
     assert forwarded(follower).connection == named
 
 

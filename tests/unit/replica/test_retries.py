@@ -442,9 +442,10 @@ def test_a_lasting_overload_rejects_a_write_that_would_wait_for_half_of_its_time
     follower, accepted, _ = overloaded
     follower.tick(2.1)
     complete(follower, accepted, 600)  # the other 600 then take about two seconds
-    retries = follower.replica.retries
-    assert not retries.is_overloaded("flood", left_s=6.0)
-    assert retries.is_overloaded("flood", left_s=3.0)
+    patient, impatient, now = [], [], follower.replica.now()
+    follower.replica.retries.submit(PUT, now + 6.0, patient.append, "flood")
+    follower.replica.retries.submit(PUT, now + 3.0, impatient.append, "flood")
+    assert (patient, failure(impatient)) == ([], (Reason.OVERLOAD, Outcome.NOT_APPLIED))
 
 
 def test_a_write_of_another_connection_is_neither_rejected_nor_waits_for_a_flood(overloaded):
@@ -457,7 +458,7 @@ def test_a_write_of_another_connection_is_neither_rejected_nor_waits_for_a_flood
     assert sent == [PUT, COUNT]
 
 
-@pytest.mark.parametrize(("calm_s", "is_rejected"), [(0.5, True), (1.1, False)])
+@pytest.mark.parametrize(("calm_s", "is_rejected"), [(0.5, True), (2.1, False)])
 def test_an_overload_ends_only_when_the_queue_stays_empty(overloaded, calm_s, is_rejected):
     follower, accepted, _ = overloaded
     follower.tick(3.9)
@@ -483,7 +484,7 @@ def test_a_lasting_overload_rejects_the_waiting_writes_before_they_time_out(over
         start(follower, EtcdDelete(b"lock/7")),
         follower.deadline - follower.replica.now(),
     )
-    follower.tick(left_s - 1.1)
+    follower.tick(left_s / 2 - 0.1)
     assert not any(outcomes)
     follower.tick(0.2)
     rejected = [failure(each) for each in outcomes if each]

@@ -141,7 +141,7 @@ class Router:
         streams = max(self.open_streams - self._strangers.calls.used, 0)
         return {"grpc_calls": (streams, self._unreserved_streams)}
 
-    def route(
+    def route(  # noqa: C901 - the hot path, where a further call would cost time
         self,
         stream: Stream,
         headers: Headers,
@@ -155,7 +155,7 @@ class Router:
         """
         if (encoding := fields.get(b"grpc-encoding")) and not stream.accept_encoding(encoding):
             return None
-        if (timeout_s := timeout_of(fields)) < inf:
+        if (timeout_s := _timeout_of(fields)) < inf:
             stream.deadline = arrival[0] + timeout_s
         method = self._methods.get(fields.get(b":path", b""))
         if (is_full := self._is_full()) or method is None:
@@ -167,8 +167,10 @@ class Router:
             _keep_metadata(stream, headers, keys)
         if stream.metadata != caller.trusted:
             self._judge(stream, caller)
-        if method.is_shed and (cause := self._screen(stream, method, caller, arrival)):
-            return self.shedder.reject(method, cause)
+        if method.is_shed:
+            caller.writes = True
+            if self.shedder.policy.is_late(arrival, self.loop.time()):
+                return self.shedder.reject(method)
         if method.data is not None:
             stream.is_unary, stream.call = True, _DataCall(self, stream, method, caller)
             return None
@@ -176,12 +178,6 @@ class Router:
         if method.streams_requests:
             call.start(call)
         return None
-
-    def _screen(self, stream: Stream, method: Method, caller: Client, at: Arrival) -> str | None:
-        """Return why the admission policy rejects a new write, or None."""
-        assert method.data is not None, "only single writes are shed"
-        caller.writes = True
-        return method.data.gateway.screen(at, self.loop.time(), stream.deadline, caller.address)
 
     def admit_http(self, stream: Stream, headers: Headers, caller: Client) -> None:
         """Admit a plain HTTP request, or end its stream if the node has too many open calls.
@@ -238,7 +234,7 @@ def _keep_metadata(stream: Stream, headers: Headers, keys: set[bytes]) -> None:
         stream.retain(size)
 
 
-def timeout_of(fields: dict[bytes, bytes]) -> float:
+def _timeout_of(fields: dict[bytes, bytes]) -> float:
     """Return a call's timeout in seconds, which is infinite if the header is absent or invalid."""
     if (timeout := fields.get(b"grpc-timeout")) is not None:
         digits, unit = timeout[:-1], _SECONDS.get(timeout[-1:])

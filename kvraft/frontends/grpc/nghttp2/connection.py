@@ -7,7 +7,7 @@ import asyncio
 from typing import Final, NamedTuple, cast
 
 from kvraft.frontends.grpc.nghttp2.backlog import SLICE_BYTES, Backlog
-from kvraft.frontends.grpc.nghttp2.calls import Client, Router, is_grpc, timeout_of
+from kvraft.frontends.grpc.nghttp2.calls import Client, Router, is_grpc
 from kvraft.frontends.grpc.nghttp2.engine import Headers
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
 from kvraft.frontends.grpc.nghttp2.http_stream import HttpStream
@@ -54,13 +54,12 @@ class Connection(asyncio.BufferedProtocol):
         """The responses to rejected writes, by stream ID. Each is sent when its request is
         complete, because an earlier response would also require a reset of the stream.
         """
-        self._rejecting: dict[bytes | None, tuple[float, Rejection]] = {}
-        """By method path, the timeout and the error of the last write that the router rejected
-        in the current slice of input. The router would also reject the slice's further calls of
-        that method with at most that timeout, so they are rejected without being routed.
+        self._rejecting: dict[bytes | None, Headers] = {}
+        """By method path, the response to the writes that the router has rejected in the current
+        slice of input. The slice's further writes are as late, so they are not routed.
         """
-        self._unrouted: list[str] = []
-        """The causes of those rejections in the current slice."""
+        self._unrouted = 0
+        """The number of those writes in the current slice."""
         self._arrival: Arrival = (0.0, 0)
         """The arrival of the input that is being parsed."""
         self.has_served_http = False
@@ -141,7 +140,7 @@ class Connection(asyncio.BufferedProtocol):
         self.engine.receive(data, self)
         if self._rejecting:
             self._shedder.on_rejected_unrouted(self._unrouted)
-            self._rejecting, self._unrouted = {}, []
+            self._rejecting, self._unrouted = {}, 0
         if self._refused:
             output.send()
         output.on_parsed()
@@ -152,9 +151,9 @@ class Connection(asyncio.BufferedProtocol):
         is_call = is_grpc(fields := dict(headers))
         lifetime.last_stream_id = stream_id
         earlier = self._rejecting and is_call and self._rejecting.get(fields.get(b":path"))
-        if earlier and timeout_of(fields) <= earlier[0] and len(self._rejected) < REJECTED_WRITES:
-            self._rejected[stream_id] = earlier[1].response
-            self._unrouted.append(earlier[1].cause)
+        if earlier and len(self._rejected) < REJECTED_WRITES:
+            self._rejected[stream_id] = earlier
+            self._unrouted += 1
             return
         kind = Stream if is_call or self._http is None else HttpStream
         self._streams[stream_id] = stream = kind(self._output, stream_id)
@@ -186,8 +185,7 @@ class Connection(asyncio.BufferedProtocol):
             fail_when_silent(stream, rejection.status)
         else:
             self.on_stream_closed(stream.id)
-            self._rejected[stream.id] = rejection.response
-            self._rejecting[fields[b":path"]] = timeout_of(fields), rejection
+            self._rejected[stream.id] = self._rejecting[fields[b":path"]] = rejection.response
 
     def on_data(self, stream_id: int, data: bytes) -> None:
         if (stream := self._streams.get(stream_id)) is None:
