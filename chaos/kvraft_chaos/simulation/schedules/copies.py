@@ -90,6 +90,7 @@ class Copied(Operators):
         with world:
             world.boot("C")
             copies = self._copy("A", "C")
+            another = self._copy("A", at=SPARES[2:])["A"]  # before A's ID can change
             writes = [world.write("C") for _ in range(5)]
             world.until(lambda: all(write.acknowledged for write in writes))
             before = dict(nodes["C"].ledger.state.disks)
@@ -98,7 +99,6 @@ class Copied(Operators):
             world.until(lambda: nodes["B"].engine().hello().next_disk_id)
             world.cut("B", "C")
             world.until(lambda: copies["A"].leads or copies["C"].leads)
-            another = self._copy("A", at=SPARES[2:])["A"]
             self._spares[SPARES[2]].addresses = self._spares[SPARES[0]].addresses
             another.start()
             world.until(lambda: copies["C"].ledger.state.disks["C"] != before["C"])

@@ -273,6 +273,7 @@ def a_replaced_disk_elects_nobody(world: World) -> Findings:
     world.run(0.3)
     stored = world["B"].log.last_index
     world.cut("A", "C")
+    world.network.cut("B", "A")  # so that B cannot learn of the entry's commit
     state = ledger(world, "A").state
     replaced = Command("disk", members=(("C", state.disks["C"] + 1),))
     outcome = world.propose("A", replaced)
