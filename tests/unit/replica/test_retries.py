@@ -458,10 +458,10 @@ def test_a_write_of_another_connection_is_neither_rejected_nor_waits_for_a_flood
     assert sent == [PUT, COUNT]
 
 
-@pytest.mark.parametrize(("calm_s", "is_rejected"), [(0.5, True), (2.1, False)])
+@pytest.mark.parametrize(("calm_s", "is_rejected"), [(0.3, True), (0.5, False)])
 def test_an_overload_ends_only_when_the_queue_stays_empty(overloaded, calm_s, is_rejected):
     follower, accepted, _ = overloaded
-    follower.tick(3.9)
+    follower.tick(2.4)
     complete(follower, accepted, 1_200)
     follower.tick(calm_s)
     for _ in range(1_100):

@@ -35,17 +35,18 @@ async def test_each_change_is_sent_and_the_last_list_precedes_the_end(wire: Wire
 
 
 async def test_the_number_of_watches_is_limited() -> None:
-    watches = Services(ScriptedNode(), limits=ServiceLimits(member_watches=1)).member_watches
+    services = Services(ScriptedNode(), limits=ServiceLimits(member_watches=1))
+    watches, context = services.member_watches, services.gateway.context("client", None, None)
     sent = asyncio.Queue()
-    first = asyncio.create_task(watches.serve(WATCH, None, sent.put))
+    first = asyncio.create_task(watches.serve(WATCH, context, sent.put))
     await sent.get()
 
     with pytest.raises(CallError, match="too many watches of the members"):
-        await watches.serve(WATCH, None, sent.put)
+        await watches.serve(WATCH, context, sent.put)
 
     watches.stop()
     await first
-    await watches.serve(WATCH, None, sent.put)
+    await watches.serve(WATCH, context, sent.put)
 
 
 async def test_a_node_lingers_only_for_a_client_that_polled_recently(wire: Wire) -> None:
