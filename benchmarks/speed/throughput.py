@@ -21,6 +21,10 @@ CASES = {
     "put by clientv3, 1 caller": Callers(CLIENTV3, "put", 1),
     "put by clientv3, 64 connections": Callers(CLIENTV3, "put", 64),
     "linearizable read by clientv3, 64 connections": Callers(CLIENTV3, "read", 64),
+    "put by clientv3, 64 callers on all nodes": Callers(CLIENTV3, "put", 64, is_spread=True),
+    "linearizable read by clientv3, 64 callers on all nodes": Callers(
+        CLIENTV3, "read", 64, is_spread=True
+    ),
     "range of 10,000 keys by clientv3, 64 connections": _RANGES,
     "puts and reads by clientv3 beside such ranges, 1 caller": replace(
         _RANGES, workload="mixed", count=1, background=_RANGES

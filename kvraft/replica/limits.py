@@ -45,10 +45,10 @@ class ReplicaLimits:
     keepalive would be expensive. For the same time, each node collects keepalives to merge them.
     """
     queue_wait_ms: int = 300
-    """Maximum expected wait in the leader's command queue. If the wait would be longer, new
-    commands fail at once with OVERLOAD. A write that has waited this long in a node's unparsed
-    input, behind more than `waiting_writes` others, is late. The value is far below typical client
-    timeouts.
+    """Maximum expected wait in the leader's command queue. Beyond it, a connection that has its
+    share of the queue gets OVERLOAD for new commands. A write that has
+    waited this long in a node's unparsed input, behind more than `waiting_writes` others, is late.
+    The value is far below typical client timeouts.
     """
     queue_burst: int = 4_096
     """Number of commands that the leader accepts in a burst, regardless of their expected wait. The
@@ -110,8 +110,8 @@ class ReplicaLimits:
     drains is averaged over the same time.
     """
     waiting_writes: int = 1_024
-    """Number of writes that may wait in a node's input, and separately for room in the leader's
-    queue, during a lasting overload. grpcio's server does not measure the wait in its input.
+    """Number of writes behind which a write may wait during a lasting overload: in a node's input,
+    and separately for room in the leader's queue. grpcio's server does not measure its input.
     """
     node_sessions: int = 16
     """Maximum number of sessions that a node holds for the writes of etcd clients. Each session

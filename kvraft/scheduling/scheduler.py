@@ -6,7 +6,8 @@ up, so no class starves. A class that overruns its share repays the excess in la
 
 Within a class, steps run in their order of arrival, and so do the tasks of one connection. The
 tasks of different connections alternate. A caller's requests stay in order because its connection
-or stream has only one step or task waiting at a time.
+or stream has only one step or task waiting at a time. `fair_steps` reorders the steps of heavy
+connections among themselves.
 
 The scheduler does no I/O, and its clock and event loop are injected.
 """

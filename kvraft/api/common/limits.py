@@ -74,12 +74,12 @@ class ServiceLimits:
     pipeline_stall_ms: int = 10_000
     """A node closes a pipeline stream whose client has read no reply for this long."""
     watches: int = 1_000
-    """Maximum number of gRPC health watches on a node. Further health watches fail with
-    OVERLOAD.
+    """Maximum number of gRPC health watches on a node, plus a sixteenth for connections with few of
+    them. Further health watches fail with OVERLOAD.
     """
     member_watches: int = 10_000
-    """Maximum number of `ClusterService.WatchMembers` streams on a node. Further streams fail with
-    OVERLOAD, and their clients only poll the member list.
+    """Maximum number of `ClusterService.WatchMembers` streams on a node, with the same reserve.
+    Further streams fail with OVERLOAD, and their clients only poll the member list.
     """
     watch_progress_ms: int = 10_000
     """Default interval between the progress notifications of an idle watch."""

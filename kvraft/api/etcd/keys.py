@@ -102,7 +102,8 @@ class KeyValueService:
         def build(space: Workspace) -> Building:
             response = kv_pb2.RangeResponse()
             self._fill(response.header, space.machine.revision)
-            return build_range(space, request, point_of(request, space.machine), response)
+            point = point_of(request, space.machine)
+            return build_range(space, request, point, response, is_alone=True)
 
         return self._long_read(build, _options_of(request), requirement)
 

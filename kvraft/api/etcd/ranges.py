@@ -236,14 +236,19 @@ def add_rows(add: Callable[[], Any], rows: Sequence[Row], *, with_values: bool =
 
 
 def build_range(
-    space: Workspace, request: _Range, point: HistoryPoint, response: kv_pb2.RangeResponse
+    space: Workspace,
+    request: _Range,
+    point: HistoryPoint,
+    response: kv_pb2.RangeResponse,
+    *,
+    is_alone: bool = False,
 ) -> Building:
     """Answer a range request. `response` holds the header.
 
     A page in key order may exceed the size limit. It is then only measured here, and read a second
-    time while the frontend sends it. So is any large range in key order while memory is short,
-    because it would otherwise displace responses that clients are still reading. Other oversized
-    requests fail, because clients take a shortened page for the last one.
+    time while the frontend sends it. So is any large range in key order while memory is short, unless
+    it belongs to a transaction, because it would displace responses that clients are still reading.
+    Other oversized requests fail, because clients take a shortened page for the last one.
     """
     selection, encoded, size = Selection(space, request, point), EncodedResponse(), 0
     before, max_bytes = space.response_bytes, space.limits.largest_etcd_response()
@@ -260,7 +265,9 @@ def build_range(
                 if before + space.deferred_bytes + size > RESPONSE_MOST_BYTES:
                     raise too_large(RESPONSE_MOST_BYTES)
                 is_whole = False
-            if is_whole and not (may_defer and size >= LARGE_BYTES and space.lacks_memory()):
+            elif is_alone and may_defer and size >= LARGE_BYTES and space.lacks_memory():
+                is_whole = False
+            if is_whole:
                 encoded.add(data)
             else:
                 encoded = EncodedResponse()

@@ -28,7 +28,7 @@ _EXPECTED_BYTES: Final = attrgetter("expected_bytes")
 
 
 class Deferred(NamedTuple):
-    """Fields that are too large for the memory budget, and are encoded as the client reads them."""
+    """Fields for which the memory budget has no room, and which are encoded as the client reads."""
 
     size: int
     pieces: Iterator[bytes]

@@ -263,4 +263,4 @@ class LeaderPolicy:
         if self.proposed_at - self._backlog_since < self._wait_s:
             room = max(room, self._limits.queue_burst)
         self.room = min(room, self._limits.queue_commands)
-        """Queue length at which new commands are rejected."""
+        """Queue length from which only `admits_share` admits new commands."""

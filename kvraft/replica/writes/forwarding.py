@@ -225,7 +225,8 @@ class Forwarder:
             self.forwarded += len(commands)
             return
         text = f"the leader {leader} cannot be reached, or the send buffer for it is full"
-        self._finish(commands, RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))
+        failure = RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader)
+        self._finish(reversed(commands), failure)  # each returns to the head of the retry queue
 
     def _reads_force(self, leader: str) -> bool:
         """Return whether the leader's release can decode the `force` flag of a member removal.

@@ -386,6 +386,20 @@ def test_a_node_is_leaderless_only_after_more_than_an_ordinary_failover(warm):
     assert not warm.replica.is_leaderless()
 
 
+def test_the_writes_of_a_batch_that_cannot_be_sent_keep_their_order(warm_follower):
+    follower, _ = warm_follower
+    follower.replica.machine.version = NEWEST_VERSION
+    follower.consensus.sent.clear()
+    commands = PUT, COUNT, EtcdDelete(b"lock/7")
+    for command in commands:
+        start(follower, command)
+    follower.consensus.full = True
+    follower.tick()
+    follower.consensus.full = False
+    follower.tick(0.2)
+    assert tuple(each.command.mutation for each in forwarded(follower).messages) == commands
+
+
 # -- Overload
 
 FULL = RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, "the write queue is too long")

@@ -137,10 +137,9 @@ class Engine:
         except NGH2Error:
             events.on_failed()
             return 0
-        if self.held:
-            if not hold or self._is_cut:
-                data, self.held = self.held + data, b""
-        elif hold and data.startswith(_PING_ACK) and not (was_cut or self._is_cut):
+        if not hold or self._is_cut:
+            data, self.held = self.held + data, b""
+        elif not (self.held or was_cut) and data.startswith(_PING_ACK):
             data, self.held = data[_PING_BYTES:], data[:_PING_BYTES]
         if data:
             write(data)

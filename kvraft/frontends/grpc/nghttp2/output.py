@@ -18,7 +18,7 @@ Large responses are counted separately, and delay only other large responses.
 QUIET_BYTES: Final = 16 << 10
 """grpc-go and grpcio ping after each response to size their windows. If fewer bytes than this were
 exchanged since the last ping, the node delays the ping's acknowledgement by up to `LINGER_S`. The
-client sends no further ping meanwhile, which saves a socket read per call.
+client does not measure again meanwhile, which saves a socket read per call.
 """
 FEW_STREAMS: Final = 4
 """A streamed message is sent at once on a connection with up to this many streams. On other
@@ -123,7 +123,7 @@ class Output:
         self._enforce_budget()
 
     def on_ping(self) -> None:
-        if self.traffic < QUIET_BYTES and not self._is_lingering:
+        if self.traffic < QUIET_BYTES and not (self._is_lingering or self.engine.held):
             self._is_lingering = True
             self._flusher.linger(self)
         else:
@@ -225,7 +225,7 @@ class Output:
             if self._half_open:
                 self._send_with_resets(owner)
             else:
-                hold = self._is_lingering and self.traffic < QUIET_BYTES and not self._blocked
+                hold = self._is_lingering and self.traffic + engine.unsent() < QUIET_BYTES
                 self.traffic += engine.send(self.transport.write, owner, hold=hold)
             self._is_lingering = self._is_lingering and bool(engine.held)
         self._update_unsent()
