@@ -79,11 +79,6 @@ FEW_TASKS: Final = 8
 number of tasks that got to run in the previous iteration. The class STRANGER gets only the base
 number, because the steps of its tasks cause further work later.
 """
-OVERTIME_S: Final = 0.2
-"""Time by which the first `FEW_TASKS` tasks of an iteration may exceed the budget if they renew
-leases. On a busy machine, a single wait for a CPU uses up the budget. Only one task would then run
-per iteration, and a keepalive stream's leases could expire between its turns.
-"""
 _ALWAYS_IN_USE: Final = len((Priority.CONSENSUS, Priority.LIGHT))
 
 
@@ -105,7 +100,7 @@ class Origin(NamedTuple):
     is_over_share: Callable[[], bool] = bool
     """Returns whether the client is one of many unauthenticated callers from the same address."""
     is_urgent: bool = False
-    """Whether the handler renews leases. It never counts as heavy, and gets `OVERTIME_S`."""
+    """Whether the handler renews leases. It then never counts as heavy."""
 
 
 UNKNOWN_ORIGIN: Final = Origin()
@@ -247,7 +242,7 @@ class Scheduler:
 
     async def _wait(self, priority: Priority, origin: Origin) -> None:
         own, woken, queued_at = self._classes[priority], asyncio.Event(), self._clock()
-        connection, is_urgent = origin.connection, origin.is_urgent and own is self._light
+        connection = origin.connection
         queue = own.tasks.setdefault(connection, OrderedDict())
         queue[woken] = None
         if own not in self._in_use:
@@ -259,12 +254,11 @@ class Scheduler:
             await woken.wait()
             # Woken tasks run back to back, followed by `_iterate`, so each ends the previous slice.
             self._switch(None)
-            while own.left_s <= (-OVERTIME_S if is_urgent and own.resumed < FEW_TASKS else 0):
+            while own.left_s <= 0:
                 woken.clear()
                 await woken.wait()
                 self._switch(None)
-            if own.left_s > 0 or next(iter(queue)) is woken:  # an overtaken task keeps its turn
-                own.tasks.move_to_end(connection)
+            own.tasks.move_to_end(connection)
         finally:
             del queue[woken]
             if not queue:

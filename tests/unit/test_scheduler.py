@@ -347,22 +347,6 @@ async def test_strangers_get_few_steps_however_cheap_they_are() -> None:
     assert max(tasks.spent.values()) == pytest.approx(FEW_TASKS * 1e-6)
 
 
-@pytest.mark.parametrize(
-    ("is_urgent", "step_s", "steps"),
-    [(False, 25 * MS, 1), (True, 25 * MS, FEW_TASKS), (True, 120 * MS, 2)],
-)
-@pytest.mark.asyncio
-async def test_a_few_lease_renewals_run_in_an_iteration_whose_time_is_used_up(
-    is_urgent: bool, step_s: float, steps: int
-) -> None:
-    tasks = Tasks()
-    origins = [Origin(str(number), is_urgent=is_urgent) for number in range(50)]
-
-    await asyncio.gather(*(tasks.paced(step_s, origin=each) for each in origins))
-
-    assert max(tasks.spent.values()) == pytest.approx(steps * step_s)
-
-
 @pytest.mark.asyncio
 async def test_lease_renewals_do_not_starve_another_call_of_their_connection() -> None:
     tasks = Tasks()

@@ -246,8 +246,8 @@ def build_range(
     """Answer a range request. `response` holds the header.
 
     A page in key order may exceed the size limit. It is then only measured here, and read a second
-    time while the frontend sends it. So is any large range in key order while memory is short, unless
-    it belongs to a transaction, because it would displace responses that clients are still reading.
+    time while the frontend sends it. While memory is short, so is any large range in key order that
+    `is_alone` in its response, because it would displace responses that clients are still reading.
     Other oversized requests fail, because clients take a shortened page for the last one.
     """
     selection, encoded, size = Selection(space, request, point), EncodedResponse(), 0
