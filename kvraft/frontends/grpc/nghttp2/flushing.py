@@ -62,7 +62,9 @@ class Flusher:
         for count, output in enumerate(batch, 1):
             output.build_responses()
             if count < len(batch) and self._scheduler.should_yield():
-                self._scheduler.soon(Priority.LIGHT, partial(self._flush, batch[count:]))
+                # As one step, the last would wait for all other light work once per time slice.
+                for later in batch[count:]:
+                    self._scheduler.soon(Priority.LIGHT, partial(self._flush, [later]))
                 del batch[count:]
         for output in batch:
             output.flush()

@@ -7,7 +7,7 @@ from scheduling import ManualLoop
 
 from kvraft.frontends.grpc.nghttp2.flushing import FLUSH_BATCH, LINGER_S, Flusher
 from kvraft.scheduling.fair_steps import Account, FairSteps
-from kvraft.scheduling.scheduler import BUDGET_S
+from kvraft.scheduling.scheduler import BUDGET_S, Priority
 
 
 def flusher_of(loop):
@@ -69,6 +69,23 @@ async def test_a_batch_of_connections_is_built_before_any_of_them_is_sent():
 
     expected = ["build"] * FLUSH_BATCH + ["flush"] * FLUSH_BATCH + ["build", "flush"]
     assert [action for action, _ in log] == expected
+
+
+@pytest.mark.asyncio
+async def test_the_last_connection_of_a_slow_batch_waits_for_other_light_work_only_once():
+    loop, log, rounds = ManualLoop(), [], []
+    flusher = flusher_of(loop)
+
+    def other_work():
+        rounds.append(loop.now)
+        loop.scheduler.soon(Priority.LIGHT, other_work)
+
+    other_work()
+    for _ in range(FLUSH_BATCH):
+        flusher.flush_light(last := Recorded(loop, log, 0.006))
+    while ("flush", last) not in log:
+        loop.iterate()
+    assert len(rounds) <= 3
 
 
 @pytest.mark.asyncio
