@@ -85,7 +85,7 @@ async def test_the_last_connection_of_a_slow_batch_waits_for_other_light_work_on
         flusher.flush_light(last := Recorded(loop, log, 0.006))
     while ("flush", last) not in log:
         loop.iterate()
-    assert len(rounds) <= 3
+    assert len(rounds) < FLUSH_BATCH / 8
 
 
 @pytest.mark.asyncio
