@@ -5,6 +5,7 @@ import gc
 import tracemalloc
 import weakref
 from contextlib import contextmanager
+from itertools import pairwise
 
 import pytest
 import raw_http2 as h2
@@ -126,6 +127,29 @@ async def test_leaked_watches_of_the_health_or_the_members_lock_nobody_out(metho
         other.send(h2.call(1, method, request))
         await other.until(lambda: other.replies[1].body or other.replies[1].has_ended)
         assert other.replies[1].status is None
+
+
+@pytest.mark.parametrize("ending", ["reset", "deadline", "disconnect"])
+async def test_thousands_of_streams_that_end_together_end_over_many_iterations(ending):
+    async with serving() as served:
+        client, streams = await served.connect(), range(1, 6_001, 2)
+        timeout = {"grpc-timeout": "1H"}
+        client.send(*(h2.call(n, "WatchService/Watch", WATCH, **timeout) for n in streams))
+        await client.until(lambda: sum(bool(it.body) for it in client.replies.values()) == 3_000)
+        (connection,) = served.connections
+        if ending == "reset":
+            client.send(*map(h2.reset, streams))
+        elif ending == "disconnect":
+            client.abort()
+        else:
+            for stream in connection._streams.values():
+                stream.deadline = 1.0
+            connection.check(asyncio.get_running_loop().time())
+        counts = [len(streams)]
+        while counts[-1]:
+            counts.append(sum(not task.cancelling() for task in served.router.tasks))
+            await asyncio.sleep(0)
+        assert max(before - after for before, after in pairwise(counts)) <= 1_300  # two slices
 
 
 # -- Eviction

@@ -60,6 +60,8 @@ KEEPALIVE_S, KEEPALIVE_BYTES = 5e-6, 16
 """Estimated handling time of a lease keepalive that is batched with others, and the maximum size of
 such a keepalive.
 """
+CANCEL_S: Final = 1e-4
+"""Estimated time that the tasks of a cancelled call need to end, outside the scheduler."""
 ETCD_EXPIRED: Final = Status(StatusCode.UNAVAILABLE, "etcdserver: request timed out")
 """etcd's Go client sends a write again after DEADLINE_EXCEEDED or CANCELLED, unless its own timer
 has already fired. Calls of the etcd API therefore never end with these codes, or a CANCEL reset.
@@ -424,7 +426,7 @@ class _TaskCall(_Call, Bursts):
         router.tasks.add(self._task)  # the event loop keeps only weak references to tasks
         self._task.add_done_callback(router.tasks.discard)
         if stream.deadline is not None:
-            self._timer = router.loop.call_at(stream.expires_at(), stream.expire)
+            self._timer = router.loop.call_at(stream.expires_at(), stream.expire_soon)
 
     def on_messages(self, messages: Sequence[bytes]) -> None:
         router, count, size = self._router, len(messages), sum(map(len, messages))
@@ -467,6 +469,7 @@ class _TaskCall(_Call, Bursts):
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
+            self._router.scheduler.reserve(CANCEL_S)
         if self._is_started and self._method.streams_requests:
             self._requests.clear()
 

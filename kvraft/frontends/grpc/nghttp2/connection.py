@@ -26,8 +26,6 @@ REJECTED_WRITES: Final = 1_024
 """Maximum number of rejected writes that wait for the end of their request without a `Stream`. The
 limit is needed because no other limit counts these calls.
 """
-CLOSE_S: Final = 5e-5
-"""Estimate of the time to stop a call of a closed connection, including the end of its task."""
 
 
 class Shared(NamedTuple):
@@ -242,7 +240,7 @@ class Connection(asyncio.BufferedProtocol):
         self._lifetime.check(now, has_input=bool(self._backlog.parts))
         streams = () if self._output.is_closed else self._streams.values()
         for stream in [each for each in streams if each.deadline and each.expires_at() < now]:
-            stream.expire()
+            stream.expire_soon()
         self._router.review(streams, self._caller)
         if self.engine.is_running_out_of_window():
             self._lifetime.retire()
@@ -271,7 +269,6 @@ class Connection(asyncio.BufferedProtocol):
         loop iterations.
         """
         for stream_id in tuple(self._streams):
-            self._scheduler.reserve(CLOSE_S)
             self.on_stream_closed(stream_id)
             if self._streams and self._scheduler.should_yield():
                 self._scheduler.soon(Priority.HEAVY, self._close_streams)

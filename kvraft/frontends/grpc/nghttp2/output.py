@@ -47,8 +47,10 @@ class Output:
     # CPython does not optimize method calls on objects with more than 30 attributes in a dict.
     __slots__ = (
         "_blocked",
+        "_expired",
         "_flusher",
         "_half_open",
+        "_heavy_steps",
         "_is_answer_due",
         "_is_charged",
         "_is_flush_due",
@@ -109,6 +111,9 @@ class Output:
         """
         self._half_open: set[Stream] = set()
         """The streams that the node has ended while the client may still be sending."""
+        self._heavy_steps = router.heavy_steps
+        self._expired: OrderedDict[Stream, None] = OrderedDict()
+        """The calls that have passed their deadline, and wait to be ended."""
         self.traffic = 0
         """Bytes received and sent since the client's last ping."""
         self.is_full = self.is_closed = self._is_charged = False
@@ -151,6 +156,21 @@ class Output:
     def respond_soon(self, stream: Stream) -> None:
         self._ready[stream] = None
         self.flush_soon()
+
+    def expire_soon(self, stream: Stream) -> None:
+        """End a call whose deadline has passed. Thousands of calls can share one deadline."""
+        if not self._expired:
+            self._heavy_steps.soon(self.caller.account, self._expire_some)
+        self._expired[stream] = None
+
+    def _expire_some(self) -> None:
+        while self._expired:
+            stream, _ = self._expired.popitem(last=False)
+            if stream.id in self.streams and not self.is_closed:
+                stream.expire()
+            if self._expired and self._scheduler.should_yield():
+                self._heavy_steps.soon(self.caller.account, self._expire_some)
+                return
 
     def is_heavy(self) -> bool:
         return len(self.streams) > FAIR_SHARE_STREAMS

@@ -91,6 +91,8 @@ class Link(Protocol):
 
     def respond_soon(self, stream: "Stream") -> None: ...
 
+    def expire_soon(self, stream: "Stream") -> None: ...
+
     def holds_back(self, stream: "Stream") -> bool: ...
 
     def note_unsent(self, stream: "Stream", before: int) -> None: ...
@@ -370,6 +372,9 @@ class Stream:
         """Return the time at which the node ends a call that has a deadline."""
         assert self.deadline is not None
         return self.deadline + self.rules.grace_s
+
+    def expire_soon(self) -> None:
+        self._link.expire_soon(self)
 
     def expire(self) -> None:
         """End the call because its deadline has passed."""
