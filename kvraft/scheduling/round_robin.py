@@ -16,9 +16,6 @@ class RoundRobin(Generic[T]):
     def __bool__(self) -> bool:
         return bool(self._lines)
 
-    def has_items(self, connection: str) -> bool:
-        return connection in self._lines
-
     def add(self, connection: str, item: T, *, first: bool = False) -> None:
         """Queue an item behind those of its connection, or with `first` ahead of all items."""
         if (line := self._lines.get(connection)) is None:

@@ -135,13 +135,6 @@ class RetryPolicy:
         """Whether the overload is more than a burst."""
         return self._waited_s >= self._burst_s
 
-    def may_skip(self, connections: int) -> bool:
-        """Return whether a connection without waiting writes may skip a queue of `connections`
-        others. The leader has a share for it, whereas its share of a small window can be below its
-        rate. If one window cannot serve all connections, skipping would starve the waiting ones.
-        """
-        return self.is_overloaded and connections < self.window
-
     def is_too_long(self, waiting: int, now: float, deadline: float) -> bool:
         """Return whether a write must not wait behind `waiting` others."""
         if not self.has_lasted:

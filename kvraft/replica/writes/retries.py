@@ -108,26 +108,17 @@ class Retries:
         request: _Command
         if isinstance(command.command if command.__class__ is As else command, _WRITES):
             request = _Write(self, command, deadline, done, connection)
-            if self.writes.waiting and self._holds_back(request, command):
+            if self.writes.waiting:  # new writes would otherwise starve the waiting ones
+                ahead, now = self.writes.ahead_of(connection), self.node.now()
+                if self.policy.is_too_long(ahead, now, deadline) and traits_of(command).is_shed:
+                    request.give_up(self.policy.reject())
+                else:
+                    request.wait(None, first=False)
                 return request
         else:
             request = _Command(self, command, deadline, done, connection)
         request.attempt()
         return request
-
-    def _holds_back(self, write: "_Command", command: Command) -> bool:
-        """Queue or reject a new write that must not overtake the waiting ones."""
-        ahead, policy = self.writes.ahead_of(write.connection), self.policy
-        if not self.writes.has_requests(write.connection) and policy.may_skip(ahead):
-            return False
-        if (
-            policy.is_too_long(ahead, self.node.now(), write.deadline)
-            and traits_of(command).is_shed
-        ):
-            write.give_up(policy.reject())
-        else:
-            write.wait(None, first=False)
-        return True
 
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
         """Call `done(None)` when the local state is current enough for a linearizable read."""

@@ -81,9 +81,6 @@ class RetryQueue:
         """Return how many requests would be attempted before a new one of a connection."""
         return min(len(self.waiting), self._turns.ahead_of(connection))
 
-    def has_requests(self, connection: str) -> bool:
-        return self._turns.has_items(connection)
-
     def pause(self, now: float, cause: RequestFailure | None) -> None:
         """Make no attempt for a short time. `cause` is the error of the last attempt, if any."""
         limits, asked_ms = self._limits, None if cause is None else cause.retry_after_ms

@@ -467,24 +467,9 @@ def test_a_write_of_another_connection_is_neither_rejected_nor_waits_for_a_flood
     follower.tick(2.1)
     assert failure(start(follower, PUT)) == (Reason.OVERLOAD, Outcome.NOT_APPLIED)
     assert start(follower, COUNT, "calm") == []
-    attempt = forwarded(follower)
-    assert attempt.command.mutation == COUNT, "it skips the window"
-    reply(follower, attempt, FULL)
-    start(follower, COUNT, "calm")
-    follower.tick(0.1)
     complete(follower, accepted, 40)
-    sent = [forwarded(follower).command.mutation for _ in range(3)]
-    assert sent == [COUNT, PUT, COUNT], "the connections take turns"
-
-
-def test_new_connections_do_not_starve_many_waiting_ones(warm_follower):
-    follower, _ = warm_follower
-    for number in range(100):
-        start(follower, PUT, str(number))
-    for request in [forwarded(follower) for _ in range(101)]:
-        reply(follower, request, FULL)
-    follower.replica.retries.policy.window = 100
-    assert (start(follower, PUT, "new"), follower.consensus.sent) == ([], [])
+    sent = [forwarded(follower).command.mutation for _ in range(2)]
+    assert sent == [PUT, COUNT]
 
 
 @pytest.mark.parametrize(("calm_s", "is_rejected"), [(0.3, True), (0.5, False)])
