@@ -74,6 +74,11 @@ class DrainRate:
         return self._seconds / (self._writes or inf)
 
 
+def last_chance(since: float, deadline: float) -> float:
+    """Return until when a write may wait in a queue. Its commit needs the rest of its time."""
+    return (since + deadline) / 2
+
+
 class InputPolicy:
     """Treats the unparsed input of all connections as one queue.
 
@@ -88,7 +93,7 @@ class InputPolicy:
         self._first_late = self._last_late = -inf
         """The times at which the first and the last late write of the present overload arrived."""
 
-    def is_late(self, arrival: tuple[float, int], now: float) -> bool:
+    def is_late(self, arrival: tuple[float, int], now: float, deadline: float | None) -> bool:
         """Count a write, and return whether it has waited so long that it must be rejected.
 
         `arrival` holds the time at which the write was read, and the value of `writes` then.
@@ -100,7 +105,9 @@ class InputPolicy:
         if arrived_at - self._last_late > self._burst_s:
             self._first_late = arrived_at
         self._last_late = max(self._last_late, arrived_at)
-        return arrived_at - self._first_late >= self._burst_s
+        if arrived_at - self._first_late >= self._burst_s:
+            return True
+        return deadline is not None and now > last_chance(arrived_at, deadline)
 
     def on_empty(self) -> None:
         """Note that the node has caught up, so that the next late write begins a new burst."""
@@ -140,14 +147,7 @@ class RetryPolicy:
         if not self.has_lasted:
             return False
         attempt_at = now + (waiting + self.in_flight) * self._rate.write_s
-        return waiting >= self._limits.waiting_writes or attempt_at > self.last_chance(
-            now, deadline
-        )
-
-    @staticmethod
-    def last_chance(now: float, deadline: float) -> float:
-        """Return until when a write may wait. Its commit needs the other half of its time."""
-        return (now + deadline) / 2
+        return waiting >= self._limits.waiting_writes or attempt_at > last_chance(now, deadline)
 
     def reject(self) -> RequestFailure:
         """Count a rejection, and return its error."""

@@ -27,7 +27,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.results import Refused, Replayed, Resolved
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
-from kvraft.replica.writes.admission import RetryPolicy
+from kvraft.replica.writes.admission import RetryPolicy, last_chance
 from kvraft.replica.writes.retry_queue import Retried, RetryQueue
 from kvraft.replica.writes.sessions import SessionPool, Submitter
 from kvraft.replica.writes.traits import traits_of
@@ -276,7 +276,7 @@ class _Command:
         else:
             if not self.size:
                 self.size = len(encode_command(self._command))
-                self.last_chance = retries.policy.last_chance(retries.node.now(), self.deadline)
+                self.last_chance = last_chance(retries.node.now(), self.deadline)
             if self.is_followed_up or not traits_of(self._command).is_shed:
                 self.last_chance = inf
             retries.queue(self._queue(), self, cause, first=first)

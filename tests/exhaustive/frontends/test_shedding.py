@@ -109,6 +109,15 @@ async def test_the_writes_that_arrive_together_are_rejected_together_and_all_cou
         assert served.node.submitted
 
 
+async def test_a_rejection_for_a_short_timeout_does_not_extend_to_longer_timeouts():
+    async with serving() as served:
+        served.node.admission.input.is_late = lambda _arrival, now, deadline: deadline - now < 30
+        client = await served.connect()
+        put, timeouts = etcd_pb2.PutRequest(key=b"k"), {1: "5S", 3: "1M", 5: "4S"}
+        client.send(*(h2.call(n, ETCD_PUT, put, **{"grpc-timeout": timeouts[n]}) for n in timeouts))
+        assert [(await client.reply(stream)).status for stream in timeouts] == [8, 0, 8]
+
+
 async def test_only_a_limited_number_of_rejected_writes_may_wait_for_their_requests(monkeypatch):
     monkeypatch.setattr(connection, "REJECTED_WRITES", 3)
     async with serving() as served:

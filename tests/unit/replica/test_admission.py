@@ -8,16 +8,17 @@ from kvraft.replica.writes.admission import Admission
 LIMITS = ReplicaLimits(batch_commands=64, queue_burst=512, command_ms=0.8)
 
 
-def test_a_burst_of_input_is_served_until_it_has_lasted():
+def test_a_burst_of_input_ends_with_half_of_a_timeout_or_with_its_time():
     policy = Admission(LIMITS).input
 
-    def is_late(arrived_at, now):
-        return policy.is_late((arrived_at, 0), now)
+    def is_late(arrived_at, now, deadline=None):
+        return policy.is_late((arrived_at, 0), now, deadline)
 
-    assert not is_late(96.0, 100.0), "it waited for other work"
+    assert not is_late(99.0, 100.0, 100.9), "it waited for other work"
     policy.writes = 2_000
-    assert not is_late(99.8, 100.0)
-    assert not is_late(99.0, 100.0)
+    assert not is_late(99.8, 100.0, 100.1)
+    assert not is_late(99.0, 100.0, 104.0)
+    assert is_late(99.0, 100.0, 100.9)
     assert not is_late(100.5, 103.0), "it arrived during the burst"
     assert is_late(101.5, 103.0)
     assert not is_late(109.0, 110.0), "this is a new burst"

@@ -157,7 +157,7 @@ class Router:
         """
         if (encoding := fields.get(b"grpc-encoding")) and not stream.accept_encoding(encoding):
             return None
-        if (timeout_s := _timeout_of(fields)) < inf:
+        if (timeout_s := timeout_of(fields)) < inf:
             stream.deadline = arrival[0] + timeout_s
         method = self._methods.get(fields.get(b":path", b""))
         if (is_full := self._is_full()) or method is None:
@@ -171,7 +171,7 @@ class Router:
             self._judge(stream, caller)
         if method.is_shed:
             caller.writes = True
-            if self.shedder.policy.is_late(arrival, self.loop.time()):
+            if self.shedder.policy.is_late(arrival, self.loop.time(), stream.deadline):
                 return self.shedder.reject(method)
         if method.data is not None:
             stream.is_unary, stream.call = True, _DataCall(self, stream, method, caller)
@@ -236,7 +236,7 @@ def _keep_metadata(stream: Stream, headers: Headers, keys: set[bytes]) -> None:
         stream.retain(size)
 
 
-def _timeout_of(fields: dict[bytes, bytes]) -> float:
+def timeout_of(fields: dict[bytes, bytes]) -> float:
     """Return a call's timeout in seconds, which is infinite if the header is absent or invalid."""
     if (timeout := fields.get(b"grpc-timeout")) is not None:
         digits, unit = timeout[:-1], _SECONDS.get(timeout[-1:])

@@ -7,7 +7,7 @@ import asyncio
 from typing import Final, NamedTuple, cast
 
 from kvraft.frontends.grpc.nghttp2.backlog import SLICE_BYTES, Backlog
-from kvraft.frontends.grpc.nghttp2.calls import Client, Router, is_grpc
+from kvraft.frontends.grpc.nghttp2.calls import Client, Router, is_grpc, timeout_of
 from kvraft.frontends.grpc.nghttp2.engine import Headers
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
 from kvraft.frontends.grpc.nghttp2.http_stream import HttpStream
@@ -52,9 +52,10 @@ class Connection(asyncio.BufferedProtocol):
         """The responses to rejected writes, by stream ID. Each is sent when its request is
         complete, because an earlier response would also require a reset of the stream.
         """
-        self._rejecting: dict[bytes | None, Headers] = {}
-        """By method path, the response to the writes that the router has rejected in the current
-        slice of input. The slice's further writes are as late, so they are not routed.
+        self._rejecting: dict[bytes | None, tuple[float, Headers]] = {}
+        """By method path, the timeout of the last write that the router rejected in the current
+        slice of input, and the response. The slice's further calls of that method with at most
+        that timeout are as late, so they are rejected without being routed.
         """
         self._unrouted = 0
         """The number of those writes in the current slice."""
@@ -149,8 +150,8 @@ class Connection(asyncio.BufferedProtocol):
         is_call = is_grpc(fields := dict(headers))
         lifetime.last_stream_id = stream_id
         earlier = self._rejecting and is_call and self._rejecting.get(fields.get(b":path"))
-        if earlier and len(self._rejected) < REJECTED_WRITES:
-            self._rejected[stream_id] = earlier
+        if earlier and timeout_of(fields) <= earlier[0] and len(self._rejected) < REJECTED_WRITES:
+            self._rejected[stream_id] = earlier[1]
             self._unrouted += 1
             return
         kind = Stream if is_call or self._http is None else HttpStream
@@ -183,7 +184,8 @@ class Connection(asyncio.BufferedProtocol):
             fail_when_silent(stream, rejection.status)
         else:
             self.on_stream_closed(stream.id)
-            self._rejected[stream.id] = self._rejecting[fields[b":path"]] = rejection.response
+            self._rejected[stream.id] = rejection.response
+            self._rejecting[fields[b":path"]] = timeout_of(fields), rejection.response
 
     def on_data(self, stream_id: int, data: bytes) -> None:
         if (stream := self._streams.get(stream_id)) is None:
