@@ -23,6 +23,7 @@ from kvraft.core.format.limits import RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.replica.access.credentials import Requirement, all_of
 from kvraft.replica.outcomes import Done, RequestFailure
+from kvraft.replica.writes.admission import Cause
 from kvraft.replica.writes.retries import Cancellable
 
 HAS_LEADER_KEY: Final = "hasleader"
@@ -117,6 +118,19 @@ class EtcdGateway(Gateway):
         if self._serving.is_current:  # the credential is probably wrong, so hold the call briefly
             deadline = min(deadline, self.now() + CATCH_UP_S)
         return await future_of(lambda done: self._retries.read_barrier(deadline, done))
+
+    def screen(
+        self, arrival: tuple[float, int], now: float, deadline: float | None, connection: str
+    ) -> Cause | None:
+        """Also apply the rule of the retry queue, which would reject the write after decoding."""
+        if self._is_late(arrival, now, deadline):
+            return Cause.INPUT_WAIT
+        if not self._retries.policy.has_lasted:
+            return None
+        left_s = None if deadline is None else deadline - now
+        if left_s is None or left_s > 0:  # the node's own deadline is earlier than the client's
+            left_s = RequestContext("", None, 0.0, left_s).deadline(self._limits)
+        return Cause.RETRY_WAIT if self._retries.is_overloaded(connection, left_s) else None
 
     def stop(self, reason: CallError) -> None:
         """Fail the calls that still wait for a leader, because the node is about to exit."""

@@ -41,6 +41,7 @@ from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Done, RequestFailure
 from kvraft.replica.streams.locks import Waiter
 from kvraft.replica.streams.watches import OnNews, WatchEnd, Watcher, WatchSpec
+from kvraft.replica.writes.admission import Cause
 from kvraft.replica.writes.retries import Cancellable
 from kvraft.v1 import kv_pb2
 
@@ -91,6 +92,7 @@ class Gateway:
             node.admission,
             node.overload,
         )
+        self._is_late = node.admission.input.is_late
         self._confirmed_at = -inf
         """Start time of the last successful read barrier. The local state is at least that new."""
 
@@ -328,6 +330,16 @@ class Gateway:
     def apply_limits(self) -> ApplyLimits:
         """The limits that are stored in the state machine, and so are equal on all nodes."""
         return self._node.machine.limits
+
+    def screen(
+        self, arrival: tuple[float, int], now: float, deadline: float | None, connection: str
+    ) -> Cause | None:
+        """Return why a write must be rejected before it is decoded, or None.
+
+        `InputPolicy.is_late` explains the times, which are on the frontend's clock.
+        """
+        del connection
+        return Cause.INPUT_WAIT if self._is_late(arrival, now, deadline) else None
 
     def fill_header(self, header: kv_pb2.ResponseHeader, revision: int) -> None:
         node = self._node

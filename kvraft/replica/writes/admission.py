@@ -74,9 +74,9 @@ class DrainRate:
         return self._seconds / (self._writes or inf)
 
 
-def last_chance(since: float, deadline: float) -> float:
-    """Return until when a write may wait in a queue. Its commit needs the rest of its time."""
-    return (since + deadline) / 2
+def _longest_wait_s(timeout_s: float) -> float:
+    """Return how long a write may wait on a node. Its commit needs the rest of its timeout."""
+    return timeout_s / 2
 
 
 class InputPolicy:
@@ -107,7 +107,7 @@ class InputPolicy:
         self._last_late = max(self._last_late, arrived_at)
         if arrived_at - self._first_late >= self._burst_s:
             return True
-        return deadline is not None and now > last_chance(arrived_at, deadline)
+        return deadline is not None and now - arrived_at > _longest_wait_s(deadline - arrived_at)
 
     def on_empty(self) -> None:
         """Note that the node has caught up, so that the next late write begins a new burst."""
@@ -142,12 +142,16 @@ class RetryPolicy:
         """Whether the overload is more than a burst."""
         return self._waited_s >= self._burst_s
 
-    def is_too_long(self, waiting: int, now: float, deadline: float) -> bool:
-        """Return whether a write must not wait behind `waiting` others."""
+    def is_too_long(self, waiting: int, left_s: float) -> bool:
+        """Return whether a write with `left_s` to its deadline must not join `waiting` others."""
         if not self.has_lasted:
             return False
-        attempt_at = now + (waiting + self.in_flight) * self._rate.write_s
-        return waiting >= self._limits.waiting_writes or attempt_at > last_chance(now, deadline)
+        wait_s = (waiting + self.in_flight) * self._rate.write_s
+        return waiting >= self._limits.waiting_writes or wait_s > _longest_wait_s(left_s)
+
+    def last_chance(self, now: float, deadline: float) -> float:
+        """Return until when a write that begins to wait now could still meet its deadline."""
+        return now + _longest_wait_s(deadline - now)
 
     def reject(self) -> RequestFailure:
         """Count a rejection, and return its error."""

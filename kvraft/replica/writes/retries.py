@@ -27,7 +27,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.results import Refused, Replayed, Resolved
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Done, RequestFailure
-from kvraft.replica.writes.admission import RetryPolicy, last_chance
+from kvraft.replica.writes.admission import RetryPolicy
 from kvraft.replica.writes.retry_queue import Retried, RetryQueue
 from kvraft.replica.writes.sessions import SessionPool, Submitter
 from kvraft.replica.writes.traits import traits_of
@@ -109,8 +109,8 @@ class Retries:
         if isinstance(command.command if command.__class__ is As else command, _WRITES):
             request = _Write(self, command, deadline, done, connection)
             if self.writes.waiting:  # new writes would otherwise starve the waiting ones
-                ahead, now = self.writes.ahead_of(connection), self.node.now()
-                if self.policy.is_too_long(ahead, now, deadline) and traits_of(command).is_shed:
+                left_s = deadline - self.node.now()
+                if self.is_overloaded(connection, left_s) and traits_of(command).is_shed:
                     request.give_up(self.policy.reject())
                 else:
                     request.wait(None, first=False)
@@ -123,6 +123,13 @@ class Retries:
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
         """Call `done(None)` when the local state is current enough for a linearizable read."""
         self.node.read_barrier(deadline, _Read(self, deadline, done, reads).on_outcome, reads)
+
+    def is_overloaded(self, connection: str, left_s: float) -> bool:
+        """Return whether to reject a connection's new write, because it would only wait and time
+        out. `left_s` is the time until the write's deadline.
+        """
+        ahead = self.writes.ahead_of(connection)
+        return ahead > 0 and self.policy.is_too_long(ahead, left_s)
 
     def on_attempted(self, outcome: Answer | RequestFailure) -> None:
         """Report the outcome of a write's attempt to the admission policy."""
@@ -276,7 +283,7 @@ class _Command:
         else:
             if not self.size:
                 self.size = len(encode_command(self._command))
-                self.last_chance = last_chance(retries.node.now(), self.deadline)
+                self.last_chance = retries.policy.last_chance(retries.node.now(), self.deadline)
             if self.is_followed_up or not traits_of(self._command).is_shed:
                 self.last_chance = inf
             retries.queue(self._queue(), self, cause, first=first)

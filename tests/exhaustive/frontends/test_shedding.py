@@ -31,15 +31,10 @@ def rejections(served):
     return {cause: count for cause, count in served.node.admission.rejected.items() if count}
 
 
-def decide(served, is_late):
-    """Let `is_late` decide about each write, and count it as the policy does."""
-    policy = served.node.admission.input
-
-    def counted(*_):
-        policy.writes += 1
-        return is_late()
-
-    policy.is_late = counted
+def fill_retry_queue(served, rejects):
+    """Make an overload last, and let `rejects` decide about each new write of etcd's API."""
+    retries = served.node.retries
+    retries.policy._waited_s, retries.is_overloaded = 60.0, rejects
 
 
 async def test_late_writes_are_not_applied_but_reads_and_revocations_are_served(tls):
@@ -66,7 +61,7 @@ async def test_late_writes_are_not_applied_but_reads_and_revocations_are_served(
 
 async def test_an_etcd_client_gets_the_error_that_etcd_has_for_overload():
     async with serving(None, NO_TIME_S, ALWAYS_LATE) as served:
-        decide(served, lambda: True)
+        fill_retry_queue(served, lambda *_: True)
         client = await served.connect()
         client.send(h2.call(1, ETCD_PUT, etcd_pb2.PutRequest(key=b"k")))
         reply = await client.reply(1)
@@ -79,11 +74,11 @@ async def test_accepted_writes_are_answered_although_heavy_work_gets_no_time():
         heavy = served.node.scheduler._classes[Priority.HEAVY]
         numbers = count()
 
-        def is_late():
+        def is_late(*_):
             heavy.is_resting |= (number := next(numbers)) == 3
             return number not in range(3, 15)
 
-        decide(served, is_late)
+        served.services.gateway._is_late = is_late
         client = await served.connect()
         client.send(*(h2.call(n, "KVService/Put", PUT) for n in STREAMS))
         await client.until(lambda: any(each.messages for each in client.replies.values()))
@@ -94,16 +89,16 @@ async def test_accepted_writes_are_answered_although_heavy_work_gets_no_time():
 async def test_the_writes_that_arrive_together_are_rejected_together_and_all_counted():
     async with serving() as served:
         shedder, asked = served.router.shedder, []
-        decide(served, lambda: asked.append(1) or True)
+        fill_retry_queue(served, lambda *_: asked.append(1) or True)
         client = await served.connect()
         put, get = etcd_pb2.PutRequest(key=b"k"), kv_pb2.GetRequest(key=b"k")
         client.send(*(h2.call(n, ETCD_PUT, put) for n in FEW), h2.call(99, "KVService/Get", get))
         assert {(await client.reply(stream)).status for stream in FEW} == {8}
         assert (await client.reply(99)).status == 0
         assert (len(asked), shedder.policy.writes) == (1, len(FEW))
-        assert rejections(served) == {"input_wait": len(FEW)}
+        assert rejections(served) == {"retry_wait": len(FEW)}
 
-        decide(served, lambda: False)
+        fill_retry_queue(served, lambda *_: False)
         client.send(h2.call(101, ETCD_PUT, put))
         await client.until(lambda: served.node.submitted or client.replies[101].has_ended)
         assert served.node.submitted
@@ -111,7 +106,7 @@ async def test_the_writes_that_arrive_together_are_rejected_together_and_all_cou
 
 async def test_a_rejection_for_a_short_timeout_does_not_extend_to_longer_timeouts():
     async with serving() as served:
-        served.node.admission.input.is_late = lambda _arrival, now, deadline: deadline - now < 30
+        fill_retry_queue(served, lambda _connection, left_s: left_s < 5)
         client = await served.connect()
         put, timeouts = etcd_pb2.PutRequest(key=b"k"), {1: "5S", 3: "1M", 5: "4S"}
         client.send(*(h2.call(n, ETCD_PUT, put, **{"grpc-timeout": timeouts[n]}) for n in timeouts))
@@ -121,7 +116,7 @@ async def test_a_rejection_for_a_short_timeout_does_not_extend_to_longer_timeout
 async def test_only_a_limited_number_of_rejected_writes_may_wait_for_their_requests(monkeypatch):
     monkeypatch.setattr(connection, "REJECTED_WRITES", 3)
     async with serving() as served:
-        decide(served, lambda: True)
+        fill_retry_queue(served, lambda *_: True)
         client = await served.connect()
         client.send(*(h2.headers(stream, ETCD_PUT) for stream in FEW))
         assert {(await client.reply(stream)).status for stream in FEW[3:]} == {8}

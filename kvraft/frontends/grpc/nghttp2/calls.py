@@ -143,7 +143,7 @@ class Router:
         streams = max(self.open_streams - self._strangers.calls.used, 0)
         return {"grpc_calls": (streams, self._unreserved_streams)}
 
-    def route(  # noqa: C901 - the hot path, where a further call would cost time
+    def route(
         self,
         stream: Stream,
         headers: Headers,
@@ -169,10 +169,8 @@ class Router:
             _keep_metadata(stream, headers, keys)
         if stream.metadata != caller.trusted:
             self._judge(stream, caller)
-        if method.is_shed:
-            caller.writes = True
-            if self.shedder.policy.is_late(arrival, self.loop.time(), stream.deadline):
-                return self.shedder.reject(method)
+        if method.is_shed and (cause := self._screen(stream, method, caller, arrival)):
+            return self.shedder.reject(method, cause)
         if method.data is not None:
             stream.is_unary, stream.call = True, _DataCall(self, stream, method, caller)
             return None
@@ -180,6 +178,12 @@ class Router:
         if method.streams_requests:
             call.start(call)
         return None
+
+    def _screen(self, stream: Stream, method: Method, caller: Client, at: Arrival) -> str | None:
+        """Return why the admission policy rejects a new write, or None."""
+        assert method.data is not None, "only single writes are shed"
+        caller.writes = True
+        return method.data.gateway.screen(at, self.loop.time(), stream.deadline, caller.address)
 
     def admit_http(self, stream: Stream, headers: Headers, caller: Client) -> None:
         """Admit a plain HTTP request, or end its stream if the node has too many open calls.

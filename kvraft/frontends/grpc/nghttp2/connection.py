@@ -52,13 +52,13 @@ class Connection(asyncio.BufferedProtocol):
         """The responses to rejected writes, by stream ID. Each is sent when its request is
         complete, because an earlier response would also require a reset of the stream.
         """
-        self._rejecting: dict[bytes | None, tuple[float, Headers]] = {}
-        """By method path, the timeout of the last write that the router rejected in the current
-        slice of input, and the response. The slice's further calls of that method with at most
-        that timeout are as late, so they are rejected without being routed.
+        self._rejecting: dict[bytes | None, tuple[float, Rejection]] = {}
+        """By method path, the timeout and the error of the last write that the router rejected
+        in the current slice of input. The router would also reject the slice's further calls of
+        that method with at most that timeout, so they are rejected without being routed.
         """
-        self._unrouted = 0
-        """The number of those writes in the current slice."""
+        self._unrouted: list[str] = []
+        """The causes of those rejections in the current slice."""
         self._arrival: Arrival = (0.0, 0)
         """The arrival of the input that is being parsed."""
         self.has_served_http = False
@@ -139,7 +139,7 @@ class Connection(asyncio.BufferedProtocol):
         self.engine.receive(data, self)
         if self._rejecting:
             self._shedder.on_rejected_unrouted(self._unrouted)
-            self._rejecting, self._unrouted = {}, 0
+            self._rejecting, self._unrouted = {}, []
         if self._refused:
             output.send()
         output.on_parsed()
@@ -151,8 +151,8 @@ class Connection(asyncio.BufferedProtocol):
         lifetime.last_stream_id = stream_id
         earlier = self._rejecting and is_call and self._rejecting.get(fields.get(b":path"))
         if earlier and timeout_of(fields) <= earlier[0] and len(self._rejected) < REJECTED_WRITES:
-            self._rejected[stream_id] = earlier[1]
-            self._unrouted += 1
+            self._rejected[stream_id] = earlier[1].response
+            self._unrouted.append(earlier[1].cause)
             return
         kind = Stream if is_call or self._http is None else HttpStream
         self._streams[stream_id] = stream = kind(self._output, stream_id)
@@ -185,7 +185,7 @@ class Connection(asyncio.BufferedProtocol):
         else:
             self.on_stream_closed(stream.id)
             self._rejected[stream.id] = rejection.response
-            self._rejecting[fields[b":path"]] = timeout_of(fields), rejection.response
+            self._rejecting[fields[b":path"]] = timeout_of(fields), rejection
 
     def on_data(self, stream_id: int, data: bytes) -> None:
         if (stream := self._streams.get(stream_id)) is None:

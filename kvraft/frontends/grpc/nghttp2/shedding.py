@@ -16,7 +16,6 @@ from kvraft.core.format.commands import Outcome, Reason
 from kvraft.frontends.grpc.nghttp2.engine import Headers
 from kvraft.frontends.grpc.nghttp2.stream import refusal
 from kvraft.frontends.metadata import status_for
-from kvraft.replica.writes.admission import Cause
 from kvraft.scheduling.scheduler import Job, Priority
 
 Arrival = tuple[float, int]
@@ -26,6 +25,7 @@ Arrival = tuple[float, int]
 class Rejection(NamedTuple):
     """The error of a rejected write."""
 
+    cause: str
     status: Status
     response: Headers
     """The encoded status, which is the call's whole response."""
@@ -64,7 +64,7 @@ class Shedder:
         self._draining = Job(self._scheduler, Priority.LIGHT, self._drain)
         text = "this node receives more writes than the cluster can serve; send fewer at a time"
         self._error = CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text)
-        self._rejections: dict[Method, Rejection] = {}
+        self._rejections: dict[tuple[Method, str], Rejection] = {}
 
     @property
     def has_room(self) -> bool:
@@ -96,22 +96,23 @@ class Shedder:
         self._renewing.add(connection)
         self._draining.wake_in(self.policy.wait_s)
 
-    def reject(self, method: Method) -> Rejection:
+    def reject(self, method: Method, cause: str) -> Rejection:
         """Count the rejection of a routed write, and return its error."""
-        if method not in self._rejections:
+        if (key := (method, cause)) not in self._rejections:
             status = status_for(self._services, method, self._error)
-            self._rejections[method] = Rejection(status, refusal(status))
-        self._count(1)
-        return self._rejections[method]
+            self._rejections[key] = Rejection(cause, status, refusal(status))
+        self._count(cause, 1)
+        return self._rejections[key]
 
-    def on_rejected_unrouted(self, count: int) -> None:
+    def on_rejected_unrouted(self, causes: list[str]) -> None:
         """Count the writes that a connection has rejected without routing them."""
-        self.policy.writes += count
-        self._count(count)
+        self.policy.writes += len(causes)
+        for cause in set(causes):
+            self._count(cause, causes.count(cause))
 
-    def _count(self, count: int) -> None:
+    def _count(self, cause: str, count: int) -> None:
         self._services.traffic.refused(self._error, count)
-        self._admission.rejected[Cause.INPUT_WAIT] += count
+        self._admission.rejected[cause] += count
         self.cheap, self._is_rejecting = self.cheap + count, True
         self._draining.wake()
 
