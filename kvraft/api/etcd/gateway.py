@@ -120,7 +120,12 @@ class EtcdGateway(Gateway):
         return await future_of(lambda done: self._retries.read_barrier(deadline, done))
 
     def screen(
-        self, arrival: tuple[float, int], now: float, deadline: float | None, connection: str
+        self,
+        arrival: tuple[float, int],
+        now: float,
+        deadline: float | None,
+        connection: str,
+        coming: int,
     ) -> Cause | None:
         """Also apply the rule of the retry queue, which would reject the write after decoding."""
         if self._is_late(arrival, now, deadline):
@@ -130,7 +135,7 @@ class EtcdGateway(Gateway):
         left_s = None if deadline is None else deadline - now
         if left_s is None or left_s > 0:  # the node's own deadline is earlier than the client's
             left_s = RequestContext("", None, 0.0, left_s).deadline(self._limits)
-        return Cause.RETRY_WAIT if self._retries.is_overloaded(connection, left_s) else None
+        return Cause.RETRY_WAIT if self._retries.is_overloaded(connection, left_s, coming) else None
 
     def stop(self, reason: CallError) -> None:
         """Fail the calls that still wait for a leader, because the node is about to exit."""

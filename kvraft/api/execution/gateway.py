@@ -332,13 +332,19 @@ class Gateway:
         return self._node.machine.limits
 
     def screen(
-        self, arrival: tuple[float, int], now: float, deadline: float | None, connection: str
+        self,
+        arrival: tuple[float, int],
+        now: float,
+        deadline: float | None,
+        connection: str,
+        coming: int,
     ) -> Cause | None:
         """Return why a write must be rejected before it is decoded, or None.
 
-        `InputPolicy.is_late` explains the times, which are on the frontend's clock.
+        `InputPolicy.is_late` explains the times, which are on the frontend's clock. `coming` is the
+        number of calls that will start before this write.
         """
-        del connection
+        del connection, coming
         return Cause.INPUT_WAIT if self._is_late(arrival, now, deadline) else None
 
     def fill_header(self, header: kv_pb2.ResponseHeader, revision: int) -> None:

@@ -124,12 +124,13 @@ class Retries:
         """Call `done(None)` when the local state is current enough for a linearizable read."""
         self.node.read_barrier(deadline, _Read(self, deadline, done, reads).on_outcome, reads)
 
-    def is_overloaded(self, connection: str, left_s: float) -> bool:
+    def is_overloaded(self, connection: str, left_s: float, coming: int = 0) -> bool:
         """Return whether to reject a connection's new write, because it would only wait and time
-        out. `left_s` is the time until the write's deadline.
+        out. `left_s` is the time until the write's deadline, and `coming` is the number of other
+        writes that will be submitted before it.
         """
         ahead = self.writes.ahead_of(connection)
-        return ahead > 0 and self.policy.is_too_long(ahead, left_s)
+        return ahead > 0 and self.policy.is_too_long(ahead + coming, left_s)
 
     def on_attempted(self, outcome: Answer | RequestFailure) -> None:
         """Report the outcome of a write's attempt to the admission policy."""

@@ -106,7 +106,7 @@ async def test_the_writes_that_arrive_together_are_rejected_together_and_all_cou
 
 async def test_a_rejection_for_a_short_timeout_does_not_extend_to_longer_timeouts():
     async with serving() as served:
-        fill_retry_queue(served, lambda _connection, left_s: left_s < 5)
+        fill_retry_queue(served, lambda _connection, left_s, *_: left_s < 5)
         client = await served.connect()
         put, timeouts = etcd_pb2.PutRequest(key=b"k"), {1: "5S", 3: "1M", 5: "4S"}
         client.send(*(h2.call(n, ETCD_PUT, put, **{"grpc-timeout": timeouts[n]}) for n in timeouts))

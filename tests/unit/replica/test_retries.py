@@ -459,6 +459,7 @@ def test_a_lasting_overload_rejects_a_write_that_would_wait_for_half_of_its_time
     patient, impatient, now = [], [], follower.replica.now()
     follower.replica.retries.submit(PUT, now + 6.0, patient.append, "flood")
     follower.replica.retries.submit(PUT, now + 3.0, impatient.append, "flood")
+    assert follower.replica.retries.is_overloaded("flood", 6.0, coming=400)
     assert (patient, failure(impatient)) == ([], (Reason.OVERLOAD, Outcome.NOT_APPLIED))
 
 

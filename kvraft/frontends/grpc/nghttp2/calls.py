@@ -182,8 +182,10 @@ class Router:
     def _screen(self, stream: Stream, method: Method, caller: Client, at: Arrival) -> str | None:
         """Return why the admission policy rejects a new write, or None."""
         assert method.data is not None, "only single writes are shed"
-        caller.writes = True
-        return method.data.gateway.screen(at, self.loop.time(), stream.deadline, caller.address)
+        caller.writes, coming = True, len(self.starter.waiting)
+        return method.data.gateway.screen(
+            at, self.loop.time(), stream.deadline, caller.address, coming
+        )
 
     def admit_http(self, stream: Stream, headers: Headers, caller: Client) -> None:
         """Admit a plain HTTP request, or end its stream if the node has too many open calls.
