@@ -67,7 +67,7 @@ class Backlog:
         if self._caller.reservation.is_over_share():
             self._scheduler.soon(Priority.STRANGER, self._parse_all)
         elif is_heavy or self._output.is_heavy():
-            self._heavy_steps.soon(self._caller.account, self._parse_all)
+            self._heavy_steps.soon(self._output.account, self._parse_all)
         else:
             self._scheduler.soon(Priority.LIGHT, self._parse_if_light)
 

@@ -7,7 +7,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any, Final, Self
@@ -43,7 +43,7 @@ from kvraft.frontends.metadata import (
     status_for,
     token_credential,
 )
-from kvraft.scheduling.fair_steps import Account, FairSteps
+from kvraft.scheduling.fair_steps import FairSteps
 from kvraft.scheduling.scheduler import Priority
 
 logger = logging.getLogger("kvraft")
@@ -95,7 +95,6 @@ class Client:
     """
     renews: bool = False
     """Whether the client has sent several lease keepalives without waiting for a response."""
-    account: Account = field(default_factory=Account)
 
     def credential(self, metadata: Metadata) -> Credential:
         tokens = (str(value) for key, value in metadata if key in TOKEN_KEYS)

@@ -17,6 +17,8 @@ FLUSH_BATCH: Final = 64
 class Output(Protocol):
     """The output side of a connection."""
 
+    account: Account
+
     def build_responses(self) -> None:
         """Build the responses that are ready, until the scheduler's current time slice ends."""
 
@@ -40,9 +42,9 @@ class Flusher:
         self._lingering: OrderedDict[Output, float] = OrderedDict()
         """The time at which each connection must reply to its last ping, earliest first."""
 
-    def flush_heavy(self, output: Output, account: Account) -> None:
+    def flush_heavy(self, output: Output) -> None:
         """Schedule building and sending the responses of a connection with many calls."""
-        self._heavy_steps.soon(account, partial(self._flush, [output]))
+        self._heavy_steps.soon(output.account, partial(self._flush, [output]))
 
     def flush_light(self, output: Output) -> None:
         """Like `flush_heavy`, for a connection that must not wait behind the heavy ones."""
@@ -62,9 +64,9 @@ class Flusher:
         for count, output in enumerate(batch, 1):
             output.build_responses()
             if count < len(batch) and self._scheduler.should_yield():
-                # As one step, the last would wait for all other light work once per time slice.
+                # They are many or expensive. As light work, they would delay all new requests.
                 for later in batch[count:]:
-                    self._scheduler.soon(Priority.LIGHT, partial(self._flush, [later]))
+                    self.flush_heavy(later)
                 del batch[count:]
         for output in batch:
             output.flush()

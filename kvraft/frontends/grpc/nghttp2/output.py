@@ -9,6 +9,7 @@ from kvraft.frontends.grpc.nghttp2.engine import NO_ERROR, Engine, Events
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
 from kvraft.frontends.grpc.nghttp2.stream import STREAM_BYTES, Stream
 from kvraft.net.throttled_log import ThrottledLog
+from kvraft.scheduling.fair_steps import Account
 from kvraft.scheduling.scheduler import Priority
 
 UNREAD_REPLY_BYTES: Final = 1 << 20
@@ -66,6 +67,7 @@ class Output:
         "_unsent_large",
         "_unsent_replies",
         "_waiting_large",
+        "account",
         "budget",
         "caller",
         "engine",
@@ -111,7 +113,7 @@ class Output:
         """
         self._half_open: set[Stream] = set()
         """The streams that the node has ended while the client may still be sending."""
-        self._heavy_steps = router.heavy_steps
+        self._heavy_steps, self.account = router.heavy_steps, Account()
         self._expired: OrderedDict[Stream, None] = OrderedDict()
         """The calls that have passed their deadline, and wait to be ended."""
         self.traffic = 0
@@ -160,7 +162,7 @@ class Output:
     def expire_soon(self, stream: Stream) -> None:
         """End a call whose deadline has passed. Thousands of calls can share one deadline."""
         if not self._expired:
-            self._heavy_steps.soon(self.caller.account, self._expire_some)
+            self._heavy_steps.soon(self.account, self._expire_some)
         self._expired[stream] = None
 
     def _expire_some(self) -> None:
@@ -169,7 +171,7 @@ class Output:
             if stream.id in self.streams and not self.is_closed:
                 stream.expire()
             if self._expired and self._scheduler.should_yield():
-                self._heavy_steps.soon(self.caller.account, self._expire_some)
+                self._heavy_steps.soon(self.account, self._expire_some)
                 return
 
     def is_heavy(self) -> bool:
@@ -179,7 +181,7 @@ class Output:
         if not self._is_flush_due:
             self._is_flush_due = True
             if len(self.streams) > FAIR_SHARE_STREAMS:
-                self._flusher.flush_heavy(self, self.caller.account)
+                self._flusher.flush_heavy(self)
             else:
                 self._flusher.flush_light(self)
 

@@ -7,7 +7,7 @@ from scheduling import ManualLoop
 
 from kvraft.frontends.grpc.nghttp2.flushing import FLUSH_BATCH, LINGER_S, Flusher
 from kvraft.scheduling.fair_steps import Account, FairSteps
-from kvraft.scheduling.scheduler import BUDGET_S, Priority
+from kvraft.scheduling.scheduler import BUDGET_S
 
 
 def flusher_of(loop):
@@ -15,7 +15,7 @@ def flusher_of(loop):
 
 
 def flush_soon(flusher, output, *, is_heavy):
-    flusher.flush_heavy(output, Account()) if is_heavy else flusher.flush_light(output)
+    flusher.flush_heavy(output) if is_heavy else flusher.flush_light(output)
 
 
 class Lingering:
@@ -50,6 +50,7 @@ async def test_an_earlier_ping_does_not_end_the_wait_of_a_later_one(pinged_befor
 class Recorded:
     def __init__(self, loop, log, seconds=0.0):
         self._loop, self._log, self._seconds = loop, log, seconds
+        self.account = Account()
 
     def build_responses(self):
         self._loop.now += self._seconds
@@ -72,20 +73,17 @@ async def test_a_batch_of_connections_is_built_before_any_of_them_is_sent():
 
 
 @pytest.mark.asyncio
-async def test_the_last_connection_of_a_slow_batch_waits_for_other_light_work_only_once():
-    loop, log, rounds = ManualLoop(), [], []
+async def test_a_modest_connection_overtakes_the_expensive_ones_of_its_batch():
+    loop, log = ManualLoop(), []
     flusher = flusher_of(loop)
-
-    def other_work():
-        rounds.append(loop.now)
-        loop.scheduler.soon(Priority.LIGHT, other_work)
-
-    other_work()
-    for _ in range(FLUSH_BATCH):
-        flusher.flush_light(last := Recorded(loop, log, 0.006))
-    while ("flush", last) not in log:
-        loop.iterate()
-    assert len(rounds) < FLUSH_BATCH / 8
+    outputs = [Recorded(loop, log, 0.007) for _ in range(FLUSH_BATCH - 1)] + [Recorded(loop, log)]
+    for _ in range(2):  # the first round shows what each connection costs
+        log.clear()
+        for each in outputs:
+            flusher.flush_light(each)
+        while loop.ready:
+            loop.iterate()
+    assert log.index(("flush", outputs[-1])) < 6
 
 
 @pytest.mark.asyncio
