@@ -134,6 +134,7 @@ def test_a_quota_fails_own_and_received_snapshots_without_stopping_the_node(worl
     wait_for_catch_up(world, 6.0)
 
 
+@pytest.mark.usefixtures("_whole_runs")  # full disks are written so rarely that a hang shows late
 def test_random_clients_survive_disks_that_fill_and_hang():
     nodes = tuple("ABC")
     plan = [Fault(0.0, "small_disk", nodes, 0.0, 400_000), Fault(6.0, "hung_disk", nodes, 9.0)]
