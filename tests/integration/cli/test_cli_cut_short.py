@@ -98,6 +98,29 @@ def test_nothing_is_said_of_an_output_that_nobody_reads(node):
     assert (run.returncode, run.stderr) == (0, "")
 
 
+SLOW_THREAD = """
+import sys, time
+from kvraft_client import Client
+from kvraft_client._backends import thread_pipeline as pipeline, threads
+
+def ended(error, plain=pipeline.ended):
+    time.sleep(0.05)
+    print("the thread has ended", flush=True)
+    return plain(error)
+
+pipeline.ended, threads.EXIT_WAIT_S = ended, 30.0
+with Client(sys.argv[1], sessions=False) as kv:
+    kv.put("k", "v")
+"""
+
+
+def test_a_process_waits_for_the_threads_of_its_closed_client(node):
+    """A thread that the exit stops can hold a lock of gRPC, and the process would then hang."""
+    command = [sys.executable, "-c", SLOW_THREAD, node.endpoint]
+    run = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert run.stdout == "the thread has ended\n"
+
+
 def test_a_character_that_the_terminal_lacks_is_printed_as_a_number(node):
     words = ["put", "k", "€ü", "--endpoints", node.endpoint]
     run = subprocess.run(
