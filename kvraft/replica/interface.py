@@ -137,7 +137,7 @@ class Node(Protocol):
     def submit(self, command: Command, deadline: float, done: Done, connection: str = "") -> None:
         """Replicate and apply a command. A follower forwards it to the leader, without retries.
 
-        `connection` is the client's address. An overloaded leader divides its queue among them.
+        `connection` is the client's address. An overloaded leader gives each connection a share.
         """
         ...
 

@@ -34,7 +34,7 @@ class FairSteps:
         """The steps without a start time. A step can queue another before its own time is known."""
         self._heap: list[tuple[float, int, Account, Step]] = []
         self._start_s = 0.0
-        """The virtual time at which the last step began. An idle connection saves up no time."""
+        """The virtual time at which the last step began. An idle connection earns no credit."""
 
     def soon(self, account: Account, step: Step) -> None:
         """Call `step` once, and charge its time to a connection's account."""

@@ -220,7 +220,7 @@ class Forwarder:
             self._send(self._unsent_to, message, waiting, bulk=True)
 
     def _send(self, leader: str, message: bytes, commands: list[_Sent], *, bulk: bool) -> None:
-        """The queue for `bulk` messages keeps their order, and delays no heartbeat."""
+        """Send a message, or fail its commands. `bulk` messages yield to heartbeats."""
         if not self._is_broken(leader) and self._consensus.send_to_peer(leader, message, bulk=bulk):
             self.forwarded += len(commands)
             return

@@ -64,7 +64,7 @@ class Flusher:
         for count, output in enumerate(batch, 1):
             output.build_responses()
             if count < len(batch) and self._scheduler.should_yield():
-                # They are many or expensive. As light work, they would delay all new requests.
+                # In the class LIGHT, the remaining responses would delay all new requests.
                 for later in batch[count:]:
                     self.flush_heavy(later)
                 del batch[count:]
