@@ -1,4 +1,4 @@
-"""The oldest releases of Patroni that the moving guide names recover from an ended lease."""
+"""The oldest releases of Patroni that docs/patroni.md names recover from an ended lease."""
 
 import json
 import subprocess
