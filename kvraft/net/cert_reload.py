@@ -93,12 +93,9 @@ async def _reloaded(refresh: Callable[[], bool]) -> bool:
 async def _close_revoked(revocations: Revocations, scheduler: Scheduler) -> None:
     """Close connections without a grace period, in which their streams would still get data."""
     count = 0
-    for reference in revocations.connections.keyrefs():
+    for each in list(revocations.connections):
         await scheduler.pause(Priority.HANDSHAKE)
-        transport = reference()
-        if transport is None or transport.is_closing():
-            continue
-        if revocations.revoked_in(revocations.connections[transport]):
-            transport.abort()
+        if not each.transport.is_closing() and revocations.revoked_in(each.chain):
+            each.transport.abort()
             count += 1
     logger.info("reloaded the revocation list %s; connections closed: %d", revocations.path, count)

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, Protocol, cast
 from kvraft import platforms
 from kvraft.net.handshake_queue import HandshakeQueue
 from kvraft.net.listener import BindError, Listener, open_sockets
-from kvraft.net.revocation import close_when_revoked
+from kvraft.net.revocation import Revocable, close_when_revoked
 from kvraft.net.throttled_log import ThrottledLog
 from kvraft.net.tls import AcceptingContext, Certificates
 from kvraft.net.tls_transport import TlsAcceptor, TlsHandshake, TlsTransport
@@ -25,6 +25,10 @@ BACKLOG: Final = 4_096
 """Number of connections that may wait to be accepted. Linux caps it at `net.core.somaxconn`."""
 BATCH: Final = 32
 """Maximum number of connections that are accepted in one loop iteration."""
+EVICTED, EVICTED_SHARE = 16, 8
+"""An evicted connection keeps its file descriptor until a later loop iteration. A listener stops
+accepting while it has 16 such connections, or an eighth of its limit.
+"""
 UNSENT_BYTES: Final = 256 << 10
 """Maximum amount of unsent data in a socket. Without this limit, the kernel would buffer megabytes
 for each client that is not reading, outside the node's memory budget.
@@ -71,22 +75,23 @@ class Admission(Protocol):
 class _Socket(socket.socket):
     """An accepted socket that reports when it is closed, even if its protocol has been replaced."""
 
-    __slots__ = ("closed", "is_evicted", "transport")
+    __slots__ = ("closed", "revocable", "transport")
     closed: Callable[["_Socket"], None]
     transport: asyncio.Transport | None
-    is_evicted: bool
+    revocable: Revocable | None
 
     def close(self) -> None:
-        self.closed(self)
-        self.transport = None
+        self._report()
         super().close()
 
-    def evict(self) -> None:
-        """Free the file descriptor now or, if the socket has no transport yet, once it has one."""
-        self.is_evicted = True
-        if self.transport is not None:
-            self.transport.abort()  # the event loop no longer uses the descriptor after this
-            self.close()
+    def detach(self) -> int:
+        """Uvloop closes the descriptor itself, and calls this method instead of `close`."""
+        self._report()
+        return super().detach()
+
+    def _report(self) -> None:
+        self.closed(self)
+        self.transport = self.revocable = None
 
 
 class _Verified(NamedTuple):
@@ -138,6 +143,8 @@ class ClientListener:
         self._acceptor: TlsAcceptor | None = None
         self._reviewing: asyncio.Task[None] | None = None
         self._sockets: set[_Socket] = set()
+        self._evicted: set[_Socket] = set()
+        self._most_evicted = max(min(EVICTED, limit // EVICTED_SHARE), 1)
         self._attaching: set[asyncio.Task[None]] = set()
         self._verified: dict[_Socket, _Verified] = {}
         self._log = ThrottledLog()
@@ -191,12 +198,11 @@ class ClientListener:
                 handshake.abort()
 
     def _is_ready(self) -> bool:
-        """Return False while an evicted connection still occupies a file descriptor."""
-        return len(self._sockets) <= self._limit
+        return len(self._evicted) < self._most_evicted
 
     def _admit(self, accepted: socket.socket) -> None:
         sock = _Socket(accepted.family, accepted.type, accepted.proto, accepted.detach())
-        sock.closed, sock.transport, sock.is_evicted = self._forget, None, False
+        sock.closed, sock.transport = self._forget, None
         if not self._has_room(sock):
             sock.close()
             self.refusals += 1
@@ -221,7 +227,16 @@ class ClientListener:
         address = ""
         with suppress(OSError):  # the client has disconnected
             address = "{}:{}".format(*sock.getpeername())
-        return self._admission.admit(sock.fileno(), address, sock.evict, is_full=is_full)
+        evict = partial(self._evict, sock)
+        return self._admission.admit(sock.fileno(), address, evict, is_full=is_full)
+
+    def _evict(self, sock: _Socket) -> None:
+        """Close a connection. One that has no transport yet is closed once it has one."""
+        if sock in self._sockets:
+            self._forget(sock)
+            self._evicted.add(sock)
+            if sock.transport is not None:
+                sock.transport.abort()
 
     def _is_over_share(self, sock: _Socket) -> bool:
         return self._admission is not None and self._admission.is_over_share(sock.fileno())
@@ -245,13 +260,14 @@ class ClientListener:
         else:
             if sock in self._sockets:
                 sock.transport = transport
-            if sock.is_evicted:
-                sock.evict()
+            elif sock in self._evicted:
+                transport.abort()
 
     def _forget(self, sock: _Socket) -> None:
         if sock in self._sockets and self._admission is not None:
             self._admission.forget(sock.fileno())
         self._sockets.discard(sock)
+        self._evicted.discard(sock)
         self._verified.pop(sock, None)
 
     def _established(self, sock: _Socket, transport: TlsTransport) -> None:
@@ -260,7 +276,7 @@ class ClientListener:
             end = ssl.cert_time_to_seconds(str(certificate["notAfter"]))
             authorities = cast("AcceptingContext", session.context).authorities
             self._verified[sock] = _Verified(transport, authorities, end)
-            close_when_revoked(transport)
+            sock.revocable = close_when_revoked(transport)
 
     async def _review(self, tls: Certificates) -> None:
         """Periodically close connections whose client certificate may no longer be valid.

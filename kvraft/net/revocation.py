@@ -8,8 +8,9 @@ chain is rebuilt from the node's own files, and a certificate of any other issue
 import asyncio
 import ssl
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import cast
-from weakref import WeakKeyDictionary
+from weakref import WeakSet
 
 from kvraft.formats.crl import CertificateId, CrlError, Entity, RevocationList, certificate_id
 
@@ -24,6 +25,16 @@ class RevocationError(ssl.SSLError):
         self.reason = reason
 
 
+@dataclass(frozen=True, eq=False)
+class Revocable:
+    """An open connection with a checked certificate. Unlike uvloop's transports, this object can be
+    referenced weakly.
+    """
+
+    transport: asyncio.Transport
+    chain: Chain
+
+
 class Revocations:
     """The revocation lists for clients or for peers.
 
@@ -35,7 +46,7 @@ class Revocations:
         self.authorities: Sequence[CertificateId] = ()
         """The certificates of the CA file, and the intermediate CAs of the node's certificate."""
         self.lists: Sequence[RevocationList] = ()
-        self.connections: WeakKeyDictionary[asyncio.Transport, Chain] = WeakKeyDictionary()
+        self.connections: WeakSet[Revocable] = WeakSet()
 
     def replace(self, lists: Sequence[RevocationList]) -> None:
         """Use new lists. Raises CrlError if they belong to another CA, or lose revocations."""
@@ -124,10 +135,15 @@ class CheckingContext(ssl.SSLContext):
     revocations: Revocations | None = None
 
 
-def close_when_revoked(transport: asyncio.Transport) -> None:
-    """Register a new connection, so that a reload closes it if its certificate is revoked."""
+def close_when_revoked(transport: asyncio.Transport) -> Revocable | None:
+    """Register a new connection, so that a reload closes it if its certificate is revoked.
+
+    The connection stays registered for as long as the caller keeps the result.
+    """
     session = transport.get_extra_info("ssl_object")
-    if isinstance(session, _CheckedSession) and session.chain:
-        revocations = cast("CheckingContext", session.context).revocations
-        assert revocations is not None, "only a check sets the chain"
-        revocations.connections[transport] = session.chain
+    if not (isinstance(session, _CheckedSession) and session.chain):
+        return None
+    revocations = cast("CheckingContext", session.context).revocations
+    assert revocations is not None, "only a check sets the chain"
+    revocations.connections.add(registration := Revocable(transport, session.chain))
+    return registration

@@ -76,7 +76,7 @@ class TlsHandshake(asyncio.BufferedProtocol):
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._session: ssl.SSLObject | None = None
         """Created in the first step, so that silent and queued connections cost little memory."""
-        self._left_s = acceptor.handshake_s
+        self._left_s, self._waits_since = acceptor.handshake_s, 0.0
         self._timer: asyncio.TimerHandle | None = None
         """The client's deadline. It is None while the connection waits in a queue."""
         self._is_answered = False
@@ -107,7 +107,7 @@ class TlsHandshake(asyncio.BufferedProtocol):
         if self._incoming.pending >= RECORD_BYTES:
             self._socket.pause_reading()
         if self._timer is not None:
-            self._left_s = self._timer.when() - asyncio.get_running_loop().time()
+            self._left_s -= asyncio.get_running_loop().time() - self._waits_since
             self._timer.cancel()
             self._timer = None
             self._acceptor.queues[self._is_over_share()].add(
@@ -126,7 +126,8 @@ class TlsHandshake(asyncio.BufferedProtocol):
         self._socket.abort()
 
     def _wait_for_client(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(self._left_s, self.abort)
+        loop = asyncio.get_running_loop()
+        self._timer, self._waits_since = loop.call_later(self._left_s, self.abort), loop.time()
         self._socket.resume_reading()
 
     def _end(self) -> None:

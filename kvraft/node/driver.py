@@ -26,7 +26,7 @@ from kvraft.node.memory import allowed_bytes, resident_bytes, return_gaps
 from kvraft.problems import Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.replica import Replica
-from kvraft.scheduling.scheduler import Priority, Scheduler
+from kvraft.scheduling.scheduler import TIMER_STEP_S, Priority, Scheduler
 from kvraft.storage.errors import StorageError
 from kvraft.storage.writer import LogWriter
 
@@ -171,7 +171,13 @@ class Driver:
             self.scheduler.soon(Priority.CONSENSUS, self._iterate)
 
     def wake_in(self, seconds: float) -> None:
-        self._loop.call_later(seconds, self.scheduler.run, Priority.CONSENSUS, self._iterate)
+        self._loop.call_later(seconds, self._wake_at, self.now() + seconds)
+
+    def _wake_at(self, due: float) -> None:
+        if self.now() < due:  # the loop's timers can fire early
+            self._loop.call_later(TIMER_STEP_S, self._wake_at, due)
+        else:
+            self.scheduler.run(Priority.CONSENSUS, self._iterate)
 
     def fatal(self, reason: str) -> NoReturn:
         """Exit the process immediately, so that no pending message is sent.

@@ -61,6 +61,7 @@ from kvraft.node.driver import (
 from kvraft.node.event_loop import LogHandler, ends_the_node
 from kvraft.node.file_system import volatile_storage
 from kvraft.node.garbage import limit_pauses
+from kvraft.node.loop import NodeLoop
 from kvraft.node.member_urls import MemberUrls
 from kvraft.node.memory import MemoryWatchdog, allowed_bytes, return_what_is_free
 from kvraft.node.plain_passwords import PlainPasswords
@@ -632,8 +633,8 @@ def _does_not_fit(reason: str) -> NoReturn:
 def _serve(
     config: ServerConfig, read_again: Callable[[], object], loaded: Callable[[], None]
 ) -> None:
-    with closing(open_disk(config)) as disk:
-        asyncio.run(Server(config, disk, read_again, loaded).run())
+    with closing(open_disk(config)) as disk, asyncio.Runner(loop_factory=NodeLoop) as runner:
+        runner.run(Server(config, disk, read_again, loaded).run())
 
 
 def _is_alone(config: ServerConfig) -> bool:

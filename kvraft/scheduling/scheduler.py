@@ -79,6 +79,8 @@ FEW_TASKS: Final = 8
 number of tasks that got to run in the previous iteration. The class STRANGER gets only the base
 number, because the steps of its tasks cause further work later.
 """
+TIMER_STEP_S: Final = 0.001
+"""The resolution of the event loop's timers. A shorter delay can end at once."""
 _ALWAYS_IN_USE: Final = len((Priority.CONSENSUS, Priority.LIGHT))
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
+from typing import cast
 
 from kvraft.consensus.interface import (
     ANY_MEMBER,
@@ -87,12 +88,11 @@ class InboundConnection(asyncio.Protocol):
         return str(getattr(ip_address(name[0]), "ipv4_mapped", None) or name[0]) if name else ""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        self._transport = transport = cast("asyncio.Transport", transport)
         if self._dead:
             transport.abort()
             return
-        close_when_revoked(transport)
+        self._revocable = close_when_revoked(transport)
         tune(transport, self._plane.timing, self._plane.flow)
 
     def data_received(self, data: bytes) -> None:
@@ -223,15 +223,14 @@ class OutboundConnection(asyncio.Protocol):
 
     # -- asyncio's side
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        self._transport = transport = cast("asyncio.Transport", transport)
         if self._dead:
             transport.abort()
             return
         if not self._plane.consensus.may_greet:
             self.abort("this node is waiting for its disk")
             return
-        close_when_revoked(transport)
+        self._revocable = close_when_revoked(transport)
         tune(transport, self._plane.timing, self._plane.flow)
         # Buffer at most one write in asyncio, because heartbeats must wait behind buffered data.
         # The limit is 1 rather than 0, because asyncio's TLS never resumes writing with a limit of

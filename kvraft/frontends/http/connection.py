@@ -392,8 +392,10 @@ class Connection(asyncio.Protocol):
         return h11.Response(status_code=status, headers=lines, reason=_phrase(status))
 
     def send(self, event: h11.Event) -> None:
-        data = self._http.send(event)
-        if data:
+        self._write(self._http.send(event))
+
+    def _write(self, data: bytes | None) -> None:
+        if data and not self._transport.is_closing():
             self._transport.write(data)
 
     async def drain(self, stall_s: float | None = None) -> None:
@@ -432,7 +434,7 @@ class Connection(asyncio.Protocol):
         if body and with_body:
             parts.append(self._http.send(h11.Data(data=body)))
         parts.append(self._http.send(h11.EndOfMessage()))
-        self._transport.write(b"".join(part for part in parts if part))
+        self._write(b"".join(part for part in parts if part))
 
     def _go_on(self) -> None:
         self._task = None

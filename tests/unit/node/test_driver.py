@@ -35,16 +35,21 @@ def test_a_nodes_clock_counts_the_time_in_which_the_machine_was_suspended(monkey
     assert driver_on(Mock()).now() == 9.0
 
 
-def test_a_pause_ends_with_a_turn_not_with_a_request_for_one():
+def test_a_pause_ends_with_a_turn_and_never_early():
     loop = Mock()
     driver = driver_on(loop)
-    driver._work, driver._transport = Mock(), Outbox()
+    driver._work, driver._transport, driver.now = Mock(), Outbox(), Mock(return_value=7.0)
+
+    def fire(now):
+        driver.now.return_value = now
+        seconds, then, *arguments = loop.call_later.call_args.args
+        then(*arguments)
+        return seconds
 
     driver.wake_in(0.5)
-    seconds, then, *arguments = loop.call_later.call_args.args
-    then(*arguments)
-
-    assert seconds == 0.5
+    assert fire(7.499) == 0.5
+    driver._work.take.assert_not_called()
+    assert fire(7.5) == 0.001
     driver._work.take.assert_called_once_with()
     loop.call_soon.assert_not_called()
 

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from kvraft.scheduling.fair_steps import Account, FairSteps
-from kvraft.scheduling.scheduler import Priority, Scheduler
+from kvraft.scheduling.scheduler import TIMER_STEP_S, Priority, Scheduler
 
 LINGER_S: Final = 0.05
 """Longest time for which the acknowledgement of a ping is delayed."""
@@ -85,7 +85,7 @@ class Flusher:
         lingering, now = self._lingering, self._loop.time()
         while lingering:
             output = next(iter(lingering))
-            if lingering[output] > now:
+            if lingering[output] > now + TIMER_STEP_S:
                 self._loop.call_later(lingering[output] - now, self._end_lingering)
                 return
             del lingering[output]

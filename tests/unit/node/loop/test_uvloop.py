@@ -1,0 +1,101 @@
+"""The behaviour in which uvloop differs from the loop of `asyncio`."""
+
+import asyncio
+import os
+import socket
+import threading
+
+import pytest
+from http_node import serving
+
+from kvraft.net.client_listener import EVICTED
+from kvraft.node.loop import NodeLoop
+from tests.harness.waiting import LIMIT_S, eventually
+from tests.unit.net.test_client_listener import (  # noqa: F401 - tests that run on both loops
+    files,
+    listening,
+    receive,
+    send,
+    test_a_connection_counts_until_it_is_closed_whatever_its_protocol,
+    test_a_corrupt_record_ends_the_connection_with_an_alert,
+    test_a_protocol_that_pauses_stops_the_client,
+    test_a_slow_reader_pauses_the_protocol_and_gets_everything_before_close_notify,
+    test_the_first_bytes_select_the_protocol_even_one_at_a_time,
+    tls,
+)
+from tests.unit.net.test_revocation import (  # noqa: F401
+    site,
+    test_a_revoked_peer_is_cut_off_in_both_directions,
+)
+
+pytestmark = pytest.mark.asyncio
+
+
+class OldestFirst:
+    """Admits every connection, and evicts the oldest one if the listener is full."""
+
+    strangers = 0
+
+    def __init__(self):
+        self.evict, self.admitted, self.most_files = {}, 0, 0
+
+    def admit(self, descriptor, _address, evict, *, is_full):
+        if is_full:
+            next(iter(self.evict.values()))()
+        self.evict[descriptor], self.admitted = evict, self.admitted + 1
+        self.most_files = max(self.most_files, open_files())
+        return True
+
+    def forget(self, descriptor):
+        del self.evict[descriptor]
+
+
+def open_files():
+    return len(os.listdir("/proc/self/fd"))  # noqa: PTH208
+
+
+async def test_the_tests_run_on_the_loop_of_a_node():
+    assert isinstance(asyncio.get_running_loop(), NodeLoop)
+
+
+async def test_evictions_close_only_their_own_descriptors_and_hold_few_of_them():
+    """If the listener closed an evicted socket itself, libuv would close the descriptor again,
+    which by then belongs to a newer connection.
+    """
+    admission, limit = OldestFirst(), 160
+    async with listening(admission=admission, limit=limit) as port:
+        old = [port.dial() for _ in range(limit)]
+        await eventually(lambda: len(port.protocols) == limit and port.accepted())
+        new = [port.dial() for _ in range(limit)]
+        files = open_files()
+        await eventually(lambda: admission.admitted == 2 * limit)
+        assert {await receive(sock) for sock in old} == {b""}
+        for sock in new:
+            await send(sock, b"x")
+        await eventually(lambda: [it.received for it in port.protocols[limit:]] == [b"x"] * limit)
+        assert admission.most_files <= files + EVICTED
+
+
+async def test_a_late_response_to_a_lost_http_connection_is_dropped():
+    async with serving() as node:
+        _, writer = await node.open()
+        (connection,) = await eventually(lambda: set(node.http._connections))
+        connection.abort()
+        await eventually(lambda: not node.http._connections)
+        connection.send(connection.head(408, [("Content-Length", "0")]))
+        writer.close()
+        assert (await node.ask("GET", "/livez")).status == 200
+
+
+async def test_lookups_without_a_response_delay_no_other_lookup(monkeypatch):
+    loop, answered = asyncio.get_running_loop(), threading.Event()
+
+    def resolve(host, _port):
+        return [host] if host == "quick.invalid" or answered.wait(LIMIT_S) else []
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    slow = [asyncio.create_task(loop.getaddrinfo("slow.invalid", 1)) for _ in range(4)]
+    await asyncio.sleep(0)
+    assert await loop.getaddrinfo("quick.invalid", 1) == ["quick.invalid"]
+    answered.set()
+    assert await asyncio.gather(*slow) == [["slow.invalid"]] * 4
