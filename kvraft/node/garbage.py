@@ -14,9 +14,10 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Final
 
-THRESHOLDS: Final = 2_000, 10, 1
-"""The arguments of `gc.set_threshold`. With fewer than 2,000 new objects, a few dozen calls in
-flight start a collection that finds no garbage. A full collection is due after 44,000 new objects.
+THRESHOLDS: Final = 8_000, 0, 1
+"""The arguments of `gc.set_threshold`. The calls of one full log entry need thousands of objects,
+so a lower threshold starts collections that find no garbage. A full collection is due after 40,000
+new objects.
 """
 GROWTH: Final = 1.05
 GROWTH_BLOCKS: Final = 50_000

@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"runtime"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,6 +20,7 @@ import (
 const (
 	writtenKeys  = 1_000
 	writeClients = 16
+	callBytes    = 24 << 10 // a waiting call, with its goroutine's stack and room for garbage
 )
 
 // outcomes holds the latencies of puts. A failed put has timed out, or has any other error.
@@ -108,6 +112,18 @@ func saturate(r request) response {
 	return summary
 }
 
+// reserve maps the heap in advance, and keeps it mapped. In a virtual machine, the page faults of a
+// growing heap stall the program for seconds, so that its calls time out while the nodes are idle.
+func reserve(size int) {
+	debug.SetGCPercent(-1)
+	debug.SetMemoryLimit(int64(size + 256<<20))
+	pages := make([]byte, size)
+	for at := 0; at < size; at += os.Getpagesize() {
+		pages[at] = 1
+	}
+	runtime.GC()
+}
+
 // offer sends puts at a fixed rate. It returns how many completed before the load ended, and the
 // latency of one further put every 100 ms after that.
 func offer(r request) response {
@@ -115,6 +131,7 @@ func offer(r request) response {
 	var inTime int
 	var after []float64
 	clients := writers()
+	reserve(int(r.Rate * min(r.Seconds, r.Timeout) * callBytes))
 	ctx, cancel := context.WithTimeout(context.Background(), seconds(r.Seconds))
 	defer cancel()
 	var probing sync.WaitGroup

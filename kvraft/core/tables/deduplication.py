@@ -146,9 +146,11 @@ class StoredOutcome(NamedTuple):
 
 def pack_outcome(request_hash: bytes, result: Result, reply_bytes: int) -> bytes:
     """Encode a result for storage, truncating it if it exceeds `reply_bytes`."""
+    if isinstance(result, EtcdResult):  # at most 20 KB
+        return request_hash + _DONE + encode_result(result)
     if value_bytes(result) <= reply_bytes:
         reply = encode_result(result)
-        if len(reply) <= reply_bytes or isinstance(result, EtcdResult):  # at most 20 KB
+        if len(reply) <= reply_bytes:
             return request_hash + _DONE + reply
     return request_hash + _OMITTED + encode_result(truncate(result, reply_bytes))
 

@@ -47,8 +47,8 @@ class Admission:
     def __init__(self, limits: ReplicaLimits) -> None:
         self.rejected: dict[str, int] = dict.fromkeys(Cause, 0)
         """The number of rejections since the node started, by `Cause`."""
-        self.input = InputPolicy(limits)
         self.retries = RetryPolicy(limits, self.rejected)
+        self.input = InputPolicy(limits, self.retries)
         self.leader = LeaderPolicy(limits, self.rejected)
 
 
@@ -82,10 +82,13 @@ def _longest_wait_s(timeout_s: float) -> float:
 class InputPolicy:
     """Treats the unparsed input of all connections as one queue.
 
-    Without this policy, a node would serve each write just after its client had given up.
+    Without this policy, a node would serve each write just after its client had given up. The
+    input absorbs no burst while the retry queue's overload lasts: its writes would enter that queue
+    with half of their time used up, and be rejected there at several times the cost.
     """
 
-    def __init__(self, limits: ReplicaLimits) -> None:
+    def __init__(self, limits: ReplicaLimits, retries: "RetryPolicy") -> None:
+        self._retries = retries
         self.wait_s, self._burst_s = limits.queue_wait_ms / 1000, limits.burst_ms / 1000
         self._most_writes = limits.waiting_writes
         self.writes = 0
@@ -105,7 +108,7 @@ class InputPolicy:
         if arrived_at - self._last_late > self._burst_s:
             self._first_late = arrived_at
         self._last_late = max(self._last_late, arrived_at)
-        if arrived_at - self._first_late >= self._burst_s:
+        if arrived_at - self._first_late >= self._burst_s or self._retries.has_lasted:
             return True
         return deadline is not None and now - arrived_at > _longest_wait_s(deadline - arrived_at)
 
@@ -122,6 +125,8 @@ class RetryPolicy:
     def __init__(self, limits: ReplicaLimits, rejected: dict[str, int]) -> None:
         self._limits, self._rejected = limits, rejected
         self._burst_s = limits.burst_ms / 1000
+        self._sample_s = limits.queue_wait_ms / 1000
+        """The drain rate of a shorter overload is too uncertain for a rejection."""
         self.in_flight = 0
         """The number of attempts of writes that have no outcome yet."""
         self._updated_at = 0.0
@@ -143,11 +148,17 @@ class RetryPolicy:
         return self._waited_s >= self._burst_s
 
     def is_too_long(self, waiting: int, left_s: float) -> bool:
-        """Return whether a write with `left_s` to its deadline must not join `waiting` others."""
-        if not self.has_lasted:
+        """Return whether a write with `left_s` to its deadline must not join `waiting` others.
+
+        During a burst, that applies only to a write that would still be waiting after the burst
+        and after its `last_chance`. Rejecting it later would cost several times as much.
+        """
+        if self._waited_s < self._sample_s:
             return False
+        if self.has_lasted and waiting >= self._limits.waiting_writes:
+            return True
         wait_s = (waiting + self.in_flight) * self._rate.write_s
-        return waiting >= self._limits.waiting_writes or wait_s > _longest_wait_s(left_s)
+        return wait_s > max(_longest_wait_s(left_s), self._burst_s - self._waited_s)
 
     def last_chance(self, now: float, deadline: float) -> float:
         """Return until when a write that begins to wait now could still meet its deadline."""

@@ -26,6 +26,10 @@ REJECTED_WRITES: Final = 1_024
 """Maximum number of rejected writes that wait for the end of their request without a `Stream`. The
 limit is needed because no other limit counts these calls.
 """
+SIMILAR_TIMEOUT: Final = 1.01
+"""A timeout counts as equal to one that is smaller by this factor. gRPC sends the time that is
+left, so equal timeouts differ by microseconds.
+"""
 
 
 class Shared(NamedTuple):
@@ -185,7 +189,7 @@ class Connection(asyncio.BufferedProtocol):
         else:
             self.on_stream_closed(stream.id)
             self._rejected[stream.id] = rejection.response
-            self._rejecting[fields[b":path"]] = timeout_of(fields), rejection
+            self._rejecting[fields[b":path"]] = timeout_of(fields) * SIMILAR_TIMEOUT, rejection
 
     def on_data(self, stream_id: int, data: bytes) -> None:
         if (stream := self._streams.get(stream_id)) is None:

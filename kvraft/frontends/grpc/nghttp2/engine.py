@@ -163,15 +163,14 @@ class Engine:
         for event in self._session.events():
             kind = type(event)
             if parts and (kind is not DataReceived or event.stream_id != stream_id):
-                events.on_data(stream_id, b"".join(parts))
-                parts.clear()
+                events.on_data(stream_id, _take(parts))
             if kind is DataReceived:
                 stream_id = event.stream_id
-                parts.append(event.data)
                 if event.end_stream:
-                    events.on_data(stream_id, b"".join(parts))
-                    parts.clear()
+                    events.on_data(stream_id, _take(parts, event.data) if parts else event.data)
                     events.on_request_end(stream_id)
+                else:
+                    parts.append(event.data)
             elif kind is RequestReceived:
                 events.on_request(event.stream_id, event.headers, has_body=not event.end_stream)
                 if event.end_stream:
@@ -185,7 +184,7 @@ class Engine:
             elif kind is not WindowUpdated:
                 self._report_other(event, events)
         if parts:
-            events.on_data(stream_id, b"".join(parts))
+            events.on_data(stream_id, _take(parts))
 
     def _report_reset(self, event: StreamClosed, events: Events) -> None:
         if event.stream_id != self._reset_by_client:
@@ -321,6 +320,13 @@ class Engine:
             return self._session.local_window_size < CONNECTION_WINDOW // 4
         except NGH2Error:
             return False
+
+
+def _take(parts: list[bytes], *last: bytes) -> bytes:
+    """Empty a list, and return its joined parts, followed by `last`."""
+    data = b"".join((*parts, *last))
+    parts.clear()
+    return data
 
 
 def _name_of(code: int) -> str:

@@ -26,12 +26,11 @@ _CONTINUATIONS: Final = 8
 
 _EMPTY_AUTHORITY: Final = 0x81
 """The first entry of the static table, as an indexed field."""
-_INDEXED: Final = re.compile(rb"[\x82-\xfe]*")
-_NEW_TIMEOUT: Final = re.compile(
-    rb"[\x82-\xfe]*~(?:%s)[\x82-\xfe]*"
-    % b"|".join(rb"[\x%02x\x%02x].{%d}" % (size, size | 0x80, size) for size in range(2, 10)),
-    re.DOTALL,
-)
+_INDEXES: Final = rb"[\x82-\xfe]*(?:\xff[\x00-\x7f][\x82-\xfe]*)*"
+"""Other indexed fields, whose indexes take one or two bytes."""
+_INDEXED: Final = re.compile(_INDEXES)
+_SHORT_VALUE: Final = b"|".join(rb"[\x%02x\x%02x].{%d}" % (n, n | 0x80, n) for n in range(2, 10))
+_NEW_TIMEOUT: Final = re.compile(rb"%s~(?:%s)%s" % (_INDEXES, _SHORT_VALUE, _INDEXES), re.DOTALL)
 """Indexed fields, and one short value that is stored under the name of the table's newest entry.
 Most requests of grpc-go look like this, because only their timeout differs from the last request.
 """
