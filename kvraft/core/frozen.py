@@ -32,10 +32,10 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.layouts import I64, TEXT_8, U8, U32, sized
 from kvraft.core.format.limits import SNAPSHOT_BLOCK_BYTES, TABLE_CHUNK_RECORDS, ApplyLimits
 from kvraft.core.format.versions import FIRST_VERSION
-from kvraft.core.tables.deduplication import split_sequence
 from kvraft.core.tables.history import NO_FLOOR, Chunk, Origin
 from kvraft.core.tables.keyspace import K, Table, TableView, V
 from kvraft.core.tables.locks import encode_ended, encode_lock_request
+from kvraft.core.tables.session_outcomes import FrozenSessionOutcomes
 from kvraft.core.tables.state import State
 
 # -- The layout of an encoded state
@@ -247,7 +247,8 @@ class FrozenState:
         self._leases = self._freeze(state.leases.table)
         self._keys = self._freeze(state.keyspace)
         self._sessions = self._freeze(deduplication.sessions.table)
-        self._sequences = self._freeze(deduplication.outcomes.sequences)
+        self._sequences = FrozenSessionOutcomes(deduplication.outcomes.sequences)
+        self._releases.append(self._sequences.release)
         self._keyed = self._freeze(deduplication.outcomes.keyed)
         self._lock_requests = self._freeze(state.lock_requests.table)
         self._ended = self._freeze(state.ended.table)
@@ -268,7 +269,7 @@ class FrozenState:
     @property
     def held_bytes(self) -> int:
         """Estimated memory of the old records that the tables keep for this view."""
-        return sum([view.held_bytes for view in self._views])
+        return sum([view.held_bytes for view in self._views]) + self._sequences.held_bytes
 
     def sizes(self) -> Iterator[int]:
         """Yield numbers that add up to the size of all `blocks`, without reading the keys."""
@@ -338,12 +339,11 @@ class FrozenState:
             yield b"".join([SESSION.pack(session_id, *record) for session_id, record in chunk])
 
     def _outcome_pieces(self) -> Iterator[bytes]:
-        yield section(Section.SESSION_OUTCOMES, I64.pack(len(self._sequences)))
-        for sequences in self._sequences.chunks():
-            yield from _joined(
-                SESSION_OUTCOME.pack(*split_sequence(number), revision, len(packed)) + packed
-                for number, (revision, packed) in sequences
-            )
+        yield section(Section.SESSION_OUTCOMES, I64.pack(self._sequences.count))
+        yield from _joined(
+            SESSION_OUTCOME.pack(session_id, sequence, revision, len(packed)) + packed
+            for session_id, sequence, (revision, packed) in self._sequences
+        )
         has_users = self._keys_have_users
         version = KEY_OUTCOMES_WITH_USERS if has_users else None
         yield section(Section.KEY_OUTCOMES, I64.pack(len(self._keyed)), version)

@@ -78,7 +78,7 @@ from kvraft.core.frozen import (
 )
 from kvraft.core.machine import StateMachine
 from kvraft.core.tables.access import Access
-from kvraft.core.tables.deduplication import Deduplication, sequence_number, unpack_outcome
+from kvraft.core.tables.deduplication import Deduplication, unpack_outcome
 from kvraft.core.tables.history import NO_FLOOR, Cause, Chunk, History, StoredEvent
 from kvraft.core.tables.keyspace import Keyspace, Owners, Record, lease_of
 from kvraft.core.tables.leases import Leases
@@ -143,7 +143,7 @@ class LoadedDeduplication:
         self.deduplication = Deduplication(counters.next_session_id)
         self._counters = counters
         self._last_session = 0
-        self._last_number = 0
+        self._last_number = 0, 0
         self._last_ms = 0
 
     def load_session(self, session_id: int, first_unacked: int, used_ms: int) -> None:
@@ -158,15 +158,15 @@ class LoadedDeduplication:
             raise CodecError(
                 f"corrupt snapshot: invalid result for sequence {sequence} of session {session_id}"
             )
-        number = sequence_number(session_id, sequence)
+        number = session_id, sequence
         if number <= self._last_number:
             raise CodecError(
                 f"corrupt snapshot: sequence {sequence} of session {session_id} is out of order"
             )
         self._last_number = number
         self._check(revision, packed)
-        outcomes = self.deduplication.outcomes
-        outcomes.add_sequence(session_id, sequence, revision, packed)
+        outcomes = self.deduplication.outcomes.sequences
+        outcomes.add(session_id, sequence, revision, packed)
         session = self.deduplication.sessions.get(session_id)
         if session is None:
             outcomes.drop_below(session_id)

@@ -297,6 +297,8 @@ def _field(
 ) -> Form[Any]:
     form = Form(bytes, Reader.rest, kind, inner, letter, number, behind, taken)
     encode, read = _functions({"it": form}, [], "it")
+    if number == "{0}" and not behind:
+        encode = Struct(f"<{letter}").pack
     return form._replace(encode=encode, read=read)
 
 

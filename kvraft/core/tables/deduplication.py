@@ -1,8 +1,6 @@
 """Sessions and stored results, which ensure that a retried mutation is applied at most once."""
 
 from bisect import bisect_left, insort
-from collections.abc import Iterator
-from heapq import heappop, heappush
 from itertools import islice
 from typing import NamedTuple
 
@@ -24,6 +22,7 @@ from kvraft.core.format.results import (
     value_bytes,
 )
 from kvraft.core.tables.keyspace import Owners, Table
+from kvraft.core.tables.session_outcomes import OUTCOME_BYTES, SessionOutcomes
 
 # -- Sessions, in which a client numbers its mutations
 # Sessions expire in the same order on every node, even on a node that loaded a snapshot. To ensure
@@ -105,12 +104,8 @@ class Sessions:
 # -- Stored results
 # The result of each mutation is stored, so that a retry gets the same response. Results are looked
 # up by session and sequence number, or by idempotency key. A session's result can be deleted once
-# the client acknowledges it or the session closes. Because one command can release many results,
-# they are deleted gradually, in the same order on all replicas.
+# the client acknowledges it or the session closes.
 
-
-OUTCOME_BYTES = 300
-"""Estimated memory overhead per stored result (measured: 280 to 380 bytes)."""
 
 KEY_BYTES_MAX = 255
 """The longest idempotency key that the encoding supports, with its one-byte length."""
@@ -119,10 +114,7 @@ ABANDONED = b"\2"
 """Stored in place of a result, to mark a request that must never be applied."""
 
 _DONE, _OMITTED = b"\0", b"\1"
-_SEQUENCE_BITS = 63
-_SEQUENCES_END = 1 << _SEQUENCE_BITS
 
-SequenceRecord = tuple[int, bytes]
 KeyRecord = tuple[bytes, int, int, bytes, int]
 """An idempotency key, with its mutation's completion time, revision, encoded result and user ID.
 The user ID is 0 if the request had no user.
@@ -169,91 +161,46 @@ def unpack_outcome(revision: int, packed: bytes) -> StoredOutcome:
 
 class Outcomes:
     __slots__ = (
+        "_keyed_bytes",
         "_next_number",
         "_numbers",
-        "_obsolete",
         "_oldest_ms",
         "_owned",
-        "_to_prune",
         "keyed",
         "sequences",
-        "size_bytes",
     )
 
     def __init__(self) -> None:
-        self.sequences: Table[int, SequenceRecord] = Table()
-        """Stored results of session requests, keyed by session ID and sequence number."""
+        self.sequences = SessionOutcomes()
         self.keyed: Table[int, KeyRecord] = Table()
         """Stored results of requests with an idempotency key, in order of completion. The table's
         numeric keys may differ between nodes, but the order does not.
         """
-        self.size_bytes = 0
+        self._keyed_bytes = 0
         self._numbers: dict[bytes, int] = {}  # the idempotency keys without a user
         self._owned: dict[bytes, dict[int, int]] = {}  # key -> user ID -> number, oldest first
         self._next_number = 1
         self._oldest_ms = 0  # no stored idempotency key is older than this time
-        self._obsolete: dict[int, int] = {}  # session ID -> lowest sequence number to keep
-        self._to_prune: list[int] = []  # heap of the sessions that have obsolete results
 
     def __len__(self) -> int:
-        return len(self.sequences) + len(self.keyed)
+        return self.sequences.count + len(self.keyed)
+
+    @property
+    def size_bytes(self) -> int:
+        return self.sequences.size_bytes + self._keyed_bytes
 
     def are_full(self, limits: ApplyLimits) -> bool:
         """Return whether storing one more result of the maximum size could exceed the limits."""
-        size_bytes = self.size_bytes
+        size_bytes = self.sequences.size_bytes + self._keyed_bytes
         if size_bytes + _LARGEST_BARE + limits.outcome_reply_bytes > limits.outcome_bytes:
             return True
         # Each result takes at least OUTCOME_BYTES, so skip counting them if the total is small.
         records = limits.outcome_records
         return size_bytes // OUTCOME_BYTES >= records and len(self) >= records
 
-    # -- results by session
-
     def of_sequence(self, session_id: int, sequence: int) -> StoredOutcome | None:
-        record = self.sequences.get(session_id << _SEQUENCE_BITS | sequence)
-        return None if record is None else unpack_outcome(*record)
-
-    def add_sequence(self, session_id: int, sequence: int, revision: int, packed: bytes) -> None:
-        self.sequences.put(session_id << _SEQUENCE_BITS | sequence, (revision, packed))
-        self.size_bytes += OUTCOME_BYTES + len(packed)
-
-    def drop_below(self, session_id: int, end: int = _SEQUENCES_END) -> None:
-        """Mark a session's stored results with sequence numbers below `end` as obsolete."""
-        if session_id not in self._obsolete:
-            # Look up the last acknowledged result first: if it exists, no range scan is needed.
-            last = session_id << _SEQUENCE_BITS | (end - 1)
-            is_stored = self.sequences.get(last) is not None
-            if not is_stored and next(self._below(session_id, end), None) is None:
-                return
-            heappush(self._to_prune, session_id)
-        self._obsolete[session_id] = end
-
-    def prune(self, budget: int) -> None:
-        """Remove up to `budget` obsolete results, in order of session ID and sequence number."""
-        while self._obsolete and budget > 0:
-            session_id = self._to_prune[0]
-            end = self._obsolete[session_id]
-            numbers = list(islice(self._below(session_id, end), budget))
-            for number in numbers:
-                _, packed = self.sequences.remove(number)
-                self.size_bytes -= OUTCOME_BYTES + len(packed)
-            is_last = len(numbers) < budget or next(self._below(session_id, end), None) is None
-            budget -= len(numbers)
-            if is_last:
-                del self._obsolete[heappop(self._to_prune)]
-
-    def drop_sequences(self) -> None:
-        """Remove the stored results of all sessions at once, in linear time."""
-        for number in self.sequences.between(0, None):
-            record = self.sequences.get(number)
-            self.size_bytes -= 0 if record is None else OUTCOME_BYTES + len(record[1])
-        self.sequences = Table()
-        self._obsolete.clear()
-        self._to_prune.clear()
-
-    def _below(self, session_id: int, end: int) -> Iterator[int]:
-        first = session_id << _SEQUENCE_BITS
-        return self.sequences.between(first, first + end)
+        stored = self.sequences.by_session.get(session_id)
+        return unpack_outcome(*stored[sequence]) if stored and sequence in stored else None
 
     # -- results by idempotency key
 
@@ -301,7 +248,7 @@ class Outcomes:
             self._numbers[key] = self._next_number
         self.keyed.put(self._next_number, (key, completed_ms, revision, packed, user_id))
         self._next_number += 1
-        self.size_bytes += OUTCOME_BYTES + len(key) + len(packed)
+        self._keyed_bytes += OUTCOME_BYTES + len(key) + len(packed)
 
     def age_out(self, until_ms: int, budget: int) -> None:
         """Remove up to `budget` idempotency keys completed by `until_ms`, oldest first."""
@@ -323,16 +270,7 @@ class Outcomes:
                 del self._owned[key]
             else:
                 del self._owned[key][user_id]
-            self.size_bytes -= OUTCOME_BYTES + len(key) + len(packed)
-
-
-def sequence_number(session_id: int, sequence: int) -> int:
-    """Pack a session ID and a sequence number into one sortable table key."""
-    return session_id << _SEQUENCE_BITS | sequence
-
-
-def split_sequence(number: int) -> tuple[int, int]:
-    return number >> _SEQUENCE_BITS, number & (_SEQUENCES_END - 1)
+            self._keyed_bytes -= OUTCOME_BYTES + len(key) + len(packed)
 
 
 # -- Detecting retries by request ID
@@ -427,11 +365,11 @@ class Deduplication:
                 break
             self._end(session_id)
         self.outcomes.age_out(now_ms - limits.key_retention_ms, budget)
-        self.outcomes.prune(budget)
+        self.outcomes.sequences.prune(budget)
 
     def successor(self, leap: int) -> "Deduplication":
         """Return the state for a restored cluster, which keeps idempotency keys but no sessions."""
-        self.outcomes.drop_sequences()
+        self.outcomes.sequences = SessionOutcomes()
         return Deduplication(self.sessions.next_id + leap, outcomes=self.outcomes)
 
     def _look_up(
@@ -452,7 +390,7 @@ class Deduplication:
             first_unacked, _ = session
             if identity.first_unacked > first_unacked:
                 first_unacked = identity.first_unacked
-                self.outcomes.drop_below(session_id, first_unacked)
+                self.outcomes.sequences.drop_below(session_id, first_unacked)
             if session != (first_unacked, now_ms):
                 self.sessions.use(session_id, first_unacked, now_ms)
             if not first_unacked <= sequence < first_unacked + limits.session_window:
@@ -468,11 +406,11 @@ class Deduplication:
         if isinstance(identity, KeyRequestId):
             self.outcomes.add_key(identity.key, now_ms, revision, packed, user_id)
         else:
-            self.outcomes.add_sequence(identity.session_id, identity.sequence, revision, packed)
+            self.outcomes.sequences.add(identity.session_id, identity.sequence, revision, packed)
 
     def _end(self, session_id: int) -> None:
         self.sessions.end(session_id)
-        self.outcomes.drop_below(session_id)
+        self.outcomes.sequences.drop_below(session_id)
 
 
 def no_session(session_id: int) -> Refused:

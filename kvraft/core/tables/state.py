@@ -55,7 +55,7 @@ class State:
         sessions, outcomes = self.deduplication.sessions, self.deduplication.outcomes
         return (
             *(self.keyspace, self.history, leases.table, leases.owners, leases.foreign_keys),
-            *(sessions.table, sessions.owners, outcomes.sequences, outcomes.keyed),
+            *(sessions.table, sessions.owners, outcomes.keyed),
             *(requests.table, requests.owners, self.ended.table),
             *(access.logins.table, access.token_deadlines.table),
         )

@@ -90,10 +90,10 @@ def test_a_state_reloaded_at_any_point_behaves_the_same(walk, reloads, piece):
         assert b"".join(view.blocks()) == whole
         view.release()
     apply(machine)
-    assert [table._views for table in tables(machine)] == [[]] * 5
+    assert [table._views for table in tables(machine)] == [[]] * 4
 
 
 def tables(machine):
     identities = machine._deduplication
     yield from (machine._keyspace, machine._leases.table, identities.sessions.table)
-    yield from (identities.outcomes.sequences, identities.outcomes.keyed)
+    yield identities.outcomes.keyed

@@ -94,7 +94,7 @@ def test_identities_and_history_are_constant_too(read_before, monkeypatch):
 def tables(machine):
     identities = machine._deduplication
     yield from (machine._keyspace, machine._leases.table, identities.sessions.table)
-    yield from (identities.outcomes.sequences, identities.outcomes.keyed)
+    yield identities.outcomes.keyed
 
 
 def test_apply_frees_the_history_that_only_a_view_kept():

@@ -23,7 +23,6 @@ from kvraft.core.format.results import (
 from kvraft.core.tables.deduplication import (
     ABANDONED,
     KEY_BYTES_MAX,
-    OUTCOME_BYTES,
     Deduplication,
     Outcomes,
     StoredOutcome,
@@ -31,6 +30,7 @@ from kvraft.core.tables.deduplication import (
     unpack_outcome,
 )
 from kvraft.core.tables.keyspace import Table
+from kvraft.core.tables.session_outcomes import OUTCOME_BYTES, FrozenSessionOutcomes
 
 LIMITS = ApplyLimits(key_retention_ms=1_000, expiries_per_entry=2, outcome_reply_bytes=64)
 HASH, OTHER = b"h" * 16, b"o" * 16
@@ -184,20 +184,21 @@ def test_only_obsolete_outcomes_are_dropped(steps):
     for session_id, step, prune in steps:
         sequence = bounds[session_id] + step
         if outcomes.of_sequence(session_id, sequence) is None:
-            outcomes.add_sequence(session_id, sequence, 1, ABANDONED)
+            outcomes.sequences.add(session_id, sequence, 1, ABANDONED)
             kept.add((session_id, sequence))
         if step > 6:
             bounds[session_id] += step - 5
-            outcomes.drop_below(session_id, bounds[session_id])
+            outcomes.sequences.drop_below(session_id, bounds[session_id])
         if prune:
-            outcomes.prune(2)
-    outcomes.prune(999)
+            outcomes.sequences.prune(2)
+    outcomes.sequences.prune(999)
     kept = {
         (session_id, sequence) for session_id, sequence in kept if sequence >= bounds[session_id]
     }
-    assert set(outcomes.sequences.between(0, None)) == {sid << 63 | seq for sid, seq in kept}
+    assert [each[:2] for each in FrozenSessionOutcomes(outcomes.sequences)] == sorted(kept)
+    assert all(outcomes.sequences.by_session.values())
     assert outcomes.size_bytes == len(kept) * (OUTCOME_BYTES + 1)
-    assert not outcomes._obsolete
+    assert not outcomes.sequences._obsolete
 
 
 def test_keys_that_have_not_expired_are_not_visited(identities, monkeypatch):
@@ -221,9 +222,26 @@ def test_keys_that_have_not_expired_are_not_visited(identities, monkeypatch):
 def test_a_session_can_make_more_outcomes_obsolete_before_the_first_are_dropped():
     outcomes = Outcomes()
     for sequence in (1, 2, 3):
-        outcomes.add_sequence(7, sequence, 5, b"packed")
-    outcomes.drop_below(7, 2)
-    outcomes.drop_below(7, 3)
-    outcomes.prune(9)
+        outcomes.sequences.add(7, sequence, 5, b"packed")
+    outcomes.sequences.drop_below(7, 2)
+    outcomes.sequences.drop_below(7, 3)
+    outcomes.sequences.prune(9)
     assert [outcomes.of_sequence(7, sequence) is None for sequence in (1, 2)] == [True, True]
     assert outcomes.size_bytes == OUTCOME_BYTES + len(b"packed")
+
+
+def test_a_frozen_copy_keeps_its_results_and_counts_the_pruned_ones():
+    live = Outcomes().sequences
+    for sequence in (3, 1, 2):
+        live.add(7, sequence, 5, b"x")
+    frozen = FrozenSessionOutcomes(live)
+    assert frozen.held_bytes == 0
+    live.add(7, 4, 6, b"y")
+    live.drop_below(7)
+    live.prune(2)
+    assert (sorted(live.by_session[7]), frozen.held_bytes) == ([3, 4], 2 * (OUTCOME_BYTES + 1))
+    live.prune(2)
+    assert frozen.held_bytes == 3 * (OUTCOME_BYTES + 1)
+    assert list(frozen) == [(7, sequence, (5, b"x")) for sequence in (1, 2, 3)]
+    frozen.release()
+    assert frozen.held_bytes == 0

@@ -12,8 +12,6 @@ from kvraft.core.format.results import DeleteResult, Refused, Replayed, Resolved
 from kvraft.core.tables.deduplication import (
     Deduplication,
     Sessions,
-    sequence_number,
-    split_sequence,
 )
 
 LIMITS = ApplyLimits(sessions=3, session_window=4, session_idle_ms=1_000, expiries_per_entry=2)
@@ -115,11 +113,9 @@ def test_acknowledged_outcomes_are_dropped_in_bounded_steps(identities):
         identities.age_out(0, limits, commands)
         counts.append(len(identities.outcomes))
     assert counts == [9, 5, 3, 3]
-    assert [split_sequence(each) for each in identities.outcomes.sequences.between(0, None)] == [
-        (1, 9),
-        (1, 10),
-        (1, 11),
-    ]
+    assert {it: [*each] for it, each in identities.outcomes.sequences.by_session.items()} == {
+        1: [9, 10, 11]
+    }
 
 
 def test_the_outcomes_of_ended_sessions_go_a_bounded_piece_an_entry(identities):
@@ -135,7 +131,7 @@ def test_the_outcomes_of_ended_sessions_go_a_bounded_piece_an_entry(identities):
         counts.append(len(identities.outcomes))
     assert counts == [4, 2, 0, 0]
     assert identities.outcomes.size_bytes == 0
-    assert not identities.outcomes._obsolete
+    assert not identities.outcomes.sequences._obsolete
 
 
 def test_an_idle_session_ends_and_a_used_one_does_not(identities):
@@ -173,13 +169,6 @@ def test_more_commands_pay_for_more_ageing():
         identities.open(0, limits)
     identities.age_out(5_000, limits, 3)
     assert len(identities.sessions) == 1
-
-
-@given(st.integers(1, 1 << 40), st.integers(1, (1 << 63) - 1))
-def test_a_sequence_number_encodes_session_and_sequence(session_id, sequence):
-    number = sequence_number(session_id, sequence)
-    assert split_sequence(number) == (session_id, sequence)
-    assert number < sequence_number(session_id + 1, 1)
 
 
 @given(st.lists(st.tuples(st.integers(1, 5), st.integers(0, 9)), max_size=40))

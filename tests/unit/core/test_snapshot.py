@@ -51,7 +51,7 @@ from kvraft.core.format.results import DeleteResult, KeyValue, Refused, Replayed
 from kvraft.core.frozen import MAGIC, SECTION_HEADER, Section
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import restored
-from kvraft.core.tables.deduplication import ABANDONED, sequence_number
+from kvraft.core.tables.deduplication import ABANDONED
 from kvraft.core.tables.history import Cause, Event, Revision
 from kvraft.core.tables.logins import Login
 from kvraft.core.tables.state import State
@@ -139,7 +139,7 @@ def test_every_field_of_the_machine_is_in_the_encoding():
     assert counts_as_new()
     machine._deduplication.sessions.use(1, 2, 51)
     assert counts_as_new()
-    machine._deduplication.outcomes.add_sequence(2, 9, 1, ABANDONED)
+    machine._deduplication.outcomes.sequences.add(2, 9, 1, ABANDONED)
     assert counts_as_new()
     machine._deduplication.outcomes.add_key(b"new", 60, 1, ABANDONED)
     assert counts_as_new()
@@ -255,9 +255,10 @@ def test_the_hand_made_state_of_these_tests_loads():
     assert apply(machine, Resolve(KeyRequestId(b"k1"))) == Resolved(
         DeleteResult(1), 3, omitted=True
     )
-    assert list(machine._deduplication.outcomes.sequences.between(0, None)) == [
-        sequence_number(2, 4)
-    ], "what nobody may ask for is pruned by the next entry"
+    stored = machine._deduplication.outcomes.sequences.by_session
+    assert [(it, *each) for it, each in stored.items()] == [(2, 4)], (
+        "what nobody may ask for is pruned by the next entry"
+    )
 
 
 def test_the_size_of_a_backup_is_known_before_its_keys_are_read():
@@ -323,7 +324,9 @@ CHANGES = {
     Section.LEASES: lambda machine: machine._leases.renew(5, 99_999),
     Section.KEYS: lambda machine: machine._keyspace.put(b"c", (b"rot", 2, 5, 3, 0)),
     Section.SESSIONS: lambda machine: machine._deduplication.sessions.use(1, 2, 50),
-    Section.SESSION_OUTCOMES: lambda machine: rot(machine._deduplication.outcomes.sequences),
+    Section.SESSION_OUTCOMES: lambda machine: rot_sequence(
+        machine._deduplication.outcomes.sequences
+    ),
     Section.KEY_OUTCOMES: lambda machine: rot(machine._deduplication.outcomes.keyed),
     Section.INVARIANTS: lambda machine: machine._keys.invariants.replace(FIRST, machine.limits),
     Section.HISTORY: lambda machine: machine._history._chunks[0].causes.__setitem__(0, 2),
@@ -351,6 +354,12 @@ def rot(outcomes):
     at = max(place for place, field in enumerate(record) if isinstance(field, bytes))
     record[at] = record[at][:-1] + bytes((record[at][-1] ^ 1,))
     outcomes.put(first, tuple(record))
+
+
+def rot_sequence(outcomes):
+    stored = next(iter(outcomes.by_session.values()))
+    sequence, (revision, packed) = stored.popitem()
+    stored[sequence] = revision, packed[:-1] + bytes((packed[-1] ^ 1,))
 
 
 def rot_ending(ended):
