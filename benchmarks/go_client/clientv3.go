@@ -27,7 +27,7 @@ type etcdClient struct {
 func newEtcdClient(endpoints string) store {
 	options := []grpc.DialOption{grpc.WithNoProxy()}
 	config := clientv3.Config{Endpoints: strings.Split(endpoints, ","), DialOptions: options}
-	return &etcdClient{client: must(clientv3.New(config))}
+	return &etcdClient{client: must(clientv3.New(secured(config)))}
 }
 
 func (s *etcdClient) do(operation clientv3.Op) clientv3.OpResponse {

@@ -30,6 +30,8 @@ class Callers:
     processes: int = 1
     is_spread: bool = False
     """Whether clientv3 uses all nodes in turn, instead of only the leader."""
+    is_secured: bool = False
+    """Whether clientv3 needs a cluster with TLS, and logs in. The cluster's folder has the files."""
     stretch: int = 1
     """Factor for the measuring time, for operations that take about a second."""
     background: "Callers | None" = None
@@ -52,6 +54,8 @@ class Callers:
         else:
             client = "etcd" if cluster.is_etcd else self.client
             command = [sys.executable, "-m", "benchmarks.loads.python_client", client]
+        if self.is_secured:
+            command = ["env", f"CERTIFICATES={cluster.folder}", *command]
         endpoints = cluster.endpoints if self.is_spread else cluster.leader().endpoint
         command += [self.workload, self.count, endpoints]
         with ExitStack() as stack:

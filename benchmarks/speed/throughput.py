@@ -3,10 +3,13 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import partial
+from itertools import groupby
 
 from benchmarks.loads.callers import CLIENTV3, GO, P99, PYTHON, RATE, UNARY, Callers
 from benchmarks.part import Figure, Part, Trial
 from benchmarks.process import CPU
+from tests.harness.cluster import Tls
+from tests.support.certificate_files import certificates
 
 _RANGES = Callers(CLIENTV3, "range", 64, stretch=4)
 CASES = {
@@ -29,6 +32,12 @@ CASES = {
     "puts and reads by clientv3 beside such ranges, 1 caller": replace(
         _RANGES, workload="mixed", count=1, background=_RANGES
     ),
+    "put by clientv3, 64 connections with TLS and a login": Callers(
+        CLIENTV3, "put", 64, is_secured=True
+    ),
+    "linearizable read by clientv3, 64 connections with TLS and a login": Callers(
+        CLIENTV3, "read", 64, is_secured=True
+    ),
 }
 CONTENTION_CASES = {
     "lock and unlock, 1 caller": Callers(PYTHON, "lock", 1),
@@ -41,12 +50,15 @@ CONTENTION_CASES = {
 
 
 def _measure(cases: Mapping[str, Callers], trial: Trial) -> Iterator[Figure]:
-    with trial.store.cluster() as cluster:
-        cluster.start()
-        for name in trial.cases:
-            callers = _limited(cases[name], trial.sizes["max_callers"])
-            details = callers.measure(cluster, trial.sizes["seconds"])
-            yield Figure(name, details[RATE], details)
+    for is_secured, names in groupby(trial.cases, lambda name: cases[name].is_secured):
+        with trial.store.cluster(metrics=is_secured) as cluster:
+            if is_secured:
+                cluster.tls = Tls(**certificates(cluster.folder))
+            cluster.start()
+            for name in names:
+                callers = _limited(cases[name], trial.sizes["max_callers"])
+                details = callers.measure(cluster, trial.sizes["seconds"])
+                yield Figure(name, details[RATE], details)
 
 
 def _limited(callers: Callers, most: int) -> Callers:

@@ -1,4 +1,4 @@
-"""The event loop on which a node runs: uvloop, which saves a tenth of the node's processor time.
+"""The event loop on which a node runs: uvloop, which needs less processor time per socket event.
 
 uvloop differs from the loop of `asyncio` in ways that the node's code must allow for:
 
