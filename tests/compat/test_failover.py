@@ -1,4 +1,4 @@
-"""A Go program counts, locks and watches while the leader is killed every 5 seconds.
+"""A Go program counts, locks and watches while leaders are killed.
 
 Both stores must stay correct. Only kvraft must also answer every call to a surviving node.
 """
@@ -9,11 +9,14 @@ import time
 from collections import Counter
 
 import pytest
+from upgrades import VERSIONS, in_use
 
+from kvraft.core.format.versions import NEWEST_VERSION
 from tests.compat.leader_kills import Kill, leaders_killed
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.harness import tools
 from tests.harness.cluster import Cluster
+from tests.harness.releases import LAST_RELEASE
 from tests.harness.waiting import until
 
 COUNTER = "watched/counter"
@@ -21,21 +24,22 @@ LOCKS = ("mutex", "election")
 """The calls that wait for other clients, so that their duration says nothing about the store."""
 
 
-def observe(command: list, cluster: Cluster, duration_s: float) -> tuple[dict, list[Kill]]:
-    """Run the program while leaders are killed, and return its report."""
+def observe(cluster: Cluster, disturb) -> tuple[dict, list[Kill]]:
+    """Run the program during `disturb`, and return its report and the outages.
 
-    def kill_during_a_burst_of_writes(node):
+    `disturb` gets a function that returns while a burst of writes is in flight.
+    """
+
+    def burst():
         print(file=program.stdin, flush=True)
         assert program.stdout.readline() == "bursting\n"
-        node.kill()
 
+    command = [tools.etcd_client("failover"), *endpoints_of(cluster)]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen(command, env=environment(), **pipes) as program:
         try:
             assert program.stdout.readline() == "started\n"
-            with leaders_killed(cluster, every_s=5, kill=kill_during_a_burst_of_writes) as kills:
-                time.sleep(duration_s)
-                until(lambda: len(kills) >= 2, 3 * LIMIT_S)
+            kills = disturb(burst)
             output, _ = program.communicate(timeout=LIMIT_S)
         finally:
             program.kill()
@@ -74,21 +78,14 @@ def survives(call: dict, kills: list[Kill]) -> bool:
     return not any(call["end"] >= it.killed_at and call["start"] <= it.ready_at for it in outages)
 
 
-@pytest.mark.parametrize(
-    ("name", "duration_s"),
-    [("kvraft", 40), *(pytest.param(it, 120, marks=pytest.mark.long) for it in ("kvraft", "etcd"))],
-)
-def test_clients_stay_correct_while_leaders_are_killed(name, duration_s, start_cluster):
-    program, cluster = tools.etcd_client("failover"), start_cluster(name)
-    report, kills = observe([program, *endpoints_of(cluster)], cluster, duration_s)
-
+def check(cluster: Cluster, report: dict, kills: list[Kill]) -> None:
     calls = [call for call in report["calls"] if survives(call, kills)]
     failed = Counter(call["error"] for call in calls if call["error"])
     longest = max(call["end"] - call["start"] for call in calls if call["kind"] not in LOCKS)
     succeeded = Counter(call["kind"] for call in report["calls"] if not call["error"])
     increments = sum(call["kind"] == "txn" and call["revision"] > 0 for call in report["calls"])
     print(
-        f"\n{name}: {len(kills)} leaders killed, {increments} increments, {len(calls)} calls to"
+        f"\n{len(kills)} leaders killed, {increments} increments, {len(calls)} calls to"
         f" surviving nodes, {failed.total()} failed {dict(failed)}, longest call {longest:.2f} s"
     )
     check_writes(report["calls"], check_watches(report))
@@ -96,3 +93,50 @@ def test_clients_stay_correct_while_leaders_are_killed(name, duration_s, start_c
     assert min(increments, *(succeeded[kind] for kind in LOCKS)) > len(cluster)
     if not cluster.is_etcd:
         assert not failed
+
+
+@pytest.mark.parametrize(
+    ("name", "duration_s"),
+    [("kvraft", 40), *(pytest.param(it, 120, marks=pytest.mark.long) for it in ("kvraft", "etcd"))],
+)
+def test_clients_stay_correct_while_leaders_are_killed(name, duration_s, start_cluster):
+    cluster = start_cluster(name)
+
+    def disturb(burst):
+        with leaders_killed(cluster, every_s=5, kill=lambda node: (burst(), node.kill())) as kills:
+            time.sleep(duration_s)
+            until(lambda: len(kills) >= 2, 3 * LIMIT_S)
+        return kills
+
+    check(cluster, *observe(cluster, disturb))
+
+
+def test_no_call_fails_in_a_mixed_cluster_or_at_the_switch_of_its_version(tmp_path):
+    """Leaders of both releases are killed while followers of the other release forward writes."""
+
+    def disturb(burst):
+        kills = []
+
+        def restart(node, release):
+            burst()
+            killed_at = time.time()
+            node.kill()
+            node.release = release
+            if release is not None:  # it must not win the next election
+                cluster.leader()
+            cluster.start()
+            kills.append(Kill(cluster.nodes.index(node), killed_at, time.time()))
+
+        old = cluster.leader()
+        for node in (each for each in cluster if each is not old):
+            restart(node, None)
+        restart(old, LAST_RELEASE)
+        restart(next(it for it in (cluster.leader(), *cluster) if it is not old), None)
+        assert in_use(old) == VERSIONS[LAST_RELEASE]
+        restart(old, None)
+        until(lambda: burst() or in_use(old) == NEWEST_VERSION)
+        restart(cluster.leader(), None)
+        return kills
+
+    with Cluster(tmp_path, release=LAST_RELEASE, metrics=True, limit_s=LIMIT_S) as cluster:
+        check(cluster, *observe(cluster.start(), disturb))
