@@ -16,6 +16,7 @@ ALLOWED = {
     ("net/cert_reload.py", "to_thread"),
     ("node/address_monitor.py", "to_thread"),
     ("node/config_monitor.py", "to_thread"),
+    ("node/loop.py", "run_in_executor"),
     ("node/member_urls.py", "to_thread"),
     # These call a library that cannot pause.
     ("api/access/passwords.py", "run_in_executor"),

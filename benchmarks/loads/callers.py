@@ -31,7 +31,7 @@ class Callers:
     is_spread: bool = False
     """Whether clientv3 uses all nodes in turn, instead of only the leader."""
     is_secured: bool = False
-    """Whether clientv3 needs a cluster with TLS, and logs in. The cluster's folder has the files."""
+    """Whether clientv3 logs in, and uses the TLS files in the cluster's folder."""
     stretch: int = 1
     """Factor for the measuring time, for operations that take about a second."""
     background: "Callers | None" = None

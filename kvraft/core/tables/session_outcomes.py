@@ -10,7 +10,7 @@ from heapq import heappop, heappush
 from typing import Final
 
 OUTCOME_BYTES: Final = 300
-"""Estimated memory overhead per stored result (measured: 280 to 380 bytes)."""
+"""Estimated memory overhead per stored result. The actual overhead is 280 to 380 bytes."""
 _SEQUENCES_END: Final = 1 << 63
 
 SequenceRecord = tuple[int, bytes]

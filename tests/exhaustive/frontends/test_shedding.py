@@ -113,6 +113,17 @@ async def test_a_rejection_for_a_short_timeout_does_not_extend_to_longer_timeout
         assert [(await client.reply(stream)).status for stream in timeouts] == [8, 0, 8]
 
 
+async def test_timeouts_that_differ_by_microseconds_share_one_decision():
+    async with serving() as served:
+        asked = []
+        fill_retry_queue(served, lambda _connection, left_s, *_: asked.append(left_s) or True)
+        client = await served.connect()
+        put, timeouts = etcd_pb2.PutRequest(key=b"k"), {1: "4999001u", 3: "4999990u"}
+        client.send(*(h2.call(n, ETCD_PUT, put, **{"grpc-timeout": timeouts[n]}) for n in timeouts))
+        assert [(await client.reply(stream)).status for stream in timeouts] == [8, 8]
+        assert len(asked) == 1
+
+
 async def test_only_a_limited_number_of_rejected_writes_may_wait_for_their_requests(monkeypatch):
     monkeypatch.setattr(connection, "REJECTED_WRITES", 3)
     async with serving() as served:

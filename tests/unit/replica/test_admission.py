@@ -27,6 +27,43 @@ def test_a_burst_of_input_ends_with_half_of_a_timeout_or_with_its_time():
     assert not is_late(111.5, 112.0), "the node had caught up"
 
 
+def overloaded(admission, seconds):
+    """Let 1,000 writes a second leave a retry queue that is never empty."""
+    policy = admission.retries
+    policy.on_leader_full(0.0)
+    for _ in range(round(1_000 * seconds)):
+        policy.on_completed()
+    policy.update(seconds, is_waiting=True)
+    return policy
+
+
+@pytest.mark.parametrize(("seconds", "is_late"), [(1.9, False), (2.0, True)])
+def test_the_input_absorbs_no_second_burst_behind_that_of_the_retry_queue(seconds, is_late):
+    overloaded(admission := Admission(LIMITS), seconds)
+    admission.input.writes = 2_000
+    assert admission.input.is_late((99.0, 0), 100.0, 104.0) is is_late
+    assert not admission.input.is_late((99.8, 0), 100.0, 104.0)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "waiting", "left_s", "is_rejected"),
+    [
+        (0.2, 9_000, 5.0, False),  # the rate is not known yet
+        (0.5, 2_400, 5.0, False),
+        (0.5, 2_600, 5.0, True),
+        (0.5, 1_400, 1.0, False),  # it leaves the queue within the burst
+        (0.5, 1_600, 1.0, True),
+        (2.0, 1_000, 5.0, False),
+        (2.0, 1_024, 5.0, True),
+        (2.0, 600, 1.0, True),
+    ],
+)
+def test_a_burst_admits_no_write_that_would_be_dropped_after_it(
+    seconds, waiting, left_s, is_rejected
+):
+    assert overloaded(Admission(LIMITS), seconds).is_too_long(waiting, left_s) is is_rejected
+
+
 def test_the_leader_measures_its_drain_rate_only_during_a_backlog():
     policy, now = Admission(LIMITS).leader, 100.0
     for _ in range(50):

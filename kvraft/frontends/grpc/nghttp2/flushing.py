@@ -85,8 +85,10 @@ class Flusher:
         lingering, now = self._lingering, self._loop.time()
         while lingering:
             output = next(iter(lingering))
-            if lingering[output] > now + TIMER_STEP_S:
-                self._loop.call_later(lingering[output] - now, self._end_lingering)
+            if lingering[output] > now:
+                self._loop.call_later(
+                    max(lingering[output] - now, TIMER_STEP_S), self._end_lingering
+                )
                 return
             del lingering[output]
             output.end_lingering()

@@ -107,7 +107,7 @@ async def test_a_repair_still_finds_its_field_after_requests_that_differ_in_thei
     blocks = [
         start + h2.literal("te", "trailers", 0x40) + h2.literal("grpc-timeout", "100S", 0x40),
         b"\x83\x86\x7e\x0399S",
-        b"\x83\x86\x7e\x0398S",
+        b"\x83\x86\xff\x7e\x7e\x0398S\xff\x01",  # indexes of two bytes
         start + b"\x7f\x02\x04gzip",
     ]
     sent = [h2.frame(h2.HEADERS, h2.END_HEADERS, 2 * n + 1, it) for n, it in enumerate(blocks)]
