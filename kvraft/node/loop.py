@@ -4,6 +4,7 @@ uvloop differs from the loop of `asyncio` in ways that the node's code must allo
 
 - Its clock and timers count whole milliseconds, so a timer can fire up to 1.5 ms early.
 - A write to a transport raises an exception after `connection_lost`, instead of being dropped.
+- It does not call `connection_lost` if the setup of a connection is cancelled.
 - It closes the descriptor of an adopted socket itself, and then calls the socket's `detach`.
 - It reads a socket up to 32 times per iteration, for as long as each read fills the buffer.
 """

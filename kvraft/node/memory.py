@@ -49,8 +49,8 @@ def return_what_is_free() -> None:
 def return_gaps() -> None:
     """Return free pages in the middle of the heap to the OS, which malloc never does by itself.
 
-    In measurements, the call blocked for 3 to 11 ms in a store with 100,000 keys. It blocked for 36
-    ms when it had to return 300 MiB.
+    The call blocks for 3 to 11 ms in a store with 100,000 keys, and for about 40 ms if it returns
+    300 MiB.
     """
     with suppress(OSError, AttributeError):
         ctypes.CDLL(None).malloc_trim(0)

@@ -22,8 +22,8 @@ class ServiceLimits:
     margin, as a fraction of the request's timeout.
     """
     wire_rounding_part: float = 0.01
-    """Fraction subtracted from a client's timeout, because gRPC rounds timeouts up (measured: to 10
-    ms above 1 s, and to 100 ms above 10 s).
+    """Fraction subtracted from a client's timeout, because gRPC rounds timeouts up: to 10 ms
+    above 1 s, and to 100 ms above 10 s.
     """
     message_bytes: int = 4 << 20
     """Maximum size of a gRPC message. It is larger than `request_bytes`, so that an oversized

@@ -130,7 +130,7 @@ class EtcdGateway(Gateway):
         """Also apply the rule of the retry queue, which would reject the write after decoding."""
         if self._is_late(arrival, now, deadline):
             return Cause.INPUT_WAIT
-        if not self._retries.policy.is_overloaded:
+        if not self._retries.policy.may_reject:
             return None
         left_s = None if deadline is None else deadline - now
         if left_s is None or left_s > 0:  # the node's own deadline is earlier than the client's

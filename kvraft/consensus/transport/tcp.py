@@ -3,8 +3,8 @@
 import asyncio
 import random
 import socket
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import cast
@@ -116,6 +116,8 @@ class InboundConnection(asyncio.Protocol):
             self.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's signature
+        if self.ended.done():
+            return
         self.ended.set_result(None)
         self._dead = True
         self._done()
@@ -250,6 +252,8 @@ class OutboundConnection(asyncio.Protocol):
             self.abort(str(error))
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if self.lost.done():
+            return
         self.lost.set_result(None)
         self._fail(DialFailure(str(exc) if exc else "the peer closed the connection"))
         self.drop()
@@ -378,6 +382,20 @@ class OutboundConnection(asyncio.Protocol):
         self._transport.write(data)
 
 
+@contextmanager
+def _connecting(connection: InboundConnection | OutboundConnection) -> Iterator[None]:
+    """Report the loss of a connection whose setup is cancelled after `connection_made`.
+
+    uvloop closes such a connection without calling `connection_lost`, so nothing would dial again.
+    """
+    try:
+        yield
+    except asyncio.CancelledError:
+        if connection.made:
+            asyncio.get_running_loop().call_soon(connection.connection_lost, None)
+        raise
+
+
 # -- Accepting connections
 
 
@@ -472,7 +490,8 @@ class Acceptor:
                     contexts = None
                 tls = None if contexts is None else contexts.server
                 self._unclaimed.remove(sock)  # the transport now owns the socket
-                await self._loop.connect_accepted_socket(lambda: connection, sock, ssl=tls)
+                with _connecting(connection):
+                    await self._loop.connect_accepted_socket(lambda: connection, sock, ssl=tls)
                 await connection.greeted
         except TimeoutError:
             self._plane.counters["handshakes_timed_out"] += 1
@@ -621,12 +640,13 @@ class Dialer:
         tls = None if contexts is None else contexts.client
         for address in addresses:
             try:
-                await asyncio.get_running_loop().create_connection(
-                    lambda: connection,
-                    *address,
-                    ssl=tls,
-                    server_hostname=self._address.host if tls else None,
-                )
+                with _connecting(connection):
+                    await asyncio.get_running_loop().create_connection(
+                        lambda: connection,
+                        *address,
+                        ssl=tls,
+                        server_hostname=self._address.host if tls else None,
+                    )
             except OSError:
                 if address == addresses[-1]:
                     raise

@@ -126,7 +126,6 @@ class RetryPolicy:
         self._limits, self._rejected = limits, rejected
         self._burst_s = limits.burst_ms / 1000
         self._sample_s = limits.queue_wait_ms / 1000
-        """The drain rate of a shorter overload is too uncertain for a rejection."""
         self.in_flight = 0
         """The number of attempts of writes that have no outcome yet."""
         self._updated_at = 0.0
@@ -143,6 +142,11 @@ class RetryPolicy:
         self._rate = DrainRate(self._limits)
 
     @property
+    def may_reject(self) -> bool:
+        """Whether the overload is long enough to show the queue's drain rate."""
+        return self._waited_s >= self._sample_s
+
+    @property
     def has_lasted(self) -> bool:
         """Whether the overload is more than a burst."""
         return self._waited_s >= self._burst_s
@@ -153,7 +157,7 @@ class RetryPolicy:
         During a burst, that applies only to a write that would still be waiting after the burst
         and after its `last_chance`. Rejecting it later would cost several times as much.
         """
-        if self._waited_s < self._sample_s:
+        if not self.may_reject:
             return False
         if self.has_lasted and waiting >= self._limits.waiting_writes:
             return True

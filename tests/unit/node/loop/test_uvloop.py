@@ -4,10 +4,14 @@ import asyncio
 import os
 import socket
 import threading
+import time
 
 import pytest
 from http_node import serving
+from peer_plane import free_addresses, make, running
 
+from kvraft.consensus.settings import Timing
+from kvraft.consensus.transport.tcp import OutboundConnection
 from kvraft.net.client_listener import EVICTED
 from kvraft.node.loop import NodeLoop
 from tests.harness.waiting import LIMIT_S, eventually
@@ -99,3 +103,38 @@ async def test_lookups_without_a_response_delay_no_other_lookup(monkeypatch):
     assert await loop.getaddrinfo("quick.invalid", 1) == ["quick.invalid"]
     answered.set()
     assert await asyncio.gather(*slow) == [["slow.invalid"]] * 4
+
+
+@pytest.mark.parametrize("iterations", range(10))
+async def test_a_transport_closes_at_any_step_of_a_dial_or_an_accept(iterations):
+    """uvloop does not report the loss of a connection whose setup is cancelled."""
+    addresses = dict(zip("ab", free_addresses(2), strict=True))
+    node = make("a", addresses)
+    with socket.create_server(tuple(addresses["b"])):
+        await node.transport.start(node.saw)
+        with socket.create_connection(tuple(addresses["a"])):
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            _, unfinished = await asyncio.wait(
+                [asyncio.create_task(node.transport.close())], timeout=LIMIT_S
+            )
+    assert not unfinished
+
+
+async def test_a_node_dials_again_if_it_stalls_past_the_timeout_of_a_dial(monkeypatch):
+    timing, made, stalled = Timing(handshake_ms=200), OutboundConnection.connection_made, []
+    addresses = dict(zip("ab", free_addresses(2), strict=True))
+    a, b = make("a", addresses, timing=timing), make("b", addresses)
+
+    def stall_once(connection, transport):
+        made(connection, transport)
+        if not stalled:
+            stalled.append(connection)
+            time.sleep(1.5 * timing.handshake_ms / 1_000)
+
+    async with running(b):
+        monkeypatch.setattr(OutboundConnection, "connection_made", stall_once)
+        b.transport.forget("a")
+        async with running(a):
+            await eventually(lambda: stalled and stalled[0].lost.done())
+            await eventually(lambda: a.transport.send("b", b"x", bulk=False))
