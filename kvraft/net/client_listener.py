@@ -85,7 +85,7 @@ class _Socket(socket.socket):
         super().close()
 
     def detach(self) -> int:
-        """Uvloop closes the descriptor itself, and calls this method instead of `close`."""
+        """Report the end, because uvloop closes the descriptor itself and calls this method."""
         self._report()
         return super().detach()
 
