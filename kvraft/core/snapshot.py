@@ -143,7 +143,7 @@ class LoadedDeduplication:
         self.deduplication = Deduplication(counters.next_session_id)
         self._counters = counters
         self._last_session = 0
-        self._last_number = 0, 0
+        self._last_request = 0, 0
         self._last_ms = 0
 
     def load_session(self, session_id: int, first_unacked: int, used_ms: int) -> None:
@@ -158,12 +158,11 @@ class LoadedDeduplication:
             raise CodecError(
                 f"corrupt snapshot: invalid result for sequence {sequence} of session {session_id}"
             )
-        number = session_id, sequence
-        if number <= self._last_number:
+        if (session_id, sequence) <= self._last_request:
             raise CodecError(
                 f"corrupt snapshot: sequence {sequence} of session {session_id} is out of order"
             )
-        self._last_number = number
+        self._last_request = session_id, sequence
         self._check(revision, packed)
         outcomes = self.deduplication.outcomes.sequences
         outcomes.add(session_id, sequence, revision, packed)

@@ -191,7 +191,7 @@ class Outcomes:
 
     def are_full(self, limits: ApplyLimits) -> bool:
         """Return whether storing one more result of the maximum size could exceed the limits."""
-        size_bytes = self.sequences.size_bytes + self._keyed_bytes
+        size_bytes = self.size_bytes
         if size_bytes + _LARGEST_BARE + limits.outcome_reply_bytes > limits.outcome_bytes:
             return True
         # Each result takes at least OUTCOME_BYTES, so skip counting them if the total is small.

@@ -19,8 +19,8 @@ BySession = dict[int, dict[int, SequenceRecord]]
 
 
 class SessionOutcomes:
-    """One command can make many results obsolete, so `prune` removes them gradually, in the same
-    order on all replicas.
+    """The stored results of all sessions. One command can make many results obsolete, so `prune`
+    removes them gradually, in the same order on all replicas.
     """
 
     __slots__ = ("_obsolete", "_to_prune", "by_session", "count", "pruned_bytes", "size_bytes")
@@ -70,7 +70,7 @@ class SessionOutcomes:
 
 
 class FrozenSessionOutcomes:
-    """A copy for a snapshot. It shares the results, so copying takes about 10 ns for each."""
+    """A copy for a snapshot. Only the dicts are copied, because results are immutable."""
 
     def __init__(self, live: SessionOutcomes) -> None:
         self._live, self._pruned_bytes, self._size_bytes = live, live.pruned_bytes, live.size_bytes

@@ -27,8 +27,8 @@ REJECTED_WRITES: Final = 1_024
 limit is needed because no other limit counts these calls.
 """
 SIMILAR_TIMEOUT: Final = 1.01
-"""A timeout counts as equal to one that is smaller by this factor. gRPC sends the time that is
-left, so equal timeouts differ by microseconds.
+"""A rejection also applies to calls whose timeout is longer by at most this factor. gRPC sends the
+remaining time, so calls with the same timeout differ by microseconds.
 """
 
 
