@@ -1,4 +1,8 @@
-"""The loop in which the admin container renews the nodes' certificates."""
+"""The loop in which the admin container renews the nodes' certificates.
+
+The renewal reads and writes only secrets, so it also works when expired certificates keep the nodes
+from forming a quorum.
+"""
 
 import time
 from collections.abc import Callable

@@ -1,4 +1,9 @@
-"""Detects a hung disk by the age of the oldest unfinished operation of each kind."""
+"""Detects a hung disk by the age of the oldest unfinished operation of each kind.
+
+A leader whose write hangs stops sending heartbeats, so that another node takes over. If only a read
+or a background task hangs, the leader transfers its leadership, and keeps it if no other node can
+take it.
+"""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

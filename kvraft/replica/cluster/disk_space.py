@@ -1,4 +1,7 @@
-"""Compares the free disk space of this node and of its peers with what the store needs."""
+"""Compares the free disk space of this node and of its peers with what the store needs.
+
+The node's own files count as available, so that the verdict does not swing with each snapshot.
+"""
 
 from enum import IntEnum
 from math import inf
