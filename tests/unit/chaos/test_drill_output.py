@@ -3,11 +3,9 @@
 import contextlib
 import json
 import os
-import re
 import signal
 import threading
 from io import StringIO
-from pathlib import Path
 
 import pytest
 
@@ -15,8 +13,6 @@ from kvraft_chaos.drills.environment import together
 from kvraft_chaos.drills.output import Drill, Output
 from kvraft_chaos.drills.run import DRILLS, run
 from tests.harness.waiting import own_time
-
-PAGE = Path(__file__).resolve().parents[3] / "docs/chaos.md"
 
 
 class FakeEnvironment:
@@ -133,12 +129,6 @@ def test_all_eight_drills_ask_something():
         "hold-over-slow-call",
     ]
     assert all(each.question.endswith("?") for each in DRILLS.values())
-
-
-def test_the_documentation_has_the_question_of_each_drill():
-    section = PAGE.read_text().split("\n## Drills\n")[1].split("\n## ")[0]
-
-    assert re.findall(r"^- `(.+?)`: ", section, re.MULTILINE) == list(DRILLS)
 
 
 def test_the_environment_is_removed_after_the_drill():

@@ -2,6 +2,11 @@
 
 Each client reads and writes, follows several watches, and contends for one lock. Their calls go
 through the simulated network to the real handlers.
+
+The nodes run under simulated processor load: the scheduler ends slices at random points, loop
+iterations are delayed, and flow control blocks responses. Log entries are therefore applied, and
+faults strike, in the middle of calls. After the faults have ended, every call must end and every
+watch must catch up. The workload does not change the members.
 """
 
 import asyncio
