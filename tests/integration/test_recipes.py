@@ -31,11 +31,13 @@ HEADINGS = ["Stored as", "Owner", "Expires", "After a failure", "Guarantees", "N
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_an_example_runs_and_ends(name, module_cluster, monkeypatch, capsys):
     monkeypatch.setenv("KVRAFT_ENDPOINTS", module_cluster.endpoints)
-    shown = re.search(r"^```text\n(.*?)^```$", page(name), flags=re.MULTILINE | re.DOTALL)
+    example = RECIPES / "examples" / f"{name}.py"
+    _, comment = example.read_text().split("\n# Output:\n")
+    shown = re.sub(r"^# ", "", comment, flags=re.MULTILINE)
     before = threads_to_wait_for()
     for _ in range(2):  # what the first run left does not hinder the second one
-        run_path(str(RECIPES / "examples" / f"{name}.py"), run_name="__main__")
-        assert capsys.readouterr().out == shown[1]
+        run_path(str(example), run_name="__main__")
+        assert capsys.readouterr().out == shown
     assert threads_to_wait_for() <= before
 
 

@@ -16,3 +16,11 @@ with Client(ENDPOINTS) as kv:
     print("bob holds 2:", hall.hold("bob", 2, ttl=600.0))
     print("bob gives back:", hall.give_back("bob"))
     print("free:", hall.free())
+
+# Output:
+# ann holds 3: True
+# ann has paid: True
+# bob holds 3: False
+# bob holds 2: True
+# bob gives back: 2
+# free: 2

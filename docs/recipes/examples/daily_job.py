@@ -23,3 +23,12 @@ with Client(ENDPOINTS) as kv:
             print(day, "process", process, "did it" if done else "had nothing to do")
     runs = kv.get("example/nightly/runs")
     print("runs:", runs.value.decode() if runs else 0)
+
+# Output:
+# 2026-11-20 process one did it
+# 2026-11-20 process two had nothing to do
+# 2026-11-20 process three had nothing to do
+# 2026-11-21 process one did it
+# 2026-11-21 process two had nothing to do
+# 2026-11-21 process three had nothing to do
+# runs: 2

@@ -33,3 +33,8 @@ with Client(ENDPOINTS) as kv, closing(sqlite3.connect(":memory:", isolation_leve
             print("the late write was refused")
         row.update(balance=balance + 20)
     print("balance:", *db.execute("SELECT balance FROM accounts").fetchone())
+
+# Output:
+# balance: 110
+# the late write was refused
+# balance: 130

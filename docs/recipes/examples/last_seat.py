@@ -16,3 +16,11 @@ with Client(ENDPOINTS) as kv:
     seats.give_back("ann")
     print("cyd", "has a seat" if seats.take("cyd") else "gets no seat")
     print("left:", seats.free())
+
+# Output:
+# ann has a seat
+# bob has a seat
+# bob has a seat
+# cyd gets no seat
+# cyd has a seat
+# left: 0

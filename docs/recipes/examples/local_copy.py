@@ -43,3 +43,11 @@ with Client(ENDPOINTS) as kv:
             print(event.type, event.key.decode())
             if copy == before:
                 break
+
+# Output:
+# {'example/settings/colour': 'blue', 'example/settings/size': '10'}
+# put example/settings/size
+# put example/settings/beta
+# delete example/settings/beta
+# put example/settings/colour
+# put example/settings/size

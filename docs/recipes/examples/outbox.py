@@ -24,3 +24,10 @@ with Client(ENDPOINTS) as kv:
     print("settled with its effect:", outbox.settle(first, mailed))
     print("settled again:", outbox.settle(first, mailed))
     print("drained:", outbox.drain(deliver), "left:", len(outbox.pending()))
+
+# Output:
+# settled with its effect: True
+# settled again: False
+# delivered order-2 1 chair ordered
+# delivered order-3 1 chair ordered
+# drained: 2 left: 0

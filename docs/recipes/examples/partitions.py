@@ -19,3 +19,9 @@ with Client(ENDPOINTS) as kv, Partitions(kv, "example/shards", 5, member="a") as
         except StaleFence:
             print("a's late write to 4 is refused")
     print("a owns", sorted(a.rebalance()))
+
+# Output:
+# a owns [0, 1, 2, 3, 4]
+# a owns [0, 1, 2] and b [3, 4]
+# a's late write to 4 is refused
+# a owns [0, 1, 2, 3, 4]

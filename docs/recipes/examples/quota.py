@@ -21,3 +21,15 @@ with Client(ENDPOINTS) as kv:
     print("sent again, it is applied once:", eu.spend(30, request=request))
     for entry in kv.list("example/quota/"):
         print(entry.key.decode(), entry.value.decode())
+
+# Output:
+# eu draws 40 and spends 10: True
+# us spends 60, the rest of the pool: True
+# us spends 1: False
+# eu spends 30, its own share: True
+# sent again, it is applied once: True
+# example/quota/pool 0
+# example/quota/shares/eu 0
+# example/quota/shares/us 0
+# example/quota/spent/eu 40
+# example/quota/spent/us 60

@@ -20,3 +20,8 @@ with Client(ENDPOINTS) as kv:
     before = kv.metrics().calls
     allowed = sum(leased.take() for _ in range(50))
     print("leased:", allowed, "calls allowed, with", kv.metrics().calls - before, "to the store")
+
+# Output:
+# exact: [True, True, True, False]
+# allowed again a second later
+# leased: 50 calls allowed, with 1 to the store

@@ -19,3 +19,11 @@ with Client(ENDPOINTS) as kv:
         time.sleep(0.2)
     print("order 3 is held: True, after the hold of order 2 expired")
     print("order 2 is paid:", rooms.confirm("order-2"))
+
+# Output:
+# order 1 is held: True
+# order 1 is paid: True
+# order 2 is held: True
+# order 3 is held: False
+# order 3 is held: True, after the hold of order 2 expired
+# order 2 is paid: False

@@ -47,3 +47,10 @@ with Client(ENDPOINTS) as kv:
         print("set aside:", item.body.decode(), item.error)
     sent = kv.get("example/sent")
     print("counted:", sent.value.decode() if sent else 0)
+
+# Output:
+# sent: 1
+# attempt 1 for bob
+# attempt 2 for bob
+# set aside: bob ValueError('bob')
+# counted: 1

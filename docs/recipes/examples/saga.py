@@ -51,3 +51,10 @@ with Client(ENDPOINTS) as kv:
     for key in (SEATS, MONEY):
         entry = kv.get(key)
         print(key, entry.value.decode() if entry else "")
+
+# Output:
+# one is complete
+# example/trip/sagas/two/2/do was refused
+# two was undone
+# example/trip/seats 1
+# example/trip/money 120

@@ -16,3 +16,9 @@ with Client(ENDPOINTS) as kv:
     print("asked again, gets the same:", vouchers.take("order-1", 3) == bought)
     print("order 2 asks for 3, gets", len(vouchers.take("order-2", 3)))
     print("order 2 asks for 2, gets", len(vouchers.take("order-2", 2)))
+
+# Output:
+# order 1 has 3 vouchers
+# asked again, gets the same: True
+# order 2 asks for 3, gets 0
+# order 2 asks for 2, gets 2

@@ -17,3 +17,10 @@ with Client(ENDPOINTS) as kv:
     print("not enough money:", accounts.transfer("rent-12", payer="ann", payee="bob", amount=70))
     print("partly refunded:", accounts.transfer("refund-11", payer="bob", payee="ann", amount=20))
     print("ann has", accounts.balance("ann"), "and bob", accounts.balance("bob"))
+
+# Output:
+# paid: True
+# sent again: True
+# not enough money: False
+# partly refunded: True
+# ann has 50 and bob 50

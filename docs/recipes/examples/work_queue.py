@@ -29,3 +29,8 @@ with Client(ENDPOINTS) as kv:
     for entry in kv.list("example/done/"):
         print(entry.key.decode(), entry.value.decode().strip())
     print("left:", len(queue.waiting()))
+
+# Output:
+# example/done/ann 0 1 2 3 4
+# example/done/bob 0 1 2 3 4
+# left: 0
