@@ -16,7 +16,7 @@ from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.v1 import kv_pb2
 from kvraft_client import MisleadingUse, actions, conditions
 from kvraft_client.requests import action_protos, condition_proto
-from kvraft_client.text import TextError, parse_action, parse_condition
+from kvraft_client.text import parse_action, parse_condition
 
 PAGE = (Path(__file__).resolve().parent.parent / "docs/conditions.md").read_text()
 PROSE = " ".join(PAGE.split())
@@ -90,9 +90,17 @@ def test_an_action_is_what_the_page_says(machine, text, code, before, after):
         assert (result.entry.value.decode() if result.entry else "absent") == after
 
 
-@pytest.mark.parametrize("row", table("| condition | problem | correction |"), ids=lambda it: it[0])
-def test_a_documented_mistake_warns_and_its_correction_does_not(row):
-    mistake, _, correction = row
+@pytest.mark.parametrize(
+    ("mistake", "correction"),
+    [
+        ('value >= "75"', "value >= 75"),
+        ("version = 0", "not exists"),
+        ('count("seat/*") < 10', 'count("seat/") < 10'),
+        ('exists."/lines[0]"', "exists./lines/0"),
+        ("value./price < 0.12345678901234567891", "value./price < 0.123456789012346"),
+    ],
+)
+def test_a_likely_mistake_warns_and_its_correction_does_not(mistake, correction):
     with pytest.warns(MisleadingUse):
         parse_condition(mistake, KEY, strict=True)
     parse_condition(correction, KEY)
@@ -124,13 +132,6 @@ def test_a_mismatch_is_reported_as_documented(machine):
 
     assert isinstance(result, Unmet)
     assert tuple(result.mismatched) == (0,)
-
-
-def test_the_documented_caret_points_where_the_parser_does():
-    with pytest.raises(TextError) as caught:
-        parse_condition("value >> 500", KEY)
-
-    assert f"kvraft: error: --if: {caught.value}\n" in PAGE
 
 
 def test_the_grammar_of_the_page_has_the_words_of_the_real_one():

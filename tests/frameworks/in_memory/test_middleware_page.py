@@ -12,18 +12,23 @@ import pytest
 from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from command_line import kvraft
 from django.test import override_settings
-from fastapi import Depends
+from fastapi import Depends, FastAPI
 from web_apps import Asgi, Wsgi, route_django
 
 from kvraft.replica.outcomes import Outcome, Reason, RequestFailure
 from kvraft_client import Client, OutcomeUnknown
-from kvraft_client.idempotency import asgi, wsgi
+from kvraft_client import operations as op
+from kvraft_client.idempotency import asgi, this_run, wsgi
 from tests.harness.waiting import until
 
 PAGE = (Path(__file__).parents[3] / "docs/middleware.md").read_text()
 EXAMPLES = re.findall(r"^```python\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL)
-FASTAPI, FLASK, DJANGO_WSGI, DJANGO_ASGI, CORS, COMMIT, SCOPED = EXAMPLES[:7]
-FASTAPI_503, FLASK_503, DJANGO_503, RESERVE = EXAMPLES[7:]
+FASTAPI, FLASK, DJANGO_WSGI, CORS, COMMIT, FASTAPI_503, FLASK_503, DJANGO_503 = EXAMPLES
+
+# The page describes these variants in its text.
+DJANGO_ASGI = DJANGO_WSGI.replace("wsgi", "asgi")
+(SCOPE,) = re.findall(r"`(Depends\(get_session, .*?\))`", PAGE)
+SCOPED = COMMIT.replace("Depends(get_session)", SCOPE).replace("    session.commit()\n", "")
 ANN = {"Idempotency_Key": "k", "X_Api_Key": "ann"}
 
 
@@ -117,8 +122,16 @@ def test_a_request_with_an_unknown_outcome_is_not_repeated(serve):
 
 
 def test_changes_are_committed_with_the_response(node, kv):
+    app = FastAPI()
+    app.add_middleware(asgi.IdempotencyMiddleware, caller="X-Api-Key", retry=True)
+
+    @app.post("/orders/{order}")
+    def reserve(order: str, item: str) -> str:
+        this_run().write(op.update(f"stock/{item}", "value -= 1"), op.put(f"orders/{order}", item))
+        return "reserved"
+
     kv.put("stock/hat", "3")
-    with closing(Asgi(run(RESERVE).app)) as web:
+    with closing(Asgi(app)) as web:
         for order, headers in ("1", ANN), ("1", ANN), ("2", {}):
             found = web.request(f"/orders/{order}", query="item=hat", **headers)
             assert found[::2] == (200, b'"reserved"')

@@ -25,9 +25,7 @@ from kvraft_client.values import CasResult
 DOCS = Path(__file__).parents[3] / "docs"
 COMING_FROM = (DOCS / "coming-from.md").read_text()
 PAGES = (DOCS / "client.md").read_text() + COMING_FROM
-FIRST, FENCED, ELSEWHERE = re.findall(
-    r"^```python\n(.*?)^```", COMING_FROM, flags=re.MULTILINE | re.DOTALL
-)
+FIRST, ELSEWHERE = re.findall(r"^```python\n(.*?)^```", COMING_FROM, flags=re.MULTILINE | re.DOTALL)
 
 
 @pytest.fixture
@@ -130,11 +128,6 @@ def test_what_a_lock_promises(kvraft_store):
             kv.put("report/today", "late", fence=fence)
         with pytest.raises(InvalidRequest):
             lock.acquire()
-
-
-def test_writes_under_a_lock(names):
-    exec(FENCED, names)
-    assert names["kv"].get("report/today") == "done"
 
 
 def test_writes_to_another_database(names):

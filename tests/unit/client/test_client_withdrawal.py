@@ -136,9 +136,9 @@ def test_a_campaign_in_the_wrong_cluster_fails(start, background):
         assert isinstance(background(kv.election("job").campaign).exception(LIMIT_S), NotApplied)
 
 
-def test_the_examples_of_the_manual(store, capsys):
+def test_the_example_of_the_manual(store, capsys):
     page = (Path(__file__).parents[3] / "docs" / "locks.md").read_text()
-    section = page.split("## Waiting through an outage")[1]
+    section = page.split("## Withdrawing a request")[1]
     for code in re.findall(r"```python\n(.*?)```", section, re.DOTALL):
         exec(re.sub(r'"127[^"]*"', repr(store.endpoints), code), {})
-    assert capsys.readouterr().out == "True\nwithdrawn\n"
+    assert capsys.readouterr().out == "withdrawn\n"
