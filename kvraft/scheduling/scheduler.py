@@ -195,8 +195,9 @@ class Scheduler:
 
     def run(self, priority: Priority, work: Callable[..., T], *args: Any, **named: Any) -> T:
         """Call `work` now, and charge its time to a class."""
-        outer = self._running
-        self._switch(self._classes[priority])
+        if (own := self._classes[priority]) is (outer := self._running):
+            return work(*args, **named)
+        self._switch(own)
         try:
             return work(*args, **named)
         finally:

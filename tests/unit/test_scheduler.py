@@ -112,6 +112,23 @@ def test_new_work_runs_at_once_until_it_has_used_the_shares_of_the_idle_classes(
     assert loop.scheduler.has_time()
 
 
+def test_nested_work_of_the_same_class_continues_the_slice_and_is_charged_once() -> None:
+    loop, starts = ManualLoop(), []
+    scheduler, began = loop.scheduler, loop.now
+
+    def work(*nested: Priority) -> None:
+        starts.append(scheduler.slice_start - began)
+        loop.now += MS
+        if nested:
+            scheduler.run(nested[0], work, *nested[1:])
+
+    scheduler.run(Priority.CONSENSUS, work, Priority.CONSENSUS, Priority.LIGHT)
+
+    assert starts == pytest.approx([0, 0, 2 * MS])
+    spent_s = [scheduler.usage()[each].spent_s for each in (Priority.CONSENSUS, Priority.LIGHT)]
+    assert spent_s == pytest.approx([2 * MS, MS])
+
+
 def test_a_step_that_queues_itself_waits_for_the_next_iteration_although_no_time_passes() -> None:
     loop = ManualLoop()
 
