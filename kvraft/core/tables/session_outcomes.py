@@ -23,19 +23,28 @@ class SessionOutcomes:
     removes them gradually, in the same order on all replicas.
     """
 
-    __slots__ = ("_obsolete", "_to_prune", "by_session", "count", "pruned_bytes", "size_bytes")
+    __slots__ = (
+        "_obsolete",
+        "_own",
+        "_to_prune",
+        "by_session",
+        "count",
+        "pruned_bytes",
+        "size_bytes",
+    )
 
     def __init__(self) -> None:
         self.by_session: BySession = {}
         """A session without stored results has no item."""
+        self._own: set[int] = set()  # the sessions whose dicts no snapshot shares
         self.count = self.size_bytes = self.pruned_bytes = 0
         self._obsolete: dict[int, int] = {}  # session ID -> lowest sequence number to keep
         self._to_prune: list[int] = []  # heap of the sessions that have obsolete results
 
     def add(self, session_id: int, sequence: int, revision: int, packed: bytes) -> None:
         """Store the result for a sequence number that has none."""
-        if session_id not in self.by_session:
-            self.by_session[session_id] = {}
+        if session_id not in self._own:
+            self._unshare(session_id)
         self.by_session[session_id][sequence] = revision, packed
         self.count += 1
         self.size_bytes += OUTCOME_BYTES + len(packed)
@@ -53,6 +62,8 @@ class SessionOutcomes:
         """Remove up to `budget` obsolete results, in order of session ID and sequence number."""
         while self._obsolete and budget > 0:
             session_id = self._to_prune[0]
+            if session_id not in self._own:
+                self._unshare(session_id)
             stored = self.by_session[session_id]
             sequences = sorted(stored)
             obsolete = bisect_left(sequences, self._obsolete[session_id])
@@ -67,14 +78,26 @@ class SessionOutcomes:
                 del self._obsolete[heappop(self._to_prune)]
             if not stored:
                 del self.by_session[session_id]
+                self._own.remove(session_id)
+
+    def share(self) -> BySession:
+        """Return the present results. A session's dict is copied only before its next change,
+        because copying all of them at once would pause a node that has many results.
+        """
+        self._own.clear()
+        return self.by_session.copy()
+
+    def _unshare(self, session_id: int) -> None:
+        self.by_session[session_id] = dict(self.by_session.get(session_id, ()))
+        self._own.add(session_id)
 
 
 class FrozenSessionOutcomes:
-    """A copy for a snapshot. Only the dicts are copied, because results are immutable."""
+    """The stored results at one moment, for a snapshot."""
 
     def __init__(self, live: SessionOutcomes) -> None:
         self._live, self._pruned_bytes, self._size_bytes = live, live.pruned_bytes, live.size_bytes
-        self._by_session = {each: stored.copy() for each, stored in live.by_session.items()}
+        self._by_session = live.share()
         self.count = live.count
 
     @property

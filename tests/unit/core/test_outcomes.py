@@ -245,3 +245,21 @@ def test_a_frozen_copy_keeps_its_results_and_counts_the_pruned_ones():
     assert list(frozen) == [(7, sequence, (5, b"x")) for sequence in (1, 2, 3)]
     frozen.release()
     assert frozen.held_bytes == 0
+
+
+def test_freezing_copies_the_results_of_a_session_only_before_they_change():
+    live = Outcomes().sequences
+    for session in (1, 2, 3):
+        live.add(session, 1, 5, b"x")
+        live.add(session, 2, 5, b"x")
+    before, first = dict(live.by_session), FrozenSessionOutcomes(live)
+    live.add(1, 3, 6, b"y")
+    second = FrozenSessionOutcomes(live)
+    live.add(1, 4, 7, b"z")
+    live.drop_below(2, 2)
+    live.prune(9)
+
+    assert [it for it, stored in live.by_session.items() if stored is before[it]] == [3]
+    original = [(session, sequence) for session in (1, 2, 3) for sequence in (1, 2)]
+    assert [each[:2] for each in first] == original
+    assert [each[:2] for each in second] == sorted([*original, (1, 3)])
