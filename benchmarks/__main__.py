@@ -12,7 +12,7 @@ from unittest import SkipTest
 
 from benchmarks import machine, one_loop, rounds, tables
 from benchmarks.catalog import PARTS, TESTS, WORK
-from benchmarks.options import ETCD, PUBLISHED_ROUNDS, cases_of, parse, sizes_of
+from benchmarks.options import ETCD, PUBLISHED_ROUNDS, cases_of, parse, selection_of, sizes_of
 from benchmarks.part import OWN, Part, Store
 from benchmarks.work import record
 from tests.harness import tools
@@ -42,7 +42,8 @@ def _measure(name: str, options: Namespace, saved: dict[str, Any]) -> list[str]:
         part, stores, rounds=count, cases=cases_of(name, options.case), sizes=sizes
     )
 
-    text = f"{tables.table(results, part.columns)}\n\nRounds: {count}. Machine: {where}."
+    chosen = f", with `{selection}`" if (selection := selection_of(options)) else ""
+    text = f"{tables.table(results, part.columns)}\n\nRounds: {count}{chosen}. Machine: {where}."
     print(text, flush=True)
     if options.quick:
         print("A --quick run only shows that the part works. Ignore its numbers.")

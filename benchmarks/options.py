@@ -2,6 +2,7 @@
 
 import argparse
 import math
+import shlex
 import textwrap
 from argparse import Namespace
 from collections.abc import Iterator
@@ -67,6 +68,13 @@ def sizes_of(name: str, *, is_quick: bool = False) -> dict[str, float]:
     return {key: quick if is_quick else full for key, (full, quick) in sizes.items()}
 
 
+def selection_of(options: Namespace) -> str:
+    """Return the options that determine a table's rows and columns, as a shell reads them."""
+    sizes = [f"{name}={value}" for name, value in options.size.items()]
+    chosen = {"--beside": options.beside, "--case": options.case, "--size": sizes}
+    return " ".join(f"{name} {shlex.quote(it)}" for name, values in chosen.items() for it in values)
+
+
 def _listing() -> Iterator[str]:
     yield f"The part `{WORK}` counts bytecodes. --beside, --case and --size can be repeated."
     for group, names in GROUPS.items():
@@ -92,8 +100,10 @@ def _unknown_names(options: Namespace) -> Iterator[str]:
 
 
 def _conflicts(options: Namespace) -> Iterator[str]:
-    if options.write and (options.quick or options.case or options.size or options.beside):
-        yield "--write needs a complete run: remove --quick, --case, --size and --beside"
+    if options.write and options.quick:
+        yield "--write needs a real measurement: remove --quick"
+    if options.write and WORK in options.parts and options.case:
+        yield f"the record of {WORK} needs all operations: remove --case"
     if options.write and (options.rounds or PUBLISHED_ROUNDS) < PUBLISHED_ROUNDS:
         yield f"--write needs at least {PUBLISHED_ROUNDS} rounds"
     if options.functions and WORK not in options.parts:

@@ -83,6 +83,14 @@ def test_many_rounds_add_quartiles(run, capsys):
     assert dict(zip(*rows(capsys.readouterr().out), strict=True))["quartiles"] == "2.00 to 5.00"
 
 
+def test_the_page_names_the_options_that_repeat_a_partial_run(run):
+    options = "--write", "--case=pu", "--size=keys=7", "--beside=0.5"
+    assert run([1, 1, 1], [1, 1, 1], *options) == 0
+
+    caption = "Rounds: 3, with `--beside 0.5 --case pu --size keys=7`. Machine: M."
+    assert caption in tables.PAGE.read_text()
+
+
 def test_an_incomplete_round_is_neither_paired_nor_published(run, capsys):
     assert run([10, 20, 30], [None, 10, 10], "--write") == 1
 
