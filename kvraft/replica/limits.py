@@ -180,7 +180,7 @@ class ReplicaLimits:
     """Interval at which the leader checks whether all members support a newer version."""
     hash_wait_ms: int = 10_000
     """Time that `kvraft hash` waits for missing hashes, after the last report from one of those
-    nodes that it is still hashing. Releases before 0.5 send no such reports.
+    nodes that it is still hashing.
     """
     hash_requests: int = 64
     """Maximum number of concurrent `kvraft hash` requests on a node."""
