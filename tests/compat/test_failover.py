@@ -7,6 +7,8 @@ import json
 import subprocess
 import time
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 from upgrades import VERSIONS, in_use
@@ -24,27 +26,44 @@ LOCKS = ("mutex", "election")
 """The calls that wait for other clients, so that their duration says nothing about the store."""
 
 
+class Workload:
+    """A running program that speaks the protocol of failover/main.go."""
+
+    def __init__(self, process: subprocess.Popen[str]) -> None:
+        self._process = process
+        assert process.stdout.readline() == "started\n"
+
+    def burst(self) -> None:
+        """Return while a burst of writes is in flight."""
+        print(file=self._process.stdin, flush=True)
+        assert self._process.stdout.readline() == "bursting\n"
+
+    def finish(self) -> dict:
+        """End the program, and return its report."""
+        output, _ = self._process.communicate(timeout=LIMIT_S)
+        assert self._process.returncode == 0
+        return json.loads(output)
+
+
+@contextmanager
+def running(*command: object, **variables: str) -> Iterator[Workload]:
+    """Start a workload with additional environment variables, and kill it after the block."""
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, env=environment(**variables), **pipes) as process:
+        try:
+            yield Workload(process)
+        finally:
+            process.kill()
+
+
 def observe(cluster: Cluster, disturb) -> tuple[dict, list[Kill]]:
     """Run the program during `disturb`, and return its report and the outages.
 
-    `disturb` gets a function that returns while a burst of writes is in flight.
+    `disturb` gets the function `Workload.burst`.
     """
-
-    def burst():
-        print(file=program.stdin, flush=True)
-        assert program.stdout.readline() == "bursting\n"
-
-    command = [tools.etcd_client("failover"), *endpoints_of(cluster)]
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    with subprocess.Popen(command, env=environment(), **pipes) as program:
-        try:
-            assert program.stdout.readline() == "started\n"
-            kills = disturb(burst)
-            output, _ = program.communicate(timeout=LIMIT_S)
-        finally:
-            program.kill()
-    assert program.returncode == 0
-    return json.loads(output), kills
+    with running(tools.etcd_client("failover"), *endpoints_of(cluster)) as program:
+        kills = disturb(program.burst)
+        return program.finish(), kills
 
 
 def check_watches(report: dict) -> list[dict]:
@@ -68,7 +87,7 @@ def check_writes(calls: list[dict], history: list[dict]) -> None:
     revisions = {event["value"]: event["revision"] for event in history}
     answered = [call for call in calls if call["value"] and not call["error"]]
     assert [call for call in answered if revisions.get(call["value"], 0) != call["revision"]] == []
-    counts = [int(event["value"].split()[0]) for event in history if event["key"] == COUNTER]
+    counts = [int(it["value"].split()[0]) for it in history if it["key"].endswith(COUNTER)]
     assert counts == list(range(1, len(counts) + 1))
 
 

@@ -7,9 +7,12 @@ VERSIONS = {release: version for version, release in RELEASES.items()}
 """The newest cluster version that each release supports."""
 
 
-def in_use(node):
-    """Return the cluster version according to a node. Release 0.1 reports none."""
-    with node.client() as kv:
+def in_use(node, **options):
+    """Return the cluster version according to a node. Release 0.1 reports none.
+
+    `options` are passed to the client.
+    """
+    with node.client(**options) as kv:
         return kv.status(timeout=LIMIT_S)[0].command_version
 
 

@@ -1,6 +1,7 @@
-// This program counts, locks and watches through etcd's Go client while a test kills leaders.
+// This program counts, locks and watches through etcd's Go client while a test restarts nodes.
 //
-// Each endpoint on the command line gets a client of its own, so every call belongs to one node.
+// Each argument gets a client of its own. If the argument is a single endpoint, every call of that
+// client belongs to one node. An argument can also list several endpoints, separated by commas.
 // A line on standard input starts a burst of writes, which the program confirms with a line. At the
 // end of the input, the program prints everything that it has observed as JSON.
 package main
@@ -8,7 +9,10 @@ package main
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"log"
 	"os"
@@ -39,6 +43,13 @@ const (
 	leaseSeconds   = 120
 )
 
+var (
+	caFile      = flag.String("ca", "", "the CA of the nodes, which turns TLS on")
+	certFile    = flag.String("cert", "", "the client's certificate")
+	keyFile     = flag.String("key", "", "the key of that certificate")
+	holdSeconds = flag.Int("hold", 0, "also hold a lease and a lock with this TTL for the whole run")
+)
+
 // A call is one request and its result. Times are seconds since the epoch.
 type call struct {
 	Kind  string  `json:"kind"`
@@ -64,6 +75,8 @@ type report struct {
 	Stored  []event   `json:"stored"`
 	// Overlaps has the kind of each lock that was acquired while another client held it.
 	Overlaps []string `json:"overlaps"`
+	// Held has the results of the checks of hold.
+	Held map[string]bool `json:"held"`
 }
 
 type run struct {
@@ -179,11 +192,16 @@ func watch(client *clientv3.Client) (events []event) {
 	return nil
 }
 
-func connect(endpoint string) *clientv3.Client {
+func connect(endpoints string) *clientv3.Client {
 	// gRPC's own delays would keep a client away from its restarted node for many seconds.
 	soon := backoff.Config{BaseDelay: pause, Multiplier: 1, MaxDelay: pause}
 	redial := grpc.WithConnectParams(grpc.ConnectParams{Backoff: soon, MinConnectTimeout: callTimeout})
-	config := clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{redial}}
+	config := clientv3.Config{Endpoints: strings.Split(endpoints, ","), Logger: zap.NewNop(), DialOptions: []grpc.DialOption{redial}}
+	if *caFile != "" {
+		own := must(tls.LoadX509KeyPair(*certFile, *keyFile))
+		config.TLS = &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{own}}
+		config.TLS.RootCAs.AppendCertsFromPEM(must(os.ReadFile(*caFile)))
+	}
 	return must(clientv3.New(config))
 }
 
@@ -214,15 +232,20 @@ func (r *run) work(workers *sync.WaitGroup, node int, client *clientv3.Client, h
 }
 
 func main() {
-	r := &run{report: report{Watches: make([][]event, len(os.Args)-1), Overlaps: []string{}}}
+	flag.Parse()
+	r := &run{report: report{Watches: make([][]event, flag.NArg()), Overlaps: []string{}}}
 	var workers, watchers sync.WaitGroup
 	var holders [2]atomic.Int64
 	var client *clientv3.Client
-	for node, endpoint := range os.Args[1:] {
-		own := connect(endpoint)
+	for node, endpoints := range flag.Args() {
+		own := connect(endpoints)
 		watchers.Go(func() { r.Watches[node] = watch(own) })
 		r.work(&workers, node, own, &holders)
 		client = own
+	}
+	release := func() map[string]bool { return nil }
+	if *holdSeconds > 0 {
+		release = hold(client, connect(flag.Arg(0)), *holdSeconds)
 	}
 	fmt.Println("started")
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
@@ -234,6 +257,7 @@ func main() {
 	}
 	r.isOver.Store(true)
 	workers.Wait()
+	r.Held = release()
 	for _, kv := range must(client.Get(context.Background(), prefix, clientv3.WithPrefix())).Kvs {
 		r.Stored = append(r.Stored, event{string(kv.Key), string(kv.Value), kv.ModRevision, kv.Version})
 	}

@@ -1,0 +1,140 @@
+"""A closed cluster of the last release is upgraded under that release's client and clientv3."""
+
+import sys
+import time
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+from certificate_files import certificates
+from command_line import kvraft
+from upgrades import VERSIONS, in_use, install
+
+from kvraft.core.format.versions import NEWEST_VERSION
+from tests.compat.access import Access, issue_certificates, tls_options
+from tests.compat.programs import LIMIT_S
+from tests.compat.test_failover import Workload, check_watches, check_writes, running
+from tests.harness import tools
+from tests.harness.cluster import Cluster, Tls
+from tests.harness.releases import LAST_RELEASE, environment_of, folder_of
+from tests.harness.waiting import until
+
+TTL_S = 10
+"""The TTL of the clients' leases and locks."""
+HELD = ("lease kept", "lock kept", "contender waited", "contender acquired")
+GO_USER = [
+    "user add go --no-password",
+    "role add go",
+    *(
+        f"role grant-permission go --prefix readwrite {prefix}/"
+        for prefix in ("watched", "mutex", "election", "held")
+    ),
+    "user grant-role go go",
+]
+
+
+def root_of(cluster: Cluster) -> dict[str, Path]:
+    """Return the options of the administrator's client."""
+    folder = cluster.folder
+    return {"ca": folder / "ca.pem", "cert": folder / "root.pem", "key": folder / "root.key"}
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    """The last release with TLS on both ports, and with the users `root`, `go` and `python`."""
+    issue_certificates(tmp_path, "root", "go", "python")
+    tls = Tls(tmp_path / "ca.pem", tmp_path / "server.pem", tmp_path / "server.key")
+    peer_tls = [f"--peer-tls-{part}={file}" for part, file in certificates(tmp_path).items()]
+    with Cluster(tmp_path, release=LAST_RELEASE, options=peer_tls, tls=tls) as cluster:
+        cluster.start()
+        until(lambda: versions(cluster) == {VERSIONS[LAST_RELEASE]})
+        Access(GO_USER, tmp_path).close(cluster)
+        with cluster.client(**root_of(cluster)) as kv:
+            kv.access.set_role("python", "read,write,lock python/")
+            kv.access.add_user("python", roles="python", certificate_names=["python"])
+        yield cluster
+
+
+def versions(cluster: Cluster) -> set[int]:
+    return {in_use(node, **root_of(cluster)) for node in cluster}
+
+
+def upgrade(cluster: Cluster, *workloads: Workload) -> list[float]:
+    """Follow "Rolling upgrade" in docs/upgrading.md, with a burst of writes at each step.
+
+    Return the times at which the steps began.
+    """
+    began = []
+
+    def run(line: str, endpoints: str = cluster.endpoints, status: int = 0) -> None:
+        files = (f"--{name}={file}" for name, file in root_of(cluster).items())
+        connection = (f"--endpoints={endpoints}", f"--timeout={LIMIT_S}", *files)
+        done = kvraft(*line.split(), *connection, folder=cluster.folder)
+        assert done.exit_code == status, done.output
+
+    def begin_step() -> None:
+        began.append(time.time())
+        for workload in workloads:
+            workload.burst()
+
+    run("snapshot save backup.kvraft")
+    first = cluster.leader()  # the other two nodes restart as followers
+    for node in (first, *(each for each in cluster if each is not first)):
+        run(f"status --wait {LIMIT_S}")
+        begin_step()
+        install(None, node)
+        run("get any-key", node.endpoint, status=2)
+        if node is first:
+            run(f"transfer {node.name}")
+            run("upgrade hold")
+    assert versions(cluster) == {VERSIONS[LAST_RELEASE]}
+    begin_step()
+    run("upgrade go")
+    until(lambda: versions(cluster) == {NEWEST_VERSION}, what="the switch")
+    run("upgrade --check")
+    begin_step()
+    return began
+
+
+def check(name: str, report: dict, times: list[float]) -> None:
+    """Check a workload's report, which must have acknowledged writes between any two `times`."""
+    calls = report["calls"]
+    writes = [call for call in calls if call["revision"]]
+    print(
+        f"\n{name}: {len(writes)} acknowledged writes, {len(report['watches'][0])} events,"
+        f" {sum(bool(call['error']) for call in calls)} failed calls,"
+        f" longest write {max(call['end'] - call['start'] for call in writes):.2f} s"
+    )
+    check_writes(calls, check_watches(report))
+    assert report["held"] == dict.fromkeys(HELD, True)
+    for start, end in pairwise(times):
+        assert any(start < call["end"] < end for call in writes)
+
+
+@pytest.mark.long
+def test_no_write_lease_lock_or_event_is_lost(cluster):
+    def arguments(user: str) -> list[str]:
+        files = tls_options(cluster.folder, user, "--ca --cert --key")
+        return [*files, f"--hold={TTL_S}", cluster.endpoints]
+
+    script = Path(__file__).with_name("python_workload.py")
+    released = environment_of(LAST_RELEASE)["PYTHONPATH"]
+    with (
+        # The Go program gets two clients, so that its other locks are contended too.
+        running(tools.etcd_client("failover"), *arguments("go"), cluster.endpoints) as go,
+        running(sys.executable, script, *arguments("python"), PYTHONPATH=released) as python,
+        cluster.client(**root_of(cluster)) as kv,
+    ):
+        times = upgrade(cluster, go, python)
+        # Once this key has expired, so has every lease that was not renewed since the switch.
+        kv.put("unrenewed", "", ttl=TTL_S)
+        with kv.watch("unrenewed") as watch:
+            assert watch.next(LIMIT_S).cause == "expired"
+        times.append(time.time())
+        of_go, of_python = go.finish(), python.finish()
+        assert kv.state_hash().is_equal
+
+    assert Path(of_python["client"]).is_relative_to(folder_of(LAST_RELEASE))
+    check("Python client", of_python, times)
+    check("clientv3", of_go, times)
+    assert of_go["overlaps"] == []
