@@ -12,7 +12,13 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
 STAGE = ROOT / "build/pages"
-OUTSIDE_DOCS = ("*.md", "monitoring/*", "deploy/*.*", "deploy/compose/*")
+OUTSIDE_DOCS = (
+    "*.md",
+    "monitoring/*",
+    "deploy/*.*",
+    "deploy/compose/*",
+    "deploy/chart/values.yaml",
+)
 CODE_OR_LINK = re.compile(
     r"^```.*?^```|\[([^][]*)\]\(([^)#:\s]+)(#[^)]*)?\)", re.MULTILINE | re.DOTALL
 )

@@ -142,6 +142,16 @@ def test_every_page_is_in_the_navigation_of_the_site() -> None:
     assert sorted(re.findall(r"[\w/-]+\.md", navigation)) == sorted(pages)
 
 
+def test_the_site_serves_the_deployment_files_that_pages_link_to() -> None:
+    linked = {
+        (page.parent / link).resolve()
+        for page in PAGES
+        for link in re.findall(r"\]\(([./]*(?:deploy|monitoring)/[^)#]+)", page.read_text())
+    }
+
+    assert set() < {path for path in linked if path.is_file()} <= site_paths().keys()
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_what_a_page_finds_in_a_file_is_there(page: Path) -> None:
     tops = ROOT, ROOT / "kvraft", ROOT / "chaos/kvraft_chaos"
