@@ -3,14 +3,45 @@
 import json
 import subprocess
 import sys
+from importlib import import_module
 
+import griffe
 import pytest
 import signatures
 
-from tests.harness.releases import RELEASES, environment_of
+from scripts.reference.python_api import PAGES
+from tests.harness.releases import RELEASES, environment_of, folder_of
 
 INNER = {".operations.attach", ".operations.id_of", ".operations.Held.check"}
 """They wrote messages for the client, and had no underscore."""
+PUBLIC_MODULES = {"kvraft_client.errors", *(name for _, names in PAGES.values() for name in names)}
+
+
+def public_names(module):
+    """Yield (module, name) for all that the public modules of a released package export."""
+    if module.path in PUBLIC_MODULES:
+        own = [
+            name
+            for name, each in module.members.items()
+            if not each.is_alias and (each.is_class or each.is_function)
+        ]
+        yield from (
+            (module.path, str(name)) for name in module.exports or own if str(name)[0] != "_"
+        )
+    for each in module.members.values():
+        if not each.is_alias and each.is_module:
+            yield from public_names(each)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_each_released_import_path_works(release):
+    package = griffe.load("kvraft_client", search_paths=[folder_of(release) / "client"])
+    names = set(public_names(package))
+
+    gone = {f"{path}.{name}" for path, name in names if not hasattr(import_module(path), name)}
+
+    assert len(names) > 100
+    assert {each.removeprefix("kvraft_client") for each in gone} <= INNER | {".operations.Held"}
 
 
 @pytest.mark.parametrize("release", RELEASES)
