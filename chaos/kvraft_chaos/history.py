@@ -39,16 +39,26 @@ class HistoryError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Event:
+    """The invocation or the completion of an operation in a history."""
+
     index: int
+    """The position of the event in the history."""
     time_ns: int
     """The time of the event, from a monotonic clock that all processes of the history share."""
     process: int
+    """The number of the logical process that made the call."""
     type: EventType
+    """`invoke` starts a call. The call took effect (`ok`), had no effect (`fail`), or has an
+    unknown outcome (`info`).
+    """
     f: str
+    """The name of the operation."""
     key: str | None = None
+    """The key on which the operation acts."""
     value: Any = None
     """The argument of an `invoke` event, or the result of an `ok` event."""
     error: str | None = None
+    """The error of a `fail` or `info` event."""
     node: str | None = None
 
     @property
@@ -72,13 +82,19 @@ class Operation:
     """
 
     process: int
+    """The number of the logical process that made the call."""
     f: str
+    """The name of the operation."""
     key: str | None
+    """The key on which the operation acts."""
     argument: Any
+    """The value of the `invoke` event."""
     result: Any
+    """The value of the `ok` event."""
     invoked: int
     """Index of the `invoke` event."""
     completed: int | None
+    """Index of the `ok` event, or None if the outcome is unknown."""
     node: str | None = None
 
 

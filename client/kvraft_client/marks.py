@@ -58,6 +58,7 @@ class RunRecord:
     state: JobState | Literal["again"]
     """The state of the job's run. "again" means that the job may be retried by the next call."""
     token: int
+    """The run's fencing token."""
     lock: str = ""
     """The name of the lock that the running process holds. If empty, the lock has the job's
     name.
@@ -73,7 +74,9 @@ class RunRecord:
     request: str = ""
     """A hash of the call's arguments, or of the HTTP request."""
     error: str = ""
+    """The error of a failed run."""
     answer: Any = None
+    """The stored result of a completed run, as JSON data."""
     lacks: str = ""
     """The reason why a completed run has no stored result."""
     fingerprint: str = ""
@@ -100,7 +103,7 @@ class RunRecord:
     credential.
     """
     names: Names | None = field(default=None, hash=False)
-    """The names of the function parameters and model fields that this record's hashes cover.
+    """Internal: the names of the function parameters and model fields that the hashes cover.
     Releases up to 0.4.0 do not store the names.
     """
     permanent: bool = False
@@ -399,14 +402,19 @@ class Plan:
     """The parameters of one idempotent call."""
 
     name: str | bytes
+    """The name of the function or job."""
     key: str | bytes
+    """The idempotency key."""
     request: str
     """A hash of the call's arguments, or of the HTTP request."""
     harmless: tuple[type[BaseException], ...] = ()
     """Exception types which guarantee that the call had no effect, so that it may run again."""
     repeat: bool = False
+    """Whether to start again if an earlier run failed or crashed."""
     wait: float | None = None
+    """Seconds to wait for a run in progress. None waits without a limit."""
     keep: float | None = None
+    """Seconds for which the result is stored. None keeps the result permanently."""
     fingerprint: str = ""
     """A hash of the objects in the idempotency key, and of any secret arguments."""
     arguments: str = ""
@@ -415,7 +423,7 @@ class Plan:
     """
     results: JsonResults = field(default_factory=JsonResults)
     call: FunctionCall | None = None
-    """The arguments, if this is the call of a decorated function."""
+    """Internal: the arguments, if this is the call of a decorated function."""
     caller: str = ""
     """The ID of the HTTP client that sent the request, in the form that is shown to operators."""
 

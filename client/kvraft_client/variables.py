@@ -22,7 +22,7 @@ them.
 
 
 class ClientOptions(TypedDict, total=False):
-    """The keyword arguments of a client."""
+    """The keyword arguments of `Client` and `AsyncClient`."""
 
     timeout: float
     ca: Pem | None

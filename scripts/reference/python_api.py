@@ -3,11 +3,13 @@
 import re
 import textwrap
 from collections.abc import Iterator, Sequence
+from functools import cache
 from typing import Any
 
 import griffe
 
 from scripts.reference.markdown import code, fenced, line, prose, table
+from scripts.reference.python_types import Types, default_text, is_backend_class, is_type_variable
 from scripts.reference.source import definition
 
 WIDTH = 88
@@ -44,6 +46,8 @@ PAGES = {
 def page(title: str, modules: Sequence[str]) -> Iterator[str]:
     """Yield the blocks of a page that documents the given modules."""
     yield f"# {title}"
+    types = Types(_links())
+    shown: set[str] = set()
     level = 2 if len(modules) == 1 else 3
     for path in modules:
         module = definition(path)
@@ -53,9 +57,37 @@ def page(title: str, modules: Sequence[str]) -> Iterator[str]:
         if path == PACKAGE:
             yield from _public_modules()
         exported = _exported(module)
+        shown |= {each.canonical_path for each in exported.values()}
         for name, member in exported.items():
             twin = exported.get(name.removeprefix("Async")) if name.startswith("Async") else None
-            yield from _section(name, member, level, twin)
+            yield from _section(name, member, level, types, twin)
+    yield from _supporting_types(types, shown)
+
+
+@cache
+def _links() -> dict[str, str]:
+    """Return the link to the section of each exported definition, by canonical path."""
+    links: dict[str, str] = {}
+    for file, (_, modules) in PAGES.items():
+        for path in modules:
+            for name, member in _exported(definition(path)).items():
+                links.setdefault(member.canonical_path, f"[{code(name)}]({file}#{name.lower()})")
+    return links
+
+
+def _supporting_types(types: Types, shown: set[str]) -> Iterator[str]:
+    """Yield the section that defines or links each type that a page uses but has not `shown`."""
+    sections: dict[str, list[str]] = {}
+    while paths := types.used.keys() - shown - _links().keys() - sections.keys():
+        for path in paths:  # a new section can use further types
+            member = types.used[path]
+            sections[path] = list(_section(member.name, member, 3, types))
+    yield "## Supporting types"
+    if links := sorted(_links()[path] for path in types.used.keys() & _links().keys() - shown):
+        yield f"Other pages define {', '.join(links)}."
+    yield "The signatures on this page also use these types, which have no public import path."
+    for blocks in sorted(set(map(tuple, sections.values()))):
+        yield from blocks
 
 
 def _public_modules() -> Iterator[str]:
@@ -65,7 +97,8 @@ def _public_modules() -> Iterator[str]:
     for name, (_, modules) in PAGES.items():
         for path in modules:
             anchor = f"#{path.replace('.', '')}" if len(modules) > 1 else ""
-            summary = re.split(r"(?<=\.)\s", definition(path).docstring.value)[0]
+            docstring = definition(path).docstring
+            summary = re.split(r"(?<=\.)\s", docstring.value if docstring else "")[0]
             rows.append([f"[{code(path)}]({name}{anchor})", line(summary)])
     yield table(["Module", "Purpose"], rows)
     yield (
@@ -101,36 +134,38 @@ def _is_exception(member: Any) -> bool:
     return any(str(base).endswith(("Error", "Exception", "Warning")) for base in bases)
 
 
-def _section(name: str, member: Any, level: int, twin: Any = None) -> Iterator[str]:
+def _section(name: str, member: Any, level: int, types: Types, twin: Any = None) -> Iterator[str]:
     """Yield the blocks for one name. `twin` is the synchronous version of an asyncio class."""
     yield f"{'#' * level} {name}"
     if member.is_function:
-        yield fenced("python", _signature(name.rpartition(".")[2], member))
+        yield fenced("python", _signature(name.rpartition(".")[2], member, types))
+    elif is_type_variable(member):
+        yield "A type variable."
     elif member.is_attribute and member.value is not None:
-        yield fenced("python", f"{name} = {member.value}")
+        yield fenced("python", f"{name} = {types.text(member.value)}")
     if twin is not None:
         yield (
             f"The asyncio version of [{twin.name}](#{twin.name.lower()}). It has the same "
             "arguments and methods. Use it with `await`, `async with` and `async for`."
         )
     elif member.is_class:
-        yield from _class_header(name, member)
+        yield from _class_header(name, member, types)
     else:
         yield from _docstring(member)
     if member.is_class:
         own = _members(member, _members(twin, {}) if twin else {})
         rows = (
-            [code(key), code(each.annotation or ""), line(each.docstring.value)]
+            [code(key), code(types.text(each.annotation or "")), line(each.docstring.value)]
             for key, each in own.items()
             if each.is_attribute and each.docstring
         )
         yield table(["Attribute", "Type", "Description"], rows)
         for key, each in own.items():
             if each.is_function:
-                yield from _section(f"{name}.{key}", each, level + 1)
+                yield from _section(f"{name}.{key}", each, level + 1, types)
 
 
-def _class_header(name: str, member: Any) -> Iterator[str]:
+def _class_header(name: str, member: Any, types: Types) -> Iterator[str]:
     constructor = member.all_members.get("__init__")
     if _is_exception(member):
         yield f"Subclass of {' and '.join(code(base) for base in member.bases)}."
@@ -139,52 +174,46 @@ def _class_header(name: str, member: Any) -> Iterator[str]:
     texts = [each for each in (member, constructor) if each is not None and each.docstring]
     # Users construct only the classes that document their arguments.
     if constructor is not None and any("Args:" in each.docstring.value for each in texts):
-        yield fenced("python", _signature(name, constructor))
+        yield fenced("python", _signature(name, constructor, types))
     for each in texts:
         yield from _docstring(each)
 
 
 def _members(owner: Any, known: dict[str, Any]) -> dict[str, Any]:
-    """Return the public members that are not in `known`; an exception omits inherited ones."""
+    """Return the public members that are not in `known`; an exception omits inherited ones.
+
+    A known attribute is included if its type differs between threads and asyncio.
+    """
     members = owner.members if _is_exception(owner) else owner.all_members
     return {
         name: each
         for name, each in sorted(members.items())
-        if _is_public(name, each) and name not in known
+        if _is_public(name, each)
+        and (name not in known or (each.is_attribute and is_backend_class(each.annotation)))
     }
 
 
-def _signature(name: str, function: Any) -> str:
-    kinds, parts = griffe.ParameterKind, []
+def _signature(name: str, function: Any, types: Types) -> str:
+    kinds = griffe.ParameterKind
+    parts: list[str] = []
     for each in function.parameters:
         if each.name in ("self", "cls"):
             continue
         stars = {kinds.var_positional: "*", kinds.var_keyword: "**"}.get(each.kind, "")
         if each.kind is kinds.keyword_only and not any(part[0] == "*" for part in parts):
             parts.append("*")
-        annotation = f": {each.annotation}" if each.annotation else ""
-        default = f" = {_value(each.default)}" if each.default is not None and not stars else ""
+        annotation = f": {types.text(each.annotation)}" if each.annotation else ""
+        has_default = each.default is not None and not stars
+        default = f" = {default_text(each.default)}" if has_default else ""
         shown = each.name.lstrip("_") if stars else each.name  # the prefix marks it as unused
         parts.append(f"{stars}{shown}{annotation}{default}")
     start = f"{'async ' if 'async' in function.labels else ''}{name}("
-    end = f") -> {function.returns}" if function.returns and function.name != "__init__" else ")"
+    has_result = function.returns and function.name != "__init__"
+    end = f") -> {types.text(function.returns)}" if has_result else ")"
     text = start + ", ".join(parts) + end
     if len(text) > WIDTH:
         text = "\n".join([start, *(f"    {part}," for part in parts), end])
     return text
-
-
-def _value(default: Any) -> str:
-    """Return a default value, with the name of a constant replaced by its literal.
-
-    Any other private name is shown as `...`.
-    """
-    if isinstance(default, griffe.ExprName) and default.canonical_path.startswith("kvraft"):
-        constant = definition(default.canonical_path)
-        if constant.is_attribute and isinstance(constant.value, str):
-            return constant.value
-    is_private = isinstance(default, griffe.ExprName) and default.name.startswith("_")
-    return "..." if is_private else str(default)
 
 
 def _docstring(member: Any) -> Iterator[str]:

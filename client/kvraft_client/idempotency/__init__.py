@@ -5,22 +5,6 @@
 
 The middleware in the `asgi` and `wsgi` submodules does the same for HTTP requests with an
 `Idempotency-Key` header.
-
-Workers of version 0.4.0 can share keys with newer workers. However, if a new deployment adds a
-function parameter or a model field, the 0.4.0 workers raise `KeyReused` when they retry a call that
-the new deployment has recorded.
-
-Workers of version 0.3.0 can share keys with newer workers, with these limitations:
-
-- Version 0.3.0 compares key objects only by their text.
-- Version 0.3.0 can raise `KeyReused` for equal arguments, such as sets in a different order or
-  `Decimal` values with different trailing zeros.
-- Version 0.3.0 raises `AnswerNotKept` for result types that it cannot store, such as dataclasses.
-- Version 0.3.0 can lose fields when it stores a pydantic model. If a newer version detects missing
-  fields in a stored result, it raises `AnswerNotKept`.
-- The middleware of 0.3.0 treats two users as one if their `caller` objects have the same `str()`.
-- The middleware of 0.3.0 can store a truncated response. If a newer version detects that, retries
-  get status 409.
 """
 
 from collections.abc import Callable, Sequence

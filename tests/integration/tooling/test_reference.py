@@ -1,7 +1,10 @@
 """The generated reference is current, and lists everything that users can name."""
 
+import builtins
 import inspect
 import re
+import sys
+import typing
 from importlib import import_module
 from pathlib import Path
 
@@ -20,6 +23,7 @@ from kvraft_chaos.nemesis.plan import FAULTS
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_client.values import ClientWarningCode
 from scripts.reference.pages import FOLDER, pages
+from scripts.reference.python_api import PAGES
 
 ROOT = Path(__file__).resolve().parents[3]
 EXPORTING = {
@@ -51,18 +55,91 @@ def test_the_committed_pages_are_current():
 def test_every_exported_name_and_its_methods_have_a_section(module_name, name_of_page):
     module = import_module(module_name)
     headings = set(re.findall(r"^#+ (.+)$", page(name_of_page), re.MULTILINE))
-    methods = {
-        f"{name}.{method}"
-        for name in module.__all__
-        if inspect.isclass(kind := getattr(module, name)) and not issubclass(kind, BaseException)
-        for method, function in inspect.getmembers(kind, inspect.isfunction)
-        if not method.startswith("_")
-        and function.__module__.startswith("kvraft")
-        and not (inspect.getdoc(function) or "").startswith("Internal:")
-    }
+    classes = [each for name in module.__all__ if inspect.isclass(each := getattr(module, name))]
 
     assert set(module.__all__) - headings == set()
-    assert {each for each in methods if not {each, each.removeprefix("Async")} & headings} == set()
+    assert methods_without_section(classes, headings) == set()
+
+
+def public_members(kind):
+    return {
+        name: member
+        for name, member in inspect.getmembers(kind)
+        if not name.startswith("_") and not (inspect.getdoc(member) or "").startswith("Internal:")
+    }
+
+
+def methods_without_section(classes, headings):
+    methods = {
+        f"{kind.__name__}.{name}"
+        for kind in classes
+        if not issubclass(kind, BaseException)
+        for name, member in public_members(kind).items()
+        if inspect.isfunction(member) and member.__module__.startswith("kvraft")
+    }
+    return {each for each in methods if not {each, each.removeprefix("Async")} & headings}
+
+
+def own_classes(annotation):
+    """Yield kvraft's classes in an annotation, except for its variants of standard classes."""
+    for each in annotation if isinstance(annotation, list) else typing.get_args(annotation):
+        yield from own_classes(each)
+    kind = typing.get_origin(annotation) or annotation
+    if inspect.isclass(kind) and re.match(r"kvraft_(?!client\._backends)", kind.__module__):
+        yield kind
+
+
+def returned_classes(value):
+    """Yield the classes that a function returns, or that the public members of a class return."""
+    if isinstance(value, property):
+        yield from returned_classes(value.fget)
+    elif inspect.isfunction(value) or inspect.ismethod(value):
+        yield from own_classes(typing.get_type_hints(value).get("return"))
+    elif inspect.isclass(value):
+        for name, annotation in typing.get_type_hints(value).items():
+            if not name.startswith("_"):
+                yield from own_classes(annotation)
+        for member in public_members(value).values():
+            yield from returned_classes(member)
+
+
+@pytest.mark.parametrize("module_name", [name for _, names in PAGES.values() for name in names])
+def test_the_methods_of_every_returned_object_have_a_section(module_name):
+    module = import_module(module_name)
+    text = "".join(map(page, PAGES))
+    headings = set(re.findall(r"^#+ (.+)$", text, re.MULTILINE))
+    names = getattr(module, "__all__", headings & vars(module).keys())
+    classes, left = set(), [getattr(module, name) for name in names]
+    while left:
+        found = set(returned_classes(left.pop())) - classes
+        classes |= found
+        left += found
+
+    assert methods_without_section(classes, headings) == set()
+
+
+def names_in_signatures(text):
+    """Return the names in the types and values of a page's signatures, aliases and attributes."""
+    signatures = re.findall(r"^#+ .+\n\n```python\n([^`]*)```", text, re.MULTILINE)
+    types = re.findall(r"^\| `\w+` \| `([^`]+)` \| ", text, re.MULTILINE)
+    string_or_declared_name = r"b?'[^']*'|^(async )?\w+(?=\(| =)|\w+:|\*\w+"
+    source = "\n".join([*signatures, *(f": {each}" for each in types)])
+    source = re.sub(string_or_declared_name, "", source, flags=re.MULTILINE)
+    return set(re.findall(r"\b[A-Za-z_][\w.]*", source))
+
+
+@pytest.mark.parametrize("name_of_page", PAGES)
+def test_a_python_page_defines_or_links_every_name_in_its_signatures(name_of_page):
+    text = page(name_of_page)
+    standard = {*dir(builtins), *typing.__all__, "Decimal", "Path", "datetime"}
+    headings = re.findall(r"^#+ (\w+)$", text, re.MULTILINE)
+    links = re.findall(r"\[`(\w+)`\]\(python", text)
+    names = names_in_signatures(text)
+    libraries = {*sys.stdlib_module_names, "grpc"}
+    qualified = {each for each in names if each.rpartition(".")[0] in libraries}
+
+    assert "str" in names
+    assert names - {*standard, *qualified, *headings, *links} == set()
 
 
 def test_the_python_pages_show_no_private_name():
