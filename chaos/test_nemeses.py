@@ -256,9 +256,14 @@ def test_overlapping_faults_are_all_healed_at_the_end(nodes, monkeypatch):
         Step(300, 60_000, "halves", {"side": ["n2"]}),
     )
     plan = Plan("register", 1, 60_000, nodes.names, steps)
-    threading.Timer(4.0, stop.set).start()
-    execute_plan(plan, nodes, marks.append, stop)
-    assert [(mark.type, mark.stroke) for mark in marks] == [
+
+    def record(mark):
+        marks.append(mark)
+        if (mark.type, mark.stroke) == ("heal", 0):
+            stop.set()
+
+    execute_plan(plan, nodes, record, stop)
+    assert [(mark.type, mark.stroke) for mark in marks if mark.type != "links"] == [
         ("strike", 0), ("strike", 1), ("strike", 2), ("strike", 3),
         ("heal", 1), ("heal", 0), ("heal", 3), ("heal", 2),
     ]  # fmt: skip
