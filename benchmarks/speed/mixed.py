@@ -6,9 +6,9 @@ The clients do not decode the responses, so that one process can keep the leader
 
 import asyncio
 import json
+import os
 import ssl
 import sys
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
@@ -51,9 +51,11 @@ def _measure(trial: Trial) -> Iterator[Figure]:
             node.command = [sys.executable, "-m", timed_node.__name__, file, "serve"]
         tls = f"--client-tls-cert={pem}", f"--client-tls-key={pem}", "--client-tls-auth=none"
         cluster.start(f"--restore={make_backup(cluster, trial.sizes['keys'])}", *tls)
-        leader, began = cluster.leader(), time.time()
+        leader = cluster.leader()
+        for node in cluster:
+            os.kill(node.pid, timed_node.START)
         elections, done = one_loop.run(_run(cluster, leader, ca, trial))
-        longest = {node: max(timed_node.longest_ms(node.folder / TIMES, began)) for node in cluster}
+        longest = {node: timed_node.longest_ms(node.folder / TIMES) for node in cluster}
     yield Figure("longest loop iteration of the leader, ms", longest.pop(leader), dict(done))
     yield Figure("longest loop iteration of a follower, ms", max(longest.values()))
     yield Figure("elections", elections)

@@ -1,53 +1,40 @@
 """Runs the `kvraft` command, and records the processor time of its event loop's iterations.
 
-Usage: `python -m benchmarks.speed.timed_node FILE serve ...`. For each short interval, FILE gets a
-line with the Unix time at which the interval began, and its longest iteration in milliseconds.
+Usage: `python -m benchmarks.speed.timed_node FILE serve ...`. After the signal `START`, FILE gets a
+line for each iteration that is the longest so far, with its duration in milliseconds.
 """
 
 import asyncio
-import selectors
+import signal
 import sys
 import time
 from pathlib import Path
 
 from kvraft.cli.main import main
 
-INTERVAL_S = 0.25
+START = signal.SIGUSR2
+TIMER_S = 0.001
 
 
-class TimedSelector(selectors.DefaultSelector):
-    """An iteration lasts from one poll for events to the next."""
-
-    def __init__(self, file: Path) -> None:
-        super().__init__()
-        self._file, self._since = file, time.time()
-        self._began, self._longest = time.thread_time(), 0.0
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        self._longest = max(self._longest, time.thread_time() - self._began)
-        if (now := time.time()) - self._since >= INTERVAL_S:
-            with self._file.open("a") as lines:
-                lines.write(f"{self._since} {self._longest * 1000}\n")
-            self._since, self._longest = now, 0.0
-        self._began = time.thread_time()
-        return super().select(timeout)
+def _record(file: Path, began: float, longest: float) -> None:
+    """Run as a timer that is due again in the next iteration, unless that one is very short."""
+    if (took := time.thread_time() - began) > longest:
+        with file.open("a") as lines:
+            lines.write(f"{took * 1000}\n")
+    loop = asyncio.get_running_loop()
+    loop.call_later(TIMER_S, _record, file, time.thread_time(), max(took, longest))
 
 
-class TimedPolicy(asyncio.DefaultEventLoopPolicy):
-    def __init__(self, file: Path) -> None:
-        super().__init__()
-        self._file = file
-
-    def new_event_loop(self) -> asyncio.AbstractEventLoop:
-        return asyncio.SelectorEventLoop(TimedSelector(self._file))
+def _start(file: Path) -> None:
+    """Start the timer. A signal handler runs on the loop's thread, so it finds the loop."""
+    asyncio.get_running_loop().call_soon_threadsafe(_record, file, time.thread_time(), 0.0)
 
 
-def longest_ms(file: Path, since: float) -> list[float]:
-    """Return the longest iteration of each interval that began after the Unix time `since`."""
-    lines = (map(float, line.split()) for line in file.read_text().splitlines())
-    return [longest for began, longest in lines if began >= since]
+def longest_ms(file: Path) -> float:
+    return max(map(float, file.read_text().split()))
 
 
 if __name__ == "__main__":
-    asyncio.set_event_loop_policy(TimedPolicy(Path(sys.argv.pop(1))))
+    times = Path(sys.argv.pop(1))
+    signal.signal(START, lambda *_: _start(times))
     main()
