@@ -101,6 +101,8 @@ def test_a_release_is_measured_with_its_own_nodes_and_client(tmp_path):
 
     own, released = measured(tmp_path, "throughput", "--case=unary", f"--beside={LAST_RELEASE}")
     assert list(own) == list(released) == ["CAS by unary calls, 64 callers"]
+    own, released = measured(tmp_path, "growth", "--case=10,000", f"--beside={LAST_RELEASE}")
+    assert list(own) == list(released) == ["10,000 keys"]
 
 
 @pytest.mark.long
