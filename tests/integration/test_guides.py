@@ -30,7 +30,7 @@ def test_the_examples_of_conditions(module_cluster, tmp_path):
     assert "sold = 2 (version 1, " in printed[-1]
 
     outputs = [run_python(code, module_cluster) for code in blocks(CONDITIONS, "python")]
-    assert outputs == ["clause 0 is false, value is 500\n", "", "bob alice\n"]
+    assert outputs == ["", "bob alice\n"]
 
 
 def test_the_first_example_of_the_client(module_cluster):

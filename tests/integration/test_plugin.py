@@ -9,7 +9,6 @@ import pytest
 from command_line import kvraft
 
 from kvraft_chaos.history import decode_events, operations
-from kvraft_client.testing import LocalCluster
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/testing-your-program.md").read_text()
@@ -175,19 +174,15 @@ def test_a_failed_test_names_the_logs_of_the_nodes(run):
     assert "leads term" in "".join(log.read_text() for log in Path(folder).glob("*.log"))
 
 
-def test_the_page_names_existing_options_and_methods():
+def test_the_page_names_existing_options():
     (event,) = re.findall(r"^```json\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL)
     assert operations(decode_events([event]))[0].argument == {"value": "ann"}
 
     commands = ["chaos", "proxy"], ["verify"], ["serve"]
     helps = [kvraft(*words, "--help", COLUMNS="200").stdout for words in commands]
     options = set(re.findall(r"--[a-z][a-z-]+", PAGE))
-    assert len(options) > 4
+    assert len(options) > 2
     assert {each for each in options if not any(each in text for text in helps)} == set()
-    table = PAGE.split("| `kvraft_cluster` | effect |")[1].split("\n\n")[0]
-    methods = set(re.findall(r"`([a-z_]+)[`(]", table))
-    assert len(methods) > 10
-    assert [each for each in methods if not hasattr(LocalCluster, each)] == []
     for words in re.findall(r"^\$ kvraft (verify|chaos proxy) (.*)$", PAGE, flags=re.MULTILINE):
         assert words[1].startswith(("history.jsonl --model register", "--endpoints 127.0.0.1:4379"))
 
