@@ -107,13 +107,9 @@ def _read_backup(file: BinaryIO, prefix: bytes | None) -> Export:
             "the file is a backup: choose its keys with --prefix P, or start nodes with --restore "
             "to restore all of it"
         )
-    try:
-        from kvraft.datadir.backup_keys import keys_in_backup  # noqa: PLC0415 - server code
-        from kvraft.storage.errors import StorageError  # noqa: PLC0415
-    except ModuleNotFoundError as error:
-        raise ExportError(
-            f"reading a backup needs {error.name}: pip install 'kvraft[server,cli]'"
-        ) from error
+    from kvraft.datadir.backup_keys import keys_in_backup  # noqa: PLC0415 - server code
+    from kvraft.storage.errors import StorageError  # noqa: PLC0415
+
     try:
         entries, is_incomplete = keys_in_backup(file, prefix)
     except StorageError as error:

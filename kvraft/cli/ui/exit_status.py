@@ -42,6 +42,10 @@ def exit_status(run: Callable[[], Any]) -> int:
     except BrokenPipeError:  # the reader closed the pipe, as with `| head`
         _print_no_more()
         return 1
+    except ModuleNotFoundError as error:  # commands load the server's code on demand
+        if not (package := (error.name or "").partition(".")[0]) or package.startswith("kvraft"):
+            raise
+        return _tell(f"error: this command needs {package}: pip install 'kvraft[server,cli]'", 1)
     except Exception as error:
         status = _status_of(error)
         if status is None:

@@ -9,6 +9,7 @@ import sys
 import pytest
 import trustme
 
+from kvraft.storage.snapshot_file import SnapshotEncoder
 from tests.unit.cli.test_cli_keys import write
 from tests.unit.cli.test_cli_outcome import LOST
 
@@ -157,6 +158,32 @@ def test_without_typer_there_is_one_clear_line():
         "kvraft: error: the command line needs typer: pip install 'kvraft[cli]', or"
         " 'kvraft[server,cli]' to run nodes too\n"
     )
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "snapshot check {file}",
+        "snapshot save {folder}/new --data-dir {folder}",
+        "hash --data-dir {folder}",
+        "resume --data-dir {folder}",
+        "import {file} --prefix app/ --dry-run",
+    ],
+)
+def test_a_command_that_reads_a_nodes_files_names_the_missing_extra(command, node, tmp_path):
+    (file := tmp_path / "backup").write_bytes(SnapshotEncoder(1, 1, b"").header())
+    code = (
+        "import sys\n"
+        "sys.modules['pysyncobj'] = sys.modules['sortedcontainers'] = None\n"
+        "from kvraft.cli.main import main\n"
+        f"sys.argv = ['kvraft', *{command.format(file=file, folder=tmp_path).split()}]\n"
+        "main()"
+    )
+    result = python(code, KVRAFT_ENDPOINTS=node.endpoint)
+
+    assert result.returncode == 1
+    assert result.stderr.startswith("kvraft: error: this command needs ")
+    assert result.stderr.endswith(": pip install 'kvraft[server,cli]'\n")
 
 
 def test_the_shell_is_completed():

@@ -2,7 +2,6 @@
 
 import json
 import os
-import sys
 
 import pytest
 from backup_files import backup_of
@@ -80,9 +79,3 @@ def test_an_incomplete_backup_and_an_unused_prefix_are_reported(kvraft, backup):
         True,
         True,
     )
-
-
-def test_the_missing_server_extra_is_named(kvraft, backup, monkeypatch):
-    monkeypatch.setitem(sys.modules, "kvraft.datadir.backup_keys", None)
-    done = kvraft("import", str(backup), "--prefix", "app/")
-    assert (done.exit_code, "kvraft[server,cli]" in done.stderr) == (1, True)
