@@ -210,7 +210,7 @@ class Fuzzer:
         node.hold = chance.random() < 0.3
         node.release()
         for connection in tuple(self._served.connections):
-            if connection._caller == "{}:{}".format(*sock.getsockname()):
+            if connection._caller.address == "{}:{}".format(*sock.getsockname()):
                 connection.check(asyncio.get_running_loop().time() + chance.choice((0, 0, 6, 11)))
                 if chance.random() < 0.1:
                     connection.retire()
