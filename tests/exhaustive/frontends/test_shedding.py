@@ -1,5 +1,7 @@
 """A node that cannot keep up with its input rejects late writes, and serves everything else."""
 
+import asyncio
+import socket
 from itertools import count
 
 import pytest
@@ -11,6 +13,7 @@ from kvraft.etcd import kv_pb2 as etcd_pb2
 from kvraft.frontends.grpc.nghttp2 import connection
 from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import kv_pb2, lease_pb2
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -208,3 +211,26 @@ async def test_input_that_waits_is_still_parsed_after_the_client_has_closed_its_
         client._writer.write_eof()
         await client.closed()
         assert puts(served) == len(STREAMS)
+
+
+async def test_a_connection_that_fails_after_the_client_has_closed_its_side_is_released():
+    """The node no longer reads the socket, so it could not notice a reset while it waited for the
+    client to receive the last responses.
+    """
+    async with serving(None, NO_TIME_S, keepalive_ms=3_600_000) as served:
+        served.put(b"unread", bytes(30_000))
+        get = h2.call(1, "KVService/Get", kv_pb2.GetRequest(key=b"unread"))
+        writes = [h2.call(stream, "KVService/Put", PUT) for stream in STREAMS[1:300]]
+        violation = h2.data(9_999, b"the stream is idle")
+        host, _, port = served.server.address.rpartition(":")
+        loop = asyncio.get_running_loop()
+        with socket.socket() as sock:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
+            sock.setblocking(False)
+            await loop.sock_connect(sock, (host, int(port)))
+            await loop.sock_sendall(sock, h2.opening())
+            (accepted,) = await eventually(lambda: tuple(served.connections))
+            await loop.sock_sendall(sock, b"".join([get, *writes, violation, *writes]))
+            sock.shutdown(socket.SHUT_WR)
+            await eventually(lambda: accepted._output.is_closed)
+        await served.disconnect_all()

@@ -221,7 +221,10 @@ class Connection(asyncio.BufferedProtocol):
 
     def on_finished(self) -> None:
         self.end()
-        self._lifetime.on_finished()
+        if self._backlog.is_at_eof:  # the transport reads no more, so it would not notice a reset
+            self._lifetime.on_input_ended()
+        else:
+            self._lifetime.on_finished()
 
     def on_failed(self) -> None:
         self._output.abort()
