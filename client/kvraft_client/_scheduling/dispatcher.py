@@ -84,7 +84,7 @@ class Dispatcher:
             return max(min(wake_at - now, REREAD).total_seconds(), 0.0)
         ready = self._select(now)
         try:
-            self._handle_all(ready)
+            self._handle_all(ready, now)
         except KvraftError as error:
             self._schedule.report(error)
             return RETRY_S
@@ -133,9 +133,9 @@ class Dispatcher:
         local = timeline.job.next_run_time
         return self.stop_at != NEVER or local is None or now - local < STALLED
 
-    def _handle_all(self, ready: list[Timeline]) -> None:
+    def _handle_all(self, ready: list[Timeline], selected_at: datetime) -> None:
         """Handle jobs concurrently. Raises KvraftError if a store request fails for any job."""
-        futures = [in_background(partial(self._handle, each)) for each in ready]
+        futures = [in_background(partial(self._handle, each, selected_at)) for each in ready]
         wait(futures)
         outage = None
         for timeline, future in zip(ready, futures, strict=True):
@@ -152,7 +152,7 @@ class Dispatcher:
         if outage is not None:
             raise outage
 
-    def _handle(self, timeline: Timeline) -> bool:
+    def _handle(self, timeline: Timeline, selected_at: datetime) -> bool:
         """Read a job's record from the store, and run the job if it is due. Return True if the job
         has no fire times left and need not be tracked any longer.
         """
@@ -160,7 +160,7 @@ class Dispatcher:
             return True
         record = self._schedule.read(timeline.name, datetime.now(UTC))
         now = datetime.now(UTC)
-        was_due = timeline.next <= now
+        was_due = timeline.next <= selected_at
         if not timeline.is_empty and not self._follow(timeline, record, now):
             return False
         if timeline.is_over:

@@ -34,6 +34,7 @@ from kvraft_client._scheduling.identity import describe
 from kvraft_client._scheduling.timeline import Timeline
 from kvraft_client.apscheduler import AsyncIOOnceExecutor, OnceExecutor, name_of
 from kvraft_client.idempotency import Runs, this_run
+from kvraft_client.schedules import Schedule
 from tests.harness.waiting import eventually, until
 
 NEVER_LATE = {"misfire_grace_time": None}
@@ -576,6 +577,29 @@ async def test_a_blocked_event_loop_leaves_its_jobs_to_the_others(kv):
     with started(blocked, healthy):
         until(lambda: len(ran) >= 3)
         assert not blocked._lookup_executor("default")._instances
+    await eventually(lambda: not blocked.running and len(asyncio.all_tasks()) == 1)
+
+
+@pytest.mark.asyncio
+async def test_a_job_that_becomes_due_during_a_read_still_needs_the_event_loop(kv, monkeypatch):
+    ran, earlier, blocked, read = [], scheduler(), async_scheduler(), Schedule.read
+    earlier.add_job(ran.append, "interval", seconds=0.3, args=[1], id="report")
+    with started(earlier):
+        until(lambda: ran)
+
+    async def job():
+        """Be claimed only while the event loop runs."""
+
+    def slow_read(*arguments):
+        until(lambda: datetime.now(UTC) > due)
+        return read(*arguments)
+
+    monkeypatch.setattr(Schedule, "read", slow_read)
+    due = blocked.add_job(job, "interval", seconds=0.3, id="report").trigger.start_date
+    executor = blocked._lookup_executor("default")
+    with started(blocked):
+        until(lambda: executor._is_asked or executor._instances)
+        assert not executor._instances
     await eventually(lambda: not blocked.running and len(asyncio.all_tasks()) == 1)
 
 
