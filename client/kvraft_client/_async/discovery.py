@@ -42,7 +42,7 @@ class Connections(Recovering, Protocol):
         """
 
     async def close_all_but(self, kept: Collection[str]) -> None:
-        """Close the connections to all addresses that are not in `kept`."""
+        """Close the connections to all addresses that are neither in `kept` nor in use."""
 
 
 class Discovery:

@@ -799,10 +799,11 @@ class Caller:
             return failure_from(error, address, sent=True)
 
     def close_all_but(self, kept: Collection[str]) -> None:
-        """Close the connections to all addresses not in `kept`. Calls that were using those
-        connections are retried on another endpoint.
+        """Close the connections to all addresses that are neither in `kept` nor in use. Calls that
+        were using those connections are retried on another endpoint.
         """
         with self.lock:
+            kept = {*kept, *self.addresses}  # a test may have redirected the client meanwhile
             unused = [key for key, each in self._channels.items() if each.address not in kept]
         for key in unused:
             self._close(key, "the endpoint was removed")

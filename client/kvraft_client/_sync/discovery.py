@@ -43,7 +43,7 @@ class Connections(Recovering, Protocol):
         """
 
     def close_all_but(self, kept: Collection[str]) -> None:
-        """Close the connections to all addresses that are not in `kept`."""
+        """Close the connections to all addresses that are neither in `kept` nor in use."""
 
 
 class Discovery:

@@ -8,7 +8,7 @@ from fake_members import FakeCluster
 from fake_node import bare, deny, lost
 
 from kvraft.v1 import cluster_pb2
-from kvraft_client import InvalidRequest, Member, NodeStatus, NoQuorum, OutcomeUnknown
+from kvraft_client import Client, InvalidRequest, Member, NodeStatus, NoQuorum, OutcomeUnknown
 
 LOST = lost(bare(grpc.StatusCode.UNAVAILABLE))
 INVALID = deny(grpc.StatusCode.INVALID_ARGUMENT, "INVALID")
@@ -116,3 +116,14 @@ def test_a_store_in_memory_keeps_its_one_member(store, connect):
 
     assert [(each.name, each.is_learner) for each in kv.members()] == [("memory", False)]
     assert kv.status(timeout=30)[0].voters == ("memory",)
+
+
+def test_a_poll_that_began_before_a_redirection_does_not_close_the_new_connection(kvraft_store):
+    with Client(kvraft_store.endpoints) as kv:
+        kv.put("k", "v")
+        caller = kv._caller
+        channel = caller.channel(address := caller.preferred)
+
+        caller.close_all_but({"the earlier cluster:4379"})
+
+        assert caller.channel(address) is channel
