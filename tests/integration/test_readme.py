@@ -64,7 +64,7 @@ def test_the_manual_names_only_options_that_exist():
     text = parser().format_help()
     text += "".join(help_of(*each.split()) for each in COMMANDS)
     text += "--json"  # taken wherever -o json is, which the help shows
-    text += " --now --server-side"  # of systemctl and kubectl
+    text += " --now --server-side --reuse-values"  # of systemctl, kubectl and helm
 
     assert shown
     assert {option for option in shown if option not in text} == set()
