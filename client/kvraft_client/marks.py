@@ -95,8 +95,8 @@ class RunRecord:
     """The class name of the stored result. It is set only if the result can be rebuilt from its
     JSON without loss.
 
-    If `lacks` (the reason for a missing result) is also set, the JSON must not be returned as it
-    is. It may only be used to rebuild this class.
+    If `lacks` (the reason for a missing result) is also set, a reader must rebuild an instance of
+    this class from the JSON, and must not return the JSON itself.
     """
     caller: str = ""
     """The HTTP client that sent the request, for operators. Empty if the client is identified by a
