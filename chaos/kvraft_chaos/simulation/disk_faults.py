@@ -105,8 +105,9 @@ class DiskNemesis(Nemesis):
             node.speed.is_frozen = False
         super().heal_everything()
         self._crowded.clear()
-        for name, size in self._sizes.items():
-            self._world[name].disk.capacity_bytes = size
+
+    def _disk_size(self, name: str) -> int:
+        return self._sizes[name]
 
     def _may_lose_a_disk(self) -> bool:
         """A minority's disk that the store has outgrown already counts as the one lost disk."""

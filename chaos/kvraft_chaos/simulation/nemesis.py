@@ -243,13 +243,18 @@ class Nemesis:
             node.clock.set_rate(1.0)
             node.speed.extra = 0.0
             node.disk.on_step = None
-            node.disk.capacity_bytes = UNLIMITED_BYTES
+            node.disk.capacity_bytes = self._disk_size(node.name)
             if node.process in self._stopping:
                 self._crash(node, power=False)
             if node.wiped and not node.rejoin:
                 self._rejoin(node)
             elif node.process is None:
                 node.start()
+
+    def _disk_size(self, name: str) -> int:
+        """Return the capacity of a node's disk when no fault fills it."""
+        del name
+        return UNLIMITED_BYTES
 
     def _begin(self, fault: Fault) -> None:
         self._world.log.append(f"{self._world.now:9.4f} fault {fault}")

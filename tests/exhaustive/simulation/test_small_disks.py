@@ -9,7 +9,7 @@ from kvraft.replica.outcomes import Answer
 from kvraft.storage.errors import DiskFull
 from kvraft_chaos.simulation.application import Bounds
 from kvraft_chaos.simulation.disk import UNLIMITED_BYTES
-from kvraft_chaos.simulation.disk_faults import BULK_RANGE, DISKS, with_small_reserves
+from kvraft_chaos.simulation.disk_faults import BULK_RANGE, DISKS, DiskNemesis, with_small_reserves
 from kvraft_chaos.simulation.nemesis import SNAPSHOTS, Fault
 from kvraft_chaos.simulation.node import Settings
 from kvraft_chaos.simulation.runs import run_seed
@@ -142,3 +142,14 @@ def test_random_clients_survive_disks_that_fill_and_hang():
 
     assert run.violations == []
     assert {"writes_without_space", "disks_hung"} <= run.counts.keys()
+
+
+def test_a_node_that_the_final_healing_restarts_measures_its_small_disk(world):
+    nemesis = DiskNemesis(world)
+    nemesis.schedule([Fault(0.0, "small_disk", ("B",), 0.0, SMALL_BYTES)])
+    world.run(0.1)
+    world["B"].crash(power=False)
+
+    nemesis.heal_everything()
+
+    assert world["B"].process.engine.disk_usage().free_bytes < SMALL_BYTES
