@@ -72,7 +72,7 @@ def parts_of(commit: str) -> dict[str, Part]:
         },
         "calls": _pytest("chaos/test_idempotency.py", KVRAFT_CALLS="100000"),
         "fuzz": _pytest("tests/exhaustive/frontends/test_fuzz.py", KVRAFT_FUZZ_SECONDS="1800"),
-        "mutants": _simulator("--mutants"),
+        "mutants": _simulator("--mutants", "--seeds=1"),  # more seeds could only make it pass
         "seeds-default": _campaign(commit),
         "seeds-liveness": _campaign(commit, "--liveness"),
         **{f"seeds-{name}": _campaign(commit, f"--workload={name}") for name in WORKLOAD_NAMES},
