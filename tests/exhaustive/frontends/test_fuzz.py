@@ -20,6 +20,7 @@ from raw_http2 import call
 
 from kvraft.frontends.grpc.nghttp2.connection import Connection
 from kvraft.frontends.grpc.nghttp2.flushing import LINGER_S
+from kvraft.node.loop import NodeLoop
 from kvraft.node.memory import resident_bytes, return_gaps
 from kvraft.v1 import kv_pb2
 from tests.harness.waiting import eventually
@@ -80,7 +81,8 @@ def test_mutated_conversations_leave_nothing_behind(caplog):
     sizes, blocks = array("d"), array("q")  # lists would add allocations
     began = shown = time.monotonic()
     while not sizes or time.monotonic() < began + SECONDS:
-        asyncio.run(play_rounds(seeds, counts))
+        with asyncio.Runner(loop_factory=NodeLoop) as runner:
+            runner.run(play_rounds(seeds, counts))
         gc.collect()
         clear_caches()
         return_gaps()
