@@ -3,12 +3,14 @@
 import re
 from collections.abc import Iterator
 from dataclasses import fields
+from typing import Any
 
 from kvraft.api.common import errors as api_errors
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.config import SETTINGS, Setting
 from kvraft.core.format import limits as core_limits
 from kvraft.core.format.commands import Reason
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.frontends.http import calls as http_calls
 from kvraft.frontends.http import metrics as http_metrics
 from kvraft.frontends.http.connection import HttpLimits
@@ -119,11 +121,11 @@ def limits() -> Iterator[str]:
         "Limits whose names end in `_ms` are in milliseconds, and those ending in `_s` are in "
         "seconds. If a table below shows an allowed range for a limit, you can change that limit "
         "with `kvraft limits set` while the cluster is running. See "
-        "[Setting up nodes](../nodes.md#limits)."
+        "[Configuring nodes](../nodes.md#limits)."
     )
     yield "## Requests"
     yield "These limits are fixed. The store's size limit is `state_bytes` in the next section."
-    fixed = [row for row in _limit_rows(core_limits.RequestLimits) if "state_bytes" not in row[0]]
+    fixed = [it for it in _limit_rows(core_limits.RequestLimits()) if "state_bytes" not in it[0]]
     depth = [code("JSON_DEPTH"), str(core_limits.JSON_DEPTH)]
     depth.append(line(definition("kvraft.core.format.limits.JSON_DEPTH").docstring.value))
     yield table(["Limit", "Value", "Description"], [*fixed, depth])
@@ -132,20 +134,20 @@ def limits() -> Iterator[str]:
         code(name): " to ".join(_amount(name, each) for each in bounds)
         for name, bounds in core_limits.CHANGEABLE.items()
     }
-    rows = _limit_rows(core_limits.ApplyLimits)
+    rows = _limit_rows(core_limits.default_limits(NEWEST_VERSION))
     yield table(
         ["Limit", "Default", "Allowed range", "Description"],
         ([name, value, ranges.get(name, "fixed"), text] for name, value, text in rows),
     )
     for title, kind in ("node", ReplicaLimits), ("API", ServiceLimits), ("HTTP", HttpLimits):
         yield f"## Internal limits: {title}"
-        yield table(["Limit", "Value", "Description"], _limit_rows(kind))
+        yield table(["Limit", "Value", "Description"], _limit_rows(kind()))
 
 
-def _limit_rows(kind: type) -> Iterator[list[str]]:
-    for field in fields(kind):
-        description = line(member_docstring(kind, field.name))
-        yield [code(field.name), _amount(field.name, field.default), description]
+def _limit_rows(limits: Any) -> Iterator[list[str]]:
+    for field in fields(limits):
+        description = line(member_docstring(type(limits), field.name))
+        yield [code(field.name), _amount(field.name, getattr(limits, field.name)), description]
 
 
 def _amount(name: str, value: float | None) -> str:

@@ -16,6 +16,8 @@ from typer.main import get_command
 from kvraft.cli.app import app
 from kvraft.config import parser
 from kvraft.core.format.commands import Reason
+from kvraft.core.format.limits import default_limits
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.frontends.http.metrics import METRICS
 from kvraft.problems import Code
 from kvraft_chaos.negatives.catalogue import NEGATIVES
@@ -196,3 +198,7 @@ def test_every_rpc_and_message_is_listed():
     names = re.findall(r"^ *(?:service|rpc|message|enum) (\w+)", protos, re.MULTILINE)
 
     assert missing(names, "grpc.md") == set()
+
+
+def test_the_limits_page_shows_the_defaults_of_a_new_cluster():
+    assert f"| `leases` | {default_limits(NEWEST_VERSION).leases:,} |" in page("limits.md")
