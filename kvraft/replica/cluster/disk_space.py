@@ -135,7 +135,8 @@ class DiskSpace:
         return max(levels, default=Level.AMPLE)
 
     def _warnings_of(self, peer: str) -> set[Code]:
-        report = self._reports.received_since(peer, -inf)
+        """Return a peer's last known warnings, because a reconnection frees no disk space."""
+        report = self._reports.latest(peer)
         return set() if report is None else {each.code for each in report.problems}
 
     def update_peers(self, now: float) -> None:

@@ -96,6 +96,10 @@ class Reports:
         at, report = self._newest.get(peer, (since, None))
         return report if at >= since and peer not in self._lost else None
 
+    def latest(self, peer: str) -> Report | None:
+        """Return a peer's latest report, even if it arrived on an earlier connection."""
+        return self._newest[peer][1] if peer in self._newest else None
+
     def heard(self, now: float) -> Mapping[str, PeerReport]:
         """Return each peer's latest report and its age."""
         silent = {peer: (since, Report()) for peer, since in self._known_since.items()}

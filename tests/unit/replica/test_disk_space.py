@@ -164,6 +164,18 @@ def test_the_space_of_a_rejoining_peer_makes_no_quorum(rig):
     assert refusal(rig, PUT) is None
 
 
+@pytest.mark.parametrize("reconnected", [["n2"], ["n2", "n3"]])
+def test_a_reconnected_peer_lacks_space_until_it_reports_otherwise(rig, reconnected):
+    hear(rig, "n2", LOW)
+    hear(rig, "n3", LOW)
+    for peer in reconnected:
+        rig.replica.on_peer_lost(peer)
+    rig.replica.resources.check_disk()
+    assert (refusal(rig, PUT), refusal(rig, DELETE)) == (Reason.NO_SPACE, None)
+    hear(rig, "n2")
+    assert refusal(rig, PUT) is None
+
+
 def test_a_follower_reports_low_space_at_the_next_tick(follower):
     consensus = follower.consensus
     consensus.known = {it: replace(consensus.hello(it), command_version=6) for it in ("n1", "n2")}
