@@ -126,12 +126,12 @@ class OldMachineNemesis(MemberNemesis):
     def _empty(self, old: SimulatedNode) -> None:
         """Erase an old machine's disk.
 
-        The first initial member gets `--rejoin`, as the manual requires. Otherwise the empty
-        machines of all initial members would correctly bootstrap a new cluster.
+        A machine that is the first of its own `--peers` gets `--rejoin`, as the manual requires.
+        Otherwise the empty machines of all those peers would correctly bootstrap a new cluster.
         """
         old.wipe()
         self._cluster.erased.add(old)
-        old.rejoin |= old.name == self._world.names[0]
+        old.rejoin |= old.name == min(old.peers or self._world.names)
         self._may_revive(old, "empty_machines_revived")
 
     def _may_revive(self, old: SimulatedNode, counter: str) -> None:

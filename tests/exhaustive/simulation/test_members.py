@@ -12,6 +12,7 @@ from kvraft_chaos.simulation.campaign import draw_settings
 from kvraft_chaos.simulation.disk import SimulatedDisk
 from kvraft_chaos.simulation.members import MEMBERS, Cluster
 from kvraft_chaos.simulation.node import Settings
+from kvraft_chaos.simulation.old_machines import OldMachineNemesis
 from kvraft_chaos.simulation.runs import run_seed, run_seeds
 from kvraft_chaos.simulation.workload_clients import WorkloadClients, with_history
 from kvraft_chaos.simulation.world import World
@@ -141,6 +142,19 @@ def test_random_changes_detect_a_missing_safety_check(mutant, first, kinds):
     runs = run_seeds(range(first, first + 200), workload=MEMBERS, mutant=mutant)
 
     assert any(each.kind in kinds for run in runs for each in run.violations)
+
+
+def test_the_erased_machine_of_any_single_member_bootstraps_no_second_cluster():
+    with World(3, 1, Settings(replica=True)) as world:
+        cluster = Cluster(world, "C")
+        cluster.boot()
+        old = world.leave_behind("C", world["C"].disk.copy_files())
+
+        OldMachineNemesis(world, cluster, 1)._empty(old)
+        old.start()
+        world.run(4.0)
+
+        assert world.violations == []
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3, 16])
