@@ -190,7 +190,8 @@ class ServingChecks:
         assert node.process is not None
         store, floor = application(node), node.process.directory.floor.stored
         if store.machine.access.mode is Mode.ON:
-            if store.cut_off_ms() >= STALE_RIGHTS_MS:
+            is_stalled = store.hung_disk() and store.leader != node.name
+            if is_stalled or store.cut_off_ms() >= STALE_RIGHTS_MS:
                 return False
         elif node.requires_access:
             return False

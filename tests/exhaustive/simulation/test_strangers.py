@@ -4,14 +4,39 @@ from collections import Counter
 
 import pytest
 
+from kvraft.core.format.commands import Put
+from kvraft_chaos.simulation import closing
 from kvraft_chaos.simulation.runs import run_seed
+from kvraft_chaos.simulation.schedules.clients import REPLICA
+from kvraft_chaos.simulation.schedules.serving import Store
+from kvraft_chaos.simulation.serving_checks import ADMIN
+from kvraft_chaos.simulation.serving_reads import GET, KEY
 from kvraft_chaos.simulation.strangers import COUNTED, ORIGINS, STRANGERS, Origin
+from kvraft_chaos.simulation.world import World
 
 
 def test_runs_have_every_event_and_no_violation():
     runs = [run_seed(seed, workload=STRANGERS) for seed in (1, ORIGINS.index(Origin.OPEN_BACKUP))]
     assert [run.violations for run in runs] == [[], []]
     assert sum((Counter(run.counts) for run in runs), Counter()).keys() >= set(COUNTED)
+
+
+def test_a_follower_may_refuse_local_reads_while_its_disk_hangs():
+    with World(settings=REPLICA) as world:
+        store, follower = Store(world), world["C"]
+        store.close()
+        assert store.is_served(ADMIN, GET)
+
+        follower.speed.is_frozen = True
+        closing.apply(world, store.checks, Put(KEY, b"new"))
+        world.until(follower.ledger.hung_disk)
+        assert not store.is_served(ADMIN, GET)
+
+        follower.speed.is_frozen = False
+        world.run(1.1)  # the node updates its warnings once a second
+        assert store.is_served(ADMIN, GET)
+        store.checks.close()
+        assert world.violations == []
 
 
 @pytest.mark.long
