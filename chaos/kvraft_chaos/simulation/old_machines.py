@@ -126,8 +126,8 @@ class OldMachineNemesis(MemberNemesis):
     def _empty(self, old: SimulatedNode) -> None:
         """Erase an old machine's disk.
 
-        A machine that is the first of its own `--peers` gets `--rejoin`, as the manual requires.
-        Otherwise the empty machines of all those peers would correctly bootstrap a new cluster.
+        The manual asks for `--rejoin` on every node. Here only the first of the `--peers` gets it,
+        which is the least that keeps their empty machines from bootstrapping a new cluster.
         """
         old.wipe()
         self._cluster.erased.add(old)
