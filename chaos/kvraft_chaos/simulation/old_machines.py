@@ -127,7 +127,7 @@ class OldMachineNemesis(MemberNemesis):
         """Erase an old machine's disk.
 
         The manual asks for `--rejoin` on every node. Here only the first of the `--peers` gets it,
-        which is the least that keeps their empty machines from bootstrapping a new cluster.
+        because one such node keeps the erased machines from bootstrapping a new cluster.
         """
         old.wipe()
         self._cluster.erased.add(old)
