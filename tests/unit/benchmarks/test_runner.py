@@ -3,6 +3,8 @@
 import asyncio
 import json
 import os
+import re
+import shlex
 import time
 
 import pytest
@@ -11,6 +13,7 @@ from benchmarks import __main__ as runner
 from benchmarks import machine, one_loop, process, tables
 from benchmarks.catalog import PARTS
 from benchmarks.loads.callers import added
+from benchmarks.options import cases_of, parse
 from benchmarks.part import OWN, Figure, Part, Store
 from benchmarks.work import record
 from kvraft.cli.testing.closed_loop import Measured
@@ -153,6 +156,16 @@ def test_each_marker_on_the_page_names_a_part_and_has_an_end():
 
     assert {"throughput", "distance", "large-store"} <= set(published) <= set(PARTS)
     assert len(published) == len(set(published)) == tables.PAGE.read_text().count(END)
+
+
+@pytest.mark.parametrize("part", ["throughput", "distance"])
+def test_the_options_in_a_caption_select_the_rows_of_its_table(part):
+    results = tables.PAGE.read_text().split(f"<!-- results: {part} -->")[1].split(END)[0]
+    selection = " ".join(re.findall("`(.+)`", results))
+
+    chosen = parse([part, *shlex.split(selection)])
+
+    assert cases_of(part, chosen.case) == [row[0] for row in rows(results)[1:]]
 
 
 @pytest.fixture
