@@ -1,39 +1,29 @@
-"""A log that was written comes to the same states in every version, or is refused.
+"""The logs and states of released versions give the same results with this code.
 
-Where `apply` made something else of it, a node that is started with the new program would lose what
-was acknowledged, and part from its peers. After a change of that kind raise ENTRY_VERSION, so
-that older logs are refused, and write the log here anew:
+If one of these tests fails, an upgraded node would lose acknowledged writes, or diverge from its
+peers. Never write the files of a released version again: keep the old behavior for that cluster
+version, and add files for the new version.
 
-    KVRAFT_REGENERATE=1 pytest tests/test_stored_log.py
+Each line of a log has an entry, and the hash of the state after that entry. A state is in base64.
 
-`stored_log.txt` holds the version, then an entry a line and the state's hash after it.
-
-A backup takes the data over to the newer program, so `stored_state.txt`, a state as a backup holds
-it, stays as it is: whoever changes the layout of a section goes on reading the one before.
-
-Release 0.3.0 wrote `stored_log_4.txt` and `stored_state_4.txt`: a log with all commands of cluster
-version 4, and the state after it. Never write these two files again.
-
-`stored_log_5.txt` and `stored_state_5.txt` do the same for the commands of etcd's API. The log is
-the output of `random_log(700, 5)`. The two files that end in `_5_access.txt` cover users and
-quotas, and come from `access_log()`. Never write these four again.
-
-`stored_log_6.txt` and `stored_state_6.txt` cover logins, token deadlines, lease quotas, a raised
-revision and merged keepalives. The log is the output of `life_cycle_log()`, and the state is the
-encoding of the state after it, in base64. Never write them again.
-
-Release 0.5.0 wrote `stored_log_floats.txt` with `tests/support/number_log.py 2 3 4 5 6`. Never
-write it again. `stored_log_7.txt` has the same sums and comparisons at version 7, and must not
-change once release 0.6.0 is out. Neither must `stored_log_7_import.txt`, from `import_log()`.
+| files | content | source of the log |
+|---|---|---|
+| `stored_log`, `stored_state` | version 2; the log starts with its entry format | `random_log` |
+| `*_4` | all commands of version 4 | release 0.3.0 |
+| `*_5` | the commands of etcd's API | `random_log(700, 5)` |
+| `*_5_access` | users and quotas | `access_log()` |
+| `*_6` | logins, lease quotas, a raised revision, merged keepalives | `life_cycle_log()` |
+| `*_floats` | sums and comparisons | `number_log.py 2 3 4 5 6` of release 0.5.0 |
+| `*_7` | the same sums and comparisons | `number_log.py 7` |
+| `*_7_import` | imported keys | `import_log()` |
 """
 
-import os
 from base64 import b64decode
 from pathlib import Path
 from typing import get_args
 
 from core_states import digest, encoding, loaded
-from random_log import first_difference, random_log
+from random_log import first_difference
 
 from kvraft.core.format.access_commands import (
     ACCESS_LAYOUTS,
@@ -54,16 +44,12 @@ LOG = Path(__file__).parent / "stored_log.txt"
 STATE = Path(__file__).parent / "stored_state.txt"
 LOG_4, STATE_4 = LOG.with_stem("stored_log_4"), STATE.with_stem("stored_state_4")
 LOG_5, STATE_5 = LOG.with_stem("stored_log_5"), STATE.with_stem("stored_state_5")
-COMMANDS = 1_000
 
 
 def test_a_stored_log_comes_to_the_same_states():
     version, *lines = LOG.read_text().splitlines()
-    if int(version) != ENTRY_VERSION and os.environ.get("KVRAFT_REGENERATE") == "1":
-        LOG.write_text("\n".join([str(ENTRY_VERSION), *random_log(COMMANDS)]) + "\n")
-        version, *lines = LOG.read_text().splitlines()
-    assert int(version) == ENTRY_VERSION, "write the log anew, as it stands above"
-    assert first_difference(lines) is None, "raise ENTRY_VERSION"
+    assert int(version) == ENTRY_VERSION
+    assert first_difference(lines) is None
 
 
 def test_a_stored_state_can_be_read():

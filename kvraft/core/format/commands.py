@@ -975,7 +975,7 @@ def read_command(reader: Reader) -> Command:
 
 
 ENTRY_VERSION = 2
-"""Version of the log entry format. It must also change if the meaning of an entry changes."""
+"""Version of the log entry format. A change of meaning needs a new cluster version instead."""
 _HEADER = Struct("<BBqI")
 _STAMPED, _REBINDS, _DATED = 1, 2, 4  # the other flag bits are reserved for future versions
 
