@@ -243,6 +243,17 @@ def test_two_simultaneous_starts_create_one_cluster(dev_cluster: LocalCluster) -
     wait_until_ready(dev_cluster, started)
 
 
+def test_a_start_that_gives_up_on_stalled_nodes_names_its_time_limit(dev_cluster) -> None:
+    nodes = local_cluster.start(dev_cluster)
+    for node in nodes:
+        os.kill(node.pid(), signal.SIGSTOP)
+    try:
+        with pytest.raises(ClusterError, match=r"^n1 is not ready after 0.5 s without progress"):
+            wait_until_ready(dev_cluster, [], timeout_s=0.5)
+    finally:
+        kill(nodes)
+
+
 def test_two_clusters_on_the_same_ports_are_not_mixed(tmp_path) -> None:
     base = str(free_base_port(3, PORT_STEP))
 

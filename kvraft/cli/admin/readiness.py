@@ -55,7 +55,8 @@ def wait_until_ready(
             starting = any(answers[node].error and node.pid() for node in lacking)
             counting = [node for node in cluster.nodes if node not in lacking]
             disks = None if starting and not late else _disks(counting)
-            reasons = {node: _failure(node, answers[node], disks, late=late) for node in lacking}
+            stalled_s = timeout_s if late else None
+            reasons = {node: _failure(node, answers[node], disks, stalled_s) for node in lacking}
             failed = {node: why for node, why in reasons.items() if why is not None}
             if disks is not None and len(failed) == len(lacking):
                 break
@@ -138,14 +139,22 @@ def _disks(members: Sequence[LocalNode]) -> Mapping[str, str] | None:
 
 
 def _failure(
-    node: LocalNode, answer: NodeStatus, disks: Mapping[str, str] | None, *, late: bool
+    node: LocalNode, answer: NodeStatus, disks: Mapping[str, str] | None, stalled_s: float | None
 ) -> str | None:
-    """Return why a node failed to become ready, or None if it may still become ready."""
+    """Return why a node failed to become ready, or None if it may still become ready.
+
+    `stalled_s` is the time limit for progress, if that limit has passed.
+    """
     if node.pid() is None:
         return f"{node.name} exited: {node.last_log_line()}"
     if _needs_rejoin(node, answer, disks):
         return f"{node.name} is refused, because its data was lost or replaced; it needs --rejoin"
-    return f"{node.name} is not ready: {node.last_log_line()}" if late else None
+    if stalled_s is None:
+        return None
+    return (
+        f"{node.name} is not ready after {stalled_s:g} s without progress, perhaps because the "
+        f"machine is busy (last log line: {node.last_log_line()})"
+    )
 
 
 def _needs_rejoin(node: LocalNode, answer: NodeStatus, disks: Mapping[str, str] | None) -> bool:
