@@ -183,7 +183,7 @@ class Importer:
         fence: "list[Fence] | None",
     ) -> None:
         self._kv, self._values, self._fence = kv, values, fence
-        self._overwrite, self._skips = overwrite, skips
+        self._overwrite, self.skips = overwrite, skips
         self.loaded = self.same = 0
         self.new, self.different = self._compared(sorted(values))
         """The file's keys that are not in the store, and its keys whose stored value differs."""
@@ -191,7 +191,7 @@ class Importer:
     @property
     def is_refused(self) -> bool:
         """Whether stored values differ, and the user chose neither to overwrite nor to skip."""
-        return bool(self.different) and not (self._overwrite or self._skips)
+        return bool(self.different) and not (self._overwrite or self.skips)
 
     @property
     def writes(self) -> list[bytes]:
@@ -329,7 +329,8 @@ def _print_summary(
     if importer.different:
         named = [printable(key) for key in importer.different[:SHOWN]]
         named += ["..."] * (len(importer.different) > SHOWN)
-        told.append(f"{len(importer.different)} with a different value ({', '.join(named)})")
+        kept = " kept" if importer.skips else ""
+        told.append(f"{len(importer.different)} with a different value ({', '.join(named)}){kept}")
     if export.skipped:
         told.append(f"{len(export.skipped)} with a lease skipped")
     typer.echo(", ".join(told))
