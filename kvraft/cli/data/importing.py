@@ -329,8 +329,8 @@ def _print_summary(
     if importer.different:
         named = [printable(key) for key in importer.different[:SHOWN]]
         named += ["..."] * (len(importer.different) > SHOWN)
-        kept = " kept" if importer.skips else ""
-        told.append(f"{len(importer.different)} with a different value ({', '.join(named)}){kept}")
+        fate = "" if importer.is_refused else " kept" if importer.skips else " replaced"
+        told.append(f"{len(importer.different)} with a different value ({', '.join(named)}){fate}")
     if export.skipped:
         told.append(f"{len(export.skipped)} with a lease skipped")
     typer.echo(", ".join(told))

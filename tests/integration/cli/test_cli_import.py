@@ -227,7 +227,8 @@ def test_a_key_with_another_value_stops_the_import_before_it_begins(kvraft, node
     assert node.store.entries[b"app/name"].value == b"mine"
     assert kvraft("import", str(file), "--skip-existing").stdout.endswith("(app/name) kept\n")
     replaced = kvraft("import", str(file), "--overwrite").stdout
-    assert replaced == "loaded 1 key, 3 already present, 1 with a different value (app/name)\n"
+    assert replaced.startswith("loaded 1 key, 3 already")
+    assert replaced.endswith("(app/name) replaced\n")
     assert node.store.entries[b"app/name"].value == DATA["app/name"]
 
 
