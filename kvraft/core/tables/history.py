@@ -3,6 +3,7 @@
 from array import array
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from copy import copy
 from enum import IntEnum
 from itertools import accumulate, chain, compress, groupby, islice, repeat
 from operator import attrgetter, is_not, itemgetter, ne, sub
@@ -114,6 +115,12 @@ class Chunk:
 
     def is_full(self) -> bool:
         return self.size_bytes >= HISTORY_CHUNK_BYTES or len(self.keys) >= HISTORY_CHUNK_EVENTS
+
+    def without_records(self) -> "Chunk":
+        """Return a chunk that shares all columns with this one, but lacks the new records."""
+        shared = copy(self)
+        shared.records = []
+        return shared
 
     def append(self, revision: RevisionFields, event: EventFields, count: int, total: int) -> int:
         """Append one event, and return its estimated memory use.
@@ -263,7 +270,7 @@ class Chunk:
 
 
 class HistoryView:
-    """A read-only snapshot of the history, unaffected by later writes and compaction."""
+    """The history without its new records, unaffected by later writes and compaction."""
 
     __slots__ = ("_end", "_first", "chunks")
 
@@ -611,8 +618,12 @@ class History:
     # -- freezing
 
     def freeze(self) -> HistoryView:
-        """Return a frozen view of the events, which the caller must release."""
-        return HistoryView(self._chunks.copy(), self._first, self._end)
+        """Return a frozen view of the events, which the caller must release.
+
+        A snapshot does not contain the new records. Keeping them would double the memory that the
+        view retains once their keys are overwritten.
+        """
+        return HistoryView(list(map(Chunk.without_records, self._chunks)), self._first, self._end)
 
     def release(self, view: HistoryView) -> None:
         """Release a snapshot of the history. Its memory is freed later, in small steps."""

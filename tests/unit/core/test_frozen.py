@@ -1,6 +1,7 @@
 """Frozen states: constant while the machine goes on, cut into blocks, freed in slices."""
 
 import gc
+import sys
 from dataclasses import replace
 from hashlib import blake2b
 
@@ -23,6 +24,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.limits import SNAPSHOT_BLOCK_BYTES, TABLE_CHUNK_RECORDS
 from kvraft.core.frozen import EVENT, KEY
 from kvraft.core.snapshot import state_hash
+from kvraft.core.tables.history import Cause, Event, History, Revision
 from kvraft.core.tables.keyspace import Table
 
 WHOLE = {"limit": 999, "max_bytes": 1 << 30}
@@ -95,6 +97,20 @@ def tables(machine):
     identities = machine._deduplication
     yield from (machine._keyspace, machine._leases.table, identities.sessions.table)
     yield identities.outcomes.keyed
+
+
+def test_a_view_of_the_history_does_not_retain_the_new_values():
+    history, record = History(), (bytes(4_000), 2, 2, 1, 0)
+    unshared = sys.getrefcount(record)
+    history.append(Revision(2, 0, (Event(b"k", record, None, Cause.REQUEST),)))
+    view = history.freeze()
+
+    history.skip(2)
+    history.discard(99)
+
+    assert [chunk.keys for chunk, _ in view.pieces()] == [[b"k"]]
+    remaining = sys.getrefcount(record)
+    assert remaining == unshared
 
 
 def test_apply_frees_the_history_that_only_a_view_kept():

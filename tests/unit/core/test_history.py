@@ -196,7 +196,7 @@ def test_a_view_is_constant_while_the_history_goes_on():
 
 def events_of(view):
     return [
-        (chunk.revisions[offset], chunk.event(offset))
+        (chunk.revisions[offset], chunk.keys[offset], chunk.befores[offset], chunk.causes[offset])
         for chunk, offsets in view.pieces()
         for offset in offsets
     ]
