@@ -329,7 +329,9 @@ def _print_summary(
     if importer.different:
         named = [printable(key) for key in importer.different[:SHOWN]]
         named += ["..."] * (len(importer.different) > SHOWN)
-        fate = "" if importer.is_refused else " kept" if importer.skips else " replaced"
+        fate = " kept" if importer.skips else " replaced"
+        if dry_run or importer.is_refused:
+            fate = ""
         told.append(f"{len(importer.different)} with a different value ({', '.join(named)}){fate}")
     if export.skipped:
         told.append(f"{len(export.skipped)} with a lease skipped")

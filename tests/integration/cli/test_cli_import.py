@@ -220,6 +220,7 @@ def test_a_key_with_another_value_stops_the_import_before_it_begins(kvraft, node
         assert node.store.revision == revision
     planned = kvraft("import", str(file), "--overwrite", "--dry-run")
     assert (planned.exit_code, planned.stdout[:17]) == (0, "would load 3 keys")
+    assert planned.stdout.endswith("(app/name)\n")
     assert node.store.revision == revision
 
     skipped = json.loads(kvraft("import", str(file), "--skip-existing", "-o", "json").stdout)
