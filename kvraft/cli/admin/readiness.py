@@ -153,7 +153,7 @@ def _failure(
         return None
     return (
         f"{node.name} is not ready after {stalled_s:g} s without progress, perhaps because the "
-        f"machine is busy (last log line: {node.last_log_line()})"
+        f"machine is busy; last log line: {node.last_log_line()}"
     )
 
 

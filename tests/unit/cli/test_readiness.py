@@ -32,7 +32,7 @@ def test_a_node_that_has_lost_entries_is_not_awaited(monkeypatch, tmp_path, code
     node = describe(tmp_path, 3, None).nodes[0]
     answer = NodeStatus("n1", warnings=(NodeWarning(code, "--rejoin"),))
 
-    assert (readiness._failure(node, answer, {}, late=False) is not None) is is_lost
+    assert (readiness._failure(node, answer, {}, stalled_s=None) is not None) is is_lost
 
 
 def test_a_node_that_reads_its_data_is_awaited_for_minutes(world):
