@@ -270,7 +270,7 @@ class Chunk:
 
 
 class HistoryView:
-    """The history without its new records, unaffected by later writes and compaction."""
+    """A frozen history without the events' new records. Writes and compaction do not affect it."""
 
     __slots__ = ("_end", "_first", "chunks")
 
@@ -620,7 +620,7 @@ class History:
     def freeze(self) -> HistoryView:
         """Return a frozen view of the events, which the caller must release.
 
-        A snapshot does not contain the new records. Keeping them would double the memory that the
+        A snapshot does not contain the new records. Keeping them could double the memory that the
         view retains once their keys are overwritten.
         """
         return HistoryView(list(map(Chunk.without_records, self._chunks)), self._first, self._end)
