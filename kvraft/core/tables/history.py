@@ -3,7 +3,6 @@
 from array import array
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from copy import copy
 from enum import IntEnum
 from itertools import accumulate, chain, compress, groupby, islice, repeat
 from operator import attrgetter, is_not, itemgetter, ne, sub
@@ -118,7 +117,9 @@ class Chunk:
 
     def without_records(self) -> "Chunk":
         """Return a chunk that shares all columns with this one, but lacks the new records."""
-        shared = copy(self)
+        shared = Chunk(self.first)
+        for name in self.__slots__:
+            setattr(shared, name, getattr(self, name))
         shared.records = []
         return shared
 
