@@ -1,6 +1,7 @@
 """docs/kubernetes-platforms.md and the upgrade from a released chart, on a real Kubernetes."""
 
 import json
+import os
 from contextlib import contextmanager
 
 import argo_cd
@@ -32,6 +33,7 @@ from tests.containers.test_chart import (
     kvraft,
     secrets_of,
 )
+from tests.harness.releases import LAST_RELEASE
 from tests.harness.waiting import until
 
 pytestmark = [
@@ -39,6 +41,7 @@ pytestmark = [
     pytest.mark.timeout(1_800),
 ]
 
+IMAGES = {"0.5": os.environ.get("KVRAFT_TEST_0_5_IMAGE") or IMAGE, LAST_RELEASE: OLD_IMAGE}
 PAGE = (ROOT / "docs/kubernetes-platforms.md").read_text()
 INSTALL_PARENT, COPY_CA = blocks(PAGE, "sh")
 SETTINGS, CLIENT_CERTIFICATES, EXTRA_HOSTS, DEPENDENCY, PARENT_VALUES = map(
@@ -214,9 +217,10 @@ def test_kubectl_apply_fails_and_names_the_plain_manifest(kube):
         pytest.param(["--reuse-values", f"--reuse-values --set image={IMAGE}"], id="reused-values"),
     ],
 )
-def test_the_chart_of_0_5_is_upgraded_under_load(kube, show, upgrades):
+@pytest.mark.parametrize("release", IMAGES)
+def test_the_chart_of_a_release_is_upgraded_under_load(kube, show, release, upgrades):
     """With reused values, the first upgrade even keeps the old image."""
-    kube.run(f"helm install kvraft {kube.unpack_chart('0.5')} --set image={OLD_IMAGE}")
+    kube.run(f"helm install kvraft {kube.unpack_chart(release)} --set image={IMAGES[release]}")
     kube.run(ADD_APPLICATION)
     writer = Writer(kube.start_writer(APPLICATION, "shop/"), show, http=True)
     before = secrets_of(kube), uids(kube.claims()), cluster_id(kube)

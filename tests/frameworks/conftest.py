@@ -13,7 +13,9 @@ def cluster(tmp_path_factory):
         yield nodes.start()
 
 
-@pytest.fixture(scope="module", params=["0.3", LAST_RELEASE])
+@pytest.fixture(
+    scope="module", params=["0.3", pytest.param("0.5", marks=pytest.mark.long), LAST_RELEASE]
+)
 def release(request):
-    """The last release, and one whose records have an older form, which stores still contain."""
+    """The last release, and earlier ones, whose records stores still contain."""
     return request.param

@@ -15,6 +15,7 @@ RELEASES = {
     "0.3": "b4288447",
     "0.4": "55b39a3e",
     "0.5": "d9f30a1e",
+    "0.6": "be7450cd",
 }
 """The commit of each release, oldest first."""
 LAST_RELEASE = list(RELEASES)[-1]

@@ -52,9 +52,9 @@ EXPECTED = {
 }
 
 
-@pytest.fixture(params=["0.4", LAST_RELEASE])
+@pytest.fixture(params=["0.4", pytest.param("0.5", marks=pytest.mark.long), LAST_RELEASE])
 def machines(request, tmp_path):
-    """Three machines with the first release that has users, or with the last one."""
+    """Three machines with a release that has users."""
     with Cluster(tmp_path, release=request.param) as cluster:
         yield cluster
 

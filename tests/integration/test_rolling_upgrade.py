@@ -116,7 +116,7 @@ def refuse_writes(kv: Client, mark: str) -> None:
             assert refused.value.replayed is is_repeated
 
 
-@pytest.mark.parametrize("release", ["0.2", "0.3", LAST_RELEASE])
+@pytest.mark.parametrize("release", ["0.2", "0.3", "0.5", LAST_RELEASE])
 def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release, monkeypatch):
     machines = mixed(release, "n2 n3")
     traffic = Traffic(machines.endpoints, pause_s=0.2)
@@ -140,7 +140,7 @@ def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release
         traffic.judge(kv)
 
 
-@pytest.mark.parametrize("old", ["0.3", LAST_RELEASE])
+@pytest.mark.parametrize("old", ["0.3", pytest.param("0.5", marks=pytest.mark.long), LAST_RELEASE])
 def test_a_held_upgrade_can_be_rolled_back_under_writes(mixed, old):
     machines, version = mixed(old, "n1 n2 n3"), VERSIONS[old]
     until(lambda: {in_use(each) for each in machines} == {version})
