@@ -1,6 +1,7 @@
 # Every target creates .venv if there is none. Plain `make` lists the targets.
 .DEFAULT_GOAL := help
 .PHONY: help up down partition test lint slow frameworks coverage platforms release long chaos orders bench scale protos docs clean
+.PHONY: lint-rules lint-format lint-types lint-imports slow-parallel slow-exclusive chaos-scenarios chaos-long
 
 BIN := .venv/bin
 # The linters skip the top directory, where readers save the examples of the tutorial.
@@ -10,6 +11,8 @@ SLOW := tests/compat chaos tests/frameworks tests/interop tests/console tests/in
 # These tests run alone, because their clients must react within a node's fixed time limits.
 EXCLUSIVE := tests/integration/exclusive tests/interop/test_libraries.py
 RELEASE := tests/containers
+# A target with several checks gives each a target of its own, so that a failed check does not hide the others.
+RUN_ALL := --no-print-directory --keep-going
 unexport PYTHONDONTWRITEBYTECODE  # thousands of processes start, and would compile everything again
 
 help: ## list the targets
@@ -30,7 +33,7 @@ partition: ## partition a temporary cluster, and check that there is no split br
 
 test: ## run the linters, the in-process tests, the simulator's schedules and the README's examples (about 4 minutes)
 	@scripts/bootstrap.sh dev
-	@$(MAKE) --no-print-directory -j lint test-SIMULATOR test-CLIENT test-SERVER test-REST
+	@$(MAKE) $(RUN_ALL) -j lint test-SIMULATOR test-CLIENT test-SERVER test-REST
 
 # Each part has its own pytest process. With xdist, every worker would collect all the tests, which
 # takes half a minute in a new clone. The parts should take about equally long.
@@ -43,15 +46,23 @@ test-SIMULATOR test-CLIENT test-SERVER test-REST: test-%:
 
 lint: ## run ruff, mypy and the import contracts
 	@scripts/bootstrap.sh dev
+	@$(MAKE) $(RUN_ALL) -j1 lint-rules lint-format lint-types lint-imports
+lint-rules:
 	@$(BIN)/ruff check -q $(SOURCES)
+lint-format:
 	@$(BIN)/ruff format -q --check $(SOURCES)
+lint-types:
 	@$(BIN)/mypy
+lint-imports:
 	@$(BIN)/lint-imports
 
 # Many of these tests wait, so there are more workers than cores. The directories with the longest tests start first.
 slow: ## run the tests that CI adds to `make test`: real processes, other programs, and the chaos suite
 	@scripts/bootstrap.sh dev,frameworks
+	@$(MAKE) $(RUN_ALL) -j1 slow-parallel slow-exclusive
+slow-parallel:
 	@$(BIN)/pytest -q -n 4 --dist loadfile --no-loadscope-reorder --durations 20 $(addprefix --ignore ,$(EXCLUSIVE)) $(SLOW)
+slow-exclusive:
 	@$(BIN)/pytest -q $(EXCLUSIVE)
 
 frameworks: ## test the integrations against real web servers, PostgreSQL and workers of the last release
@@ -78,7 +89,10 @@ long: ## run the tests in tests/ that are marked `long`
 
 chaos: ## run all chaos scenarios, then each fault and recipe separately
 	@scripts/bootstrap.sh dev
+	@$(MAKE) $(RUN_ALL) -j1 chaos-scenarios chaos-long
+chaos-scenarios:
 	@$(BIN)/pytest -v -s chaos
+chaos-long:
 	@$(BIN)/pytest -v -s -m long chaos
 
 orders: ## pay 1,000 orders on Django, Celery, Redis and PostgreSQL while leaders are killed and workers replaced

@@ -21,10 +21,12 @@ manifest() {
 
 text=$(manifest)
 if [[ ${1:-} == --check ]]; then
-    helm lint --strict --quiet deploy/chart
-    helm lint --strict --quiet deploy/chart --set secure=false,prometheus.enabled=true,backup.schedule=@daily
+    status=0
+    helm lint --strict --quiet deploy/chart || status=1
+    helm lint --strict --quiet deploy/chart --set secure=false,prometheus.enabled=true,backup.schedule=@daily || status=1
     diff -u deploy/kubernetes.yaml - <<<"$text" ||
-        { echo "deploy/kubernetes.yaml is stale: run scripts/generate_manifest.sh" >&2; exit 1; }
+        { echo "deploy/kubernetes.yaml is stale: run scripts/generate_manifest.sh" >&2; status=1; }
+    exit "$status"
 else
     echo "$text" >deploy/kubernetes.yaml
 fi

@@ -56,10 +56,16 @@ install() {  # arguments: the Python command, a label for the dependency version
     uv pip install --python "$python" -e '.[test]' "$@"
 }
 
+failures=
+failed() {  # records a failed check, so that the remaining checks still run
+    failures="${failures}kvraft: $1 failed with $python
+"
+}
+
 check() {  # argument: more test files
     # shellcheck disable=SC2086  # one word per file
-    "$python" -m pytest -q -n 3 --dist worksteal -p no:cacheprovider -m 'not long' $1 $selection "$generated_code"
-    "$python" tests/support/random_log.py "$log"
+    "$python" -m pytest -q -n 3 --dist worksteal -p no:cacheprovider -m 'not long' $1 $selection "$generated_code" || failed "the tests"
+    "$python" tests/support/random_log.py "$log" || failed "the replay of the log"
 }
 
 first=
@@ -89,7 +95,9 @@ install "$first" oldest -c build/versions/oldest.txt opentelemetry-sdk
 export KVRAFT_OTHER_PYTHON="$PWD/build/versions/$last-newest/bin/python"
 check "$only_oldest tests/exhaustive/simulation/test_other_python.py"
 echo "== one cluster with the oldest and the newest Python"
-"$KVRAFT_OTHER_PYTHON" -m tests.support.two_pythons "$PWD/$python"
+"$KVRAFT_OTHER_PYTHON" -m tests.support.two_pythons "$PWD/$python" || failed "the cluster of two Pythons"
 echo "== the generated code with protobuf 6, the version in between"
 uv pip install --python "$python" --upgrade 'protobuf>=6,<7' grpcio-health-checking grpcio-reflection
-"$python" -m pytest -q -p no:cacheprovider "$generated_code"
+"$python" -m pytest -q -p no:cacheprovider "$generated_code" || failed "the test of protobuf 6"
+printf %s "$failures" >&2
+[ -z "$failures" ]

@@ -109,11 +109,14 @@ case "$1 $2" in
 "-m pip") cp "$0" "$(dirname "$0")/uv" ;;
 -m* | "-q pip") echo "$0 $*" >>asked ;;
 esac
+case "$0 $2" in *newest*pytest) exit "$STATUS" ;; esac
 """
 
 
-@pytest.mark.parametrize("further", [[], ["python3.13"]])
-def test_the_oldest_and_the_newest_versions_are_tested(checkout: Path, further: list[str]) -> None:
+@pytest.mark.parametrize(("further", "status"), [([], 0), (["python3.13"], 0), ([], 1)])
+def test_the_oldest_and_the_newest_versions_are_tested(
+    checkout: Path, further: list[str], status: int
+) -> None:
     programs = checkout.parent / "bin"
     programs.mkdir()
     for name in ("dirname", "grep", "sed", "paste", "mkdir", "cp"):
@@ -123,7 +126,8 @@ def test_the_oldest_and_the_newest_versions_are_tested(checkout: Path, further: 
         (programs / name).chmod(0o755)
     (checkout / "pyproject.toml").write_text(DEPENDENCIES)
     command = [str(shutil.which("sh")), "scripts/versions.sh", *further]
-    subprocess.run(command, check=True, cwd=checkout, env={"PATH": str(programs)})
+    environment = {"PATH": str(programs), "STATUS": str(status)}
+    assert subprocess.call(command, cwd=checkout, env=environment) == status
 
     asked = [line.split() for line in (checkout / "asked").read_text().splitlines()]
     tested = [Path(words[0]).parts[-3] for words in asked if words[2] == "pytest"]
