@@ -14,8 +14,9 @@ Each line of a log has an entry, and the hash of the state after that entry. A s
 | `*_5_access` | users and quotas | `access_log()` |
 | `*_6` | logins, lease quotas, a raised revision, merged keepalives | `life_cycle_log()` |
 | `*_floats` | sums and comparisons | `number_log.py 2 3 4 5 6` of release 0.5.0 |
-| `*_7` | the same sums and comparisons | `number_log.py 7` |
+| `*_7` | the same sums and comparisons | `number_log.py 7` of release 0.6.0 |
 | `*_7_import` | imported keys | `import_log()` |
+| `*_8` | operands near a float, at versions 7 and 8 | `number_log.py 7 8` |
 """
 
 from base64 import b64decode
@@ -111,6 +112,10 @@ def test_sums_and_comparisons_of_versions_2_to_6_stay_binary():
 
 def test_sums_and_comparisons_of_version_7_stay_the_same():
     assert first_difference(LOG.with_stem("stored_log_7").read_text().splitlines()) is None
+
+
+def test_numbers_equal_their_floats_only_after_the_upgrade_to_version_8():
+    assert first_difference(LOG.with_stem("stored_log_8").read_text().splitlines()) is None
 
 
 def test_imported_keys_of_version_7_stay_the_same():

@@ -153,7 +153,8 @@ def json_add(pointer: str, delta: float | Decimal) -> Action:
     """Add to a number inside a JSON value.
 
     The sum is decimal, and is rounded half to even at 38 digits. A cluster that has not finished
-    its upgrade to release 0.6 adds binary floats instead.
+    its upgrade to release 0.6 adds binary floats instead. From release 0.7, subtracting the float
+    that `json.loads` returns for the number stores 0.0, even if the number has more digits.
 
     Args:
         pointer: A JSON pointer (RFC 6901) to the number. A missing member counts as 0.

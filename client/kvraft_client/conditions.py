@@ -324,7 +324,8 @@ def json(key: Data, pointer: str) -> Text[JsonScalar]:
     """Refer to a member of a key's JSON value: `json("order/7", "/price") >= 5`.
 
     Numbers are compared as decimals, and a float means its shortest decimal form. A `Decimal` is
-    sent as a float, with a `MisleadingUse` warning if it loses digits.
+    sent as a float, with a `MisleadingUse` warning if it loses digits. From release 0.7, a stored
+    number with a fraction or an exponent also equals the float that `json.loads` returns for it.
 
     Args:
         key: The key that holds the JSON value.

@@ -1,6 +1,8 @@
 """Sums and comparisons of JSON numbers agree with equally rounded fractions, and with the model."""
 
+import json
 from fractions import Fraction
+from math import inf, nextafter, ulp
 
 from core_states import MEMBERS, knowing
 from hypothesis import example, given
@@ -19,11 +21,14 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import PutResult
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import StateMachine
 from kvraft_chaos.model.store import Model
 
+floats = st.floats(-1e300, 1e300)
+int64s = st.integers(1 - (1 << 63), (1 << 63) - 1)
 operands = (
-    st.floats(-1e300, 1e300)
+    floats
     | st.integers(-(10**9), 10**9).map(lambda cents: cents / 100)
     | st.integers(-(1 << 63), (1 << 63) - 1)
 )
@@ -31,6 +36,14 @@ exponents = st.integers(-60, 20) | st.integers(-400, 240)
 any_numbers = st.builds("{}e{}".format, st.integers(-(10**50), 10**50), exponents)
 ties = st.builds("{}5e{}".format, st.integers(10**37, 10**38 - 1), exponents)
 offsets = st.just("0") | st.builds("{}e{}".format, st.integers(-9, 9), exponents)
+stored_texts = (
+    any_numbers
+    | floats.map(repr)
+    | st.builds("{:.{}E}".format, floats, st.integers(0, 40))
+    | st.builds("{}.{}".format, int64s | st.integers(2**53 - 3, 2**53 + 3), st.integers(0, 10**20))
+    | st.floats(1e-9, 1e30).map(lambda low: text_of(Fraction(low) + Fraction(ulp(low)) / 2))
+)
+"""Numbers with a fraction or an exponent. The last kind lies halfway between two floats."""
 
 
 def text_of(number):
@@ -44,19 +57,38 @@ def rounded(number):
     return round(number, places)  # a fraction rounds half to even
 
 
-def results_of(stored, *commands):
+def results_of(stored, *commands, version=7):
     """Return the state machine's results, which must also be the model's."""
     machine, model = StateMachine(), Model()
-    setup = (Bootstrap(7, MEMBERS, ApplyLimits()), *knowing(7), Upgrade(7))
+    setup = (Bootstrap(7, MEMBERS, ApplyLimits()), *knowing(version), Upgrade(version))
     for index, batch in enumerate([(*setup, Put(b"k", stored.encode())), commands], 1):
         results = machine.apply(index, Entry(index, batch))
         assert results == model.apply(index, Entry(index, batch))
     return results
 
 
-def summed(stored, operand):
-    (result,) = results_of(stored, Update(b"k", (Action(ActionKind.JSON_ADD, operand, ""),)))
+def summed(stored, operand, version=7):
+    update = Update(b"k", (Action(ActionKind.JSON_ADD, operand, ""),))
+    (result,) = results_of(stored, update, version=version)
     return result.entry.value.decode()
+
+
+def check_operators(stored, pair, differences, version):
+    """Check every operator against the differences between a stored number and two operands."""
+    (first, second), (one, other) = pair, differences
+    expected = {
+        (Operator.EQ, (first,)): one == 0,
+        (Operator.NE, (first,)): one != 0,
+        (Operator.LT, (first,)): one < 0,
+        (Operator.LE, (first,)): one <= 0,
+        (Operator.GT, (first,)): one > 0,
+        (Operator.GE, (first,)): one >= 0,
+        (Operator.IN, (second, "text", first)): 0 in (one, other),
+        (Operator.BETWEEN, (first, second)): one >= 0 >= other,
+    }
+    probes = [Request(Put(b"probe", b""), Clause(b"k", Target.JSON, *each)) for each in expected]
+    results = results_of(stored, *probes, version=version)
+    assert [isinstance(each, PutResult) for each in results] == list(expected.values())
 
 
 @given(any_numbers, operands)
@@ -73,7 +105,8 @@ def test_sums_near_a_tie_or_near_zero(target, offset, operand):
 @given(st.integers(-(10**14), 10**14), st.integers(-(10**14), 10**14), st.integers(0, 30))
 def test_a_short_sum_is_written_like_a_float(left, right, places):
     unit = 10**places
-    assert summed(repr(left / unit), right / unit) == repr((left + right) / unit)
+    for version in (7, NEWEST_VERSION):
+        assert summed(repr(left / unit), right / unit, version) == repr((left + right) / unit)
 
 
 @given(st.integers(-99, 99), st.integers(1_000, 10**30), operands)
@@ -87,16 +120,31 @@ def test_a_negligible_number_does_not_change_the_operand(mantissa, places, opera
 def test_comparisons_equal_those_of_fractions(offset, first, second):
     one, other = Fraction(repr(first)), Fraction(repr(second))
     stored = one + Fraction(offset)
-    expected = {
-        (Operator.EQ, (first,)): stored == one,
-        (Operator.NE, (first,)): stored != one,
-        (Operator.LT, (first,)): stored < one,
-        (Operator.LE, (first,)): stored <= one,
-        (Operator.GT, (first,)): stored > one,
-        (Operator.GE, (first,)): stored >= one,
-        (Operator.IN, (second, "text", first)): stored in (one, other),
-        (Operator.BETWEEN, (first, second)): one <= stored <= other,
-    }
-    probes = [Request(Put(b"probe", b""), Clause(b"k", Target.JSON, *each)) for each in expected]
-    results = results_of(text_of(stored), *probes)
-    assert [isinstance(each, PutResult) for each in results] == list(expected.values())
+    check_operators(text_of(stored), (first, second), (stored - one, stored - other), 7)
+
+
+@given(stored_texts | int64s.map(str))
+def test_a_number_equals_what_a_program_reads(stored):
+    read = json.loads(stored)
+    check_operators(stored, (read, read), (0, 0), NEWEST_VERSION)
+    assert summed(stored, -read, NEWEST_VERSION) == ("0" if isinstance(read, int) else "0.0")
+
+
+@given(stored_texts, floats | st.floats(0, 1))
+@example("100", 1 / 3)
+def test_a_sum_of_the_store_equals_what_a_program_reads(stored, operand):
+    total = summed(stored, operand, NEWEST_VERSION)
+    read = json.loads(total)
+    check_operators(total, (read, read), (0, 0), NEWEST_VERSION)
+
+
+@given(stored_texts | int64s.map(str), st.data())
+def test_a_comparison_agrees_with_the_sign_of_the_difference(stored, data):
+    nearest = float(stored)
+    near = [nearest, nextafter(nearest, inf), nextafter(nearest, -inf)]
+    near += [round(each) for each in near if abs(each) < 1 << 63]
+    pair = tuple(data.draw(st.sampled_from(near) | floats) for _ in range(2))
+    differences = [summed(stored, -each, NEWEST_VERSION) for each in pair]
+    check_operators(stored, pair, map(Fraction, differences), NEWEST_VERSION)
+    for operand, difference in zip(pair, differences, strict=True):
+        assert operand == nearest or difference == summed(stored, -operand, 7)

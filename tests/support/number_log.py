@@ -29,13 +29,28 @@ CASES = [
     (b"1e999", 1),
     (b"1e-99999999999999999999", 0),
 ]
+MATCHES = [
+    (stored, sign * operand)
+    for stored, operand in (
+        (b"100.3333333333333333", 100.33333333333333),
+        (b"100.3333333333333333", 100.33333333333334),
+        (b"10000000000000001E-17", 0.1),
+        (b"9007199254740991.4", 2**53 - 1),
+        (b"9007199254740992.5", 2**53),
+        (b"9007199254740993.0", 2.0**53),
+        (b"100000000000000000001", 1e20),
+        (b"3e-324", 5e-324),
+    )
+    for sign in (1, -1)
+]
+"""Operands at or near a number's nearest float."""
 
 
 def batches(versions):
     yield (c.Bootstrap(7, MEMBERS, ApplyLimits()),)
     for version in versions:
         yield (*knowing(version), c.Upgrade(version))
-        for case, (stored, operand) in enumerate(CASES):
+        for case, (stored, operand) in enumerate(CASES + MATCHES):
             equal = Clause(b"k", Target.JSON, Operator.EQ, (operand,), "/0")
             add = c.Update(b"k", (c.Action(c.ActionKind.JSON_ADD, operand, "/0"),))
             # Request IDs put the results, with their messages, into the state and its hash.

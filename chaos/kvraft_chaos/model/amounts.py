@@ -5,6 +5,7 @@ from fractions import Fraction
 from math import floor, log10
 
 DIGITS = 38
+FLOAT_BITS = 53
 TEN = Fraction(10)
 NEGLIGIBLE = 1_000
 """A number with this many zeros after its point is far below the last digit of every operand."""
@@ -32,6 +33,16 @@ def amount_of(text: str) -> Fraction:
     """Return the value of a JSON number. A negligible number only stays negligible."""
     mantissa, exponent = parts_of(text)
     return mantissa * TEN ** max(exponent, -len(text) - NEGLIGIBLE)
+
+
+def matches(operand: float, stored: str) -> bool:
+    """Return whether an operand is the float nearest to a number with a fraction or an exponent."""
+    if not set(stored) & set(".eE"):
+        return False
+    if isinstance(operand, int) and operand.bit_length() > FLOAT_BITS:
+        return False
+    amount = amount_of(stored)
+    return amount.numerator / amount.denominator == operand  # the quotient is correctly rounded
 
 
 def sum_of(stored: str, operand: str) -> str:

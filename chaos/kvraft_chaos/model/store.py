@@ -157,7 +157,10 @@ class Model(Accounts):
         self.entries_before, owned = before[0], len(self.leases_of(self.user_id))
         self.events, self.touched, self.written_bytes = [], 0, 0
         self.documents = Documents(
-            self.limits.json_bytes, keeps_numbers=self.version >= 3, is_decimal=self.version >= 7
+            self.limits.json_bytes,
+            keeps_numbers=self.version >= 3,
+            is_decimal=self.version >= 7,
+            matches_floats=self.version >= 8,
         )
         try:
             self.check_fences(fences)

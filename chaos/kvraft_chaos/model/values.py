@@ -13,7 +13,7 @@ from kvraft.core.format.commands import Action, ActionKind, Fence, Reason
 from kvraft.core.format.conditions import AnyOf, Clause, Condition, Not, Operator, Target
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import KeyValue, Unmet
-from kvraft_chaos.model.amounts import amount_of, sum_of
+from kvraft_chaos.model.amounts import amount_of, matches, sum_of
 
 INT64 = range(-(1 << 63), 1 << 63)
 INT64_DIGITS = 19
@@ -126,15 +126,27 @@ class Documents:
     """
 
     def __init__(
-        self, budget: int, *, keeps_numbers: bool = False, is_decimal: bool = False
+        self,
+        budget: int,
+        *,
+        keeps_numbers: bool = False,
+        is_decimal: bool = False,
+        matches_floats: bool = False,
     ) -> None:
         """With `keeps_numbers`, unmodified JSON numbers are written back with their original
-        text. With `is_decimal`, sums and comparisons are decimal.
+        text. With `is_decimal`, sums and comparisons are decimal. With `matches_floats`, a
+        number also equals its nearest float.
         """
         self._budget = budget
         self.keeps_numbers = keeps_numbers
         self.is_decimal = is_decimal
+        self._matches_floats = matches_floats
         self._seen: dict[bytes, Any] = {}
+
+    def is_match(self, stored: Any, operand: Any) -> bool:
+        """Return whether an operand counts as a stored number, whatever digits it lacks."""
+        are_numbers = type_of(stored) is type_of(operand) is float
+        return self._matches_floats and are_numbers and matches(operand, digits_of(stored))
 
     def spend(self, size: int, otherwise: Exception) -> None:
         """Subtract `size` from the number of JSON bytes that the command may still process.
@@ -265,7 +277,9 @@ class Evaluation:
         if actual is MISSING:
             return clause.operator == Operator.NE
         if clause.target == Target.JSON and self._documents.is_decimal:
-            return compared(exact(actual), clause.operator, [*map(exact, clause.operands)])
+            is_match = self._documents.is_match
+            meant = [actual if is_match(actual, each) else each for each in clause.operands]
+            return compared(exact(actual), clause.operator, [*map(exact, meant)])
         return compared(actual, clause.operator, clause.operands)
 
     def _value(self, clause: Clause) -> Any:
@@ -444,21 +458,22 @@ def reshaped(draft: Draft, action: Action) -> bool:
             return False
         parent.pop(int(token) if isinstance(parent, list) else token)
     elif action.kind == ActionKind.JSON_ADD:
-        put_in(parent, token, summed(there, operand, is_decimal=draft.documents.is_decimal))
+        put_in(parent, token, summed(there, operand, draft.documents))
     else:
         put_in(parent, token, operand)
     draft.tree, draft.changed = holder[""], True
     return True
 
 
-def summed(there: Any, operand: Any, *, is_decimal: bool) -> Any:
+def summed(there: Any, operand: Any, documents: Documents) -> Any:
     """Add the operand to a JSON number. A missing number counts as 0."""
     there = 0 if there is MISSING else there
     if isinstance(there, bool) or not isinstance(there, int | float):
         raise Refusal(Reason.WRONG_TYPE)
     total = there + operand
-    if is_decimal and isinstance(total, float):
-        text = sum_of(digits_of(there), digits_of(operand))
+    if documents.is_decimal and isinstance(total, float):
+        is_cancelled = documents.is_match(there, -operand)
+        text = "0.0" if is_cancelled else sum_of(digits_of(there), digits_of(operand))
         total = Floating(text)
         total.text = text
     if not (total in INT64 if isinstance(total, int) else isfinite(total)):

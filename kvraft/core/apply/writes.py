@@ -40,6 +40,7 @@ from kvraft.core.format.json_value import (
     decimal_sum,
     encode,
     find,
+    is_match,
     is_negligible,
     nested_deeper,
     put_at,
@@ -493,6 +494,10 @@ class _Draft:
         return self._budget.is_decimal
 
     @property
+    def matches_floats(self) -> bool:
+        return self._budget.matches_floats
+
+    @property
     def present(self) -> bool:
         return self._edited or self._bytes is not None or bool(self._tails)
 
@@ -600,6 +605,8 @@ def _json_add(draft: _Draft, action: Action) -> bool:
         current = 0
     if isinstance(current, bool) or not isinstance(current, JsonNumber):
         raise _RefusedStep(Reason.WRONG_TYPE, f"{_shown(action)} is not a number")
+    if draft.matches_floats and is_match(current, -operand):
+        return _put(draft, action, 0.0)
     return _put(draft, action, _sum(current, operand, is_decimal=draft.is_decimal))
 
 

@@ -11,12 +11,12 @@ from kvraft.core.format.decimals import shortened
 from kvraft.core.format.json_value import (
     JsonBudget,
     JsonNumber,
-    JsonValue,
     Missing,
     Unreadable,
     Written,
     as_decimal,
     find,
+    is_match,
 )
 from kvraft.core.format.layouts import (
     BYTES_16,
@@ -319,7 +319,7 @@ def _decide(clause: Clause, lookups: _Lookups, budget: JsonBudget) -> bool | Non
     if target is Target.NUMBER:
         value = number(record[0])
         return None if value is None else _compare(clause, value)
-    return _decide_json(clause, budget.read(record[0]), is_decimal=budget.is_decimal)
+    return _decide_json(clause, record[0], budget)
 
 
 def _decide_no_key(clause: Clause, lookups: _Lookups) -> bool | None:
@@ -331,9 +331,8 @@ def _decide_no_key(clause: Clause, lookups: _Lookups) -> bool | None:
     return lookups.holds(clause.key, token) is (clause.operator is Operator.EQ)
 
 
-def _decide_json(
-    clause: Clause, document: JsonValue | Unreadable, *, is_decimal: bool
-) -> bool | None:
+def _decide_json(clause: Clause, data: bytes, budget: JsonBudget) -> bool | None:
+    document = budget.read(data)
     if isinstance(document, Unreadable):
         return None
     value = find(document, clause.pointer)
@@ -345,10 +344,14 @@ def _decide_json(
     alike: tuple[Any, ...] = tuple(each for each in clause.operands if _KIND[type(each)] == kind)
     if not alike:
         return None
-    if is_decimal and kind == "number":
+    if budget.is_decimal and kind == "number":
         assert isinstance(value, JsonNumber)
         stored = shortened(as_decimal(value))
-        return _COMPARE[clause.operator](stored, tuple(map(as_decimal, alike)))
+        operands = tuple(
+            stored if budget.matches_floats and is_match(value, each) else as_decimal(each)
+            for each in alike
+        )
+        return _COMPARE[clause.operator](stored, operands)
     return _COMPARE[clause.operator](value, alike)
 
 

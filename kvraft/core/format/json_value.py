@@ -4,7 +4,8 @@ Python's JSON scanner is recursive, and int() has a configurable digit limit. Th
 therefore measured before parsing, and integers of more than 19 digits are parsed as floats. Numbers
 must be finite, and the last duplicate of an object key wins. Encoding preserves the order of object
 keys and, from cluster version 3, the original text of numbers. From version 7, that text also
-determines a number's value in sums and comparisons.
+determines a number's value in sums and comparisons. From version 8, a number with a fraction or an
+exponent also equals its nearest float.
 """
 
 import json
@@ -17,17 +18,21 @@ from typing import NoReturn
 
 from kvraft.core.format.decimals import parse_decimal, rounded_sum
 from kvraft.core.format.limits import JSON_DEPTH
-from kvraft.core.format.versions import FIRST_VERSION, is_decimal, keeps_numbers
+from kvraft.core.format.versions import FIRST_VERSION, is_decimal, keeps_numbers, matches_floats
+
+_MATCHING_INTEGERS = 1 << 53
+"""From this magnitude on, several integers share one float, so integer operands do not match."""
 
 
 class Written:
     """A JSON number that preserves its original text."""
 
-    __slots__ = ("_parsed", "text")
+    __slots__ = ("_parsed", "_read_as", "text")
 
     def __init__(self, text: str) -> None:
         self.text = text
         self._parsed: tuple[Decimal, bool] | None = None
+        self._read_as: float | None = None
 
     @property
     def value(self) -> int | float:
@@ -39,6 +44,13 @@ class Written:
         if self._parsed is None:
             self._parsed = parse_decimal(self.text)
         return self._parsed
+
+    @property
+    def read_as(self) -> float:
+        """The float that a JSON parser returns, or NaN for an integer. Cached like `parsed`."""
+        if self._read_as is None:
+            self._read_as = nan if _is_integer(self.text) else float(self.text)
+        return self._read_as
 
 
 JsonNumber = int | float | Written
@@ -58,13 +70,14 @@ class JsonBudget:
     A document that is too large is not charged, so a later, smaller document can still be parsed.
     """
 
-    __slots__ = ("_keeps_numbers", "_left", "_read", "is_decimal")
+    __slots__ = ("_keeps_numbers", "_left", "_read", "is_decimal", "matches_floats")
 
     def __init__(self, json_bytes: int, version: int = FIRST_VERSION) -> None:
         """`version` is the cluster version, which determines how numbers are treated."""
         self._left = json_bytes
         self._keeps_numbers = keeps_numbers(version)
         self.is_decimal = is_decimal(version)
+        self.matches_floats = matches_floats(version)
         self._read: dict[bytes, JsonValue | Unreadable] = {}
 
     def spend(self, size: int) -> bool:
@@ -225,6 +238,18 @@ _KEEPING_FRACTIONS = json.JSONDecoder(parse_constant=_constant, parse_float=Writ
 def as_decimal(number: JsonNumber) -> Decimal:
     """Return a number's decimal value. A float means its shortest decimal form."""
     return number.parsed[0] if isinstance(number, Written) else Decimal(repr(number))
+
+
+def is_match(stored: JsonNumber, operand: float) -> bool:
+    """Return whether an operand equals the float that a program reads from a number's text.
+
+    A number that is not `Written` has no hidden digits, so its decimal value suffices.
+    """
+    return (
+        isinstance(stored, Written)
+        and stored.read_as == operand
+        and (isinstance(operand, float) or abs(operand) < _MATCHING_INTEGERS)
+    )
 
 
 def is_negligible(number: JsonNumber) -> bool:

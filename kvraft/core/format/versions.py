@@ -71,6 +71,14 @@ def is_decimal(version: int) -> bool:
     return version >= 7
 
 
+def matches_floats(version: int) -> bool:
+    """Return whether a JSON number with a fraction or an exponent equals its nearest float.
+
+    In version 7 every digit counts, so a number can differ from the value that a program has read.
+    """
+    return version >= 8
+
+
 def records_replacements(version: int) -> bool:
     """Return whether the configuration holds unfinished replacements and removed members."""
     return version >= 5

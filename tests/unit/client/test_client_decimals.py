@@ -1,6 +1,7 @@
 """Decimal amounts in conditions and actions, and the warnings of text conditions."""
 
 import decimal
+import json
 from decimal import Decimal
 
 import pytest
@@ -69,6 +70,17 @@ def test_three_withdrawals_empty_an_account(connect, store, balance, price):
     assert [withdraw() for _ in range(3)][-1].entry.value == b'{"n":0.0}'
     with pytest.raises(ConditionFailed):
         withdraw()
+
+
+@pytest.mark.parametrize("amount", [1 / 3, 1e-20, -1e-20, 1e30])
+def test_a_program_can_withdraw_the_sum_that_it_has_read(connect, store, amount):
+    kv = connect(store)
+    kv.put("usage", '{"n": 100}')
+    read = json.loads(kv.update("usage", actions.json_add("/n", amount)).entry.value)
+
+    emptied = kv.update("usage", "value./n -= :n", when="value./n = :n", values=read)
+
+    assert emptied.entry.value == b'{"n":0.0}'
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""JSON numbers are decimals from cluster version 7 on, and binary floats before."""
+"""JSON numbers are decimals from cluster version 7 on, and equal their floats from version 8 on."""
 
 import decimal
 import subprocess
@@ -72,6 +72,31 @@ COMPARISONS = [
     (TINY, Operator.LT, 5e-324),
     (f"-{TINY}", Operator.LT, 0),
 ]
+MATCHES = [
+    ("100.3333333333333333", 100.33333333333333),
+    ("0.10000000000000001", 0.1),
+    ("-10000000000000001E-17", -0.1),
+    ("0." + "9" * 9_000, 1),
+    ("9007199254740991.4", 2**53 - 1),
+    ("-9007199254740991.4", 1 - 2**53),
+    ("9007199254740993.0", 2.0**53),
+    ("100000000000000000001e0", 1e20),
+    ("1.7976931348623158e308", sys.float_info.max),
+    ("3e-324", 5e-324),
+    ("-1e-400", 0.0),
+    (TINY, 0),
+]
+"""Stored numbers, each with an operand that equals it from version 8 on."""
+EXACT_DIFFERENCES = [
+    ("100.3333333333333333", 100.33333333333334, "-6.7e-15"),
+    ("9007199254740992.5", 2**53, "0.5"),
+    ("-9007199254740992.5", -(2**53), "-0.5"),
+    ("9007199254740993.0", 2**53 + 1, "0.0"),
+    ("9007199254740993", 2.0**53, "1.0"),
+    ("100000000000000000001", 1e20, "1.0"),
+    ("-0", 0, "0"),
+    ("5", 5, "0"),
+]
 
 
 def short(value):
@@ -87,8 +112,8 @@ def summed(stored, *operands, version=7):
     return result.reason if isinstance(result, Refused) else result.entry.value.decode()
 
 
-def holds(stored, operator, operand, version=7):
-    probe = Request(Put(b"probe", b""), Clause(b"k", Target.JSON, operator, (operand,)))
+def holds(stored, operator, *operands, version=7):
+    probe = Request(Put(b"probe", b""), Clause(b"k", Target.JSON, operator, operands))
     _, result = apply(upgraded(version), Put(b"k", stored.encode()), probe)
     return not isinstance(result, Unmet)
 
@@ -102,6 +127,39 @@ def test_sum(stored, operand, total):
 def test_comparison(stored, operator, operand):
     outcomes = (Operator.LT, Operator.EQ, Operator.GT)
     assert [each for each in outcomes if holds(stored, each, operand)] == [operator]
+
+
+@pytest.mark.parametrize(("stored", "operand"), MATCHES, ids=short)
+def test_a_number_equals_its_nearest_float_from_version_8(stored, operand):
+    operators = set(Operator) - {Operator.BETWEEN, Operator.BEGINS_WITH}
+    true = {each.name for each in operators if holds(stored, each, operand, version=8)}
+    assert true == {"EQ", "LE", "GE", "IN"}
+    assert holds(stored, Operator.BETWEEN, operand, operand, version=8)
+    assert summed(stored, -operand, version=8) == "0.0"
+
+    assert holds(stored, Operator.NE, operand, version=7)
+    assert summed(stored, -operand, version=7) != "0.0"
+
+
+@pytest.mark.parametrize(("stored", "operand", "difference"), EXACT_DIFFERENCES, ids=short)
+def test_every_digit_counts_without_a_match(stored, operand, difference):
+    assert summed(stored, -operand, version=8) == difference
+    assert holds(stored, Operator.LT, operand, version=8) == (float(difference) < 0)
+    assert holds(stored, Operator.GT, operand, version=8) == (float(difference) > 0)
+
+
+def test_version_8_changes_only_the_sums_that_subtract_a_match():
+    changed = [each[:2] for each in SUMS if summed(*each[:2], version=8) != each[2]]
+    assert changed == [(f"1.{'0' * 9_999}7", -1), ("1e-99999999", 0), (TINY, 0)]
+    assert summed("0.10000000000000001", 0.1, version=8) == "0.20000000000000001"
+
+
+def test_an_action_matches_the_sum_of_the_previous_action():
+    assert summed("1e20", 0.01, -1e20, 0.5, version=8) == "0.5"
+
+
+def test_a_boolean_matches_no_number():
+    assert not holds("1.00000000000000000001", Operator.IN, True, 2, version=8)
 
 
 def test_actions_of_one_update_keep_all_digits():
