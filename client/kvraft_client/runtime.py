@@ -1,0 +1,92 @@
+"""The source of sleeps, randomness and default IDs for the client and its recipes.
+
+They come from the operating system, except in code that the race finder runs.
+"""
+
+import threading
+import time
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Protocol
+
+from kvraft_client.config import SYSTEM_RANDOM, Random
+from kvraft_client.forks import detect_fork, reset_in_child
+
+
+class AscendingClock:
+    """A clock that never repeats a reading, even if its source is coarse or is set back."""
+
+    def __init__(self, time_ns: Callable[[], int]) -> None:
+        self._time_ns, self._last = time_ns, 0
+        self.reset_lock()
+
+    def reset_lock(self) -> None:
+        """Create a new lock. After a fork, a thread of the parent may hold the old lock."""
+        self._lock = threading.RLock()
+
+    def read(self) -> int:
+        """Return the time in nanoseconds."""
+        with self._lock:
+            self._last = reading = max(self._time_ns(), self._last + 1)
+        return reading
+
+
+class Thread(Protocol):
+    """A real or simulated thread."""
+
+    def is_alive(self) -> bool:
+        """Return whether the thread's function has not exited yet."""
+
+    def join(self) -> None:
+        """Wait until the thread's function has exited."""
+
+
+class Simulation(Protocol):
+    """Replaces the operating system. Asyncio code waits on a simulated event loop instead."""
+
+    random: Random
+    id_clock: AscendingClock
+
+    def wait(self, is_ready: Callable[[], bool], timeout_s: float | None) -> bool:
+        """Let other threads run until `is_ready()` is true. Return False on timeout."""
+
+    def start(self, run: Callable[[], object], name: str) -> Thread:
+        """Run a function on a new simulated thread."""
+
+
+simulation: ContextVar[Simulation | None] = ContextVar("kvraft_simulation", default=None)
+"""The simulation that controls the running thread or task. None in production."""
+
+_id_clock = AscendingClock(time.time_ns)
+reset_in_child(_id_clock.reset_lock)
+
+
+def random() -> float:
+    """Return a random number in [0, 1)."""
+    return _source().random()
+
+
+def randbytes(n: int, /) -> bytes:
+    """Return `n` random bytes."""
+    return _source().randbytes(n)
+
+
+def random_id() -> str:
+    """Return 32 random hexadecimal digits."""
+    return randbytes(16).hex()
+
+
+def new_id() -> str:
+    """Return a unique ID that sorts after all earlier IDs of this process. The IDs of different
+    processes sort by creation time, if their clocks agree.
+    """
+    detect_fork()
+    simulated = simulation.get()
+    clock = _id_clock if simulated is None else simulated.id_clock
+    milliseconds, nanoseconds = divmod(clock.read(), 1_000_000)
+    return f"{milliseconds:012x}-{nanoseconds:05x}{randbytes(6).hex()}"
+
+
+def _source() -> Random:
+    simulated = simulation.get()
+    return SYSTEM_RANDOM if simulated is None else simulated.random
