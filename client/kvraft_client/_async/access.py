@@ -281,7 +281,7 @@ class AsyncAccessControl:
         request = access_pb2.CreateTokenRequest(user=user, ttl_ms=_lifetime_ms(ttl), label=label)
         deadline = caller.now() + caller.limit_s(timeout)
         node = (await caller.call(rpc.WHO_AM_I, access_pb2.WhoAmIRequest(), timeout=timeout)).result
-        left_s = max(deadline - caller.now(), 0.001)
+        left_s = self._mutations.left_to_send(deadline, caller.limit_s(timeout))
         if node.cluster_version < CLIENT_TOKENS_SINCE:
             made = (await caller.call(rpc.CREATE_TOKEN, request, timeout=left_s)).result
             return NewToken(made.token_id, made.token, time_from(made.expires_unix_ms))

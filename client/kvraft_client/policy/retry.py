@@ -436,10 +436,10 @@ class RetrySettings:
     login_s: float = 3.0
     """Timeout of one login, which includes hashing the password."""
     reserve_s: float = 0.1
-    """Minimum time that a call must have left for a rejected mutation to be retried. Capped at a
+    """Minimum time that a call must have left for a mutation to be sent or retried. Capped at a
     tenth of the call's timeout.
 
-    With less time, the retry would probably time out, and leave the mutation's outcome unknown.
+    With less time, the attempt would probably time out, and leave the mutation's outcome unknown.
     """
     rounds_free: int = 16
     rounds_per_s: float = 10.0
@@ -458,6 +458,10 @@ class RetrySettings:
     """Seconds after the first attempt during which a mutation may be retried. The store remembers
     an idempotency key for twice this long, so a retry can never apply the mutation twice.
     """
+
+    def reserve(self, timeout_s: float) -> float:
+        """Return the seconds that a call with this timeout must have left to send a mutation."""
+        return min(self.reserve_s, timeout_s / 10)
 
     def attempt_limit(self, effect: Effect, left_s: float) -> float:
         """Return the timeout of an attempt, given the call's remaining seconds.
@@ -611,7 +615,7 @@ class Attempts:
         """The latest connection failure of each unreachable endpoint."""
         self._maybe_applied = False
         self._settings = settings
-        self._reserve_s = min(settings.reserve_s, timeout_s / 10)
+        self._reserve_s = settings.reserve(timeout_s)
         self._tried: list[str] = []
         self._failures = 0
         self._all_misfits = not settings.awaits_settings
@@ -682,7 +686,7 @@ class Attempts:
         """Return the timeout of the next attempt, or 0 if it is too late to send the request."""
         left = max(0.0, self.deadline - now)
         self._sent_at = now
-        if self._is_mutation and self.last is not None and left < self._reserve_s:
+        if self._is_mutation and left < self._reserve_s:
             return 0.0
         if self.effect is Effect.IDENTIFIED:
             if self._first_sent_at is None:

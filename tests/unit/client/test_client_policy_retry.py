@@ -151,7 +151,8 @@ def test_a_refused_mutation_is_not_sent_again_when_too_little_time_is_left():
     endpoints = Endpoints(["a:1", "b:1"], 2.0)
     attempts = Attempts(Effect.MUTATION, 0.0, 5.0, RetrySettings())
 
-    assert attempts.limit(4.95) == pytest.approx(0.05)  # the first one may try
+    assert attempts.limit(4.95) == 0.0  # nor is a first attempt, after a slow connection
+    assert attempts.limit(4.85) == pytest.approx(0.15)
     assert attempts.failed(no_quorum(), endpoints, 4.85, always(0.0)) == 0.0
     assert attempts.limit(4.89) == pytest.approx(0.11)
     assert attempts.limit(4.91) == 0.0
