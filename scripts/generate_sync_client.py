@@ -20,7 +20,7 @@ RULES: tuple[tuple[str, str], ...] = (
     (r"\basync for\b", "for"),
     (r"\bawait ", ""),
     (r"\bAwaitable\[((?:[\w |]|\[[\w |]+\])+)\]", r"\1"),
-    (r"\bimport Awaitable, ", "import "),
+    (r"\bAwaitable, ", ""),
     (r"\bAsyncTransaction\b", "Transaction"),
     (r"\bAsyncWatch\b", "Watch"),
     (r"\bAsyncLock\b", "Lock"),

@@ -10,7 +10,8 @@ from kvraft_client._sync.keys import KeyMethods
 from kvraft_client._sync.leases import POLL_S, Lease, LeaseKeeper
 from kvraft_client._backends import threads as backend
 from kvraft_client._pickling import ProcessLocal
-from kvraft_client.errors import ClientClosed, InvalidRequest, KvraftError
+from kvraft_client._reentry import BlockGuard
+from kvraft_client.errors import ClientClosed, KvraftError
 from kvraft_client.requests import Data, as_bytes, as_key, as_ttl_ms
 
 _LOG = logging.getLogger("kvraft_client")
@@ -44,17 +45,14 @@ class Announcement(ProcessLocal):
         self._client, self._caller, self._keeper = client, caller, keeper
         self._ttl = ttl
         self._lease: Lease | None = None
-        self._is_entered = False
+        self._block = BlockGuard()
         self._stopping = backend.Event()
         self._repeating: backend.Task | None = None
 
     def __enter__(self) -> Self:
-        if self._is_entered:
-            raise InvalidRequest(
-                f"the announcement object for {self.key!r} was already used: call kv.announce() "
-                "again"
-            )
-        self._is_entered = True
+        self._block.enter(
+            f"the announcement object for {self.key!r} was already used: call kv.announce() again"
+        )
         self._announce()
         return self
 
@@ -150,6 +148,9 @@ class AnnouncementMethods(KeyMethods):
 
         If the key already exists, the client overwrites it and logs a warning. This can happen when
         a program restarts before its old key has expired.
+
+        To change the value inside the block, write it with `keep_lease=True`. Otherwise the key
+        outlives the block.
 
         Args:
             key: The key to write. Each running process needs its own key.

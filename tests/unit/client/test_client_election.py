@@ -15,6 +15,7 @@ from kvraft_client import (
     InvalidRequest,
     Leader,
     LockLost,
+    MisleadingUse,
     OutcomeUnknown,
     StaleFence,
 )
@@ -345,3 +346,12 @@ def test_different_names_and_keys_are_different_jobs(start):
                 assert job
             assert job.ran
     assert marker(node, b"kvraft/once/report/eu/monday")["state"] == "done"
+
+
+def test_the_warning_about_a_lost_leadership_gives_advice_for_elections(store):
+    with (
+        Client(store.endpoints) as kv,
+        pytest.warns(MisleadingUse, match=r"fence=election.*election\.lost$"),
+        kv.election("scheduler"),
+    ):
+        store.advance(60)

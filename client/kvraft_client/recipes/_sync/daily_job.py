@@ -44,10 +44,12 @@ class DailyJob:
                 `fence=`. Exceptions from the function propagate to the caller.
 
         Returns:
-            True if this call ran the job to completion.
+            True if this call ran the job to completion, and recorded it as done.
 
         Raises:
             LockLost: The lock was lost during the run.
+            Unavailable: The lock could not be requested, or an outage outlasted it.
+            OutcomeUnknown: An outage outlasted the lock, and the run record may have been written.
         """
         job = self._kv.once(self._name, key=day, ttl=self._ttl, wait=0, retry=self._retry)
         begun = False

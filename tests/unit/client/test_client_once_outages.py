@@ -1,0 +1,122 @@
+"""A job of `once` survives the lost responses and outages that its lock survives."""
+
+import asyncio
+import json
+import logging
+
+import pytest
+
+from kvraft_client import AsyncClient, Client, LockLost, OutcomeUnknown, Unavailable
+from kvraft_client.recipes import DailyJob
+
+RECORD = "kvraft/once/pay/may"
+
+
+@pytest.fixture
+def kv(store):
+    with Client(store.endpoints, timeout=60) as client:
+        yield client
+
+
+@pytest.fixture
+def before_retries(caplog, monkeypatch):
+    """A list of functions, of which one runs before each repetition of a request."""
+    steps = []
+
+    def run_next(record):
+        if record.funcName == "_persist" and steps:
+            steps.pop(0)()
+        return True
+
+    caplog.set_level(logging.DEBUG, "kvraft_client")
+    monkeypatch.setattr(logging.getLogger("kvraft_client"), "filters", [run_next])
+    monkeypatch.setattr("kvraft_client._sync.elections.RETRY_S", 0.0)
+    yield steps
+    assert steps == []
+
+
+def state(kv):
+    return json.loads(kv.get(RECORD).value)["state"]
+
+
+def run(job, work):
+    with job:
+        if job:
+            work()
+
+
+def test_both_responses_are_lost(store, kv):
+    store.lose_answer()
+    assert DailyJob(kv, "pay", ttl=600).run("may", lambda _: store.lose_answer())
+    assert (state(kv), kv.metrics().unknown) == ("done", 2)
+
+
+def test_both_responses_of_a_task_are_lost(store):
+    async def main():
+        async with AsyncClient(store.endpoints) as kv:
+            store.lose_answer()
+            async with kv.once("pay", key="may", ttl=600, cancel_on_loss=True) as job:
+                assert job
+                store.lose_answer()
+            assert (job.ran, kv.metrics().unknown) == (True, 2)
+
+    asyncio.run(main())
+
+
+def test_outages_at_the_start_and_at_the_end(store, kv, before_retries):
+    before_retries += [store.cut, store.heal, store.heal]
+    store.lose_answer()
+    run(job := kv.once("pay", key="may", ttl=600), store.cut)
+    assert (job.ran, state(kv)) == (True, "done")
+
+
+def test_a_failure_is_recorded_after_an_outage(store, kv, before_retries):
+    before_retries.append(store.heal)
+    with pytest.raises(ZeroDivisionError):
+        run(kv.once("pay", key="may", ttl=600), lambda: store.cut() or 1 / 0)
+    assert state(kv) == "failed"
+
+
+@pytest.mark.parametrize(("ttl", "outage_s"), [(60, 61), (3_600, 241)])
+def test_retries_end_with_the_lock_or_after_four_minutes(store, kv, before_retries, ttl, outage_s):
+    before_retries.append(lambda: store.advance(outage_s))
+    with pytest.raises(Unavailable):
+        run(job := kv.once("pay", key="may", ttl=ttl), store.cut)
+    store.heal()
+    assert (job.ran, state(kv)) == (False, "running")
+
+
+def test_ctrl_c_does_not_wait_for_an_outage(store, kv, caplog):
+    def interrupted():
+        store.cut()
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        run(kv.once("pay", key="may"), interrupted)
+    store.heal()
+    assert "_persist" not in [record.funcName for record in caplog.records]
+
+
+@pytest.mark.parametrize("lost", [1, 2])
+def test_a_refused_retry_does_not_deny_the_earlier_attempts(store, kv, before_retries, lost):
+    before_retries += [store.lose_answer] * (lost - 1) + [lambda: store.take_lock("pay")]
+    with pytest.raises(OutcomeUnknown) as raised:
+        run(job := kv.once("pay", key="may", ttl=600), store.lose_answer)
+    assert (job.ran, state(kv)) == (False, "done")
+    assert (raised.value.identity is None) == (lost == 2)
+
+
+def test_a_late_response_starts_no_job_that_another_client_has_finished(store, kv):
+    cas, runs = kv.cas, []
+
+    def with_late_response(*arguments, **options):
+        entry = cas(*arguments, **options)
+        store.take_lock("pay")
+        with Client(store.endpoints) as other:
+            run(other.once("pay", key="may", retry=True), lambda: runs.append("other"))
+        return entry
+
+    kv.cas = with_late_response
+    with pytest.raises(LockLost):
+        run(kv.once("pay", key="may"), lambda: runs.append("late"))
+    assert (runs, state(kv)) == (["other"], "done")
