@@ -17,7 +17,8 @@ from kvraft.problems import Code
 from kvraft.replica.cluster.defaults import HISTORY_LEAST_BYTES
 from kvraft.replica.limits import ReplicaLimits, limits_within
 from kvraft.replica.writes.space import MemoryMonitor
-from kvraft_client._async.transactions import ATTEMPTS_MAX, RUNS_MAX
+from kvraft_client._async.modifying import ATTEMPTS_MAX
+from kvraft_client._async.transactions import RUNS_MAX
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.policy.progress import WATCH_RETRY
 from kvraft_client.policy.retry import BURST, PER_SECOND, RetrySettings

@@ -5,6 +5,7 @@ import math
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -19,6 +20,7 @@ from kvraft_client import (
     InvariantViolated,
     ModifyResult,
     OutcomeUnknown,
+    StaleFence,
 )
 from kvraft_client.policy.progress import KeyQueue, KeyQueues, Waiter
 
@@ -183,16 +185,6 @@ def test_returning_none_in_a_queue_keeps_the_key(store):
         assert kv.modify("n", increment).entry.value == b"9"
 
 
-def test_keeping_the_key_is_not_decided_from_a_guessed_value(store):
-    with Client(store.endpoints) as kv:
-        kv.put("left", "1")
-        line = kv._lines.enter(b"left")
-        line.queueing = line.tail_known = True
-        line.tail = b"0"  # what a change under way would leave that is then refused
-        made = kv.modify("left", lambda value: None if value == b"0" else b"0")
-    assert (made.entry.value, made.entry.version) == (b"0", 2)
-
-
 def test_a_caller_whose_time_is_over_leaves_the_queue(start):
     node = start()
     with Client(node.endpoint) as kv:
@@ -293,3 +285,129 @@ def test_unused_queues_are_removed():
     lines.leave(b"k")
     lines.leave(b"k")
     assert not lines.enter(b"k").queueing
+
+
+class TooPoorError(Exception):
+    pass
+
+
+def withdraw(value):
+    if int(value) < 50:
+        raise TooPoorError(int(value))
+    return b"%d" % (int(value) - 50)
+
+
+def withdraw_or_keep(value):
+    return None if int(value) < 50 else withdraw(value)
+
+
+def test_an_exception_does_not_rest_on_the_value_of_an_earlier_call(store, connect):
+    kv = connect(store)
+    kv.kv._lines.enter(b"n").queueing = True
+    kv.modify("n", increment)
+    kv.put("n", "60")
+
+    assert kv.modify("n", withdraw).entry.value == b"10"
+    with pytest.raises(TooPoorError, match="10"):
+        kv.modify("n", withdraw)
+
+
+@pytest.mark.parametrize("function", [withdraw, withdraw_or_keep])
+def test_a_refusal_does_not_rest_on_a_write_that_fails(store, function):
+    async def main():
+        async with AsyncClient(store.endpoints) as kv:
+            await kv.put("n", "60")
+            line = kv._lines.enter(b"n")
+            line.queueing, line.window = True, 8
+            doomed = kv.modify("n", withdraw, fence=("lost", 1))
+            return await asyncio.gather(doomed, kv.modify("n", function), return_exceptions=True)
+
+    doomed, made = asyncio.run(main())
+    assert isinstance(doomed, StaleFence)
+    assert (made.entry.value, made.attempts, made.applied) == (b"10", 2, True)
+
+
+def test_a_response_proves_nothing_to_a_call_that_started_after_its_request(store):
+    async def main(rival):
+        async with AsyncClient(store.endpoints) as kv:
+            await kv.put("n", "0")
+            kv._lines.enter(b"n").queueing = True
+            first = asyncio.create_task(kv.modify("n", increment))
+            try_cas, applied, delivered = kv.try_cas, asyncio.Event(), asyncio.Event()
+
+            async def with_late_response(*arguments, **options):
+                result = await try_cas(*arguments, **options)
+                applied.set()
+                await delivered.wait()
+                return result
+
+            kv.try_cas = with_late_response
+            await applied.wait()
+            await asyncio.to_thread(rival.put, "n", "60")
+            delivered.set()
+            assert (await kv.modify("n", withdraw)).entry.value == b"10"
+            await first
+
+    with Client(store.endpoints) as rival:
+        asyncio.run(main(rival))
+
+
+def test_callers_that_refuse_share_one_read(store):
+    async def main():
+        async with AsyncClient(store.endpoints, timeout=60) as kv:
+            await kv.put("n", "100")
+            kv._lines.enter(b"n").queueing = True
+            before = kv.metrics().calls
+            calls = (kv.modify("n", withdraw) for _ in range(64))
+            ends = await asyncio.gather(*calls, return_exceptions=True)
+            assert [type(each) for each in ends] == [ModifyResult] * 2 + [TooPoorError] * 62
+            assert kv.metrics().calls - before == 3
+
+    asyncio.run(main())
+
+
+def test_the_attempt_after_a_pause_starts_from_a_fresh_value(store, monkeypatch):
+    with Client(store.endpoints, timeout=60) as kv:
+        pauses = []
+
+        def write_during_pause(*_):
+            pauses.append(kv.update("n", "value += 1"))
+            return 0.0
+
+        def lose(value):
+            assert value == kv.update("n", "value += 1").previous.value
+            return value
+
+        monkeypatch.setattr("kvraft_client._sync.modifying.conflict_pause", write_during_pause)
+        kv.put("n", "0")
+        with pytest.raises(Conflict):
+            kv.modify("n", lose, max_attempts=6)
+    assert len(pauses) == 4
+
+
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_the_last_write_has_time_for_its_response(store, is_queued):
+    now = [0.0]
+
+    def until(time_s):
+        now[0] = time_s
+        return b"late"
+
+    with Client(store.endpoints, clock=lambda: now[0]) as kv:
+        kv._lines.enter(b"n").queueing = is_queued
+        kv.try_cas = Mock(
+            wraps=lambda *given, **options: Client.try_cas(kv, *given, **options | {"timeout": 60})
+        )
+        assert kv.modify("n", lambda _: until(29.999), timeout=30).applied
+        assert kv.try_cas.call_args.kwargs["timeout"] == 1.0
+        with pytest.raises(DeadlineExceeded):
+            kv.modify("n", lambda _: until(60.0), timeout=30)
+        assert kv.try_cas.call_count == 1
+
+
+def test_a_write_is_not_sent_if_its_session_took_nearly_all_the_time(start):
+    node, now = start(), [0.0]
+    node.script["Open"] = [lambda *_: now.append(29.999)]
+    with Client(node.endpoint, clock=lambda: now[-1]) as kv, pytest.raises(DeadlineExceeded):
+        kv.put("n", "1", timeout=30)
+    assert node.named("Put") == []

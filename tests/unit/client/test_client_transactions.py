@@ -3,18 +3,25 @@
 
 import asyncio
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 
 from kvraft_client import (
+    Abandoned,
     AsyncClient,
     Client,
     Compacted,
     DeleteResult,
     InvalidRequest,
+    KeyReused,
     LeaseLost,
     ListResult,
+    NeverApplied,
+    OutcomeUnknown,
+    StaleFence,
     TransactionConflict,
+    Unavailable,
     actions,
     operations,
 )
@@ -272,3 +279,69 @@ def test_the_pages_of_a_list_are_of_one_revision(start):
         seen += pages
     assert [entry.value for entry in seen] == [b"old"] * 7
     assert [request.revision for request in node.named("List")] == [0, 8, 8]
+
+
+def deposit(kv, meanwhile=lambda: None, **options):
+    with kv.transaction(idempotency_key="deposit", **options) as t:
+        found = t.get("balance")
+        t.put("balance", str(50 + (int(found.value) if found else 0)))
+        meanwhile()
+
+
+def test_only_a_committed_block_is_reported_as_a_reused_key(store):
+    with Client(store.endpoints) as kv:
+        deposit(kv)
+        with pytest.raises(KeyReused):
+            deposit(kv)
+        kv.outcome = Mock(side_effect=[OutcomeUnknown("lost"), NeverApplied()])
+        with pytest.raises(Unavailable, match="with the same key"):
+            deposit(kv)
+        with pytest.raises(OutcomeUnknown, match="read the data"):
+            deposit(kv)
+
+
+def test_a_block_whose_key_had_a_conflict_is_abandoned(store):
+    with Client(store.endpoints) as kv:
+        with pytest.raises(TransactionConflict):
+            deposit(kv, lambda: kv.put("balance", "1"))
+        with pytest.raises(Abandoned, match="marker key"):
+            deposit(kv)
+        kv.delete("balance")  # The next request equals the first, so the store replays its result.
+        with pytest.raises(Abandoned):
+            deposit(kv)
+        assert kv.get("balance") is None
+
+
+def test_a_block_whose_key_was_rejected_is_abandoned(store):
+    with Client(store.endpoints) as kv:
+        with pytest.raises(StaleFence):
+            deposit(kv, fence=("lost", 1))
+        kv.put("balance", "1")
+        with pytest.raises(Abandoned):
+            deposit(kv)
+
+
+@pytest.mark.parametrize(
+    ("earlier", "ttl"),
+    [
+        (lambda t, lease: None, 60),
+        (lambda t, lease: t.update("k", "value += 1"), 60),
+        (lambda t, lease: t.put("k", "2", keep_lease=True), 60),
+        (lambda t, lease: t.put("k", "2"), None),
+        (lambda t, lease: t.delete("k"), None),
+        (lambda t, lease: t.put("k", "2", ttl=120), 120),
+        (lambda t, lease: t.put("k", "2", lease=lease), 180),
+    ],
+)
+def test_keep_lease_follows_the_earlier_writes_of_the_block(store, earlier, ttl):
+    with Client(store.endpoints) as kv, kv.lease(ttl=180) as lease:
+        kv.put("k", "1", ttl=60)
+        with kv.transaction() as t:
+            earlier(t, lease)
+            with pytest.raises(InvalidRequest, match="at most one"):
+                t.put("k", "3", keep_lease=True, ttl=5)
+            t.put("k", "3", keep_lease=True)
+            t.put("k", "4", keep_lease=True)
+        entry = kv.get("k")
+        ttls = {each.lease_id: each.ttl_ms / 1_000 for each in kv.leases.list()}
+        assert (entry.value, ttls.get(entry.lease_id)) == (b"4", ttl)

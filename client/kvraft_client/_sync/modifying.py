@@ -1,0 +1,303 @@
+# Generated from _async/modifying.py by scripts/generate_sync_client.py: do not edit.
+"""Read-modify-write of a single key."""
+# ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
+
+from collections.abc import Callable
+from typing import Any
+
+from kvraft_client._sync.caller import Caller
+from kvraft_client._sync.keys import KeyMethods
+from kvraft_client._backends import threads as backend
+from kvraft_client.answers import ModifyResult
+from kvraft_client.errors import Conflict, DeadlineExceeded, InvalidRequest
+from kvraft_client.fences import FenceLike
+from kvraft_client.policy.progress import KeyQueue, KeyQueues, Waiter
+from kvraft_client.policy.retry import conflict_pause
+from kvraft_client.replies import standing
+from kvraft_client.requests import Data, as_bytes, as_key
+from kvraft_client.values import Entry
+
+Change = Callable[[bytes | None], Data | None]
+"""A function that maps the current value (None if absent) to the new value, or to None to leave the
+key unchanged.
+"""
+
+ATTEMPTS_MAX = 100
+"""Default for `max_attempts` in `modify`. High enough for many clients that race for one key."""
+GUESSED_BYTES = 1 << 16
+"""Largest value, in bytes, for which `modify` compares by value in its compare-and-set.
+
+Larger values are compared by revision. The next revision cannot be predicted, so each write of a
+large value must wait for the previous write to finish.
+"""
+WRITE_MIN_S = 1.0
+"""Minimum timeout of a write of `modify`, even if the call has less time left. With only the last
+milliseconds, a write would have an unknown outcome on a healthy cluster.
+"""
+
+
+class ModifyMethods(KeyMethods):
+    """Read-modify-write of one key."""
+
+    _lines: KeyQueues
+
+    def modify(
+        self,
+        key: Data,
+        fn: Change,
+        *,
+        max_attempts: int = ATTEMPTS_MAX,
+        fence: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> ModifyResult:
+        """Replace a key's value with `fn(value)`, and retry if another client writes the key first.
+
+        The call is linearizable: a write, a decision to write nothing and an `Exception` from `fn`
+        all rest on a value that the key held during the call.
+
+        The key keeps its lease. Under contention, concurrent callers in this client queue up
+        instead of racing. For counters and similar changes, prefer `update`, which needs no
+        retries.
+
+        Args:
+            key: The key to change.
+            fn: An ordinary function that receives the current value as bytes, or None if the key is
+                absent. It returns the new value, or None to write nothing. The function may run
+                several times, also with a predicted value that turns out to be wrong, so it must
+                have no side effects.
+            max_attempts: Maximum number of times to call `fn`.
+            fence: A lock that you hold, a `(name, token)` pair, or a list of these. Unless all of
+                these locks are still held, the write raises `LockLost` and changes nothing.
+            timeout: Time limit in seconds for all attempts together. Defaults to the client's
+                `timeout`. No write starts after this limit, but the call waits up to 1 s longer for
+                the response to its last write.
+
+        Returns:
+            The key's resulting entry, with counts of the attempts and conflicts.
+
+        Raises:
+            Conflict: All `max_attempts` attempts had a conflict. Nothing changed.
+            DeadlineExceeded: The timeout expired before an attempt succeeded. Nothing changed.
+            NotApplied: The request was rejected, or no node could serve it in time. Nothing
+                changed.
+            OutcomeUnknown: The request may have been applied. Call `outcome(error.identity)` to
+                find out.
+        """
+        encoded = as_key(key)
+        if not callable(fn):
+            raise TypeError(
+                "the second argument of modify must be a function, as in kv.modify(key, lambda "
+                "old: new)"
+            )
+        if max_attempts < 1:
+            raise InvalidRequest(f"max_attempts must be at least 1, not {max_attempts}")
+        caller = self._caller
+        deadline = caller.now() + caller.limit_s(timeout)
+        with caller.lock:
+            queue = self._lines.enter(encoded)
+            call = Modification(
+                self,
+                caller,
+                queue,
+                key=encoded,
+                change=fn,
+                deadline=deadline,
+                max_attempts=max_attempts,
+                fence=fence,
+            )
+        try:
+            return call.run()
+        finally:
+            with caller.lock:
+                self._lines.leave(encoded)
+                caller.metrics.conflicts += call.conflicts
+                caller.metrics.waited_s += call.waited_s
+
+
+class Modification:
+    """One call of `modify`.
+
+    In the key's queue, the function receives a predicted value. The compare-and-set verifies that
+    prediction. If the function writes nothing or raises an exception, `_has_held` verifies it.
+    """
+
+    def __init__(
+        self,
+        client: KeyMethods,
+        caller: Caller,
+        queue: KeyQueue,
+        *,
+        key: bytes,
+        change: Change,
+        deadline: float,
+        max_attempts: int,
+        fence: FenceLike | None,
+    ) -> None:
+        self._client, self._caller, self._queue = client, caller, queue
+        self._key, self._change, self._fence = key, change, fence
+        self._deadline, self._max_attempts = deadline, max_attempts
+        self._number = queue.calls
+        self._attempts = self.conflicts = 0
+        self.waited_s = 0.0
+        self._entry: Entry | None = None
+        """The latest entry that the key is known to have had during this call."""
+        self._is_fresh = False
+        """Whether `_entry` has its value, and no pause has followed its arrival."""
+        self._is_applied = False
+
+    def run(self) -> ModifyResult:
+        """Make attempts until the key is written, or the function leaves it unchanged."""
+        while not (self._attempt_in_turn() if self._queue.queueing else self._attempt()):
+            self._check_attempts()
+            if self.conflicts > 1 and self._queue.window == 1:
+                self._back_off()
+        return ModifyResult(
+            self._entry, self._attempts, self.conflicts, self.waited_s, self._is_applied
+        )
+
+    def _back_off(self) -> None:
+        pause_s = min(conflict_pause(self.conflicts - 1, self._caller.uniform()), self._left_s())
+        self.waited_s += pause_s
+        self._is_fresh = False
+        backend.sleep(pause_s)
+
+    def _attempt(self) -> bool:
+        """Make an attempt with a value from the store. Return False after a conflict."""
+        if not self._is_fresh:
+            self._read()
+        value = self._apply(self._value)
+        return value is None or self._swap(value, expect=self._entry)
+
+    def _attempt_in_turn(self) -> bool:
+        """Wait in the key's queue, and make an attempt. Return False after a conflict.
+
+        The next caller in the queue may start before this caller's write is acknowledged.
+        """
+        queue, turn = self._queue, backend.Event()
+        waiter = Waiter(turn.set)
+        try:
+            with self._caller.lock:
+                queue.enter(waiter)
+                self._caller.metrics.queued += 1
+            self._wait(turn)
+            if not queue.tail_known or len(queue.tail or b"") > GUESSED_BYTES:
+                self._refresh()
+            if len(queue.tail or b"") > GUESSED_BYTES:
+                queue.tail_known = False
+                return self._attempt()
+            expected, value = self._decide()
+            if value is None:
+                return True
+            with self._caller.lock:
+                epoch = queue.sends(value)
+        finally:
+            with self._caller.lock:
+                queue.leave(waiter)
+        return self._swap_pipelined(expected, value, epoch)
+
+    def _decide(self) -> tuple[bytes | None, bytes | None]:
+        """Call the function with the predicted value. Return its argument and its result."""
+        predicted = self._queue.tail
+        try:
+            value = self._apply(predicted)
+        except Exception:
+            if self._has_held(predicted):
+                raise
+        else:
+            if value is not None or self._has_held(predicted):
+                return predicted, value
+        self._check_attempts()
+        return self._value, self._apply(self._value)
+
+    def _has_held(self, predicted: bytes | None) -> bool:
+        """Return whether the key is known to have held a value during this call."""
+        self._refresh()
+        return self._value == predicted
+
+    def _refresh(self) -> None:
+        """Wait for the writes in flight, and replace the prediction by the key's actual value.
+
+        One response serves all calls that started before its request was sent, so that callers
+        that write nothing do not need a read each.
+        """
+        queue, drained = self._queue, backend.Event()
+        with self._caller.lock:
+            queue.when_drained(drained.set)
+        self._wait(drained)
+        if queue.is_tail_observed(self._number):
+            self._entry, self._is_fresh = queue.observed, True
+            return
+        calls = queue.calls
+        self._read()
+        with self._caller.lock:
+            queue.observe(self._entry, calls)
+            queue.tail, queue.tail_known = self._value, True
+
+    def _swap_pipelined(self, expected: bytes | None, value: bytes, epoch: int) -> bool:
+        queue, calls = self._queue, self._queue.calls
+        try:
+            self._swap(value, expect_absent=expected is None, expect_value=expected)
+        except BaseException:
+            with self._caller.lock:
+                queue.failed(epoch, known=False)
+            raise
+        with self._caller.lock:
+            if self._is_fresh:
+                queue.observe(self._entry, calls)
+            if self._is_applied:
+                queue.succeeded()
+            else:
+                queue.failed(epoch, known=self._is_fresh, value=self._value)
+        return self._is_applied
+
+    def _swap(self, value: bytes, **expectation: Any) -> bool:
+        limit_s = max(self._left_s(), WRITE_MIN_S)
+        swap = self._client.try_cas(
+            self._key, value, keep_lease=True, fence=self._fence, timeout=limit_s, **expectation
+        )
+        with self._caller.lock:
+            self._queue.attempted(conflict=not swap.swapped)
+        self.conflicts += not swap.swapped
+        self._entry, self._is_applied = swap.entry, swap.swapped
+        self._is_fresh = swap.entry is None or not swap.entry.value_omitted
+        return swap.swapped
+
+    def _read(self) -> None:
+        self._entry = self._client.get(self._key, timeout=self._left_s())
+        self._is_fresh = True
+
+    def _wait(self, event: backend.Event) -> None:
+        begun = self._caller.now()
+        is_set = backend.wait(event, self._deadline - begun)
+        self.waited_s += self._caller.now() - begun
+        if not is_set:
+            raise DeadlineExceeded(
+                f"could not modify {self._key!r}: timed out in the queue of callers that are "
+                "waiting to modify the same key"
+            )
+
+    @property
+    def _value(self) -> bytes | None:
+        return None if self._entry is None else self._entry.value
+
+    def _apply(self, old: bytes | None) -> bytes | None:
+        self._attempts += 1
+        value = self._change(old)
+        return None if value is None else as_bytes("the return value of the modify function", value)
+
+    def _check_attempts(self) -> None:
+        if self._attempts >= self._max_attempts:
+            raise Conflict(
+                f"could not modify {self._key!r}: all {self._attempts} attempts had a conflict; "
+                f"{standing(self._entry)}",
+                current=self._entry,
+            )
+
+    def _left_s(self) -> float:
+        left_s = self._deadline - self._caller.now()
+        if left_s <= 0:
+            raise DeadlineExceeded(
+                f"could not modify the contended key {self._key!r}: timed out before an attempt "
+                "succeeded"
+            )
+        return left_s
