@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from functools import cached_property
+from hashlib import sha256
 from pathlib import Path
 from time import monotonic
 from typing import Final, NamedTuple, TypeVar
@@ -168,6 +169,8 @@ class Certificates:
         # The lists reload separately, so that a bad certificate cannot delay a revocation.
         self._watch = _FileWatch(files.ca, files.cert, files.key)
         self._list_watch = _FileWatch(files.ca, files.crl) if files.crl else _FileWatch()
+        self._refused_lists: tuple[object, str] | None = None
+        """The last refusal of the lists' content: the inputs that it depends on, and its text."""
         self._load()
         self._load_lists()
 
@@ -204,11 +207,20 @@ class Certificates:
             return
 
         def load(data: bytes) -> None:
-            lists = revocation_lists(data)
-            for each in lists:
-                if len(revocations.certificates_of(each.issuer)) == 1:  # CAs can share a name
-                    _check_signature(each, self.pem, self._files)
-            revocations.replace(lists)
+            # Parsing a large list competes with the event loop for the GIL, unlike hashing it.
+            inputs = (sha256(data).digest(), self.pem)
+            if self._refused_lists is not None and self._refused_lists[0] == inputs:
+                raise CrlError(self._refused_lists[1])
+            try:
+                lists = revocation_lists(data)
+                for each in lists:
+                    if len(revocations.certificates_of(each.issuer)) == 1:  # CAs can share a name
+                        _check_signature(each, self.pem, self._files)
+                revocations.replace(lists)
+            except (PemError, CrlError) as error:
+                self._refused_lists = inputs, str(error)
+                raise
+            self._refused_lists = None
 
         _file("crl", revocations.path, load)
 

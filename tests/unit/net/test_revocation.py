@@ -6,6 +6,7 @@ import threading
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trustme
@@ -16,7 +17,7 @@ from revocation_lists import crl, name_of
 from scheduling import loop_scheduler
 
 from kvraft.config import ConfigError, load
-from kvraft.net import cert_reload
+from kvraft.net import cert_reload, tls
 from kvraft.net.cert_reload import CertificateReloader
 from kvraft.net.revocation import RevocationError
 from kvraft.net.tls import Certificates, ClientAuth, TlsError, TlsFiles
@@ -158,6 +159,27 @@ def test_an_intermediate_ca_must_be_known_and_can_be_revoked(site):
     assert [site.tls.refresh(), site.tls.refresh()] == [False, True]
     assert site.accepts(site.stolen)
     site.reload(crl(CA, path))
+    assert site.refuses_only_stolen()
+
+
+def test_a_refused_list_is_parsed_again_only_if_it_or_the_loaded_cas_change(site, monkeypatch):
+    def poll():
+        for _ in range(5):
+            with suppress(TlsError):
+                site.tls.refresh_lists()
+        return parse.call_count, site.warnings()
+
+    site.start(crl(CA))
+    monkeypatch.setattr(tls, "revocation_lists", parse := Mock(wraps=tls.revocation_lists))
+    site.list.write_bytes(crl(CA)[:-40])
+    assert poll() == (1, [Code.REVOCATION_LIST_INVALID])
+    site.list.write_bytes(crl(OTHER_CA) + crl(CA, site.stolen.cert))
+    site.trust(CA, OTHER_CA)
+    assert poll() == (2, [Code.REVOCATION_LIST_INVALID])
+
+    assert [site.tls.refresh(), site.tls.refresh()] == [False, True]
+
+    assert poll() == (3, [])
     assert site.refuses_only_stolen()
 
 
