@@ -215,8 +215,10 @@ async function settle(send, waiting) {
     } catch (problem) {
       const { reason, status } = problem;
       if (DECIDED.has(status) && reason !== "FOREIGN") throw problem;
-      isUnknown ||= problem.outcome === "UNKNOWN";
-      const mayPass = PASSING.has(reason) || (problem.outcome === "UNKNOWN" && reason !== "FOREIGN");
+      // A full store has rejected this attempt, and a retry would only delay that news.
+      const isOpen = problem.outcome === "UNKNOWN" && reason !== "NO_SPACE";
+      isUnknown ||= isOpen;
+      const mayPass = PASSING.has(reason) || (isOpen && reason !== "FOREIGN");
       if (!mayPass || Date.now() > deadline) {
         throw Object.assign(problem, { outcome: isUnknown ? "UNKNOWN" : "NOT_APPLIED" });
       }
@@ -310,7 +312,9 @@ export async function write(key, entry, value, waiting) {
     const isUnknown = problem.outcome === "UNKNOWN";
     if (isUnknown) unsettled = attempt;
     // An earlier attempt may have succeeded although its response was lost and its stored result has expired.
-    const stored = (isUnknown || problem.status === 412) && (await read(key).catch(() => null));
+    // A proxy's earlier attempt may also have filled the store.
+    const mayBeStored = isUnknown || problem.status === 412 || problem.reason === "NO_SPACE";
+    const stored = mayBeStored && (await read(key).catch(() => null));
     if (!stored?.entry || !equal(stored.entry.value, value)) throw problem;
   }
 }

@@ -66,6 +66,12 @@ def errors() -> Iterator[str]:
         f"{http_calls.UNKNOWN_STATUS}. [Guarantees](../guarantees.md#errors) explains how to "
         "handle both outcomes, and the [Python API](python.md) describes each exception."
     )
+    transient = ", ".join(code(each.value) for each in sorted(http_calls.TRANSIENT))
+    yield (
+        "Over gRPC, `NOT_APPLIED` describes one attempt, and in the Python client all attempts of "
+        "a call. A proxy may have repeated an HTTP write with an `Idempotency-Key`. For such a "
+        f"write, these reasons have the outcome `UNKNOWN`, and keep their status: {transient}."
+    )
     yield "## Reasons"
     header = ["Reason", "Description", "gRPC status", "HTTP status", "Python exception"]
     yield table(header, (_error_row(each, descriptions[each]) for each in sorted(Reason)))

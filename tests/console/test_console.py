@@ -140,6 +140,10 @@ def test_a_refusal_says_why_and_can_be_tried_again(console, kv):
 
 GATEWAY = "new Response('<h1>Bad gateway</h1>', { status: 502 })"
 LOGIN = "new Response('<form>Password</form>', { status: 200 })"
+FULL = (
+    "Response.json({ status: 507, reason: 'NO_SPACE', outcome: 'UNKNOWN',"
+    " detail: 'the store is full' }, { status: 507 })"
+)
 
 
 @pytest.mark.parametrize(
@@ -153,6 +157,8 @@ LOGIN = "new Response('<form>Password</form>', { status: 200 })"
             "It is unknown whether it was saved: a proxy in front of the node",
         ),
         ("new Response('{}', { status: 403 })", False, "It is unknown whether it was saved"),
+        (FULL, False, "Not saved: the store is full"),
+        (FULL, True, ""),  # the proxy's first attempt has filled the store
     ],
 )
 def test_what_a_proxy_answers_does_not_tell_what_was_saved(console, kv, answer, reaches, said):

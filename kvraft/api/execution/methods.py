@@ -103,6 +103,8 @@ class MethodSpec:
     """The type of command that a WRITE submits. If it is given, an overloaded node may reject a
     call without decoding it, unless `TRAITS` exempts the command.
     """
+    writes: bool = False
+    """Whether a TASK or STREAM of kvraft's API changes the cluster, but takes no request ID."""
     renews: bool = False
     """Whether the requests are keepalives. They are cheap, and other input must not delay them."""
     takes_fences: bool = False
@@ -130,6 +132,12 @@ class MethodSpec:
     def name(self) -> str:
         """The name in logs and metrics, such as "KVService/Put"."""
         return f"{self.descriptor.containing_service.name}/{self.descriptor.name}"
+
+    @cached_property
+    def is_write(self) -> bool:
+        """Whether a method of kvraft's API can change the cluster."""
+        takes_id = "identity" in self.descriptor.input_type.fields_by_name
+        return self.kind is WRITE or takes_id or self.writes
 
     @cached_property
     def is_shed(self) -> bool:

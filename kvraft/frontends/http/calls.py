@@ -70,7 +70,19 @@ STATUS_OF_CODE: Final[Mapping[StatusCode, int]] = {
     StatusCode.PERMISSION_DENIED: 403,
 }
 UNKNOWN_STATUS: Final = 504
-"""HTTP status of every error after which the write may or may not have been applied."""
+"""HTTP status of every error after which this attempt may or may not have been applied."""
+TRANSIENT: Final = frozenset(
+    {
+        Reason.NO_QUORUM,
+        Reason.NOT_LEADER,
+        Reason.MEMBER_SILENT,
+        Reason.SHUTTING_DOWN,
+        Reason.DEADLINE,
+        Reason.OVERLOAD,
+        Reason.NO_SPACE,
+    }
+)
+"""Rejections for a passing condition, which an earlier attempt of the request may not have met."""
 
 
 class HttpError(Exception):
@@ -130,12 +142,20 @@ def refuse_headers(request: Request, ignored: Mapping[str, str]) -> None:
             raise invalid(f"{name.title()}: {why}")
 
 
-def problem_of(error: CallError | HttpError, services: Services) -> HttpError:
-    """Convert an API error into an HTTP error."""
+def problem_of(
+    error: CallError | HttpError, services: Services, *, may_be_repeated: bool = False
+) -> HttpError:
+    """Convert an API error into an HTTP error.
+
+    `may_be_repeated` marks a write that a proxy may have sent before without its caller's
+    knowledge. The outcome must then hold for the earlier attempts too.
+    """
     if isinstance(error, HttpError):
         return error
     reason, metadata = details_of(error, services.gateway.endpoints())
     outcome = metadata.pop("outcome")
+    if may_be_repeated and reason in TRANSIENT and "replayed" not in metadata:
+        outcome = Outcome.UNKNOWN.value
     more = {
         name: int(text) if text.isascii() and text.isdigit() else text
         for name, text in metadata.items()
@@ -220,7 +240,7 @@ def idempotency_key(request: Request) -> bytes | None:
     return None if once is None else once.encode("latin-1")
 
 
-def _identify(request: Request, given: Any) -> None:
+def _identify(request: Request, method: Method, given: Any) -> None:
     """Use the Idempotency-Key header as a write's request ID, unless the body has an ID.
 
     Methods that do not take a request ID are safe to repeat. They ignore the header instead of
@@ -230,6 +250,8 @@ def _identify(request: Request, given: Any) -> None:
     is_change = "identity" in fields and not isinstance(given, session_pb2.ResolveRequest)
     if once is not None and is_change and not given.HasField("identity"):
         given.identity.idempotency_key = once
+    has_id = is_change and given.HasField("identity")
+    request.is_repeatable_write = has_id or (once is not None and method.is_write)
 
 
 async def _alone(request: Message) -> AsyncIterator[Message]:
@@ -280,7 +302,7 @@ class Rpcs:
             given = await parsed(len(body), lambda: _parsed(method.request(), body))
         except (json_format.ParseError, ValueError, TypeError, RecursionError) as error:
             raise invalid(f"the body is not valid JSON for this method: {error}") from None
-        _identify(request, given)
+        _identify(request, method, given)
         handle = partial(_last_response, method) if method.streams_responses else method.handler
         response = await handle(given, self.context(request, seconds, method.name))
         pieces, hold = protobuf_pieces(response), request.connection.hold

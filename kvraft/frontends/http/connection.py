@@ -84,6 +84,8 @@ class Request:
     """Whether the status line and headers of the response have been sent."""
     stall_s: float | None = None
     """Replaces `HttpLimits.stall_s` for a streamed response."""
+    is_repeatable_write: bool = False
+    """Whether the request is a write with a request ID, which a proxy may have sent before."""
 
     @property
     def path(self) -> str:

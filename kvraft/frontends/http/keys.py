@@ -131,6 +131,7 @@ def _identify(request: Request, mutation: kv_pb2.PutRequest | kv_pb2.DeleteReque
     once = idempotency_key(request)
     if once is not None:
         mutation.identity.idempotency_key = once
+        request.is_repeatable_write = True
     fences = request.headers.get("kvraft-fence")
     for fence in () if fences is None else fences_in(fences, "Kvraft-Fence"):
         mutation.fences.add(lock=fence.lock, token=fence.token)

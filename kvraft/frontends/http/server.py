@@ -311,7 +311,8 @@ class HttpServer:
     def _failure(self, request: Request, error: CallError | HttpError) -> Response:
         if request.path.startswith(ETCD_PREFIXES):
             return etcd.error_response(error)
-        return problem_of(error, self._services).response()
+        may_be_repeated = request.is_repeatable_write
+        return problem_of(error, self._services, may_be_repeated=may_be_repeated).response()
 
     async def _through_handover(self, serve: Route, request: Request) -> Response | None:
         """Serve a request, and repeat it briefly if a change of leader has rejected it."""

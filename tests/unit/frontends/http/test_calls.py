@@ -17,6 +17,7 @@ from kvraft.frontends.metadata import DETAILS_KEY
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import error_pb2
+from kvraft_client import rpc
 
 pytestmark = pytest.mark.asyncio
 
@@ -139,14 +140,69 @@ async def test_only_a_node_without_a_quorum_ends_the_connection(http, reason, he
     assert (await http.ask("PUT", "/v1/kv/a", "1")).headers.get("connection") == header
 
 
-async def test_a_write_that_a_change_of_leader_rejects_is_repeated(http):
+@pytest.mark.parametrize("headers", [{}, {"Idempotency_Key": "k"}])
+async def test_a_write_that_a_change_of_leader_rejects_is_repeated(http, headers):
     http.node.script = [
         RequestFailure(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, "n2 is shutting down"),
         RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "n2 is not the leader"),
         RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no leader", retry_after_ms=20),
     ]
 
-    assert (await http.ask("PUT", "/v1/kv/a", "1")).status == 201
+    assert (await http.ask("PUT", "/v1/kv/a", "1", **headers)).status == 201
+
+
+async def rejected(http, reason, *request, **headers):
+    http.node.script = [RequestFailure(reason, Outcome.NOT_APPLIED, "so", retry_after_ms=1_500)]
+    return await http.ask(*request, Content_Type="application/json", **headers)
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        ("PUT", "/v1/kv/a", "1"),
+        ("DELETE", "/v1/kv/a"),
+        ("POST", "/kvraft.v1.KVService/Put", '{"key": "YQ=="}'),
+        ("POST", "/kvraft.v1.SessionService/Close", '{"sessionId": 1}'),
+    ],
+)
+async def test_a_rejection_never_denies_an_earlier_attempt(http, write, monkeypatch):
+    monkeypatch.setattr("kvraft.frontends.http.server.HANDOVER_RETRIES", 0)
+    passing = ("NO_QUORUM", "NOT_LEADER", "SHUTTING_DOWN", "DEADLINE", "OVERLOAD", "NO_SPACE")
+    for name in (*passing, "INVALID", "PERMISSION_DENIED"):
+        plain = await rejected(http, Reason(name), *write)
+        keyed = await rejected(http, Reason(name), *write, Idempotency_Key="k")
+
+        assert (plain.json["reason"], plain.json["outcome"]) == (name, "NOT_APPLIED")
+        assert keyed.json == plain.json | ({"outcome": "UNKNOWN"} if name in passing else {})
+        assert keyed.headers.get("retry-after") == plain.headers.get("retry-after")
+
+
+async def test_a_request_id_in_the_body_counts_like_the_header(http):
+    body = '{"key": "YQ==", "identity": {"idempotencyKey": "YQ=="}}'
+    told = await rejected(http, Reason.NO_QUORUM, "POST", "/kvraft.v1.KVService/Put", body)
+    assert (told.status, told.json["outcome"]) == (503, "UNKNOWN")
+
+
+@pytest.mark.parametrize(
+    "read", [("GET", "/v1/kv/a"), ("POST", "/kvraft.v1.KVService/Get", '{"key": "YQ=="}')]
+)
+async def test_a_rejected_read_is_not_applied_despite_an_idempotency_key(http, read):
+    failure = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "so")
+    http.node.read_barrier = lambda _deadline, done, *_: done(failure)
+    told = await http.ask(*read, Content_Type="application/json", Idempotency_Key="k")
+    assert (told.status, told.json["outcome"]) == (503, "NOT_APPLIED")
+
+
+async def test_the_server_and_the_client_agree_on_which_methods_write(http):
+    methods = http.grpc.services.methods
+    differing = {
+        methods[each.path].name
+        for each in vars(rpc).values()
+        if isinstance(each, rpc.Method)
+        and methods[each.path].http_paths
+        and methods[each.path].is_write == (each.effect is rpc.Effect.READ)
+    }
+    assert differing == {"SessionService/Open"}  # the client abandons an unused session
 
 
 @pytest.mark.parametrize("reason", STATUS)
