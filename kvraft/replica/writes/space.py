@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Protocol
 
+from kvraft.core.format.access_commands import Mode
 from kvraft.core.format.commands import (
     Acquire,
     As,
@@ -18,6 +19,7 @@ from kvraft.core.tables.history import EVENT_BYTES
 from kvraft.problems import Code, Problem
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes, log_tail_bytes
 from kvraft.replica.outcomes import RequestFailure, denied_by
+from kvraft.replica.writes.shrinking import cannot_grow
 from kvraft.replica.writes.traits import may_pass, takes_space
 
 # -- Admission control, based on available space
@@ -58,10 +60,9 @@ class SpaceGuard:
         self.state_limit = state_bytes
         self.memory.update(memory)
 
-    def check(self, command: Command, machine: StateMachine) -> RequestFailure | None:
+    def check(self, sent: Command, machine: StateMachine) -> RequestFailure | None:
         """Return a NO_SPACE error if a command needs space that is not available, else None."""
-        if command.__class__ is As:
-            command = command.command
+        command = sent.command if sent.__class__ is As else sent
         lack_of_disk = self._disk.stops_growth
         if lack_of_disk is not None and (no_room := self._disk.stops_log):
             # Clients give up after NO_SPACE, but must keep trying to renew and to release.
@@ -79,7 +80,18 @@ class SpaceGuard:
         problem = full or lack_of_disk
         if problem is None or not (takes_space(command) or _is_surplus_lock(command, machine)):
             return None
+        # The answer depends on stored keys, so it must not differ for a caller without access.
+        if (
+            lack_of_disk is None
+            and self._cannot_grow(command, machine)
+            and not _is_denied(sent, machine)
+        ):
+            return None
         return denied_by(problem, Reason.NO_SPACE, retry_after_ms=None if full is None else 0)
+
+    def _cannot_grow(self, command: Command, machine: StateMachine) -> bool:
+        key_bytes = 0 if self.memory.shortage(machine) is None else KEY_BYTES
+        return cannot_grow(command, machine, key_bytes=key_bytes)
 
     def full(self, machine: StateMachine) -> Problem | None:
         """Return a warning if the store has reached its size limit or memory limit, else None."""
@@ -111,6 +123,10 @@ class SpaceGuard:
         ]
         self._limits_met = None if found else machine.limits
         return found
+
+
+def _is_denied(command: Command, machine: StateMachine) -> bool:
+    return machine.access.mode is Mode.ON and machine.denial(command) is not None
 
 
 def _is_surplus_lock(command: Command, machine: StateMachine) -> bool:
