@@ -118,7 +118,7 @@ class KeyContention:
         key: The key.
         attempts: The number of conditional writes to the key.
         conflicts: The number of conditional writes that failed.
-        error: The maximum overestimate of the counts. Nodes count in bounded memory, with the
+        error: The maximum overestimate of `conflicts`. Nodes count in bounded memory, with the
             space-saving algorithm.
     """
 
@@ -167,7 +167,8 @@ class Contention:
     Attributes:
         node: The name of the node.
         keys: The keys with the most conflicts, in descending order.
-        locks: The locks with the longest total waiting time, in descending order.
+        locks: The locks with waiters, many recently refused try-locks or an overdue holder, and
+            then the locks with the longest total waiting time.
     """
 
     node: str

@@ -1,4 +1,4 @@
-// Contention: the keys with the most conflicts, and the locks with the longest waits.
+// Contention: the keys with the most conflicts, and the most contended locks.
 
 import { partial } from "./access.js";
 import { call } from "./api.js";
@@ -71,7 +71,7 @@ function key({ key: given, attempts, conflicts, error }) {
       h("a", { href: linkToKey(encode(bytes)) }, name(bytes)),
       counted(conflicts, error),
       count(attempts),
-      `${percent(conflicts, attempts)} %`,
+      `${percent(number(conflicts) - number(error), attempts)} %`,
     ],
   };
 }
@@ -87,7 +87,7 @@ function lock(row) {
     cells: [
       [h("a", { href: linkTo("locks", { prefix: encode(bytes) }) }, name(bytes)), late],
       count(row.grants),
-      [counted(row.waits, row.error), left],
+      [count(row.waits), left],
       usual(row.waitMs),
       usual(row.holdMs),
       count(row.queueLength),
@@ -99,10 +99,8 @@ function lock(row) {
 const chain = (owners) => owners.map((owner, index) => [index > 0 && " → ", name(bytesOf(owner))]);
 
 /** Format an approximate count, which may be too high by up to `error`. */
-const counted = (value, error) => [
-  count(value),
-  number(error) > 0 && h("span.soft", null, ` ± ${count(error)}`),
-];
+const counted = (value, error) =>
+  number(error) > 0 ? `${count(number(value) - number(error))} to ${count(value)}` : count(value);
 
 /** Describe the histogram bucket that contains the median. */
 function usual({ bounds = [], counts = [] }) {

@@ -213,7 +213,7 @@ class Replica:
         self.retries = Retries(
             self, limits, policy=admission.retries, validate=check, wake=environment.wake
         )
-        self.contention = Contention()
+        self.contention = Contention(lambda: self.machine.cluster_time_ms)
         self.applied_at = environment.now()
         first_id = int(environment.random() * (1 << 53)) << 10
         self._forwarder = Forwarder(

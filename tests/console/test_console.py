@@ -9,6 +9,7 @@ from urllib.parse import quote
 import pytest
 from console_page import NEEDS_BROWSER, console, expect_complaint, tab  # noqa: F401 - fixtures
 
+from kvraft.replica.stats.contention import TRACKED
 from kvraft_client import Client
 from tests.harness.cluster import Cluster
 
@@ -96,6 +97,15 @@ def test_a_lock_shows_who_waits_for_whom(console, cluster, kv):
             console.click("Contention")
             console.shows("bob → alice")
         waiter.result()
+
+
+def test_a_conflict_rate_leaves_out_the_estimated_conflicts(console, kv):
+    keys = [b"displaced/%d" % number for number in range(TRACKED + 1)]
+    with ThreadPoolExecutor(32) as pool:
+        list(pool.map(lambda key: kv.try_cas(key, "", expect_value="x"), keys))
+    console.open("contention")
+    console.shows("1 to 2", "100 %")
+    assert "200 %" not in console.text("table")
 
 
 def test_an_edit_does_not_overwrite_another_one(console, kv):

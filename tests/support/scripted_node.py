@@ -94,7 +94,7 @@ class ScriptedNode:
             validate=lambda it: validate(it, self.requests),
             wake=self.wake,
         )
-        self.contention = Contention()
+        self.contention = Contention(lambda: self.machine.cluster_time_ms)
         self.timings = Timings(self.now)
         self.applied_at = self.now()
         self.unix_ms = lambda: 0

@@ -88,6 +88,8 @@ def guard_command(given: cluster_pb2.Guard) -> GuardPrefix:
 
 HOLDERS_SHOWN = 16
 """Maximum number of holders listed for each lock in a contention report."""
+MANY_REFUSALS = 10
+"""Number of recently refused try-locks from which a lock precedes locks with only past waits."""
 
 
 def fill_contention(
@@ -103,17 +105,22 @@ def fill_contention(
     for key, row in heapq.nlargest(limit, keys, key=lambda item: item[1].weight):
         response.keys.add(key=key, attempts=row.attempts, conflicts=row.weight, error=row.error)
     overheld = seen.overheld(machine.cluster_time_ms)
-    rows = dict(seen.locks)
-    for name in overheld:
-        rows.setdefault(name, LockRow())
-    locks = [item for item in rows.items() if visible.sees_lock(item[0])]
-    heaviest = heapq.nlargest(
-        limit, locks, key=lambda item: (item[1].weight, overheld.get(item[0], 0))
-    )
-    for name, lock in heaviest:
-        _fill_lock(response.locks.add(), name, lock, machine, overheld.get(name, 0))
+    waiters, refusals, rows = seen.waiters(), seen.recent_refusals(), dict(seen.locks)
+    busy = {name: count for name, count in refusals.items() if count >= MANY_REFUSALS}
+    untracked = LockRow()
+
+    def rank(name: bytes) -> tuple[int, ...]:
+        row = rows.get(name, untracked)
+        present = waiters.get(name, 0), busy.get(name, 0), overheld.get(name, 0)
+        return *present, row.weight, row.abandoned
+
+    names = filter(visible.sees_lock, {**rows, **waiters, **busy, **overheld})
+    for name in heapq.nlargest(limit, names, key=rank):
+        lock = response.locks.add()
+        _fill_lock(lock, name, rows.get(name, untracked), machine, overheld.get(name, 0))
+        lock.abandoned = max(lock.abandoned, refusals[name])  # the row may be missing or younger
         if not visible.hides(Verb.LOCK):  # the chain leads through other locks
-            response.locks[-1].blockers.extend(machine.blockers(name))
+            lock.blockers.extend(machine.blockers(name))
 
 
 def _fill_lock(

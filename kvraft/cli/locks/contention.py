@@ -42,8 +42,9 @@ def contention(
     limit: Limit = 20,
     interval: Interval = INTERVAL_S,
 ) -> None:
-    """Show the keys with the most conflicts, and the locks with the longest waits.
+    """Show the keys with the most conflicts, and the most contended locks.
 
+    Locks with waiters or many recent refusals come first, and then those with the longest waits.
     The current leader has collected these figures since it started. On a terminal, the tables
     refresh until Ctrl-C; otherwise they are printed once.
     """
@@ -90,8 +91,10 @@ def _parts(seen: Contention) -> Iterator[tuple[Sequence[str], list[Sequence[Any]
 
 
 def _key_row(key: KeyContention) -> Sequence[Any]:
-    rate = key.conflicts / key.attempts if key.attempts else 0.0
-    return (printable(key.key), key.attempts, key.conflicts, f"{rate:.1%}")
+    certain = key.conflicts - key.error  # the conflicts among the counted attempts
+    rate = certain / key.attempts if key.attempts else 0.0
+    conflicts = f"{certain} to {key.conflicts}" if key.error else certain
+    return (printable(key.key), key.attempts, conflicts, f"{rate:.1%}")
 
 
 def _lock_row(lock: LockContention) -> Sequence[Any]:
@@ -115,7 +118,10 @@ def _holder_row(lock: LockContention) -> Sequence[Any]:
 
 def _shown(histogram: Histogram, share: float) -> str | None:
     found = histogram.quantile(share)
-    return None if found is None else f"{found} ms"
+    if found is None:
+        return None
+    is_capped = sum(histogram.counts[: len(histogram.bounds)]) < share * histogram.count
+    return f"> {found / 1000:g} s" if is_capped else f"{found} ms"
 
 
 def contention_json(seen: Contention) -> dict[str, Any]:

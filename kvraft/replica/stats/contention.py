@@ -2,7 +2,7 @@
 
 import heapq
 from bisect import bisect_left
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice
@@ -94,7 +94,11 @@ TRACKED = 1_000
 BOUNDS_MS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 60_000)
 """Upper bounds of the histogram buckets for lock wait and hold times."""
 HOLDS_COUNTED = 10_000
-"""Maximum number of lock holders checked for an exceeded hold time (takes about 0.5 ms)."""
+"""Maximum number of lock holders, or of waiters, that one count visits (takes about 0.5 ms)."""
+REFUSALS_KEPT = 2_000
+"""Number of the latest refused try-locks that are remembered, to show which locks are busy now."""
+RECENT_MS = 60_000
+"""Age up to which a refused try-lock counts as recent."""
 
 
 class Histogram:
@@ -136,11 +140,14 @@ class LockRow:
 
 
 class Contention:
-    def __init__(self, tracked: int = TRACKED) -> None:
+    def __init__(self, cluster_time_ms: Callable[[], int], tracked: int = TRACKED) -> None:
+        self._cluster_time_ms = cluster_time_ms
         self.keys: SpaceSaving[KeyRow] = SpaceSaving(tracked, KeyRow)
         self.locks: SpaceSaving[LockRow] = SpaceSaving(tracked, LockRow)
-        self._queued: set[int] = set()
-        """IDs of the queued lock requests, tracked so that waits under 1 ms are counted too."""
+        self._queued: dict[int, tuple[bytes, ...]] = {}
+        """Maps the ID of each queued lock request to its lock names."""
+        self._refusals: deque[tuple[int, bytes]] = deque(maxlen=REFUSALS_KEPT)
+        """The time and the lock name of the latest refused try-locks."""
         self._holds: dict[int, tuple[int, tuple[bytes, ...]]] = {}
         """Maps the ID of each lock holder with a hold time limit to (deadline, lock names)."""
         self.decided = 0
@@ -177,7 +184,7 @@ class Contention:
         self._holds.clear()
         for place_id, place in places:
             if not place.tokens:
-                self._queued.add(place_id)
+                self._queued[place_id] = place.names
             elif place.max_hold_ms is not None:
                 self._holds[place_id] = (place.since_ms + place.max_hold_ms, place.names)
 
@@ -185,6 +192,15 @@ class Contention:
     def waiting(self) -> int:
         """Number of queued lock requests."""
         return len(self._queued)
+
+    def waiters(self) -> Counter[bytes]:
+        """Return the number of waiters of each lock, among the oldest 10,000 waiters."""
+        return Counter(islice(chain.from_iterable(self._queued.values()), HOLDS_COUNTED))
+
+    def recent_refusals(self) -> Counter[bytes]:
+        """Return the number of each lock's refused try-locks in the last minute."""
+        since_ms = self._cluster_time_ms() - RECENT_MS
+        return Counter(name for at_ms, name in self._refusals if at_ms >= since_ms)
 
     def held_too_long(self, now_ms: int) -> int:
         """Count the lock holders that exceed their maximum hold time, among the oldest 10,000."""
@@ -257,12 +273,13 @@ class Contention:
         if result.ending is Ending.TIMED_OUT:
             self.abandoned += 1
             for name in command.names:
+                self._refusals.append((self._cluster_time_ms(), name))
                 row = self.locks.add(name, 0)
                 if row is not None:
                     row.abandoned += 1
 
     def _observe_queued(self, change: LockChange) -> None:
-        self._queued.add(change.place_id)
+        self._queued[change.place_id] = change.names
         for name in change.names:
             self.locks.add(name, 0)
 
@@ -274,7 +291,7 @@ class Contention:
             until_ms = change.now_ms + change.max_hold_ms
             self._holds[change.place_id] = (until_ms, change.names)
         if has_waited:
-            self._queued.discard(change.place_id)
+            self._queued.pop(change.place_id, None)
             self.waits += 1
             self.waited_ms += waited_ms
         elif not self.locks:
@@ -290,7 +307,7 @@ class Contention:
     def _observe_ended(self, change: LockChange) -> None:
         passed_ms = change.now_ms - change.since_ms
         if not change.tokens:
-            self._queued.discard(change.place_id)
+            self._queued.pop(change.place_id, None)
             self.abandoned += 1
             self.waited_ms += passed_ms
             for name in change.names:

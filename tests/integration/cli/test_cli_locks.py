@@ -302,6 +302,16 @@ def test_contention(kvraft, node):
         assert found["locks"][0]["hold_ms"]["p50"] is None
 
 
+def test_contention_shows_estimates_as_bounds(kvraft, node):
+    node.store.contention = {
+        "keys": [{"key": b"k", "attempts": 2, "conflicts": 4, "error": 3}],
+        "locks": [{"name": b"l", "hold_ms": {"bounds": [1, 60_000], "counts": [0, 1, 1]}}],
+    }
+    table = " ".join(kvraft("contention", "--once").stdout.split())
+    assert "k 2 1 to 4 50.0%" in table
+    assert "60000 ms > 60 s" in table
+
+
 SIGNAL_IN_A_WRITE = """
 import io, signal, sys
 from kvraft.cli.main import main

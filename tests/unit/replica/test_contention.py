@@ -32,7 +32,7 @@ class Seen:
 
     def __init__(self, tracked: int = 10) -> None:
         self.machine = StateMachine()
-        self.contention = Contention(tracked)
+        self.contention = Contention(lambda: self.now_ms, tracked)
         self.now_ms = 1_000
 
     def do(self, *commands, at_ms: int | None = None) -> list:
@@ -160,10 +160,11 @@ def test_a_loaded_state_has_its_holders_and_waiters(seen: Seen) -> None:
     seen.machine = other.machine
     seen.contention.replaced(seen.machine.places())
     assert seen.contention.waiting == 1
+    assert seen.contention.waiters() == {b"l": 1}
     assert seen.contention.overheld(1_100) == {}
     assert seen.contention.overheld(1_101) == {b"l": 1}
     seen.do(Release(key=b"a"), Release(key=b"b"), at_ms=1_200)
-    assert (seen.contention._queued, seen.contention._holds) == (set(), {})
+    assert (seen.contention._queued, seen.contention._holds) == ({}, {})
 
 
 def test_nothing_is_left_of_places_that_are_gone(seen: Seen) -> None:
@@ -174,7 +175,7 @@ def test_nothing_is_left_of_places_that_are_gone(seen: Seen) -> None:
         seen.do(Release(key=b"x%d" % number), Release(key=b"%d" % number))
     assert seen.contention.abandoned
     assert seen.machine.place_count == 0
-    assert (seen.contention._queued, seen.contention._holds) == (set(), {})
+    assert (seen.contention._queued, seen.contention._holds) == ({}, {})
 
 
 def test_a_granted_fence_is_read_from_the_answer(seen: Seen) -> None:

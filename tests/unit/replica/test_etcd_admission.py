@@ -98,7 +98,7 @@ def test_the_cost_of_a_command(command, cost):
 
 
 def test_failed_comparisons_count_as_contention():
-    machine, contention = upgraded(5), Contention()
+    machine, contention = upgraded(5), Contention(lambda: 0)
     retried = Request(CREATE, identity=KeyRequestId(b"id"))
     commands = (CREATE, retried, retried, EtcdDelete(b"k"), CREATE, EtcdTxn((), (PUT,)))
     contention.observe(commands, apply(machine, *commands), ())

@@ -13,6 +13,7 @@ from kvraft.core.format.commands import (
     Put,
     Release,
 )
+from kvraft.replica.stats.contention import RECENT_MS, TRACKED
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -244,7 +245,8 @@ async def test_where_callers_collide(wire: Wire) -> None:
     assert by_name[b"l"].holders[0].age_ms == 300
     assert by_name[b"l"].queue_length == 1
     wire.node.apply(Release(key=b"1"))
-    (heaviest, *_) = (await contention(wire)).locks
+    awaited, heaviest = (await contention(wire)).locks
+    assert awaited.name == b"m"
     assert (heaviest.name, heaviest.waits, heaviest.grants) == (b"l", 1, 1)
     assert heaviest.wait_ms.sum == 300
     assert heaviest.hold_ms.sum == 300
@@ -252,6 +254,34 @@ async def test_where_callers_collide(wire: Wire) -> None:
     bucket = list(heaviest.wait_ms.counts).index(1)
     bounds = heaviest.wait_ms.bounds
     assert bounds[bucket - 1] < 300 <= bounds[bucket]
+
+
+@pytest.mark.parametrize("past", [25, TRACKED])
+async def test_locks_with_waiters_or_many_refusals_precede_past_waits(wire: Wire, past) -> None:
+    def acquire(name: bytes, times: int, **fields) -> list[bytes]:
+        keys = [b"%b %d" % (name, number) for number in range(times)]
+        for key in keys:
+            wire.node.apply(Acquire(key, (name,), ttl_ms=600_000, **fields))
+        return keys
+
+    async def first() -> list[tuple[bytes, int, int]]:
+        locks = (await contention(wire, limit=3)).locks
+        return [(each.name.partition(b"/")[0], each.queue_length, each.abandoned) for each in locks]
+
+    for number in range(past):
+        for key in acquire(b"past/%d" % number, 2):
+            wire.node.time_ms += 5
+            wire.node.apply(Release(key=key))
+    acquire(b"rarely refused", 2, wait_ms=0)
+    acquire(b"refused", 31, wait_ms=0)
+    stuck = acquire(b"stuck", 3)
+    assert await first() == [(b"stuck", 2, 0), (b"refused", 0, 30), (b"past", 0, 0)]
+
+    for key in stuck:
+        wire.node.apply(Release(key=key))
+    wire.node.time_ms += RECENT_MS + 1
+    wire.node.apply(Put(b"clock", b""))
+    assert await first() == [(b"past", 0, 0)] * 3
 
 
 async def test_contention_is_asked_of_this_node_alone_and_bounded(wire: Wire) -> None:
