@@ -44,18 +44,20 @@ function row(letter, changed) {
 function retry(letter) {
   const put = { key: toBase64(letter.ready), value: letter.entry.value };
   const text = "The item returns to its queue with all attempts, and a worker handles it again.";
-  return remove(letter, ["Retry", "Requeueing", "requeued"], text, [{ put }]);
+  return remove(letter, ["Retry", "Requeueing", "requeued"], text, [put]);
 }
 
 const discard = (letter) =>
   remove(letter, ["Discard", "Discarding", "discarded"], "The item and its error are deleted.", []);
 
-/** Delete a dead letter and apply `others`, if the dead letter is unchanged since the user saw it. */
-function remove({ entry, error, queue, id }, verbs, text, others) {
+/** Delete a dead letter and apply `puts`, if the dead letter is unchanged and no other item is overwritten. */
+function remove({ entry, error, queue, id }, verbs, text, puts) {
   const act = async (waiting) => {
-    const condition = equals(entry.key, "TARGET_MOD_REVISION", entry.modRevision);
-    const then = [{ delete: { key: entry.key } }, { delete: { key: error.key } }, ...others];
-    const { succeeded } = await mutate("KVService/Txn", { condition, then }, waiting);
+    const vacant = puts.map(({ key }) => equals(key, "TARGET_COUNT", 0));
+    const condition = { all: { parts: [equals(entry.key, "TARGET_MOD_REVISION", entry.modRevision), ...vacant] } };
+    const then = [{ delete: { key: entry.key } }, { delete: { key: error.key } }, ...puts.map((put) => ({ put }))];
+    const { succeeded, unmet } = await mutate("KVService/Txn", { condition, then }, waiting);
+    if (unmet?.clause) throw new Problem({ detail: "another item with this ID is waiting; retry after a worker has taken it" });
     if (!succeeded) throw new Problem({ detail: "somebody has just retried or discarded the item" });
     return `The item is ${verbs[2]}.`;
   };

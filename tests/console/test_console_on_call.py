@@ -228,6 +228,10 @@ def test_which_runs_need_attention(console, visit, cluster, tokens, kv):
     confirm(console, "Repeat", "will run it again")
     assert json.loads(kv.get("kvraft/once/refund/3").value)["state"] == "again"
 
+    kv.put("mail/ready/welcome/0", "another item with this ID")
+    console.click("Retry")
+    confirm(console, "Retry", "another item with this ID is waiting")
+    kv.delete("mail/ready/welcome/0")
     console.click("Retry")
     confirm(console, "Retry", "requeued")
     assert [entry.key for entry in kv.list("mail/")] == [b"mail/ready/welcome/0"]

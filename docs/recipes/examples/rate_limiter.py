@@ -19,9 +19,10 @@ with Client(ENDPOINTS) as kv:
     leased = RateLimiter(kv, "example/leased-calls", limit=100, window=1.0, batch=50)
     before = kv.metrics().calls
     allowed = sum(leased.take() for _ in range(50))
-    print("leased:", allowed, "calls allowed, with", kv.metrics().calls - before, "to the store")
+    requests = kv.metrics().calls - before  # the batches grow: 1, 1, 2, 4, 8, 16, 32
+    print("leased:", allowed, "calls allowed, with fewer requests:", requests < allowed)
 
 # Output:
 # exact: [True, True, True, False]
 # allowed again a second later
-# leased: 50 calls allowed, with 1 to the store
+# leased: 50 calls allowed, with fewer requests: True

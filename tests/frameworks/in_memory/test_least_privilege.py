@@ -16,7 +16,8 @@ from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from command_line import kvraft
 from web_apps import Asgi, Wsgi
 
-from kvraft_client import PermissionDenied, recipes, shared
+from kvraft_client import NoSpace, PermissionDenied, operations, recipes, shared
+from kvraft_client.conditions import mod_revision
 from kvraft_client.idempotency import asgi, idempotent, requests, wsgi
 from kvraft_client.settings import Settings
 from tests.harness.waiting import until
@@ -310,3 +311,21 @@ def test_recipes_need_only_their_own_prefix(node):
     queue.work(done.append)
     assert (work.work(lambda *_: None), done) == (1, [b"first"])
     assert node.refusals() == ()
+
+
+def test_a_full_queue_is_drained_without_the_right_to_lock(node):
+    node.admin.access.set_role("app", "read,write r/")
+    node.admin.access.set_quota("r/", max_keys=1)
+    queue = recipes.Queue(node.client(), "r")
+    queue.add(b"")
+    assert queue.work(lambda _: None) == 1
+
+
+def test_a_full_store_does_not_reveal_the_size_of_a_hidden_key(node):
+    node.admin.access.set_role("app", "read,write r/")
+    node.admin.set_limits({"state_bytes": 1 << 20})
+    is_same = mod_revision("hidden") == node.admin.put("hidden", bytes(1 << 20)).mod_revision
+    changes = [operations.delete("hidden"), operations.put("r/small", "")]
+    with pytest.raises(NoSpace):
+        node.client().txn(when=is_same, then=changes)
+    assert node.admin.txn(when=is_same, then=changes)

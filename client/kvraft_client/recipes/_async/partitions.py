@@ -2,17 +2,20 @@
 
 from types import TracebackType
 from typing import Self
-from uuid import uuid4
 
+from kvraft_client import runtime
 from kvraft_client._async.client import AsyncClient
 from kvraft_client._async.locks import AsyncLock
+from kvraft_client._backends import aio as backend
+from kvraft_client.errors import InvalidRequest
 
 
 class AsyncPartitions:
     """One member of a group that divides a fixed number of partitions evenly among its members.
 
     Use the object as a context manager. The member joins the group on entry and leaves the group on
-    exit.
+    exit. After the exit, the object can join again. Entering it while its block is in progress
+    raises `InvalidRequest`.
 
     Each member registers itself under the key `PREFIX/members/MEMBER`. A member owns a partition
     while it holds the lock `PREFIX/locks/NUMBER`. A member's key and locks share one lease, so they
@@ -40,18 +43,27 @@ class AsyncPartitions:
         member: str | None = None,
         ttl: float = 10.0,
     ) -> None:
-        self.member = member or uuid4().hex
+        self.member = member or runtime.random_id()
         self.owned = {}
         self._kv, self._partitions = kv, partitions
         self._members, self._locks = f"{prefix}/members/", f"{prefix}/locks/"
         self._lease = kv.lease(ttl=ttl)
+        self._lock, self._is_entered = backend.Lock(), False
 
     async def __aenter__(self) -> Self:
-        await self._lease.__aenter__()
+        with self._lock:
+            was_entered, self._is_entered = self._is_entered, True
+        if was_entered:
+            raise InvalidRequest(
+                f"member {self.member!r} cannot join, because its `with` block is in progress: "
+                "leave that block first, or create another Partitions object"
+            )
         try:
+            self._lease = self._kv.lease(ttl=self._lease.ttl)
+            await self._lease.__aenter__()
             await self._kv.put(self._members + self.member, b"", lease=self._lease)
         except BaseException as error:
-            await self._lease.__aexit__(type(error), error, None)
+            await self.__aexit__(type(error), error, None)
             raise
         return self
 
@@ -61,10 +73,13 @@ class AsyncPartitions:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for lock in self.owned.values():
-            await lock.release()
-        self.owned = {}
-        await self._lease.__aexit__(kind, error, trace)
+        owned, lease, self.owned = self.owned, self._lease, {}
+        try:
+            for lock in owned.values():
+                await lock.release()
+        finally:
+            self._is_entered = False
+            await lease.__aexit__(kind, error, trace)
 
     async def rebalance(self) -> dict[int, AsyncLock]:
         """Release surplus partitions and acquire free partitions, up to this member's share.
@@ -76,7 +91,7 @@ class AsyncPartitions:
             The locks that this member now holds, by partition number.
 
         Raises:
-            LeaseLost: This member's lease has expired. Join the group again.
+            LeaseLost: This member's lease has expired. Leave the `with` block, and enter it again.
         """
         self._lease.check()
         share, first = await self._share()

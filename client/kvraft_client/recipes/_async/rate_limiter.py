@@ -1,8 +1,8 @@
 """A sliding-window rate limit that all processes share."""
 
-from uuid import uuid4
+from collections import deque
 
-from kvraft_client import operations
+from kvraft_client import operations, runtime
 from kvraft_client._async.client import AsyncClient
 from kvraft_client._backends import aio as backend
 from kvraft_client.conditions import count
@@ -27,14 +27,15 @@ class AsyncRateLimiter:
 
     If `batch` is greater than 1, a process reserves several permits in one request and uses them
     within `spend_within` seconds. Such a permit expires after `window + spend_within` seconds, so
-    it counts against the limit for a full window even if it is used late.
+    it counts against the limit for a full window even if it is used late. A process reserves no
+    more permits than it has used in the last `spend_within` seconds, and at least one.
 
     Args:
         kv: The client.
         prefix: The key prefix, without a trailing slash.
         limit: The number of permits per window. All processes must use the same value.
         window: The length of the window in seconds. All processes must use the same value.
-        batch: The number of permits to take in one request, at most `limit` and at most 200.
+        batch: The maximum number of permits in one request, at most `limit` and at most 200.
         spend_within: Seconds for which the permits of a batch can be spent. Unspent permits are
             then discarded, as is a batch whose response takes longer than this.
 
@@ -64,6 +65,10 @@ class AsyncRateLimiter:
         self._spend_within = spend_s * (1 - CLOCK_MARGIN)
         self._lock = backend.Lock()
         self._left, self._until = 0, 0.0
+        self._spent_at: deque[float] = deque()
+        """The times at which this object has spent its recent permits."""
+        self._requested = 0
+        """The number of permits in the requests that are in progress."""
 
     async def take(self) -> bool:
         """Take one permit without waiting.
@@ -72,11 +77,20 @@ class AsyncRateLimiter:
             True if a permit was granted, or False if no permit is available now.
         """
         with self._lock:
-            if self._left and now(self._kv) < self._until:
+            asked = now(self._kv)
+            if self._left and asked < self._until:
                 self._left -= 1
+                self._spent_at.append(asked)
                 return True
-        asked = now(self._kv)
-        got = await self._lease()
+            while self._spent_at and self._spent_at[0] <= asked - self._spend_within:
+                self._spent_at.popleft()
+            size = max(1, min(len(self._spent_at) - self._requested, self._batch))
+            self._requested += size
+        try:
+            got = await self._lease(size)
+        finally:
+            with self._lock:
+                self._requested -= size
         if got == 0 or self._batch == 1:
             return got > 0
         with self._lock:
@@ -88,19 +102,18 @@ class AsyncRateLimiter:
             # New permits that are added to unspent older permits expire together with the older
             # ones.
             self._left += got - 1
+            self._spent_at.append(now(self._kv))
         return True
 
-    async def _lease(self) -> int:
+    async def _lease(self, size: int) -> int:
         """Request a batch of permits from the store, or a single permit if a whole batch is not
         available. Return the number of permits granted.
         """
-        name = self._permits + uuid4().hex
-        batch = [
-            operations.put(f"{name}-{number}", b"", ttl=self._ttl) for number in range(self._batch)
-        ]
+        name = self._permits + runtime.random_id()
+        batch = [operations.put(f"{name}-{number}", b"", ttl=self._ttl) for number in range(size)]
         done = await self._kv.txn(
-            when=count(self._permits) <= self._limit - self._batch,
+            when=count(self._permits) <= self._limit - size,
             then=batch,
             orelse=[operations.txn(when=count(self._permits) < self._limit, then=batch[:1])],
         )
-        return self._batch if done.succeeded else int(bool(done.results[0]))
+        return size if done.succeeded else int(bool(done.results[0]))

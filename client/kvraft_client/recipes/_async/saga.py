@@ -6,8 +6,9 @@ from dataclasses import dataclass
 
 from kvraft_client import actions, operations
 from kvraft_client._async.client import AsyncClient
-from kvraft_client.conditions import exists
+from kvraft_client.conditions import create_revision, exists
 from kvraft_client.conditions import json as json_place
+from kvraft_client.errors import InvalidRequest
 from kvraft_client.recipes.effects import Abort, Effect, operations_in
 
 Do = Callable[[str], Awaitable[object]]
@@ -34,6 +35,15 @@ class AsyncStep:
     undo: Do
 
 
+@dataclass(frozen=True, slots=True)
+class _Position:
+    """The progress that a runner has read, and the revision at which the saga was created."""
+
+    created: int
+    number: int
+    undoing: bool
+
+
 class AsyncSaga:
     """A sequence of steps whose progress is stored in one key.
 
@@ -45,6 +55,7 @@ class AsyncSaga:
     - `next`: the number of the next step.
     - `undoing`: whether the saga was aborted.
     - `over`: whether the saga has finished.
+    - `steps`: the number of steps. Records of earlier releases lack this field.
 
     To find unfinished sagas, give all saga keys a common prefix, list that prefix, and select the
     keys in which `over` is false.
@@ -69,58 +80,72 @@ class AsyncSaga:
                 undone.
 
         Raises:
+            InvalidRequest: The saga is unfinished, and was started with another number of steps.
             LookupError: The saga's key was deleted during the run.
         """
-        opening = json.dumps({"next": 0, "undoing": False, "over": False})
-        await self._kv.update(self._key, actions.set_if_absent(opening))
+        opening = {"next": 0, "undoing": False, "over": False, "steps": len(self._steps)}
+        await self._kv.update(self._key, actions.set_if_absent(json.dumps(opening)))
+        created = None
         while True:
             entry = await self._kv.get(self._key)
-            if entry is None:
+            if entry is None or created not in (None, entry.create_revision):
                 raise LookupError(f"saga {self._key} was deleted while it ran")
-            state = json.loads(entry.value)
+            created, state = entry.create_revision, json.loads(entry.value)
             if state["over"]:
                 return not state["undoing"]
-            if state["undoing"]:
-                await self._undo(state["next"])
-            else:
-                await self._do(state["next"])
+            self._check_steps(state.get("steps"), state["next"])
+            here = _Position(created, state["next"], state["undoing"])
+            await (self._undo if here.undoing else self._do)(here)
 
-    async def _do(self, number: int) -> None:
+    def _check_steps(self, stored: int | None, completed: int) -> None:
+        given = len(self._steps)
+        if stored not in (None, given) or completed > given:
+            started = f"at least {completed}" if stored is None else stored
+            raise InvalidRequest(
+                f"cannot resume saga {self._key} with {given} steps, because it was started with "
+                f"{started}: finish it with its original steps"
+            )
+
+    async def _do(self, here: _Position) -> None:
+        number = here.number
         if number == len(self._steps):
-            await self._advance(number, "/over", True, None)
+            await self._advance(here, "/over", True, None)
             return
         try:
             effect = await _call(self._steps[number].do, f"{self._key}/{number}/do")
         except Abort:
-            await self._advance(number, "/undoing", True, None)
+            await self._advance(here, "/undoing", True, None)
         else:
-            await self._advance(number, "/next", number + 1, effect)
+            await self._advance(here, "/next", number + 1, effect)
 
-    async def _undo(self, number: int) -> None:
+    async def _undo(self, here: _Position) -> None:
+        number = here.number
         if number == 0:
-            await self._advance(number, "/over", True, None, undoing=True)
+            await self._advance(here, "/over", True, None)
             return
         effect = await _call(self._steps[number - 1].undo, f"{self._key}/{number - 1}/undo")
-        await self._advance(number, "/next", number - 1, effect, undoing=True)
+        await self._advance(here, "/next", number - 1, effect)
 
     async def _advance(
-        self, number: int, place: str, new: object, effect: Effect | None, *, undoing: bool = False
+        self, here: _Position, place: str, new: object, effect: Effect | None
     ) -> None:
         """Commit a step's writes and the saga's progress in one transaction. Do nothing if another
-        process has already committed the step.
+        process has already committed the step, or if the key now belongs to another saga.
         """
         effect = effect or Effect()
-        here = (json_place(self._key, "/next") == number) & (
-            json_place(self._key, "/undoing") == undoing
+        is_here = (
+            (create_revision(self._key) == here.created)
+            & (json_place(self._key, "/next") == here.number)
+            & (json_place(self._key, "/undoing") == here.undoing)
         )
         progress = operations.update(self._key, actions.json_set(place, new))
         refused = operations.update(self._key, actions.json_set("/undoing", True))
         step = operations.txn(
             when=effect.when if effect.when is not None else exists(self._key),
             then=[*effect.operations, progress],
-            orelse=[progress if undoing else refused],
+            orelse=[progress if here.undoing else refused],
         )
-        await self._kv.txn(when=here, then=[step])
+        await self._kv.txn(when=is_here, then=[step])
 
 
 async def _call(do: Do, key: str) -> Effect:

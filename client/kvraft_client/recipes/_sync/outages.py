@@ -22,12 +22,22 @@ from kvraft_client.errors import (
 _LOG = logging.getLogger("kvraft_client")
 Result = TypeVar("Result")
 
-OUTAGE = (Unavailable, Exhausted, OutcomeUnknown, SessionExpired)
-"""Errors that are caused by an outage, so the same request can succeed later."""
-TRANSIENT = (*OUTAGE, LeaseLost, LeaseNotFound, LockLost, LockTimeout, Compacted)
+_NO_SPACE = frozenset({"NO_SPACE", "QUOTA_EXCEEDED", "LEASE_FULL", "TOO_MANY_LEASES"})
+_OUTAGE = (Unavailable, Exhausted, OutcomeUnknown, SessionExpired)
+TRANSIENT = (*_OUTAGE, LeaseLost, LeaseNotFound, LockLost, LockTimeout, Compacted)
 """Errors that a worker recovers from by starting over with a new lease and a new watch."""
 RETRY_INTERVAL_S = 0.25
 """Delay between retries. It is short because the client already backs off within each call."""
+
+
+def lacks_space(error: KvraftError) -> bool:
+    """Return whether a write was refused by a limit that lasts until data is deleted."""
+    return isinstance(error, Exhausted) and error.reason in _NO_SPACE
+
+
+def is_outage(error: KvraftError) -> bool:
+    """Return whether an error passes by itself, so that the same request can succeed later."""
+    return isinstance(error, _OUTAGE) and not lacks_space(error)
 
 
 class Stop(Protocol):
@@ -54,13 +64,19 @@ class Outages:
         while True:
             try:
                 result = call()
-            except OUTAGE as error:
-                if not self._retries or self.is_stopped:
+            except KvraftError as error:
+                if not is_outage(error):
                     raise
-                self.pause(error)
+                self.pause_or_raise(error)
             else:
                 self.recovered()
                 return result
+
+    def pause_or_raise(self, error: KvraftError) -> None:
+        """Wait briefly if the worker retries, and otherwise raise the error."""
+        if not self._retries or self.is_stopped:
+            raise error
+        self.pause(error)
 
     def pause(self, error: KvraftError) -> None:
         """Log an error and wait briefly. The first error of an outage is logged at WARNING level,

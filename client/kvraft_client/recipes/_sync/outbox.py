@@ -1,13 +1,13 @@
 # Generated from _async/outbox.py by scripts/generate_sync_client.py: do not edit.
 """A transactional outbox: a message is stored atomically with a change, and delivered later."""
 
+from collections import deque
 from collections.abc import Callable
-from uuid import uuid4
 
-from kvraft_client import operations
+from kvraft_client import operations, runtime
 from kvraft_client._sync.client import Client
 from kvraft_client.arguments import check_has_run
-from kvraft_client.conditions import exists
+from kvraft_client.conditions import mod_revision
 from kvraft_client.operations import Operation
 from kvraft_client.values import Entry
 
@@ -38,9 +38,13 @@ class Outbox:
 
         Args:
             body: The content of the message.
-            message_id: The ID of the message. Defaults to a random ID.
+            message_id: The ID of the message. It replaces an undelivered message with the same ID.
+                Messages of one transaction are delivered in the order of their IDs. The default IDs
+                are unique, and ascend with each call.
         """
-        return operations.put(self._messages + (message_id or uuid4().hex), body)
+        # A default ID has 32 hexadecimal digits, because receivers may store it as a UUID.
+        message_id = message_id or runtime.new_id().replace("-", "").ljust(32, "0")
+        return operations.put(self._messages + message_id, body)
 
     def pending(self) -> list[Entry]:
         """Return the undelivered messages, oldest first."""
@@ -51,7 +55,7 @@ class Outbox:
         """Deliver all pending messages in order, and remove each message after its delivery.
 
         If the process dies between delivery and removal, the next `drain` delivers the message
-        again.
+        again. A message that replaces another message during this call waits for the next call.
 
         Args:
             deliver: A function that is called with the ID and body of each message. If it raises an
@@ -61,11 +65,19 @@ class Outbox:
         Returns:
             The number of messages that this call removed.
         """
-        removed = 0
-        for entry in self.pending():
+        removed, is_outdated, messages = 0, False, deque(self.pending())
+        while messages:
+            if is_outdated and self._kv.get(messages[0].key) is None:
+                # Another process is ahead in the same list, so do not repeat its deliveries.
+                rest = {each.key for each in messages}
+                messages = deque([each for each in self.pending() if each.key in rest])
+                is_outdated = False
+                continue
+            entry = messages.popleft()
             message_id = entry.key.decode().removeprefix(self._messages)
             check_has_run(deliver, deliver(message_id, entry.value))
-            removed += self.settle(entry)
+            is_outdated = not self.settle(entry)
+            removed += not is_outdated
         return removed
 
     def settle(self, message: Entry, *effects: Operation) -> bool:
@@ -76,10 +88,11 @@ class Outbox:
             effects: The operations to apply.
 
         Returns:
-            True if this call removed the message. False if the message was already removed; the
-                operations are then not applied.
+            True if this call removed the message. False if the message was removed or replaced
+                since it was read; the operations are then not applied.
         """
         done = self._kv.txn(
-            when=exists(message.key), then=[operations.delete(message.key), *effects]
+            when=mod_revision(message.key) == message.mod_revision,
+            then=[operations.delete(message.key), *effects],
         )
         return done.succeeded

@@ -3,17 +3,20 @@
 
 from types import TracebackType
 from typing import Self
-from uuid import uuid4
 
+from kvraft_client import runtime
 from kvraft_client._sync.client import Client
 from kvraft_client._sync.locks import Lock
+from kvraft_client._backends import threads as backend
+from kvraft_client.errors import InvalidRequest
 
 
 class Partitions:
     """One member of a group that divides a fixed number of partitions evenly among its members.
 
     Use the object as a context manager. The member joins the group on entry and leaves the group on
-    exit.
+    exit. After the exit, the object can join again. Entering it while its block is in progress
+    raises `InvalidRequest`.
 
     Each member registers itself under the key `PREFIX/members/MEMBER`. A member owns a partition
     while it holds the lock `PREFIX/locks/NUMBER`. A member's key and locks share one lease, so they
@@ -41,18 +44,27 @@ class Partitions:
         member: str | None = None,
         ttl: float = 10.0,
     ) -> None:
-        self.member = member or uuid4().hex
+        self.member = member or runtime.random_id()
         self.owned = {}
         self._kv, self._partitions = kv, partitions
         self._members, self._locks = f"{prefix}/members/", f"{prefix}/locks/"
         self._lease = kv.lease(ttl=ttl)
+        self._lock, self._is_entered = backend.Lock(), False
 
     def __enter__(self) -> Self:
-        self._lease.__enter__()
+        with self._lock:
+            was_entered, self._is_entered = self._is_entered, True
+        if was_entered:
+            raise InvalidRequest(
+                f"member {self.member!r} cannot join, because its `with` block is in progress: "
+                "leave that block first, or create another Partitions object"
+            )
         try:
+            self._lease = self._kv.lease(ttl=self._lease.ttl)
+            self._lease.__enter__()
             self._kv.put(self._members + self.member, b"", lease=self._lease)
         except BaseException as error:
-            self._lease.__exit__(type(error), error, None)
+            self.__exit__(type(error), error, None)
             raise
         return self
 
@@ -62,10 +74,13 @@ class Partitions:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for lock in self.owned.values():
-            lock.release()
-        self.owned = {}
-        self._lease.__exit__(kind, error, trace)
+        owned, lease, self.owned = self.owned, self._lease, {}
+        try:
+            for lock in owned.values():
+                lock.release()
+        finally:
+            self._is_entered = False
+            lease.__exit__(kind, error, trace)
 
     def rebalance(self) -> dict[int, Lock]:
         """Release surplus partitions and acquire free partitions, up to this member's share.
@@ -77,7 +92,7 @@ class Partitions:
             The locks that this member now holds, by partition number.
 
         Raises:
-            LeaseLost: This member's lease has expired. Join the group again.
+            LeaseLost: This member's lease has expired. Leave the `with` block, and enter it again.
         """
         self._lease.check()
         share, first = self._share()

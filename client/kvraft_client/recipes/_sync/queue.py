@@ -1,38 +1,31 @@
 # Generated from _async/queue.py by scripts/generate_sync_client.py: do not edit.
 """A queue that retries failed items after a pause, and finally moves them to a dead-letter list."""
 
-from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from math import inf
-from random import randrange
 from typing import Any, Literal, overload
 
-from kvraft_client import operations
+from kvraft_client import operations, runtime
 from kvraft_client._sync.client import Client
 from kvraft_client.arguments import as_switch
-from kvraft_client.conditions import count, exists
+from kvraft_client.conditions import count, exists, mod_revision
 from kvraft_client.config import DEFAULT_TIMEOUT_S, check_timeout
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.operations import Operation
 from kvraft_client.recipes.dead_item import DeadItem
 from kvraft_client.recipes.queue_item import QueueItem
-from kvraft_client.recipes.queue_layout import PAUSE_MIN_S, Layout, new_id, parse_key
+from kvraft_client.recipes.queue_layout import PAUSE_MIN_S, Layout, parse_key
 
 from .clock import now
 from .outages import TRANSIENT, Outages, Stop
-from .queue_attempt import Attempt
+from .queue_backlog import Backlog
+from .queue_moves import vacant_ready_key
+from .queue_worker import Worker
 
 Handle = Callable[[bytes], object]
 """A handler that receives an item's body. It may return operations to apply in the store."""
 HandleItem = Callable[[QueueItem], object]
 """A handler that receives a QueueItem: the item's ID, body, attempt number and fencing token."""
-PAGE = 32
-"""Number of ready items that a worker lists at a time."""
-SWEEP_INTERVAL_S = 1.0
-"""Interval at which a worker looks for items to requeue, because their retry delay has passed or
-their worker's lease has expired.
-"""
 STOP_INTERVAL_S = 0.1
 """Interval at which an idle worker checks its stop event. The check sends no request."""
 
@@ -77,13 +70,9 @@ class Queue:
         pause_s = check_timeout(pause, "pause")
         if pause_s < PAUSE_MIN_S:
             raise InvalidRequest(f"pause must be at least {PAUSE_MIN_S:.0f} second, not {pause!r}")
-        self._kv, self._prefix, self._ttl = kv, prefix, ttl
-        self._layout = Layout(prefix, tries, pause_s)
-        self._candidates: deque[bytes] = deque()
-        """Cached keys of items that were ready when last listed. Other workers may have taken them
-        since.
-        """
-        self._swept_at = -inf
+        self._kv, self._prefix = kv, prefix
+        self._layout = Layout(prefix, tries, pause_s, ttl)
+        self._backlog = Backlog(kv, self._layout)
 
     def item(self, body: bytes, item_id: str | None = None) -> Operation:
         """Return the operation that adds an item, for use in your own transaction.
@@ -91,13 +80,13 @@ class Queue:
         Args:
             body: The item's content.
             item_id: The item's ID; by default a new one. Unlike `add`, the operation does not check
-                whether the ID is in use.
+                whether the ID is in use. It replaces an item with this ID that no worker has taken
+                yet. Any other item with this ID stays, and the two items take turns.
 
         Raises:
             InvalidRequest: The ID is empty or contains "/".
-
         """
-        key = self._layout.key("ready", new_id() if item_id is None else item_id, 0)
+        key = self._layout.key("ready", runtime.new_id() if item_id is None else item_id, 0)
         return operations.put(key, body)
 
     def add(self, body: bytes, item_id: str | None = None) -> bool:
@@ -114,8 +103,8 @@ class Queue:
         Raises:
             InvalidRequest: The ID is empty or contains "/".
         """
-        one = new_id() if item_id is None else item_id
-        there = [count(f"{self._prefix}/{each}/{one}/") == 0 for each in ("ready", "away", "dead")]
+        one = runtime.new_id() if item_id is None else item_id
+        there = [count(self._layout.keys(each, one)) == 0 for each in ("ready", "away", "dead")]
         add = self.item(body, one)
         return (self._kv.txn(when=there[0] & there[1] & there[2], then=[add])).succeeded
 
@@ -148,11 +137,11 @@ class Queue:
         Raises:
             KvraftError: A permanent error occurred, such as ClientClosed or AccessDenied.
         """
-        _check_handler(handle, with_item=with_item)
         outages = Outages(self._prefix, retries=True, stop=stop)
+        worker = self._worker(handle, outages, with_item=with_item)
         while not outages.is_stopped:
             try:
-                self._drain(handle, outages, inf, with_item=with_item)
+                worker.drain(inf)
                 outages.recovered()
                 if not outages.is_stopped:
                     self._wait(inf, outages, patience=DEFAULT_TIMEOUT_S)
@@ -189,15 +178,15 @@ class Queue:
             The number of items that this call completed.
 
         Raises:
+            NoSpace: The store is too full for a handler's operations.
             KvraftError: A call to the store failed. Use `run` to retry during outages.
         """
-        _check_handler(handle, with_item=with_item)
-        # Before concluding that no item is ready, requeue any items whose retry delay has passed.
-        if not (self._has_candidates() or self._sweep()):
-            return 0
         outages = Outages(self._prefix, retries=False)
-        limit = inf if at_most is None else at_most
-        return self._drain(handle, outages, limit, with_item=with_item)
+        worker = self._worker(handle, outages, with_item=with_item)
+        # Before concluding that no item is ready, requeue any items whose retry delay has passed.
+        if not (self._backlog.has_candidates() or self._backlog.sweep_if_cheap()):
+            return 0
+        return worker.drain(inf if at_most is None else at_most)
 
     def wait(self, timeout: float) -> bool:  # noqa: ASYNC109 - a timeout returns False
         """Wait until an item is ready.
@@ -242,109 +231,39 @@ class Queue:
         return self._remove_dead(item_id, requeues=False)
 
     def _remove_dead(self, item_id: str, *, requeues: bool) -> bool:
-        for entry in self._kv.list(f"{self._prefix}/dead/{item_id}/"):
-            changes = [operations.delete(entry.key), operations.delete(self._layout.error(item_id))]
-            if requeues:
-                changes.append(self.item(entry.value, item_id))
-            return (self._kv.txn(when=exists(entry.key), then=changes)).succeeded
+        kv, layout = self._kv, self._layout
+        for entry in kv.list(layout.keys("dead", item_id)):
+            is_same = mod_revision(entry.key) == entry.mod_revision
+            removal = [operations.delete(entry.key), operations.delete(layout.error(item_id))]
+            if not requeues:
+                return (kv.txn(when=is_same, then=removal)).succeeded
+            while True:
+                ready = vacant_ready_key(kv, layout, item_id, 0)
+                changes = [*removal, operations.put(ready, entry.value)]
+                done = kv.txn(when=is_same & ~exists(ready), then=changes)
+                if done.unmet is None or done.unmet.clause == 0:
+                    return done.succeeded
         return False
 
-    def _drain(
-        self,
-        handle: Callable[[Any], object],
-        outages: Outages,
-        limit: float,
-        *,
-        with_item: bool,
-    ) -> int:
-        """Process items until none is ready, and return the number of completed items."""
-        if not self._has_candidates():
-            return 0
-        done = 0
-        with self._kv.lease(ttl=self._ttl) as lease:
-            while not (lease.lost.is_set() or done >= limit or outages.is_stopped):
-                if not self._has_candidates():
-                    break
-                key = self._pop_candidate()
-                entry = None if key is None else self._kv.get(key)
-                if entry is None:
-                    self._skip_ahead()
-                    continue
-                attempt = Attempt(self._kv, self._layout, outages, entry)
-                if not attempt.take(lease):
-                    self._skip_ahead()
-                elif with_item:
-                    done += attempt.process_item(handle, lease)
-                else:
-                    done += attempt.process_body(handle)
-        return done
+    def _worker(
+        self, handle: Callable[[Any], object], outages: Outages, *, with_item: bool
+    ) -> Worker:
+        _check_handler(handle, with_item=with_item)
+        return Worker(
+            self._kv, self._layout, self._backlog, outages, handle, with_item=with_item
+        )
 
     def _wait(self, limit_s: float, outages: Outages, *, patience: float | None) -> bool:
         until, ready = now(self._kv) + limit_s, f"{self._prefix}/ready/"
         watch = self._kv.watch(prefix=ready, current=True, deletes=False, patience=patience)
         with watch:
             while (left_s := until - now(self._kv)) > 0 and not outages.is_stopped:
-                if watch.next(timeout=min(left_s, STOP_INTERVAL_S)) is not None:
+                event = watch.next(timeout=min(left_s, STOP_INTERVAL_S))
+                if event is not None and not self._backlog.is_skipped(event.key):
                     return True
-                if self._sweep_if_due():
+                if self._backlog.sweep_if_due():
                     return True
         return False
-
-    def _has_candidates(self) -> bool:
-        """Return whether the queue appears to have a ready item, using cached keys if possible."""
-        self._sweep_if_due()
-        return bool(self._candidates) or self._list_candidates()
-
-    def _list_candidates(self) -> bool:
-        keys: deque[bytes] = deque()
-        for entry in self._kv.list(f"{self._prefix}/ready/", keys_only=True, page_size=PAGE):
-            keys.append(entry.key)
-            if len(keys) == PAGE:
-                break
-        found, self._candidates = bool(keys), keys
-        return found
-
-    def _pop_candidate(self) -> bytes | None:
-        # The list may be empty by now, because several workers can share this queue object.
-        with suppress(IndexError):
-            return self._candidates.popleft()
-        return None
-
-    def _skip_ahead(self) -> None:
-        """Skip a random number of ready items, so that workers do not all compete for the same
-        item.
-        """
-        for _ in range(randrange(1 + len(self._candidates) // 2)):
-            self._pop_candidate()
-
-    def _sweep_if_due(self) -> bool:
-        is_recent = 0 <= now(self._kv) - self._swept_at < SWEEP_INTERVAL_S
-        return not is_recent and self._sweep()
-
-    def _sweep(self) -> bool:
-        """Requeue items whose retry delay has passed or whose worker's lease has expired. Return
-        whether any item became ready.
-        """
-        self._swept_at, layout = now(self._kv), self._layout
-        away = [each.key for each in self._kv.list(f"{self._prefix}/away/", keys_only=True)]
-        if not away:
-            return False
-        held = {each.key for each in self._kv.list(f"{self._prefix}/held/", keys_only=True)}
-        requeued = False
-        for key in away:
-            item_id, attempts = parse_key(key)
-            entry = None if layout.held(item_id).encode() in held else self._kv.get(key)
-            if entry is None:
-                continue
-            is_unheld = exists(key) & ~exists(layout.held(item_id))
-            if attempts < layout.tries:
-                ready = operations.put(layout.key("ready", item_id, attempts), entry.value)
-                moved = self._kv.txn(when=is_unheld, then=[operations.delete(key), ready])
-                requeued |= moved.succeeded
-            else:
-                dead = layout.set_aside(item_id, attempts, entry.value, "its worker has died")
-                self._kv.txn(when=is_unheld, then=dead)
-        return requeued
 
 
 def _check_handler(handle: object, *, with_item: bool) -> None:

@@ -6,122 +6,172 @@ from collections.abc import Callable
 from functools import partial
 from inspect import isawaitable
 from typing import Any
-from uuid import uuid4
 
-from kvraft_client import operations
+from kvraft_client import operations, runtime
 from kvraft_client._sync.client import Client
 from kvraft_client._sync.leases import Lease
-from kvraft_client.conditions import mod_revision, value
-from kvraft_client.errors import ClientClosed, InvalidRequest, NotApplied, OutcomeUnknown
+from kvraft_client._sync.locks import Lock
+from kvraft_client.answers import PutResult
+from kvraft_client.conditions import All, Condition, exists, mod_revision, value
+from kvraft_client.errors import ClientClosed, InvalidRequest, NoSpace, NotApplied, OutcomeUnknown
 from kvraft_client.operations import Operation
 from kvraft_client.recipes.effects import operations_in
 from kvraft_client.recipes.queue_item import QueueItem
 from kvraft_client.recipes.queue_layout import Layout, parse_key
 from kvraft_client.values import Entry
 
-from .outages import OUTAGE, TRANSIENT, Outages
+from .outages import TRANSIENT, Outages, is_outage
+from .queue_moves import to_dead_letters, vacant_ready_key
 
 _LOG = logging.getLogger("kvraft_client")
 
 
 class Attempt:
-    """One worker's attempt to process a queue item."""
+    """One worker's attempt to process a queue item.
 
-    def __init__(
-        self, kv: Client, layout: Layout, outages: Outages, ready: Entry
-    ) -> None:
-        self._kv, self._layout, self._outages, self._ready = kv, layout, outages, ready
-        self._item_id, earlier = parse_key(ready.key)
-        self._number = earlier + 1
-        self._held = layout.held(self._item_id)
-        self._attempt_id = uuid4().hex
-        """A random ID for this attempt. It is written to the key `PREFIX/held/ITEM` to record that
-        this attempt owns the item.
-        """
+    Without a successful `take`, the attempt processes the item in place. It then needs no space,
+    and its outcome counts only if no other worker has changed the item since it was read.
+    """
+
+    def __init__(self, kv: Client, layout: Layout, outages: Outages, item: Entry) -> None:
+        self._kv, self._layout, self._outages, self._item = kv, layout, outages, item
+        self.item_id, earlier = parse_key(item.key)
+        self.number = earlier + 1
+        self.lock: Lock | None = None
+        """The item's lock, if this attempt has needed it."""
+        self.failure: Exception | None = None
+        self._effects: list[Operation] = []
+        self._held = layout.held(self.item_id)
+        self._away = layout.key("away", self.item_id, self.number)
+        self._marker: str | None = None
+        """The random value of `PREFIX/held/ID` with which this attempt has taken the item."""
+        self._is_owner = layout.is_unclaimed(item)
+
+    @property
+    def is_in_place(self) -> bool:
+        """Whether the item still has the key under which it was read."""
+        return self._marker is None
 
     def take(self, lease: Lease) -> bool:
-        """Claim the item for this worker. Return False if another worker has already claimed it."""
-        ready, away = self._ready, self._layout.key("away", self._item_id, self._number)
+        """Claim the item. Return False if another attempt has the item, or an item with its ID."""
+        marker = runtime.random_id()
+        has_marker = value(self._held) == marker
         try:
             taken = self._kv.txn(
-                when=mod_revision(ready.key) == ready.mod_revision,
-                then=[
-                    operations.delete(ready.key),
-                    operations.put(away, ready.value),
-                    operations.put(self._held, self._attempt_id, lease=lease),
-                ],
+                when=self._is_owner & ~exists(self._away),
+                then=[*self._move_away(), operations.put(self._held, marker, lease=lease)],
             )
         except OutcomeUnknown:
-            self._give_back()
+            self._marker, self._is_owner = marker, has_marker
+            self._outages.retry(self._give_back)
             raise
+        self._marker, self._is_owner = marker, has_marker
+        if taken.results and isinstance(put := taken.results[-1], PutResult):
+            # With the revision, a full store can tell that completing the item frees space.
+            self._is_owner &= mod_revision(self._away) == put.entry.mod_revision
         return taken.succeeded
 
-    def process_body(self, handle: Callable[[bytes], object]) -> bool:
-        """Call the handler with the body; return whether this attempt completed the item."""
-        return self._process(handle, self._ready.value)
+    def process_body(self, handle: Callable[[bytes], object]) -> None:
+        """Call the handler with the item's body."""
+        self._process(handle, self._item.value)
 
-    def process_item(self, handle: Callable[[QueueItem], object], lease: Lease) -> bool:
-        """Call the handler with a QueueItem, and return whether this attempt completed the item.
-
-        The QueueItem includes a fencing token, which becomes invalid if the worker's lease expires.
-        """
-        # Wait for the item's lock, because the worker that last tried this item may still hold it.
-        lock = self._kv.lock(self._held, lease=lease, wait=lease.ttl)
+    def process_item(
+        self, handle: Callable[[QueueItem], object], lease: Lease | None
+    ) -> None:
+        """Call the handler with a QueueItem, whose fencing token ends with this attempt."""
+        ttl = self._layout.ttl
         try:
-            fence = (lock.acquire()).fence
+            if self.lock is None:
+                # The worker that last tried this item may still hold the lock.
+                self.lock = self._kv.lock(self._held, lease=lease, ttl=ttl, wait=ttl)
+                self.lock.acquire()
+            fence = self.lock.fence
         except TRANSIENT:
-            self._give_back()
+            if not self.is_in_place:
+                self._outages.retry(self._give_back)
             raise
         except InvalidRequest as error:  # the item's ID is too long for a lock name
             self._fail(error)
-            return False
         else:
-            item = QueueItem(self._item_id, self._ready.value, self._number, fence)
-            return self._process(handle, item)
-        finally:
-            lock.release()
+            item = QueueItem(self.item_id, self._item.value, self.number, fence)
+            self._process(handle, item)
 
-    def _process(self, handle: Callable[[Any], object], argument: object) -> bool:
+    def record(self) -> bool:
+        """Store the outcome, and return whether this attempt has completed the item.
+
+        Raises:
+            Exhausted: There is no space for the outcome. The call can be repeated.
+        """
+        if self.failure is None:
+            complete = partial(self._commit, [*self._removal(), *self._effects])
+            try:
+                return self._outages.retry(complete)
+            except NotApplied as error:
+                if is_outage(error) or isinstance(error, NoSpace | ClientClosed):
+                    raise
+                self._fail(error)  # the store rejected the handler's operations
+        self._outages.retry(self._record_failure)
+        return False
+
+    def abandon(self) -> None:
+        """Give up the item without an outcome, as a worker that has died."""
+        if not self.is_in_place:
+            self._commit([operations.delete(self._held)])
+
+    def unlock(self) -> None:
+        """Release the item's lock, if this attempt holds it."""
+        if self.lock is not None:
+            self.lock.release()
+
+    def _process(self, handle: Callable[[Any], object], argument: object) -> None:
         try:
             result = handle(argument)
             if isawaitable(result):
                 result = result
-            effects = operations_in(handle, result)
+            self._effects = operations_in(handle, result)
         except Exception as error:  # noqa: BLE001 - a failing item must not block the others
             self._fail(error)
-            return False
-        try:
-            return self._commit([*self._layout.remove(self._item_id, self._number), *effects])
-        except (*OUTAGE, ClientClosed):
-            raise
-        except NotApplied as error:  # the store rejected the handler's operations
-            self._fail(error)
-            return False
 
     def _fail(self, error: Exception) -> None:
-        """Schedule a retry of the item, or move it to the dead-letter list after its last
-        attempt.
-        """
-        layout, item_id, number = self._layout, self._item_id, self._number
+        self.failure, prefix, tries = error, self._layout.prefix, self._layout.tries
         text = "item %s of %s has failed in attempt %d of %d: %r"
-        _LOG.warning(text, item_id, layout.prefix, number, layout.tries, error, exc_info=error)
-        if number < layout.tries:
-            self._commit(layout.pause(item_id, number))
+        _LOG.warning(text, self.item_id, prefix, self.number, tries, error, exc_info=error)
+
+    def _record_failure(self) -> None:
+        """Schedule a retry of the item, or make it a dead letter after its last attempt."""
+        layout, number = self._layout, self.number
+        pause = operations.put(self._held, b"", ttl=layout.pause_after(number))
+        if number >= layout.tries:
+            why = repr(self.failure)
+            vacant, puts = to_dead_letters(self._kv, layout, self._item, number, why)
+            self._commit([*self._removal(), *puts], vacant)
+        elif self.is_in_place:
+            self._commit([*self._move_away(), pause], ~exists(self._away))
         else:
-            self._commit(layout.set_aside(item_id, number, self._ready.value, repr(error)))
+            self._commit([pause])
 
     def _give_back(self) -> None:
         """Requeue an item that the handler has not seen, without counting the attempt."""
-        restore = operations.put(self._ready.key, self._ready.value)
-        self._commit([*self._layout.remove(self._item_id, self._number), restore])
+        while self._kv.get(self._held) == self._marker:
+            ready = vacant_ready_key(self._kv, self._layout, self.item_id, self.number - 1)
+            restore = operations.put(ready, self._item.value)
+            if self._commit([*self._removal(), restore], ~exists(ready)):
+                return
 
-    def _commit(self, changes: list[Operation]) -> bool:
+    def _move_away(self) -> list[Operation]:
+        return [operations.delete(self._item.key), operations.put(self._away, self._item.value)]
+
+    def _removal(self) -> list[Operation]:
+        if self.is_in_place:
+            return [operations.delete(self._item.key)]
+        return [operations.delete(self._away), operations.delete(self._held)]
+
+    def _commit(self, changes: list[Operation], *conditions: Condition) -> bool:
         """Apply operations only if this attempt still owns the item. Return whether they were
         applied.
 
         The operations always end this attempt's ownership, so a retried commit cannot apply them
         twice.
         """
-        is_owner = value(self._held) == self._attempt_id
-        commit = partial(self._kv.txn, when=is_owner, then=changes)
-        return (self._outages.retry(commit)).succeeded
+        when = All((self._is_owner, *conditions))
+        return (self._kv.txn(when=when, then=changes)).succeeded

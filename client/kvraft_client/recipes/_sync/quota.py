@@ -54,9 +54,9 @@ class Quota:
 
         Args:
             amount: The amount, at least 1.
-            request: A unique ID that makes retries safe. For ten minutes, a call with the same ID
-                and amount returns the first result, even if that result was False or the quota has
-                been reset.
+            request: A unique ID that makes retries safe. For ten minutes, a call with the same ID,
+                amount and `chunk` returns the first result, even if that result was False or the
+                quota has been reset. With another amount or `chunk`, the call can spend again.
 
         Returns:
             True if the amount was spent, or False if neither the share nor the pool has enough.

@@ -1,9 +1,9 @@
 # Generated from _async/rate_limiter.py by scripts/generate_sync_client.py: do not edit.
 """A sliding-window rate limit that all processes share."""
 
-from uuid import uuid4
+from collections import deque
 
-from kvraft_client import operations
+from kvraft_client import operations, runtime
 from kvraft_client._sync.client import Client
 from kvraft_client._backends import threads as backend
 from kvraft_client.conditions import count
@@ -28,14 +28,15 @@ class RateLimiter:
 
     If `batch` is greater than 1, a process reserves several permits in one request and uses them
     within `spend_within` seconds. Such a permit expires after `window + spend_within` seconds, so
-    it counts against the limit for a full window even if it is used late.
+    it counts against the limit for a full window even if it is used late. A process reserves no
+    more permits than it has used in the last `spend_within` seconds, and at least one.
 
     Args:
         kv: The client.
         prefix: The key prefix, without a trailing slash.
         limit: The number of permits per window. All processes must use the same value.
         window: The length of the window in seconds. All processes must use the same value.
-        batch: The number of permits to take in one request, at most `limit` and at most 200.
+        batch: The maximum number of permits in one request, at most `limit` and at most 200.
         spend_within: Seconds for which the permits of a batch can be spent. Unspent permits are
             then discarded, as is a batch whose response takes longer than this.
 
@@ -65,6 +66,10 @@ class RateLimiter:
         self._spend_within = spend_s * (1 - CLOCK_MARGIN)
         self._lock = backend.Lock()
         self._left, self._until = 0, 0.0
+        self._spent_at: deque[float] = deque()
+        """The times at which this object has spent its recent permits."""
+        self._requested = 0
+        """The number of permits in the requests that are in progress."""
 
     def take(self) -> bool:
         """Take one permit without waiting.
@@ -73,11 +78,20 @@ class RateLimiter:
             True if a permit was granted, or False if no permit is available now.
         """
         with self._lock:
-            if self._left and now(self._kv) < self._until:
+            asked = now(self._kv)
+            if self._left and asked < self._until:
                 self._left -= 1
+                self._spent_at.append(asked)
                 return True
-        asked = now(self._kv)
-        got = self._lease()
+            while self._spent_at and self._spent_at[0] <= asked - self._spend_within:
+                self._spent_at.popleft()
+            size = max(1, min(len(self._spent_at) - self._requested, self._batch))
+            self._requested += size
+        try:
+            got = self._lease(size)
+        finally:
+            with self._lock:
+                self._requested -= size
         if got == 0 or self._batch == 1:
             return got > 0
         with self._lock:
@@ -89,19 +103,18 @@ class RateLimiter:
             # New permits that are added to unspent older permits expire together with the older
             # ones.
             self._left += got - 1
+            self._spent_at.append(now(self._kv))
         return True
 
-    def _lease(self) -> int:
+    def _lease(self, size: int) -> int:
         """Request a batch of permits from the store, or a single permit if a whole batch is not
         available. Return the number of permits granted.
         """
-        name = self._permits + uuid4().hex
-        batch = [
-            operations.put(f"{name}-{number}", b"", ttl=self._ttl) for number in range(self._batch)
-        ]
+        name = self._permits + runtime.random_id()
+        batch = [operations.put(f"{name}-{number}", b"", ttl=self._ttl) for number in range(size)]
         done = self._kv.txn(
-            when=count(self._permits) <= self._limit - self._batch,
+            when=count(self._permits) <= self._limit - size,
             then=batch,
             orelse=[operations.txn(when=count(self._permits) < self._limit, then=batch[:1])],
         )
-        return self._batch if done.succeeded else int(bool(done.results[0]))
+        return size if done.succeeded else int(bool(done.results[0]))

@@ -7,8 +7,9 @@ from dataclasses import dataclass
 
 from kvraft_client import actions, operations
 from kvraft_client._sync.client import Client
-from kvraft_client.conditions import exists
+from kvraft_client.conditions import create_revision, exists
 from kvraft_client.conditions import json as json_place
+from kvraft_client.errors import InvalidRequest
 from kvraft_client.recipes.effects import Abort, Effect, operations_in
 
 Do = Callable[[str], object]
@@ -35,6 +36,15 @@ class Step:
     undo: Do
 
 
+@dataclass(frozen=True, slots=True)
+class _Position:
+    """The progress that a runner has read, and the revision at which the saga was created."""
+
+    created: int
+    number: int
+    undoing: bool
+
+
 class Saga:
     """A sequence of steps whose progress is stored in one key.
 
@@ -46,6 +56,7 @@ class Saga:
     - `next`: the number of the next step.
     - `undoing`: whether the saga was aborted.
     - `over`: whether the saga has finished.
+    - `steps`: the number of steps. Records of earlier releases lack this field.
 
     To find unfinished sagas, give all saga keys a common prefix, list that prefix, and select the
     keys in which `over` is false.
@@ -70,58 +81,72 @@ class Saga:
                 undone.
 
         Raises:
+            InvalidRequest: The saga is unfinished, and was started with another number of steps.
             LookupError: The saga's key was deleted during the run.
         """
-        opening = json.dumps({"next": 0, "undoing": False, "over": False})
-        self._kv.update(self._key, actions.set_if_absent(opening))
+        opening = {"next": 0, "undoing": False, "over": False, "steps": len(self._steps)}
+        self._kv.update(self._key, actions.set_if_absent(json.dumps(opening)))
+        created = None
         while True:
             entry = self._kv.get(self._key)
-            if entry is None:
+            if entry is None or created not in (None, entry.create_revision):
                 raise LookupError(f"saga {self._key} was deleted while it ran")
-            state = json.loads(entry.value)
+            created, state = entry.create_revision, json.loads(entry.value)
             if state["over"]:
                 return not state["undoing"]
-            if state["undoing"]:
-                self._undo(state["next"])
-            else:
-                self._do(state["next"])
+            self._check_steps(state.get("steps"), state["next"])
+            here = _Position(created, state["next"], state["undoing"])
+            (self._undo if here.undoing else self._do)(here)
 
-    def _do(self, number: int) -> None:
+    def _check_steps(self, stored: int | None, completed: int) -> None:
+        given = len(self._steps)
+        if stored not in (None, given) or completed > given:
+            started = f"at least {completed}" if stored is None else stored
+            raise InvalidRequest(
+                f"cannot resume saga {self._key} with {given} steps, because it was started with "
+                f"{started}: finish it with its original steps"
+            )
+
+    def _do(self, here: _Position) -> None:
+        number = here.number
         if number == len(self._steps):
-            self._advance(number, "/over", True, None)
+            self._advance(here, "/over", True, None)
             return
         try:
             effect = _call(self._steps[number].do, f"{self._key}/{number}/do")
         except Abort:
-            self._advance(number, "/undoing", True, None)
+            self._advance(here, "/undoing", True, None)
         else:
-            self._advance(number, "/next", number + 1, effect)
+            self._advance(here, "/next", number + 1, effect)
 
-    def _undo(self, number: int) -> None:
+    def _undo(self, here: _Position) -> None:
+        number = here.number
         if number == 0:
-            self._advance(number, "/over", True, None, undoing=True)
+            self._advance(here, "/over", True, None)
             return
         effect = _call(self._steps[number - 1].undo, f"{self._key}/{number - 1}/undo")
-        self._advance(number, "/next", number - 1, effect, undoing=True)
+        self._advance(here, "/next", number - 1, effect)
 
     def _advance(
-        self, number: int, place: str, new: object, effect: Effect | None, *, undoing: bool = False
+        self, here: _Position, place: str, new: object, effect: Effect | None
     ) -> None:
         """Commit a step's writes and the saga's progress in one transaction. Do nothing if another
-        process has already committed the step.
+        process has already committed the step, or if the key now belongs to another saga.
         """
         effect = effect or Effect()
-        here = (json_place(self._key, "/next") == number) & (
-            json_place(self._key, "/undoing") == undoing
+        is_here = (
+            (create_revision(self._key) == here.created)
+            & (json_place(self._key, "/next") == here.number)
+            & (json_place(self._key, "/undoing") == here.undoing)
         )
         progress = operations.update(self._key, actions.json_set(place, new))
         refused = operations.update(self._key, actions.json_set("/undoing", True))
         step = operations.txn(
             when=effect.when if effect.when is not None else exists(self._key),
             then=[*effect.operations, progress],
-            orelse=[progress if undoing else refused],
+            orelse=[progress if here.undoing else refused],
         )
-        self._kv.txn(when=here, then=[step])
+        self._kv.txn(when=is_here, then=[step])
 
 
 def _call(do: Do, key: str) -> Effect:

@@ -5,7 +5,7 @@ import json
 from collections import deque
 from zlib import crc32
 
-from kvraft_client import operations
+from kvraft_client import operations, runtime
 from kvraft_client._sync.client import Client
 from kvraft_client._backends import threads as backend
 from kvraft_client.conditions import All, exists
@@ -99,6 +99,8 @@ class TokenPool:
             before = None if done.unmet is None else done.unmet.entry(mine.encode())
             if before is not None:
                 return tuple(json.loads(before.value))
+            with self._lock:
+                self._seen.clear()  # another process is ahead in the same list
 
     def _candidates(self, order: str, count: int) -> list[str]:
         """Return `count` tokens that were unsold when last listed, or an empty list if too few
@@ -116,6 +118,8 @@ class TokenPool:
             return []
         with self._lock:
             self._seen = deque(fresh)
+            # Start at a random token, because other processes may have the same list.
+            self._seen.rotate(int(runtime.random() * len(fresh)))
             return [self._seen.popleft() for _ in range(count)]
 
     def _listed(self, start: str, end: str) -> list[str]:

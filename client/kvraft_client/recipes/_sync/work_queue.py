@@ -1,22 +1,27 @@
 # Generated from _async/work_queue.py by scripts/generate_sync_client.py: do not edit.
 """A work queue that processes the items of one key in order, and different keys in parallel."""
 
+import logging
+from collections import deque
 from collections.abc import Callable
-from uuid import uuid4
 
-from kvraft_client import operations
+from kvraft_client import operations, runtime
 from kvraft_client._sync.client import Client
 from kvraft_client._sync.locks import Lock
-from kvraft_client.conditions import exists
-from kvraft_client.errors import InvalidRequest, LockLost
+from kvraft_client.conditions import mod_revision
+from kvraft_client.errors import InvalidRequest, KvraftError, LockLost
 from kvraft_client.operations import Operation
 from kvraft_client.recipes.effects import operations_in
 from kvraft_client.values import Entry
+
+_LOG = logging.getLogger("kvraft_client")
 
 Handle = Callable[[str, bytes], object]
 """A handler that receives an item's key and body. It may return operations to apply in the
 store.
 """
+LISTINGS_MAX = 3
+"""Maximum number of times that one call lists a key's items, if producers keep replacing them."""
 
 
 class WorkQueue:
@@ -40,7 +45,9 @@ class WorkQueue:
         Args:
             key: The ordering key, such as a customer ID.
             body: The item's content.
-            item_id: The item's ID. Defaults to a random ID.
+            item_id: The item's ID. The item replaces an unfinished item with the same key and ID,
+                and takes its position. Items of one transaction are processed in the order of their
+                IDs. The default IDs are unique, and ascend with each call.
 
         Raises:
             InvalidRequest: `key` is empty or contains "/".
@@ -49,7 +56,7 @@ class WorkQueue:
             raise InvalidRequest(
                 f"the key of an item must be non-empty and contain no '/', not {key!r}"
             )
-        return operations.put(f"{self._items}{key}/{item_id or uuid4().hex}", body)
+        return operations.put(f"{self._items}{key}/{item_id or runtime.new_id()}", body)
 
     def add(self, key: str, body: bytes, item_id: str | None = None) -> None:
         """Add an item after the other items of its key.
@@ -57,7 +64,7 @@ class WorkQueue:
         Args:
             key: The ordering key, such as a customer ID.
             body: The item's content.
-            item_id: The item's ID. Defaults to a random ID. Calls with the same ID within ten
+            item_id: The item's ID. Defaults to a unique ID. Calls with the same ID within ten
                 minutes add the item only once.
 
         Raises:
@@ -73,8 +80,7 @@ class WorkQueue:
             key: Return only the items of this ordering key. Defaults to all items.
         """
         prefix = self._items if key is None else f"{self._items}{key}/"
-        found = [entry for entry in self._kv.list(prefix)]
-        return sorted(found, key=lambda entry: (entry.create_revision, entry.key))
+        return self._oldest_first(prefix, keys_only=False)
 
     def work(self, handle: Handle) -> int:
         """Process the items of every key that no other worker has locked.
@@ -82,36 +88,94 @@ class WorkQueue:
         Args:
             handle: A function that is called with each item's key and body. Operations that it
                 returns are applied in the transaction that removes the item; any other return value
-                is ignored. If it raises an exception, `work` raises that exception and the item
-                stays in the queue. To skip a bad item, catch the exception in the handler.
+                is ignored. If it raises an exception, or the store rejects its operations, the item
+                stays in the queue and blocks its key. `work` serves the other keys, and then raises
+                the first such error. It logs the later errors.
 
         Returns:
             The number of items that this call completed.
         """
-        keys = dict.fromkeys(self._key_of(entry) for entry in self.waiting())
-        done = 0
-        for key in keys:
-            lock = self._kv.try_lock(self._items + key, ttl=self._ttl)
-            if lock is not None:
-                # Do not use `with lock:`, which warns if the lock is lost. Losing the lock is
-                # harmless here, because every write is protected by the lock's fencing token.
-                try:
-                    done += self._do(key, handle, lock)
-                finally:
-                    lock.release()
+        errors: list[Exception] = []
+        try:
+            done = self._serve_keys(handle, errors)
+        except KvraftError as error:
+            errors.append(error)
+        for each in errors[1:]:
+            _LOG.warning("a worker of %s has also failed with %r", self._items, each, exc_info=each)
+        if errors:
+            raise errors[0]
         return done
+
+    def _serve_keys(self, handle: Handle, errors: list[Exception]) -> int:
+        """Serve each free key once, and append the error of each failing key to `errors`."""
+        free, has_rivals = self._free_keys()
+        keys, done, jumps = deque(free), 0, has_rivals
+        while keys:
+            if jumps:  # so that the workers do not follow each other through the same list
+                keys.rotate(int(runtime.random() * len(keys)))
+            key = keys.popleft()
+            # A read costs less than locking a finished key. In an outage, it also ends the loop.
+            if (has_rivals or errors) and not self._has_items(key):
+                served = None
+            else:
+                try:
+                    served = self._serve(key, handle)
+                except Exception as error:  # noqa: BLE001 - a failing item blocks only its key
+                    errors.append(error)
+                    served = 0
+            jumps = served is None
+            done += served or 0
+            if jumps and keys:
+                remaining, has_rivals = set((self._free_keys())[0]), True
+                keys = deque(each for each in keys if each in remaining)
+        return done
+
+    def _free_keys(self) -> tuple[list[str], bool]:
+        """Return the unlocked keys that have items, oldest first, and whether any key is locked."""
+        items = self._oldest_first(self._items, keys_only=True)
+        if not items:
+            return [], False
+        locked = {lock.name for lock in self._kv.list_locks(self._items)}
+        keys = dict.fromkeys(map(self._key_of, items))
+        return [key for key in keys if (self._items + key).encode() not in locked], bool(locked)
+
+    def _has_items(self, key: str) -> bool:
+        for _ in self._kv.list(f"{self._items}{key}/", keys_only=True, page_size=1):
+            return True
+        return False
+
+    def _serve(self, key: str, handle: Handle) -> int | None:
+        """Return the number of completed items of a key, or None if another worker came first."""
+        lock = self._kv.try_lock(self._items + key, ttl=self._ttl)
+        if lock is None:
+            return None
+        # Do not use `with lock:`, which warns if the lock is lost. Losing the lock is harmless
+        # here, because every write is protected by the lock's fencing token.
+        try:
+            return self._do(key, handle, lock) or None
+        finally:
+            lock.release()
 
     def _do(self, key: str, handle: Handle, lock: Lock) -> int:
         done = 0
-        for entry in self.waiting(key):
-            effects = operations_in(handle, handle(key, entry.value))
-            removal = [operations.delete(entry.key), *effects]
-            try:
-                result = self._kv.txn(when=exists(entry.key), then=removal, fence=lock)
-            except LockLost:
-                break  # another worker will process the remaining items of this key
-            done += result.succeeded
+        for _ in range(LISTINGS_MAX):
+            for entry in self.waiting(key):
+                effects = operations_in(handle, handle(key, entry.value))
+                is_same = mod_revision(entry.key) == entry.mod_revision
+                removal = [operations.delete(entry.key), *effects]
+                try:
+                    if not self._kv.txn(when=is_same, then=removal, fence=lock):
+                        break  # a replacement of the item precedes the later items
+                except LockLost:
+                    return done  # another worker will process the remaining items of this key
+                done += 1
+            else:
+                break
         return done
+
+    def _oldest_first(self, prefix: str, *, keys_only: bool) -> list[Entry]:
+        found = [entry for entry in self._kv.list(prefix, keys_only=keys_only)]
+        return sorted(found, key=lambda entry: (entry.create_revision, entry.key))
 
     def _key_of(self, entry: Entry) -> str:
         return entry.key.decode().removeprefix(self._items).split("/")[0]

@@ -22,7 +22,7 @@ def record(node, key, state, token=1, lock=""):
 
 
 def bury(node, queue, item_id):
-    layout = Layout(queue, 1, 1.0)
+    layout = Layout(queue, 1, 1.0, 1.0)
     node.apply(Put(layout.key("dead", item_id, 3).encode(), b"body"))
     node.apply(Put(layout.error(item_id).encode(), b"why"))
 

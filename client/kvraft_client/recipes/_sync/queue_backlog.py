@@ -1,0 +1,197 @@
+# Generated from _async/queue_backlog.py by scripts/generate_sync_client.py: do not edit.
+"""Finds the items of a queue that a worker can take, and requeues the items that are due."""
+
+from collections import deque
+from contextlib import suppress
+from math import inf
+
+from kvraft_client import operations, runtime
+from kvraft_client._sync.client import Client
+from kvraft_client.conditions import exists
+from kvraft_client.errors import Exhausted
+from kvraft_client.recipes.queue_layout import Layout, parse_key
+
+from .clock import now
+from .outages import lacks_space
+from .queue_moves import to_dead_letters, vacant_ready_key
+
+PAGE_MIN, PAGE_MAX = 32, 512
+"""Bounds of the number of ready items that a worker lists at a time. Competing workers spread over
+a longer page, at the price of a less exact order.
+"""
+SHORT_STREAK = 4
+"""A worker doubles its page if it collides with another worker after fewer items than this."""
+SWEEP_INTERVAL_S = 1.0
+"""Minimum interval at which a worker looks for items to requeue, because their retry delay has
+passed or their worker's lease has expired.
+"""
+SWEPT_PER_S = 1_000
+"""Number of delayed items that a worker lists per second on average. More items lengthen the
+interval between two sweeps.
+"""
+SWEEP_SHARE, SLOWDOWN_MAX = 0.05, 5
+"""On a busy machine, a long interval grows until listing takes this share of a worker's time, but
+by no more than this factor.
+"""
+FULL_S = 10.0
+"""Time for which a queue counts as full after the last sign of it."""
+
+
+class Backlog:
+    """One process's view of a queue's items. Several workers may share the object.
+
+    The view is only a hint: every change of an item is conditional on the item's revision.
+    """
+
+    def __init__(self, kv: Client, layout: Layout) -> None:
+        self._kv, self._layout = kv, layout
+        self._candidates: deque[bytes] = deque()
+        """The keys of items that could be taken when they were listed."""
+        self._page, self._streak, self._has_collided = PAGE_MIN, 0, False
+        self._blocked: set[bytes] = set()
+        """The keys of items that are skipped until a sweep finds no marker with their ID."""
+        self._paused: dict[str, float] = {}
+        """The end of the retry delay by item ID, for failures that the store could not record."""
+        self._swept_at, self._sweep_interval_s = -inf, SWEEP_INTERVAL_S
+        self._full_until = -inf
+
+    @property
+    def is_full(self) -> bool:
+        """Whether space was short recently, so that workers may be processing items in place."""
+        return now(self._kv) < self._full_until
+
+    def note_full(self) -> None:
+        """Record a sign that the store or a quota is full."""
+        self._full_until = now(self._kv) + FULL_S
+
+    def note_collision(self) -> None:
+        """Discard the candidates, because another worker is ahead in the same list."""
+        page = self._page * 2 if self._streak <= SHORT_STREAK else self._page * 3 // 4
+        self._page, self._has_collided = min(max(page, PAGE_MIN), PAGE_MAX), True
+        self._candidates.clear()
+
+    def block(self, key: bytes) -> None:
+        """Skip an item while another attempt uses its ID."""
+        self._blocked.add(key)
+
+    def pause(self, item_id: str, attempt: int) -> None:
+        """Delay an item's retry in this process only."""
+        self._paused[item_id] = now(self._kv) + self._layout.pause_after(attempt)
+
+    def resume(self, item_id: str) -> None:
+        """Undo `pause`."""
+        self._paused.pop(item_id, None)
+
+    def is_paused(self, item_id: str) -> bool:
+        """Return whether this process delays an item's retry."""
+        return now(self._kv) < self._paused.get(item_id, -inf)
+
+    def is_skipped(self, key: bytes) -> bool:
+        """Return whether an item is blocked or paused."""
+        return key in self._blocked or (bool(self._paused) and self.is_paused(parse_key(key)[0]))
+
+    def has_candidates(self) -> bool:
+        """Return whether the queue appears to have a ready item, using cached keys if possible."""
+        self.sweep_if_due()
+        return bool(self._candidates) or self._list_candidates()
+
+    def pop(self) -> bytes | None:
+        """Return the next candidate's key, or None if other workers have taken all candidates."""
+        self._streak += 1
+        with suppress(IndexError):
+            return self._candidates.popleft()
+        return None
+
+    def _list_candidates(self) -> bool:
+        has_collided, self._has_collided = self._has_collided, False
+        keys: deque[bytes] = deque()
+        wanted = self._page if has_collided else PAGE_MIN
+        size = wanted + len(self._blocked) + len(self._paused)
+        ready = f"{self._layout.prefix}/ready/"
+        for entry in self._kv.list(ready, keys_only=True, page_size=size):
+            if not self.is_skipped(entry.key):
+                keys.append(entry.key)
+            if len(keys) == wanted:
+                break
+        if keys and has_collided:
+            keys.rotate(int(runtime.random() * len(keys)))
+        found, self._candidates, self._streak = bool(keys), keys, 0
+        return found
+
+    def sweep_if_due(self) -> bool:
+        """Sweep unless the last sweep is recent. Return whether an item may have become ready."""
+        is_recent = 0 <= now(self._kv) - self._swept_at < self._sweep_interval_s
+        return not is_recent and self._sweep()
+
+    def sweep_if_cheap(self) -> bool:
+        """Sweep unless many items are delayed. Return whether an item may have become ready."""
+        return self._sweep_interval_s == SWEEP_INTERVAL_S and self._sweep()
+
+    def _sweep(self) -> bool:
+        """Requeue items whose retry delay has passed or whose worker's lease has expired."""
+        self._swept_at = started = now(self._kv)
+        prefix = self._layout.prefix
+        away = [each.key for each in self._kv.list(f"{prefix}/away/", keys_only=True)]
+        held: set[str] = set()
+        if away:
+            markers = self._kv.list(f"{prefix}/held/", keys_only=True)
+            held = {each.key.decode().rpartition("/")[2] for each in markers}
+        self._sweep_interval_s = _sweep_interval_s(len(away), now(self._kv) - started)
+        has_unskipped = self._unskip(held)
+        due = [key for key in away if parse_key(key)[0] not in held]
+        if len(due) > 1:
+            # An item that was completed between the two listings has no marker either.
+            again = self._kv.list(start=due[0], end=due[-1] + b"\0", keys_only=True)
+            due = sorted({each.key for each in again}.intersection(due))
+        has_requeued = self._requeue(due)
+        self._swept_at = now(self._kv)
+        return has_requeued or has_unskipped
+
+    def _unskip(self, held: set[str]) -> bool:
+        """Forget the blocks and pauses that have ended, and return whether there were any."""
+        unblocked = {key for key in self._blocked.copy() if parse_key(key)[0] not in held}
+        self._blocked -= unblocked
+        ended = [item_id for item_id in self._paused.copy() if not self.is_paused(item_id)]
+        for item_id in ended:
+            self.resume(item_id)
+        return bool(unblocked or ended)
+
+    def _requeue(self, due: list[bytes]) -> bool:
+        """Move items out of `PREFIX/away/`, and return whether a worker can take any of them."""
+        found = False
+        for index, key in enumerate(due):
+            try:
+                if not self._move(key):
+                    break  # another worker is ahead in the same list
+            except Exhausted as error:
+                if not lacks_space(error):
+                    raise
+                rest = [it for it in due[index:] if self._has_tries(it) and not self.is_skipped(it)]
+                self._candidates = deque(rest)  # workers take these items where they are
+                return found or bool(rest)
+            found |= self._has_tries(key)
+        return found
+
+    def _move(self, key: bytes) -> bool:
+        kv, layout, entry = self._kv, self._layout, self._kv.get(key)
+        if entry is None:
+            return False
+        when = layout.is_unclaimed(entry)
+        if self._has_tries(key):
+            ready = vacant_ready_key(kv, layout, *parse_key(key))
+            when, puts = when & ~exists(ready), [operations.put(ready, entry.value)]
+        else:
+            attempts = parse_key(key)[1]
+            vacant, puts = to_dead_letters(kv, layout, entry, attempts, "its worker has died")
+            when &= vacant
+        return (kv.txn(when=when, then=[operations.delete(key), *puts])).succeeded
+
+    def _has_tries(self, key: bytes) -> bool:
+        return parse_key(key)[1] < self._layout.tries
+
+
+def _sweep_interval_s(items: int, listing_s: float) -> float:
+    usual_s = items / SWEPT_PER_S
+    if usual_s <= SWEEP_INTERVAL_S:
+        return SWEEP_INTERVAL_S
+    return min(max(usual_s, listing_s / SWEEP_SHARE), usual_s * SLOWDOWN_MAX)
