@@ -78,6 +78,7 @@ in that call get no spans of their own.
 If a signal handler uses the client during a call, this also keeps the handler from deadlocking on a
 lock of the OpenTelemetry SDK.
 """
+_is_background = ContextVar("kvraft_background", default=False)
 
 
 def mark_as_background() -> None:
@@ -85,6 +86,12 @@ def mark_as_background() -> None:
     lease renewals, belong to none of the application's requests.
     """
     current.set(UNOBSERVED)
+    _is_background.set(True)
+
+
+def is_background() -> bool:
+    """Return whether this thread or task was marked with `mark_as_background`."""
+    return _is_background.get()
 
 
 @contextmanager

@@ -10,6 +10,7 @@ from contextvars import ContextVar
 from typing import Protocol
 
 from kvraft_client.config import SYSTEM_RANDOM, Random
+from kvraft_client.errors import ClientClosed
 from kvraft_client.forks import detect_fork, reset_in_child
 
 
@@ -59,6 +60,12 @@ simulation: ContextVar[Simulation | None] = ContextVar("kvraft_simulation", defa
 
 _id_clock = AscendingClock(time.time_ns)
 reset_in_child(_id_clock.reset_lock)
+
+
+def check_real() -> None:
+    """Keep a simulated thread that has outlived its simulation away from real clusters."""
+    if simulation.get() is not None:
+        raise ClientClosed("code that the race finder runs can use only the race finder's store")
 
 
 def random() -> float:

@@ -9,6 +9,7 @@ import random
 import secrets
 import time
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import replace
 from math import inf
 from typing import Any, Final, cast
 
@@ -64,6 +65,8 @@ logger = logging.getLogger("kvraft")
 NAME: Final = "memory"
 TICK_S: Final = 0.02
 """Interval of the periodic timer that checks deadlines, the same as in a real node."""
+LOCK_TICK_S: Final = 1.0
+"""Longest timer interval in simulated time while the node has lock requests to keep alive."""
 STALL_S: Final = 0.5
 """The clock advances at most this much per timer tick, so leases survive a pause in a debugger."""
 DAY_MS: Final = 86_400_000
@@ -178,6 +181,8 @@ class Log:
 class InMemoryEnvironment:
     """The clock and the event loop of the in-memory replica."""
 
+    limits = LIMITS
+
     def __init__(self, replica: Replica, log: Log) -> None:
         self.random, self.unix_time = random.random, time.time
         self._log = log
@@ -221,6 +226,9 @@ class InMemoryEnvironment:
             self._awake = True
             self.scheduler.soon(Priority.CONSENSUS, self.iterate)
 
+    def on_submit(self) -> None:
+        """Do nothing: the next timer tick proposes the commands that the leader batches."""
+
     def wake_in(self, seconds: float) -> None:
         self._loop.call_later(seconds, self.wake)
 
@@ -231,23 +239,60 @@ class InMemoryEnvironment:
         return {}
 
 
+class SimulatedEnvironment(InMemoryEnvironment):
+    """An environment for an event loop with simulated time, which starts at 0. A request takes no
+    time, and the timer skips idle periods, so long sleeps are cheap.
+    """
+
+    limits = replace(LIMITS, gather_ms=0, commit_delay_ms=0, watch_pause_ms=0.0)
+
+    def __init__(self, replica: Replica, log: Log) -> None:
+        super().__init__(replica, log)
+        self.scheduler = Scheduler(self.now, self._loop.call_soon, self._loop.call_later)
+        self._timer: asyncio.TimerHandle | None = None
+
+    def now(self) -> float:
+        return self._loop.time()
+
+    def start(self) -> None:
+        self._work.check_timers()
+        self.iterate()
+
+    def on_submit(self) -> None:
+        self.wake()
+
+    def iterate(self) -> None:
+        super().iterate()
+        if self._timer is not None:
+            self._timer.cancel()
+        machine = self._replica.machine
+        due_ms = machine.next_deadline_ms() if self._replica.idle else 0
+        if due_ms is not None:
+            delay_s = due_ms / 1_000 - self.now()
+            if machine.place_count:
+                delay_s = min(delay_s, LOCK_TICK_S)
+            self._timer = self._loop.call_later(delay_s if delay_s > 0 else TICK_S, self.start)
+
+
 class MemoryNode(Replica):
     """The in-memory node. It runs on the event loop on which it is created."""
 
-    def __init__(self) -> None:
+    def __init__(self, kind: type[InMemoryEnvironment] = InMemoryEnvironment) -> None:
         log = Log(self)
-        self.environment = environment = InMemoryEnvironment(self, log)
+        self.environment = environment = kind(self, log)
         consensus = cast("Consensus", log)
         super().__init__(
             NAME,
             environment,
             lambda _: consensus,
             election_ms=DAY_MS,
-            limits=LIMITS,
+            limits=environment.limits,
             version="in memory",
         )
         self.machine.may_pause = False  # this node has no heartbeats to keep up
-        self._loses_answer = False
+        self._writes = 0
+        self._unanswered: set[int] = set()
+        """The numbers of the writes whose responses are dropped."""
         members = (Member(NAME, 1, NEWEST_VERSION),)
         first = Bootstrap(secrets.randbits(62) | 1, members, ApplyLimits())
         # The version upgrade takes effect only with the next entry, so add an empty entry after it.
@@ -263,20 +308,22 @@ class MemoryNode(Replica):
 
     def submit(self, command: Command, deadline: float, done: Done, connection: str = "") -> None:
         """Submit a command. Membership changes are rejected, since there is only one node."""
+        self.environment.on_submit()
+        self._writes += isinstance(unwrapped(command), CHANGES)
         if isinstance(unwrapped(command), Configure):
             text = "a store in memory has one node, and its members cannot be changed"
             done(RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, text))
-        elif self._loses_answer and isinstance(unwrapped(command), CHANGES):
-            self._loses_answer = False
+        elif self._writes in self._unanswered:
+            self._unanswered.remove(self._writes)
             text = "the write's response was dropped because the test called lose_answer()"
             lost = RequestFailure(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
             super().submit(command, deadline, lambda _: done(lost), connection)
         else:
             super().submit(command, deadline, done, connection)
 
-    def lose_answer(self) -> None:
-        """Apply the next write, but report its outcome as unknown."""
-        self._loses_answer = True
+    def lose_answer(self, skip: int = 0) -> None:
+        """Apply the write that follows `skip` other writes, but report its outcome as unknown."""
+        self._unanswered.add(self._writes + skip + 1)
 
     def end_lease(self, lease_id: int) -> None:
         """Revoke a lease, which deletes its keys and releases its locks."""

@@ -222,7 +222,7 @@ class LoopWatchdog:
             monitor.news.set()
 
     def _look_after(self, lease: HeldLease) -> None:
-        if not self._limit_s:
+        if not self._limit_s or self._caller.config.simulated is not None:
             return
         with self._caller.lock:
             self._leases.add(lease)

@@ -733,7 +733,7 @@ class Caller:
                 self._is_used = True
                 if self._discovery is not None:
                     self._discovery.start()
-                made = backend.Channel(address, self.config, self.nesting)
+                made = backend.open_channel(address, self.config, self.nesting)
                 channel = self._channels.setdefault(address, made)
             return channel
 
@@ -743,7 +743,7 @@ class Caller:
         """
         with self.lock:
             self.channel(address)  # Raises an error if the client is closed.
-            made = backend.Channel(address, self.config, self.nesting, shuffle=True)
+            made = backend.open_channel(address, self.config, self.nesting, shuffle=True)
             return self._channels.setdefault(made, made)
 
     def adopt(self, channel: backend.Channel) -> None:
@@ -827,11 +827,10 @@ class Caller:
         """Switch to or from the store or cluster of a test fixture, and discard all knowledge of
         the previous cluster.
         """
-        config = redirection.redirected(self._own_config)
-        if config == self.config or self._closed:
+        if self._closed or (config := redirection.redirected(self._own_config)) == self.config:
             return
         with self.lock:
-            self.config, self.now = config, config.clock
+            self.config, self.now, self.uniform = config, config.clock, config.random.random
             self._endpoints = self._endpoints.successor(config.endpoints)
             self._needs_login = config.credential.needs_login
             self._budget = RetryBudget()

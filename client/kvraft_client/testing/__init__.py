@@ -1,9 +1,9 @@
-"""Tools for testing your application: an in-memory store, a local cluster with fault injection, a
-history recorder and a linearizability checker.
+"""Tools for testing your application: a race finder, an in-memory store, a local cluster with fault
+injection, a history recorder and a linearizability checker.
 
 `MemoryStore` needs the `server` extra, and the other tools need the `chaos` extra. The pytest
-fixtures `kvraft_store`, `kvraft_cluster` and `kvraft_history` provide the same tools without an
-import. See docs/testing-your-program.md.
+fixtures `kvraft_store`, `kvraft_cluster` and `kvraft_history` provide the store, the cluster and
+the recorder without an import. See docs/testing-your-program.md.
 """
 
 from importlib import import_module
@@ -19,6 +19,7 @@ if TYPE_CHECKING:  # imported lazily at run time, because these modules need opt
         assert_linearizable,
     )
     from kvraft_client.testing.memory import MemoryStore
+    from kvraft_client.testing.races import Race, RaceFound, Search, SearchError, find_races
 
 __all__ = [
     "Call",
@@ -27,14 +28,22 @@ __all__ = [
     "LocalCluster",
     "MemoryStore",
     "Model",
+    "Race",
+    "RaceFound",
+    "Search",
+    "SearchError",
     "assert_linearizable",
+    "find_races",
 ]
+_MODULES = {"MemoryStore": "kvraft_client.testing.memory"} | dict.fromkeys(
+    ("Race", "RaceFound", "Search", "SearchError", "find_races"), "kvraft_client.testing.races"
+)
 
 
 def _load(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    module = "kvraft_client.testing.memory" if name == "MemoryStore" else "kvraft_chaos.testing"
+    module = _MODULES.get(name, "kvraft_chaos.testing")
     try:
         return getattr(import_module(module), name)
     except ModuleNotFoundError as error:

@@ -169,9 +169,20 @@ class MemoryStore:
         encoded = as_lock_name(name)
         self.run(lambda: self.node.take_lock(encoded))
 
-    def lose_answer(self) -> None:
-        """Apply the next write but drop its response, so that the caller gets OutcomeUnknown."""
-        self.node.lose_answer()
+    def lose_answer(self, *, skip: int = 0) -> None:
+        """Apply a write but drop its response, so that the caller gets OutcomeUnknown.
+
+        To drop several responses, call the method with a different `skip` for each write.
+
+        Args:
+            skip: The number of writes to answer first. By default, the next response is dropped.
+
+        Raises:
+            InvalidRequest: `skip` is not a whole number of at least 0.
+        """
+        if not isinstance(skip, int) or skip < 0:
+            raise InvalidRequest(f"skip must be a whole number of at least 0, not {skip!r}")
+        self.node.lose_answer(skip)
 
     def cut(self) -> None:
         """Make the store unreachable until `heal` is called. Calls in progress fail."""

@@ -1,0 +1,132 @@
+"""An asyncio event loop that runs on a fiber, in simulated time."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextvars import Context, copy_context
+from math import inf
+from selectors import SelectSelector
+from typing import Any, TypeVar, TypeVarTuple
+
+from kvraft_client._backends import aio
+from kvraft_client._telemetry import is_background
+from kvraft_client.testing.races.scheduler import Actor, Fiber, Scheduler
+from kvraft_client.testing.races.source import current_line, started_at
+
+Result = TypeVar("Result")
+Arguments = TypeVarTuple("Arguments")
+
+
+class _Selector(SelectSelector):
+    """Lets the other fibers run while the loop is idle."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        super().__init__()
+        self._scheduler = scheduler
+        self.has_work = False
+        self.stop: Callable[[], None]
+
+    def select(self, timeout: float | None = None) -> list[Any]:
+        scheduler, self.has_work = self._scheduler, False
+        if len(self.get_map()) > 1:  # The first socket is the loop's own.
+            scheduler.refuse(
+                "an async function uses a socket, whose timing the race finder cannot replay: "
+                "replace the other service with a fake"
+            )
+        if timeout != 0:
+            wake_at = inf if timeout is None else scheduler.now + timeout
+            scheduler.pause(lambda: self.has_work, wake_at)
+            if scheduler.is_over:
+                self.stop()
+        return []
+
+
+class Loop(asyncio.SelectorEventLoop):
+    """A loop that starts at once, and closes at the end of the run. Any fiber may call its methods,
+    because only one fiber runs at a time.
+    """
+
+    def __init__(self, scheduler: Scheduler, name: str) -> None:
+        self._scheduler, self._idle = scheduler, _Selector(scheduler)
+        super().__init__(self._idle)
+        self.set_debug(False)
+        self._idle.stop = self.stop
+        self._actor = Actor(scheduler, name)
+        Fiber(self._actor, self._serve, Context())
+
+    def _serve(self) -> None:
+        self.run_forever()
+        self.set_exception_handler(lambda *_: None)
+        self._cancel_tasks()
+        self.create_task(self.shutdown_asyncgens())
+        self.run_forever()
+        self._cancel_tasks()
+        self.close()
+
+    def _cancel_tasks(self) -> None:
+        while tasks := asyncio.all_tasks(self):
+            for each in tasks:
+                each.cancel()
+            self.run_forever()
+
+    def time(self) -> float:
+        return self._scheduler.now
+
+    def call_soon(
+        self, callback: Callable[..., object], *args: *Arguments, context: Context | None = None
+    ) -> asyncio.Handle:
+        self._idle.has_work = True
+        return super().call_soon(callback, *args, context=context)
+
+    call_soon_threadsafe = call_soon
+
+    def call_at(
+        self,
+        when: float,
+        callback: Callable[..., object],
+        *args: *Arguments,
+        context: Context | None = None,
+    ) -> asyncio.TimerHandle:
+        self._idle.has_work = True
+        timer = super().call_at(when, callback, *args, context=context)
+        starts_background = isinstance(getattr(callback, "__self__", None), aio.Task)
+        if (actor := self._scheduler.actor()) and not (starts_background or is_background()):
+            actor.timers[timer] = when
+        return timer
+
+    def create_task(self, coro: Any, **options: Any) -> "asyncio.Task[Any]":
+        if options.get("context") is None:
+            options["context"] = context = copy_context()
+            context.run(started_at.set, current_line())
+        return super().create_task(coro, **options)
+
+    def run_in_executor(
+        self, executor: Any, func: Callable[..., Result], *args: *Arguments
+    ) -> "asyncio.Future[Result]":
+        """Run a function on a new fiber, so that `asyncio.to_thread` is explored too."""
+        del executor
+        future: Future[Result] = Future()
+        future.set_running_or_notify_cancel()
+
+        def run() -> None:
+            try:
+                future.set_result(func(*args))
+            except Exception as error:  # noqa: BLE001 - the caller gets it from the future
+                future.set_exception(error)
+
+        Fiber(self._scheduler.actor() or self._actor, run, copy_context())
+        return asyncio.wrap_future(future, loop=self)
+
+    def finish(self, actor: Actor, awaitable: Awaitable[Result]) -> Result:
+        """Run a coroutine on the loop, while the actor's fiber waits for its result."""
+        task = asyncio.ensure_future(awaitable, loop=self)
+        actor.wait(task.done, None)
+        return task.result()
+
+
+def is_on_loop() -> bool:
+    """Return whether the running code is on a simulated event loop."""
+    try:
+        return isinstance(asyncio.get_running_loop(), Loop)
+    except RuntimeError:
+        return False

@@ -1,0 +1,207 @@
+"""Threads that run one at a time, in simulated time."""
+
+import threading
+from asyncio import Handle
+from collections.abc import Callable
+from contextvars import Context, copy_context
+from math import inf
+from queue import Empty, SimpleQueue
+from random import Random
+
+from kvraft_client import config, runtime
+from kvraft_client._telemetry import is_background
+from kvraft_client.environment import boot_time
+from kvraft_client.testing.races.errors import RunOver, SearchError
+from kvraft_client.testing.races.source import Line, line_of_thread
+
+INSTANT_S = 1e-6
+"""The shortest wait. Timers also fire this much late, so that rounding never makes them early."""
+POLL_S = 0.25
+"""Interval, in real time, between checks for a hanging thread."""
+EPOCH_NS = 1_800_000_000 * 10**9
+"""The time of day at which every run starts, for default IDs."""
+
+
+class Fiber:
+    """A thread that runs only from the time that the scheduler resumes it until its next wait."""
+
+    def __init__(self, actor: "Actor", run: Callable[[], object], context: Context) -> None:
+        self.actor, self._scheduler = actor, actor.scheduler
+        self.is_ready: Callable[[], bool] = lambda: True
+        self.wake_at = inf
+        self.resumed: SimpleQueue[None] = SimpleQueue()
+        self.thread = threading.Thread(
+            target=context.run, args=(self._main, run), name=actor.name, daemon=True
+        )
+        self.thread.start()
+        self._scheduler.fibers.append(self)
+
+    def _main(self, run: Callable[[], object]) -> None:
+        runtime.simulation.set(self.actor)
+        self.resumed.get()
+        try:
+            run()
+        except BaseException as error:  # noqa: BLE001 - the search raises it on the test's thread
+            self._scheduler.fail(error)
+        finally:
+            self._scheduler.fibers.remove(self)
+            self._scheduler.hand_over()
+
+    def is_alive(self) -> bool:
+        return self in self._scheduler.fibers
+
+    def join(self) -> None:
+        self._scheduler.pause(lambda: not self.is_alive(), inf)
+
+    @property
+    def line(self) -> Line | None:
+        """The line of the application that the thread is executing."""
+        return line_of_thread(self.thread)
+
+
+class Scheduler:
+    """The threads and the clock of one run. The test's thread calls `settle` and `advance`."""
+
+    def __init__(self, timeout_s: float | None) -> None:
+        self.now = 0.0
+        self.id_clock = runtime.AscendingClock(lambda: EPOCH_NS + int(self.now * 1e9))
+        self.fibers: list[Fiber] = []
+        self._settled: SimpleQueue[None] = SimpleQueue()
+        self.error: BaseException | None = None
+        """The run's first failure."""
+        self.is_over = False
+        self._timeout_s = threading.TIMEOUT_MAX if timeout_s is None else timeout_s
+        self._resumed_at = inf
+        self._running: Fiber | None = None
+        self.note_progress()
+
+    def note_progress(self) -> None:
+        """Restart the limit on real time."""
+        self._deadline = boot_time() + self._timeout_s
+
+    def fail(self, error: BaseException) -> None:
+        """Record a failure, which ends the run even if the application catches the exception."""
+        if self.error is None and not self.is_over:
+            self.error = error
+
+    def refuse(self, text: str) -> SearchError:
+        """End the run without a verdict, and return the exception for the caller to raise."""
+        self.fail(error := SearchError(text))
+        return error
+
+    def pause(self, is_ready: Callable[[], bool], wake_at: float) -> None:
+        """Suspend the running fiber until `is_ready()`, the time `wake_at`, or the run's end."""
+        fiber = self._running
+        if fiber is not None and not self.is_over:
+            fiber.is_ready, fiber.wake_at = is_ready, wake_at
+            self.hand_over()
+            fiber.resumed.get()
+
+    def actor(self) -> "Actor | None":
+        """Return the actor of the running code, or None on a thread that is not of this run."""
+        fiber, actor = self._running, runtime.simulation.get()
+        if fiber is None or fiber.thread is not threading.current_thread():
+            return None
+        return actor if isinstance(actor, Actor) and actor.scheduler is self else None
+
+    def settle(self) -> None:
+        """Run fibers until all of them wait. No simulated time passes."""
+        self.hand_over()
+        while not self._has_settled():
+            fiber = self._running
+            if fiber is not None and boot_time() > self._resumed_at + self._timeout_s:
+                raise self.refuse(
+                    f"{fiber.actor.name} hangs at {fiber.line}: it has neither returned nor called "
+                    f"the store for {self._timeout_s:g} s. The functions run one at a time, so "
+                    "they cannot wait for each other with Python's locks, events or queues. In a "
+                    "debugger, pass timeout=None"
+                )
+        if self.error is not None:
+            raise RunOver
+
+    def _has_settled(self) -> bool:
+        try:
+            self._settled.get(timeout=POLL_S)
+        except Empty:
+            return False
+        return True
+
+    def advance(self, until: float = inf) -> bool:
+        """Move the clock to the next timer. Return False if no timer is due by `until`."""
+        due = min(each.wake_at for each in self.fibers)
+        if due == inf or due > until:
+            return False
+        self.now = due + INSTANT_S
+        self.settle()
+        return True
+
+    def hand_over(self) -> None:
+        """Resume the first fiber that can continue, or else the test's thread."""
+        if self.is_over:
+            return
+        self._resumed_at = boot_time()
+        if self._resumed_at > self._deadline:
+            self.refuse(
+                f"the scenario has been busy for {self._timeout_s:g} s of real time without a "
+                "call to explore: give its loop an end, or raise timeout="
+            )
+        ready = (each for each in self.fibers if each.wake_at <= self.now or each.is_ready())
+        self._running = fiber = next(ready, None) if self.error is None else None
+        (self._settled if fiber is None else fiber.resumed).put(None)
+
+    def close(self) -> None:
+        """Unwind the remaining fibers, except for a fiber that hangs."""
+        self.is_over = True
+        resumed = {self._running}
+        while fiber := next((each for each in self.fibers[::-1] if each not in resumed), None):
+            resumed.add(fiber)
+            self._running = fiber
+            fiber.resumed.put(None)
+            fiber.thread.join(self._timeout_s)
+
+
+class Actor:
+    """One function of a race, or the scenario, with the threads and tasks that it starts."""
+
+    def __init__(self, scheduler: Scheduler, name: str, seed: int = 0) -> None:
+        self.scheduler, self.name, self.id_clock = scheduler, name, scheduler.id_clock
+        self.random: config.Random = Random(f"{name} {seed}")
+        self.timers: dict[object, float] = {}
+        """The ends of the function's sleeps and timeouts, without the client's periodic work."""
+        self.has_crashed = False
+
+    def wait(self, is_ready: Callable[[], bool], timeout_s: float | None) -> bool:
+        scheduler = self.scheduler
+        if scheduler.actor() is None:
+            raise scheduler.refuse(FOREIGN_THREAD)
+        if is_ready():
+            return True
+        wake_at = inf if timeout_s is None else scheduler.now + max(timeout_s, INSTANT_S)
+        timer = object()
+        if not is_background():
+            self.timers[timer] = wake_at
+        scheduler.pause(is_ready, wake_at)
+        self.timers.pop(timer, None)
+        if scheduler.is_over:
+            raise RunOver
+        return is_ready()
+
+    def start(self, run: Callable[[], object], name: str) -> Fiber:
+        del name
+        return Fiber(self, run, copy_context())
+
+    @property
+    def wake_at(self) -> float:
+        """The time at which the function's next sleep or timeout ends."""
+        self.timers = {
+            timer: at
+            for timer, at in self.timers.items()
+            if at > self.scheduler.now and not (isinstance(timer, Handle) and timer.cancelled())
+        }
+        return min(self.timers.values(), default=inf)
+
+
+FOREIGN_THREAD = (
+    "the store was called from a thread that the race finder does not control, such as the thread "
+    "of a pool or of Settings: pass each thread's function to race.run() instead"
+)
