@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 from command_line import kvraft
+from doc_examples import blocks
+from reader import section, shows
 
 from kvraft_chaos.history import decode_events, operations
 
@@ -56,14 +58,33 @@ EXAMPLES = re.findall(r"^```python\n# (\S+)\n(.*?)^```", PAGE, flags=re.MULTILIN
 @pytest.mark.parametrize(("name", "code"), EXAMPLES, ids=[name for name, _ in EXAMPLES])
 def test_the_examples_of_the_page_pass(run, name, code, monkeypatch):
     monkeypatch.delenv("KVRAFT_ENDPOINTS")  # one example reads a setting at import time
-    status, said = run(code)
+    (fix,) = blocks(PAGE, "diff")
+    wrong, right = ("\n".join(re.findall(f"^[{sign}](.*)", fix, re.MULTILINE)) for sign in "-+")
+    status, said = run(code.replace(wrong, right))
 
     assert status == 0, said
     assert f"{code.count('def test_')} passed" in said
 
 
 def test_every_example_of_the_page_is_run():
-    assert len(EXAMPLES) == PAGE.count("```python\n") == 3
+    assert len(EXAMPLES) == PAGE.count("```python\n") == 5
+
+
+def test_the_race_finder_reports_the_last_seat_as_the_page_shows(run):
+    name, code = EXAMPLES[0]
+    status, said = run(f"# {name}\n{code}")
+
+    assert status == 1
+    report = re.sub(r"^E", "", said.replace("test_theirs.py", name), flags=re.MULTILINE)
+    assert shows(blocks(PAGE, "text")[0], report), said
+
+
+def test_the_race_finder_convicts_the_example_of_the_readme(run):
+    (code,) = blocks(section("README.md", "Find races in your program"), "python")
+    status, said = run(code)
+
+    assert status == 1
+    assert shows('...RaceFound...\nE 4. alice ... put "seat" "sold" -> ok', said), said
 
 
 FAULTS = """

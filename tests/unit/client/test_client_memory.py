@@ -115,6 +115,18 @@ def test_a_lost_answer_is_unknown_once(store, connect, exactly_once):
     assert kv.put("k", "v").version == 2
 
 
+def test_the_answers_to_later_writes_can_be_lost(kv, store):
+    store.lose_answer(skip=1)
+    store.lose_answer(skip=3)
+    for _ in range(2):
+        kv.put("k", "answered")
+        with pytest.raises(OutcomeUnknown):
+            kv.put("k", "unanswered")
+    assert kv.put("k", "answered").version == 5
+    with pytest.raises(InvalidRequest):
+        store.lose_answer(skip=-1)
+
+
 def test_nothing_gets_through_to_a_store_that_cannot_be_reached(kv, store):
     kv.put("k", "v")
     with store.unreachable():

@@ -59,6 +59,7 @@ FACTORY_MADE = {
     "Once",
     "Place",
     "Scheduler",
+    "Race",
     "Transaction",
     "Watch",
 }

@@ -73,7 +73,10 @@ class Loop(asyncio.SelectorEventLoop):
         return self._scheduler.now
 
     def call_soon(
-        self, callback: Callable[..., object], *args: *Arguments, context: Context | None = None
+        self,
+        callback: Callable[[*Arguments], object],
+        *args: *Arguments,
+        context: Context | None = None,
     ) -> asyncio.Handle:
         self._idle.has_work = True
         return super().call_soon(callback, *args, context=context)
@@ -83,7 +86,7 @@ class Loop(asyncio.SelectorEventLoop):
     def call_at(
         self,
         when: float,
-        callback: Callable[..., object],
+        callback: Callable[[*Arguments], object],
         *args: *Arguments,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
@@ -101,7 +104,7 @@ class Loop(asyncio.SelectorEventLoop):
         return super().create_task(coro, **options)
 
     def run_in_executor(
-        self, executor: Any, func: Callable[..., Result], *args: *Arguments
+        self, executor: Any, func: Callable[[*Arguments], Result], *args: *Arguments
     ) -> "asyncio.Future[Result]":
         """Run a function on a new fiber, so that `asyncio.to_thread` is explored too."""
         del executor
