@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
+from contextvars import copy_context
 from math import inf, isfinite
 from os import getpid
 from threading import Condition, RLock, Thread, local
@@ -9,7 +10,7 @@ from types import MappingProxyType
 from typing import Any, TypeVar, overload
 from weakref import WeakValueDictionary
 
-from kvraft_client import shared
+from kvraft_client import runtime, shared
 from kvraft_client._sync.client import Client
 from kvraft_client._sync.watching import Watch
 from kvraft_client._telemetry import mark_as_background
@@ -350,6 +351,8 @@ class Settings(Mapping[str, str]):
         """
         detect_fork()
         kind = _PolledCopy if is_uwsgi_master() else _WatchedCopy
+        if runtime.simulation.get() is not None:
+            kind = _SimulatedCopy
         with _lock:
             copy = self._copy
             if isinstance(copy, kind) and copy.pid == getpid() and not copy.has_ended:
@@ -443,6 +446,17 @@ class _PolledCopy(_Copy):
         else:
             self._due_at = boot_time() + POLL_S
             self._loaded({self._name(each.key): _text(each.value) for each in entries})
+
+
+class _SimulatedCopy(_PolledCopy):
+    """The cache in the race finder. Every read reloads it, as if a watch had no delay."""
+
+    def prepare(self) -> None:
+        context = copy_context()
+        context.run(mark_as_background)
+        context.run(self._load, DEFAULT_TIMEOUT_S)
+
+    refresh = prepare
 
 
 class _WatchedCopy(_Copy):

@@ -731,7 +731,7 @@ class Caller:
             if channel is None:
                 check_grpc()
                 self._is_used = True
-                if self._discovery is not None:
+                if self._discovery is not None and self.config.simulated is None:
                     self._discovery.start()
                 made = backend.open_channel(address, self.config, self.nesting)
                 channel = self._channels.setdefault(address, made)

@@ -9,7 +9,7 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, ContextDecorator, suppress
 from dataclasses import replace
 from itertools import count
 from types import TracebackType
@@ -48,6 +48,25 @@ for the `memory:` endpoint. Each test redirects their clients to its own store o
 """
 
 
+class _Blocks(ContextDecorator):
+    """Calls `begin` at the start of every `with` block, and `end` when no block is left."""
+
+    def __init__(self, begin: Callable[[], object], end: Callable[[], None]) -> None:
+        self._begin, self._end = begin, end
+        self._open, self._lock = 0, threading.Lock()
+
+    def __enter__(self) -> None:
+        with self._lock:
+            self._begin()
+            self._open += 1
+
+    def __exit__(self, *_: object) -> None:
+        with self._lock:
+            self._open -= 1
+            if not self._open:
+                self._end()
+
+
 class MemoryStore:
     """An in-process store for tests, with fault injection and a controllable clock.
 
@@ -68,6 +87,8 @@ class MemoryStore:
         only in this process.
         """
         self.is_cut = False
+        self._use = _Blocks(lambda: self.at(self.endpoints), self.close)
+        self._outage = _Blocks(self.cut, self.heal)
         self.lines: set[Line] = set()
         """Internal: the calls in progress."""
         self._loop = asyncio.new_event_loop()
@@ -83,6 +104,7 @@ class MemoryStore:
         self._all[self.endpoints] = self
 
     def __enter__(self) -> Self:
+        self._use.__enter__()
         return self
 
     def __exit__(
@@ -91,7 +113,7 @@ class MemoryStore:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self.close()
+        self._use.__exit__()
 
     def close(self) -> None:
         """Stop the store and discard its data. Later calls fail."""
@@ -199,14 +221,11 @@ class MemoryStore:
         """Make the store reachable again."""
         self.is_cut = False
 
-    @contextmanager
-    def unreachable(self) -> Iterator[None]:
-        """Make the store unreachable for the duration of a `with` block."""
-        self.cut()
-        try:
-            yield
-        finally:
-            self.heal()
+    def unreachable(self) -> AbstractContextManager[None]:
+        """Make the store unreachable for the duration of a `with` block. If blocks overlap, the
+        outage ends with the last block.
+        """
+        return self._outage
 
     @classmethod
     def at(cls, address: str) -> "MemoryStore":

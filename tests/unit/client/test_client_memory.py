@@ -127,6 +127,32 @@ def test_the_answers_to_later_writes_can_be_lost(kv, store):
         store.lose_answer(skip=-1)
 
 
+def test_only_the_outermost_block_closes_a_store():
+    with MemoryStore() as store, Client(store.endpoints) as kv:
+        with store:
+            kv.put("k", "v")
+        assert kv.get("k").value == b"v"
+    with pytest.raises(InvalidRequest), store:
+        pass
+
+
+def test_only_the_outermost_block_ends_an_outage(kv, store):
+    with store.unreachable():
+        with store.unreachable():
+            pass
+        assert store.is_cut
+    assert kv.get("k") is None
+
+
+def test_a_second_entry_of_one_outage_does_not_end_it(store):
+    outage = store.unreachable()
+    with outage:
+        with outage:
+            pass
+        assert store.is_cut
+    assert not store.is_cut
+
+
 def test_nothing_gets_through_to_a_store_that_cannot_be_reached(kv, store):
     kv.put("k", "v")
     with store.unreachable():

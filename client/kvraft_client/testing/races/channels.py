@@ -9,7 +9,7 @@ from kvraft_client._telemetry import is_background
 from kvraft_client.config import ClientConfig
 from kvraft_client.errors import ClientClosed
 from kvraft_client.naming import metadata_of
-from kvraft_client.rpc import CLOSE_SESSION, Method
+from kvraft_client.rpc import Method
 from kvraft_client.testing.races.errors import RunOver
 from kvraft_client.testing.races.loop import is_on_loop
 from kvraft_client.testing.races.scheduler import FOREIGN_THREAD, Scheduler
@@ -24,8 +24,6 @@ class Link:
 
     def __init__(self, scheduler: Scheduler, submit: Callable[[Call, "Link"], None]) -> None:
         self.scheduler, self.submit = scheduler, submit
-        self.is_new = scheduler.actor() is not None
-        """Whether the scenario has created the client in this run."""
         self.stalled_s = 0.0
         self.leases: set[int] = set()
         """The IDs of the leases that a stall or a crash of the client ends."""
@@ -115,12 +113,12 @@ class _Channel(Generic[Stream]):
         actor = self._scheduler.actor()
         if actor is None:
             # Garbage collection and the clients of earlier tests make such calls at any time.
-            if (self._link.is_new or not is_background()) and method is not CLOSE_SESSION:
+            if not is_background():
                 self._scheduler.refuse(FOREIGN_THREAD)
             raise ClientClosed(FOREIGN_THREAD)
         if self._scheduler.is_over:
             raise self._unwind
-        if is_on_loop() != (self._kind is TaskStream):
+        if is_on_loop() != (self._kind is TaskStream) and not is_background():
             raise self._scheduler.refuse(f"{actor.name}, at {current_line()}, {self._misplaced}")
         call = Call(actor, method, request, self._metadata)
         if method.responses_stream:

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextvars import Context, copy_context
+from functools import partial
 from math import inf
 from selectors import SelectSelector
 from typing import Any, TypeVar, TypeVarTuple
@@ -52,11 +53,18 @@ class Loop(asyncio.SelectorEventLoop):
         self.set_debug(False)
         self._idle.stop = self.stop
         self._actor = Actor(scheduler, name)
+        self._delayed: list[tuple[asyncio.TimerHandle, Callable[[], object]]] = []
+        """The timers that start the background tasks of clients."""
         Fiber(self._actor, self._serve, Context())
 
     def _serve(self) -> None:
         self.run_forever()
         self.set_exception_handler(lambda *_: None)
+        # A cached client outlives the loop, and relies on the cleanup of its background tasks.
+        for timer, start in self._delayed:
+            if timer.when() > self.time() and not timer.cancelled():
+                self.call_soon(start)
+        self.run_forever()
         self._cancel_tasks()
         self.create_task(self.shutdown_asyncgens())
         self.run_forever()
@@ -92,8 +100,9 @@ class Loop(asyncio.SelectorEventLoop):
     ) -> asyncio.TimerHandle:
         self._idle.has_work = True
         timer = super().call_at(when, callback, *args, context=context)
-        starts_background = isinstance(getattr(callback, "__self__", None), aio.Task)
-        if (actor := self._scheduler.actor()) and not (starts_background or is_background()):
+        if isinstance(getattr(callback, "__self__", None), aio.Task):
+            self._delayed.append((timer, partial(callback, *args)))
+        elif (actor := self._scheduler.actor()) and not is_background():
             actor.timers[timer] = when
         return timer
 
@@ -122,6 +131,7 @@ class Loop(asyncio.SelectorEventLoop):
 
     def finish(self, actor: Actor, awaitable: Awaitable[Result]) -> Result:
         """Run a coroutine on the loop, while the actor's fiber waits for its result."""
+        __tracebackhide__ = True
         task = asyncio.ensure_future(awaitable, loop=self)
         actor.wait(task.done, None)
         return task.result()

@@ -20,7 +20,12 @@ ITEMS_MAX = 6
 """Maximum number of entries or operations that are shown for one call."""
 VALUE_MAX = 80
 """Maximum number of characters that are shown of a function's return value."""
-_NAMES = {rpc.COMPARE_AND_SET: "cas", rpc.ACQUIRE: "lock", rpc.RELEASE: "unlock"}
+_NAMES = {
+    rpc.COMPARE_AND_SET: "cas",
+    rpc.ACQUIRE: "lock",
+    rpc.RELEASE: "unlock",
+    rpc.RESOLVE: "outcome",
+}
 _UNNAMED = frozenset({"key", "value", "names", "entry", "entries", "events", "actions", "lock"})
 _HIDDEN = frozenset({"header", "identity", "must_understand", "consistency", "password", "limit"})
 

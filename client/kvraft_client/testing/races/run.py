@@ -47,7 +47,7 @@ class Racer(Actor):
         self.calls: dict[Call, Link] = {}
         self.last_turn = 0
         self.is_polling = False
-        """Whether the function's last call has repeated an earlier call, with the same result."""
+        """Whether the function's last call has had the same result twice before."""
 
     @property
     def held(self) -> list[Call]:
@@ -102,6 +102,7 @@ class Run:
             self._store.send(call)
 
     def _main(self, racer: Racer) -> None:
+        __tracebackhide__ = True
         try:
             result = racer.function()
             if inspect.isawaitable(result):
@@ -246,7 +247,7 @@ class Run:
         )
         if call.inbox:
             step.result = response_text(call.inbox[0]) or "ok"
-        racer.is_polling = self.steps.count(step) > 1
+        racer.is_polling = self.steps.count(step) > 2
 
         def note_later(response: Any) -> None:
             if response is not None and (text := response_text(response)):

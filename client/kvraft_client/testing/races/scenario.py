@@ -141,6 +141,7 @@ def play(scenario: Callable[[Race], object], run: Run) -> None:
         )
 
     def main() -> None:
+        __tracebackhide__ = True
         result = scenario(Race(run, stack))
         if inspect.iscoroutine(result):
             result.close()

@@ -37,6 +37,7 @@ class Fiber:
         self._scheduler.fibers.append(self)
 
     def _main(self, run: Callable[[], object]) -> None:
+        __tracebackhide__ = True  # pytest omits this frame from a failure.
         runtime.simulation.set(self.actor)
         self.resumed.get()
         try:
@@ -203,5 +204,5 @@ class Actor:
 
 FOREIGN_THREAD = (
     "the store was called from a thread that the race finder does not control, such as the thread "
-    "of a pool or of Settings: pass each thread's function to race.run() instead"
+    "of a pool: pass each thread's function to race.run() instead"
 )

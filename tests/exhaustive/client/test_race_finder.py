@@ -19,6 +19,7 @@ from kvraft_client import (
     runtime,
 )
 from kvraft_client.conditions import exists, mod_revision
+from kvraft_client.settings import Settings
 from kvraft_client.testing import RaceFound, find_races
 
 ALL_FAULTS = ["lost_response", "lost_request", "stall", "crash"]
@@ -311,8 +312,8 @@ def test_every_order_is_run_for_each_style_of_program(write):
 
 def test_the_tasks_of_one_function_race_with_each_other():
     async def both():
-        async with AsyncClient.from_env() as kv:
-            await asyncio.gather(kv.put("key", "1"), kv.put("key", "2"))
+        kv = cached(AsyncClient)
+        await asyncio.gather(kv.put("key", "1"), kv.put("key", "2"))
 
     def scenario(race):
         race.run(app=both)
@@ -340,6 +341,33 @@ def test_a_cached_client_holds_locks_through_every_fault(kind):
         assert len(done) == 2 or race.fault
 
     find_races(scenario, faults=ALL_FAULTS, max_switches=0)
+
+
+def test_a_cached_client_renews_locks_after_a_run_that_left_one_held():
+    async def hold():
+        async with cached(AsyncClient).lock("first", ttl=2) as lock:
+            await asyncio.sleep(5)
+            await lock.check()
+        await cached(AsyncClient).lock("second", ttl=2).acquire()
+
+    def scenario(race):
+        race.run(app=hold)
+
+    assert [find_races(scenario).runs for _ in range(2)] == [1, 1]
+
+
+def test_settings_have_the_values_of_each_run():
+    def scenario(race):
+        async def read():
+            return settings.get("title")
+
+        results = race.run(reader=read, writer=lambda: race.kv.put("shop/title", "Sale"))
+        seen.append(results["reader"])
+        assert settings.get("title") == "Sale"
+
+    settings, seen = Settings("shop/"), []
+    find_races(scenario)
+    assert seen == [None, "Sale"]
 
 
 def test_keepalives_are_no_choices_and_keep_a_lock_through_a_long_sleep():

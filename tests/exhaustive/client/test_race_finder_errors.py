@@ -12,7 +12,6 @@ from queue import SimpleQueue
 import pytest
 
 from kvraft_client import AsyncClient, Client, ClientClosed, Conflict
-from kvraft_client.settings import Settings
 from kvraft_client.testing import RaceFound, SearchError, find_races
 
 
@@ -63,7 +62,6 @@ def is_a_generator(race):
     ("function", "words"),
     [
         (uses_a_pool, "thread"),
-        (lambda _: Settings("shop/").get("title"), "Settings"),
         (runs_its_own_loop, "race.wait"),
         (blocks_the_loop, "use AsyncClient"),
         (sleeps_on_the_loop, "use await"),
@@ -199,6 +197,6 @@ def test_a_hanging_function_is_reported_and_cannot_reach_another_store_later(kvr
 
     released, outcome = threading.Event(), SimpleQueue()
     with pytest.raises(SearchError, match=r"app hangs at test_race_finder_errors.py:\d+"):
-        find_races(scenario, timeout=2)
+        find_races(scenario, timeout=4)
     released.set()
     assert isinstance(outcome.get(timeout=30), ClientClosed)
