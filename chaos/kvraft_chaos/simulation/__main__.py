@@ -22,6 +22,8 @@ from kvraft_chaos.simulation import (
 )
 from kvraft_chaos.simulation.access_clients import ACCESS
 from kvraft_chaos.simulation.campaign import Run
+from kvraft_chaos.simulation.coordination import workload as coordination
+from kvraft_chaos.simulation.coordination.workload import COORDINATION
 from kvraft_chaos.simulation.damage import DAMAGE
 from kvraft_chaos.simulation.disk_faults import DISKS
 from kvraft_chaos.simulation.distance import DISTANCE
@@ -34,7 +36,7 @@ from kvraft_chaos.simulation.runs import found_by_schedule, run_seeds, try_mutan
 from kvraft_chaos.simulation.strangers import STRANGERS
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
-WITH_OWN_FAULTS = (ACCESS, OPERATORS, DAMAGE, DISKS, DISTANCE, MEMBERS, STRANGERS)
+WITH_OWN_FAULTS = (ACCESS, OPERATORS, DAMAGE, DISKS, DISTANCE, MEMBERS, STRANGERS, COORDINATION)
 WORKLOAD_NAMES = (*WORKLOADS, etcd.ETCD, *WITH_OWN_FAULTS)
 SEEDS = range(1, 21)
 MUTANT_SEEDS = range(1, 6)
@@ -46,6 +48,7 @@ TRACE_LINES = 40
 """Number of log lines to print from the first failed run."""
 COUNTED = {
     ACCESS: access_frontend.COUNTED,
+    COORDINATION: coordination.COUNTED,
     DAMAGE: damage.COUNTED,
     DISKS: disk_faults.COUNTED,
     etcd.ETCD: etcd.COUNTED,
@@ -157,6 +160,7 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
         metavar="NAME",
         help=f"run a named client workload ({', '.join(WORKLOADS)}), or a scenario: "
         f"{ACCESS} (users whose rights keep changing), "
+        f"{COORDINATION} (the Python client's locks, jobs and transactions, with pauses), "
         f"{etcd.ETCD} (clients of etcd's API, with a rolling upgrade in every third seed), "
         f"{OPERATORS} (operator mistakes), {DAMAGE} (file corruption on running nodes), "
         f"{DISKS} (small, full and hung disks), "

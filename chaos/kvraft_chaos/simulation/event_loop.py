@@ -72,7 +72,10 @@ class SimulatedLoop:
 
     def create_future(self) -> "asyncio.Future[Any]":
         loop: Any = self
-        return asyncio.Future(loop=loop)
+        future: asyncio.Future[Any] = asyncio.Future(loop=loop)
+        if self._is_over:
+            future.cancel()  # The cleanup code of a killed process must not wait.
+        return future
 
     def create_task(
         self,

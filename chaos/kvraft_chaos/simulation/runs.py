@@ -13,6 +13,7 @@ from kvraft_chaos.nemesis.plan import Plan
 from kvraft_chaos.simulation.access_clients import ACCESS, AccessCampaign
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.campaign import Campaign, Run
+from kvraft_chaos.simulation.coordination.workload import COORDINATION, CoordinationCampaign
 from kvraft_chaos.simulation.damage import DAMAGE, DamageCampaign
 from kvraft_chaos.simulation.disk_faults import DISKS, DiskCampaign
 from kvraft_chaos.simulation.distance import DISTANCE, DistanceCampaign
@@ -35,6 +36,7 @@ CHUNK = 4
 """Number of seeds that are sent to a worker process at a time."""
 _CAMPAIGNS: dict[str, Callable[[int, int, Switches, list[Fault] | None], Campaign]] = {
     ACCESS: AccessCampaign,
+    COORDINATION: CoordinationCampaign,
     DAMAGE: DamageCampaign,
     DISKS: DiskCampaign,
     DISTANCE: DistanceCampaign,

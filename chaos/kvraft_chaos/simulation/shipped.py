@@ -35,12 +35,16 @@ class ShippedProcess:
         """Start a coroutine function as a task of this process."""
         return self.loop.run(lambda: self.loop.create_task(work()))
 
-    def client(self) -> AsyncClient:
+    def client(self, kind: type[AsyncClient] | None = None, **options: Any) -> AsyncClient:
         """Return a new client that is configured with the addresses of all nodes."""
         names = sorted(self._world.nodes)
         addresses = [f"{name}:1" for name in self.chance.sample(names, len(names))]
-        return _Client(
-            addresses, network=self.dial, clock=self.loop.time, random=_Random(self.chance)
+        return (kind or _Client)(
+            addresses,
+            network=self.dial,
+            clock=self.loop.time,
+            random=_Random(self.chance),
+            **options,
         )
 
     def dial(self, address: str, *_settings: object) -> SimulatedChannel:

@@ -1,0 +1,76 @@
+"""Runs jobs of `once`, and compares their bodies and results with the run records."""
+
+import asyncio
+import json
+from contextlib import suppress
+
+from kvraft_chaos.simulation.coordination.holders import check_lock, times
+from kvraft_chaos.simulation.coordination.process import Process, owner
+from kvraft_client import AsyncOnce, KvraftError
+from kvraft_client.errors import is_outage
+from kvraft_client.policy.progress import Phase
+
+PERIOD_S = 0.7
+"""Interval at which a job gets a new key."""
+
+
+class JobFailedError(Exception):
+    """The failure of a job's body."""
+
+
+async def once(process: Process) -> None:
+    """Enter the job of this or the previous period, sometimes twice, as a retry loop does."""
+    chance = process.chance
+    retry, period = chance.happens(0.5), int(process.world.now / PERIOD_S) - chance.below(2)
+    name = "repeatable" if retry else "unique"
+    job = process.kv.once(name, key=str(period), retry=retry, **times(process))
+    for _ in range(chance.integer(1, 2)):
+        with suppress(JobFailedError):
+            await _enter(process, job, retry=retry)
+
+
+async def _enter(process: Process, job: AsyncOnce, *, retry: bool) -> None:
+    begun, tokens = process.world.now, process.timeline.last_tokens
+    tokens.pop(owner(), None)
+    process.disturb(0.05, within_s=0.06)
+    try:
+        async with job:
+            if job:
+                await _work(process, job, retry=retry)
+    except KvraftError as error:
+        record = _record(process.timeline.value(job.marker))
+        gave_up = is_outage(error) and job.lock.phase is Phase.RELEASED
+        detail = f"{job.marker!r} was left running while its lock was held: {error!r}"
+        is_open = record == ("running", tokens.get(owner()))
+        process.require(not (gave_up and is_open), "job-abandoned", detail)
+        process.require(not job.ran, "job-state", f"{job.marker!r} ran, but raised {error!r}")
+        raise
+    records = [_record(each) for each in process.timeline.values_since(job.marker, begun)]
+    if job or job.ran:
+        is_true = job.ran and records[-1] == ("done", tokens.get(owner()))
+    elif job.state == "crashed":
+        is_true = records[-1][0] == "running" and records[-1][1] not in process.timeline.holders
+    else:
+        is_true = job.state is not None and job.state in dict(records)
+    detail = f"{job.marker!r} is {job.state} with ran={job.ran}, but its records were {records}"
+    process.require(is_true, "job-state", detail)
+
+
+async def _work(process: Process, job: AsyncOnce, *, retry: bool) -> None:
+    starts, record = process.records.job_starts, _record(process.timeline.value(job.marker))
+    starts[job.marker] += 1
+    process.world.shared.count("jobs_started")
+    is_due = job.lock.held and record == ("running", job.lock.token)
+    detail = f"start {starts[job.marker]} of {job.marker!r}, whose record is {record}"
+    process.require(is_due and (retry or starts[job.marker] == 1), "job-not-due", detail)
+    check_lock(process, job.lock)
+    process.disturb(0.1)
+    await asyncio.sleep(process.chance.spread(0.01, 0.2))
+    if process.chance.happens(0.2):
+        raise JobFailedError
+
+
+def _record(value: bytes | None) -> tuple[str | None, int]:
+    """Return the state and the fencing token of a run record."""
+    fields = json.loads(value or b"{}")
+    return fields.get("state"), fields.get("token", 0)

@@ -1,0 +1,56 @@
+"""The `coordination` scenario passes with the real client, and convicts faulty clients."""
+
+import pytest
+
+from kvraft_chaos.simulation.coordination.workload import COORDINATION, COUNTED
+from kvraft_chaos.simulation.nemesis import Fault
+from kvraft_chaos.simulation.runs import run_seed
+from kvraft_client import AsyncOnce, AsyncTransaction
+from kvraft_client._async.modifying import Modification
+from kvraft_client.policy.progress import Acquisition
+
+PLAN = [
+    Fault(1.0, "kill", ("A",), 0.6),
+    Fault(2.0, "client_crash", ("c1", "A"), 0.5),
+    Fault(4.0, "isolate", ("B",), 1.2),
+]
+
+
+async def unchecked(*_):
+    return True
+
+
+BUGS = {
+    "modify-stale": (Modification, "_has_held", unchecked),
+    "job-abandoned": (AsyncOnce, "_persist", lambda _, request: request()),
+    "job-not-due": (AsyncOnce, "_reset", lambda job: setattr(job, "_is_entered", True)),
+    "lock-not-held": (Acquisition, "needs_confirm", False),
+    "transaction-key": (AsyncTransaction, "_require_earlier_commit", unchecked),
+}
+"""A bug of the client for each violation."""
+
+
+def test_a_run_is_valid_repeatable_and_makes_every_call():
+    run, again = (run_seed(1, workload=COORDINATION, plan=PLAN) for _ in range(2))
+    assert (run.violations, run.client_crashes) == ([], 1)
+    assert [name for name in COUNTED if not run.counts.get(name)] == []
+    assert (again.trace, again.counts) == (run.trace, run.counts)
+
+
+@pytest.mark.usefixtures("_whole_runs")
+@pytest.mark.parametrize(
+    "violations",
+    [
+        pytest.param(BUGS, id="all"),
+        *(pytest.param([it], id=it, marks=pytest.mark.long) for it in BUGS),
+    ],
+)
+def test_a_faulty_client_is_convicted_within_20_seeds(violations, monkeypatch):
+    missing = set(violations)
+    for violation in violations:
+        monkeypatch.setattr(*BUGS[violation])
+    for seed in range(1, 21):
+        missing -= {each.kind for each in run_seed(seed, workload=COORDINATION).violations}
+        if not missing:
+            break
+    assert missing == set()
