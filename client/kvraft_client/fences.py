@@ -1,11 +1,12 @@
 """Fences: pairs of a lock name and a fencing token, which the store checks on a write."""
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import NamedTuple, Protocol, Self, runtime_checkable
 
 from kvraft.v1 import kv_pb2
 from kvraft_client.arguments import plain_int, shown
-from kvraft_client.errors import InvalidRequest
+from kvraft_client.errors import InvalidRequest, LockLost
 from kvraft_client.requests import Data, as_bytes
 
 # `fence=` takes a lock that this process holds, a (name, token) pair, or a list of these.
@@ -98,13 +99,17 @@ def fences_of(fence: FenceLike | None) -> tuple[Fence, ...]:
     return tuple(dict.fromkeys(found))
 
 
-def tell_stale(fence: FenceLike | None) -> None:
+def tell_stale(fence: FenceLike | None, token: int | None = None) -> None:
     """Mark a lock as lost after the store rejected a write with its fencing token.
 
     If the write carried several tokens, no lock is marked, because the rejected token is unknown.
+    `token` is the first token that was sent. An election that was won again has a different one.
     """
     parts = _parts(fence)
     if len(parts) == 1 and isinstance(parts[0], Fencing):
+        with suppress(LockLost):
+            if token is not None and parts[0].fences[0].token != token:
+                return
         parts[0].stale()
 
 

@@ -8,7 +8,7 @@ from kvraft_client._async.caller import Caller
 from kvraft_client._async.keys import KeyMethods
 from kvraft_client._backends import aio as backend
 from kvraft_client.answers import ModifyResult
-from kvraft_client.errors import Conflict, DeadlineExceeded, InvalidRequest
+from kvraft_client.errors import Conflict, DeadlineExceeded, InvalidRequest, Unreachable
 from kvraft_client.fences import FenceLike
 from kvraft_client.policy.progress import KeyQueue, KeyQueues, Waiter
 from kvraft_client.policy.retry import conflict_pause
@@ -29,9 +29,9 @@ GUESSED_BYTES = 1 << 16
 Larger values are compared by revision. The next revision cannot be predicted, so each write of a
 large value must wait for the previous write to finish.
 """
-WRITE_MIN_S = 1.0
-"""Minimum timeout of a write of `modify`, even if the call has less time left. With only the last
-milliseconds, a write would have an unknown outcome on a healthy cluster.
+RESPONSE_S = 1.0
+"""Seconds within which a healthy cluster responds. A write of `modify` gets this timeout even if
+the call has less time left, because its outcome would otherwise be unknown.
 """
 
 
@@ -52,7 +52,7 @@ class ModifyMethods(KeyMethods):
         """Replace a key's value with `fn(value)`, and retry if another client writes the key first.
 
         The call is linearizable: a write, a decision to write nothing and an `Exception` from `fn`
-        all rest on a value that the key held during the call.
+        are all based on a value that the key held during the call.
 
         The key keeps its lease. Under contention, concurrent callers in this client queue up
         instead of racing. For counters and similar changes, prefer `update`, which needs no
@@ -250,7 +250,7 @@ class Modification:
         return self._is_applied
 
     async def _swap(self, value: bytes, **expectation: Any) -> bool:
-        limit_s = max(self._left_s(), WRITE_MIN_S)
+        limit_s = max(self._left_s(), RESPONSE_S)
         swap = await self._client.try_cas(
             self._key, value, keep_lease=True, fence=self._fence, timeout=limit_s, **expectation
         )
@@ -262,7 +262,13 @@ class Modification:
         return swap.swapped
 
     async def _read(self) -> None:
-        self._entry = await self._client.get(self._key, timeout=self._left_s())
+        left_s = self._left_s()
+        try:
+            self._entry = await self._client.get(self._key, timeout=left_s)
+        except (DeadlineExceeded, Unreachable) as error:
+            if left_s < RESPONSE_S and (self.conflicts or self.waited_s):
+                raise self._timed_out() from error  # Contention has used up the read's time.
+            raise
         self._is_fresh = True
 
     async def _wait(self, event: backend.Event) -> None:
@@ -295,8 +301,11 @@ class Modification:
     def _left_s(self) -> float:
         left_s = self._deadline - self._caller.now()
         if left_s <= 0:
-            raise DeadlineExceeded(
-                f"could not modify the contended key {self._key!r}: timed out before an attempt "
-                "succeeded"
-            )
+            raise self._timed_out()
         return left_s
+
+    def _timed_out(self) -> DeadlineExceeded:
+        return DeadlineExceeded(
+            f"could not modify the contended key {self._key!r}: timed out before an attempt "
+            "succeeded"
+        )

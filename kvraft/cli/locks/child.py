@@ -141,13 +141,17 @@ class Signals:
 
     def __init__(self) -> None:
         self.is_waiting = True
+        self.after_exit: Callable[[], None] | None = None
+        """Replaces the forwarding once the command has exited."""
         self._child: Child | None = None
         self._early: list[int] = []
 
     def take(self, number: int, _frame: FrameType | None) -> None:
         if self.is_waiting:  # exiting closes the connection, which cancels the wait for the lock
             os._exit(128 + number)
-        if self._child is None:
+        if self.after_exit is not None:
+            self.after_exit()
+        elif self._child is None:
             self._early.append(number)
         else:
             self._child.signal(number)

@@ -27,7 +27,7 @@ from kvraft.cli.ui.options import Commands, Settings
 from kvraft_client.errors import LockTimeout
 
 if TYPE_CHECKING:
-    from kvraft_client import Client, Lock, Once
+    from kvraft_client import Client, Once
     from kvraft_client.lock_values import JobState
 
 WAIT_TTLS = 1.5
@@ -127,9 +127,11 @@ def once(
     wait_s = WAIT_TTLS * ttl if wait is None else wait
     with settings.client() as kv, forwarded_signals() as signals:
 
-        def run(held: "Lock") -> int:
+        def run(job: "Once") -> int:
             signals.is_waiting = False
-            return SupervisedCommand(settings, name, held, grace_s).status(command, signals)
+            status = SupervisedCommand(settings, name, job.lock, grace_s).status(command, signals)
+            signals.after_exit = job.stop_retrying
+            return status
 
         keep = None if per is None else _KEEP_S.get(per)
         new_job = partial(kv.once, name, key=key, ttl=ttl, retry=retry, keep=keep)
@@ -160,7 +162,7 @@ def _require_executable(command: list[str]) -> None:
 
 
 def _attempt(
-    kv: "Client", job: "Once", run: Callable[["Lock"], int], *, retry: bool
+    kv: "Client", job: "Once", run: Callable[["Once"], int], *, retry: bool
 ) -> "JobState | None":
     """Try once to run the job. Return the job's state, or None if it still needs to be run.
 
@@ -172,7 +174,7 @@ def _attempt(
     try:
         with job:
             if job:
-                status = run(job.lock)
+                status = run(job)
                 if status:  # raising inside the `with` block records the run as failed
                     raise CommandFailed(f"exit status {status}")  # noqa: TRY301
     except CommandFailed:

@@ -7,6 +7,7 @@ from kvraft_chaos.simulation.nemesis import Fault
 from kvraft_chaos.simulation.runs import run_seed
 from kvraft_client import AsyncOnce, AsyncTransaction
 from kvraft_client._async.modifying import Modification
+from kvraft_client._reentry import BlockGuard
 from kvraft_client.policy.progress import Acquisition
 
 PLAN = [
@@ -23,7 +24,7 @@ async def unchecked(*_):
 BUGS = {
     "modify-stale": (Modification, "_has_held", unchecked),
     "job-abandoned": (AsyncOnce, "_persist", lambda _, request: request()),
-    "job-not-due": (AsyncOnce, "_reset", lambda job: setattr(job, "_is_entered", True)),
+    "job-not-due": (BlockGuard, "enter", lambda *_: None),
     "lock-not-held": (Acquisition, "needs_confirm", False),
     "transaction-key": (AsyncTransaction, "_require_earlier_commit", unchecked),
 }

@@ -3,9 +3,13 @@
 import asyncio
 import json
 import logging
+import signal
 
 import pytest
+from command_line import kvraft
 
+from kvraft.cli.locks.supervision import SupervisedCommand
+from kvraft.cli.ui.options import Settings
 from kvraft_client import AsyncClient, Client, LockLost, OutcomeUnknown, Unavailable
 from kvraft_client.recipes import DailyJob
 
@@ -120,3 +124,34 @@ def test_a_late_response_starts_no_job_that_another_client_has_finished(store, k
     with pytest.raises(LockLost):
         run(kv.once("pay", key="may"), lambda: runs.append("late"))
     assert (runs, state(kv)) == (["other"], "done")
+
+
+@pytest.mark.parametrize(("divisor", "error"), [(1, OutcomeUnknown), (0, ZeroDivisionError)])
+def test_a_loss_after_the_body_cancels_nothing(store, before_retries, divisor, error):
+    async def main():
+        async with (
+            AsyncClient(store.endpoints) as kv,
+            kv.once("pay", key="may", ttl=600, cancel_on_loss=True) as job,
+        ):
+            before_retries.append(job.stale)
+            store.lose_answer()
+            return job and 1 / divisor
+
+    with pytest.raises(error):
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize(("is_interrupted", "status"), [(False, 0), (True, 3)])
+def test_the_command_repeats_its_last_write_until_a_signal(
+    store, before_retries, monkeypatch, is_interrupted, status
+):
+    def lose_again():
+        store.lose_answer()
+        if is_interrupted:
+            signal.raise_signal(signal.SIGTERM)
+
+    before_retries.append(lose_again)
+    monkeypatch.setattr(SupervisedCommand, "status", lambda *_: store.lose_answer() or 0)
+    monkeypatch.setattr(Settings, "client", lambda _: Client(store.endpoints))
+    monkeypatch.delenv("KVRAFT_ENDPOINTS")  # The command refuses the address of a store in memory.
+    assert kvraft("once", "pay", "--for", "may", "--ttl", "600", "--", "true").exit_code == status

@@ -11,6 +11,8 @@ from kvraft_client import (
     ClientClosed,
     InvalidRequest,
     LeaseLost,
+    LockTimeout,
+    StaleFence,
     Unavailable,
 )
 from tests.harness.waiting import until
@@ -71,7 +73,7 @@ def test_an_entry_in_progress_refuses_another_entry(store, kind):
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("kind", ["lock", "lease", "announce", "transaction", "watch"])
+@pytest.mark.parametrize("kind", ["lock", "lease", "announce", "transaction", "watch", "once"])
 def test_an_object_for_one_block_refuses_a_later_one(kv, kind):
     enter(manager := KINDS[kind](kv))
     with pytest.raises(REFUSALS):
@@ -88,13 +90,33 @@ def test_an_entry_can_be_repeated_after_an_outage(store, kv, kind):
 
 
 def test_a_job_that_is_entered_again_follows_its_record(kv):
-    job = kv.once("pay", key="may", retry=True)
-    with pytest.raises(ZeroDivisionError), job:
-        _ = job and 1 / 0
-    assert (enter(job), job.ran, job.state) == (True, True, "done")
-    assert (enter(job), job.ran, job.state) == (False, False, "done")
+    job = kv.once("pay", key="may", wait=0)
+    with kv.lock("pay", owner="other"), pytest.raises(LockTimeout):
+        enter(job)
+    with kv.once("pay", key="may") as other:
+        assert other
+        assert (enter(job), job.state) == (False, "running")
+    assert (enter(job), job.state) == (False, "done")
     with pytest.raises(InvalidRequest, match="if job:"), job:
         pass
+    kv.delete(job.marker)
+    assert (enter(job), job.ran) == (True, True)
+
+
+def test_a_late_write_of_an_earlier_leadership_does_not_end_the_next_one(kv):
+    election, exchange = kv.election("k", ttl=60).campaign(), kv._caller.exchange
+
+    def late(*arguments, **options):
+        kv._caller.exchange = exchange
+        election.resign()
+        election.campaign()
+        return exchange(*arguments, **options)
+
+    kv._caller.exchange = late
+    with pytest.raises(StaleFence):
+        kv.put("k", "v", fence=election)
+    assert election.is_leader
+    election.resign()
 
 
 def test_a_deposed_leader_is_not_elected_again_by_another_block(kv):

@@ -329,6 +329,7 @@ def test_a_block_whose_key_was_rejected_is_abandoned(store):
         (lambda t, lease: t.put("k", "2", keep_lease=True), 60),
         (lambda t, lease: t.put("k", "2"), None),
         (lambda t, lease: t.delete("k"), None),
+        (lambda t, lease: t.update("k", actions.delete()), None),
         (lambda t, lease: t.put("k", "2", ttl=120), 120),
         (lambda t, lease: t.put("k", "2", lease=lease), 180),
     ],

@@ -6,7 +6,14 @@ from contextlib import suppress
 
 from kvraft_chaos.simulation.coordination.holders import check_lock, times
 from kvraft_chaos.simulation.coordination.process import Process, owner
-from kvraft_client import AsyncOnce, KvraftError
+from kvraft_client import (
+    AsyncOnce,
+    InvalidRequest,
+    KvraftError,
+    LockTimeout,
+    NotApplied,
+    Unavailable,
+)
 from kvraft_client.errors import is_outage
 from kvraft_client.policy.progress import Phase
 
@@ -23,9 +30,10 @@ async def once(process: Process) -> None:
     chance = process.chance
     retry, period = chance.happens(0.5), int(process.world.now / PERIOD_S) - chance.below(2)
     name = "repeatable" if retry else "unique"
-    job = process.kv.once(name, key=str(period), retry=retry, **times(process))
+    options = times(process) | {"cancel_on_loss": chance.happens(0.3)}
+    job = process.kv.once(name, key=str(period), retry=retry, **options)
     for _ in range(chance.integer(1, 2)):
-        with suppress(JobFailedError):
+        with suppress(JobFailedError, Unavailable, LockTimeout):
             await _enter(process, job, retry=retry)
 
 
@@ -37,13 +45,18 @@ async def _enter(process: Process, job: AsyncOnce, *, retry: bool) -> None:
         async with job:
             if job:
                 await _work(process, job, retry=retry)
+    except InvalidRequest as error:
+        process.require(job, "job-state", f"an object that started no job raised {error!r}")
+        return
     except KvraftError as error:
         record = _record(process.timeline.value(job.marker))
         gave_up = is_outage(error) and job.lock.phase is Phase.RELEASED
         detail = f"{job.marker!r} was left running while its lock was held: {error!r}"
         is_open = record == ("running", tokens.get(owner()))
         process.require(not (gave_up and is_open), "job-abandoned", detail)
-        process.require(not job.ran, "job-state", f"{job.marker!r} ran, but raised {error!r}")
+        is_denied = record == ("done", tokens.get(owner())) and isinstance(error, NotApplied)
+        detail = f"{job.marker!r} is {record} with ran={job.ran}, but raised {error!r}"
+        process.require(not (job.ran or is_denied), "job-state", detail)
         raise
     records = [_record(each) for each in process.timeline.values_since(job.marker, begun)]
     if job or job.ran:

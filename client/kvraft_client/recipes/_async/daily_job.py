@@ -47,8 +47,9 @@ class AsyncDailyJob:
 
         Raises:
             LockLost: The lock was lost during the run.
-            Unavailable: The lock could not be requested, or an outage outlasted it.
-            OutcomeUnknown: An outage outlasted the lock, and the run record may have been written.
+            Unavailable: An outage began before the lock was acquired, or lasted longer than the
+                lock or than four minutes.
+            OutcomeUnknown: After such an outage, the run record may have been written.
         """
         job = self._kv.once(self._name, key=day, ttl=self._ttl, wait=0, retry=self._retry)
         begun = False

@@ -170,7 +170,7 @@ class AsyncFencedRow:
                 "the row was claimed under another lock or cluster: use one exclusive lock for the "
                 "row; after replacing the cluster, stop all writers and set the fence to NULL"
             )
-        tell_stale(self._fence)
+        tell_stale(self._fence, fence.token)
         return StaleFence(
             f"{label} refused token {fence.token}, because a later holder claimed it with token "
             f"{stored}: acquire the lock again, then claim and read the row again"
