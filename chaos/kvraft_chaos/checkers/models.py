@@ -40,7 +40,7 @@ FIELDS = "fields"
 ARGUMENTS: dict[str, frozenset[str]] = {
     "get": frozenset(),
     "put": frozenset({"value"}),
-    "cas": frozenset({"value", "expect"}),
+    "cas": frozenset({"value", "expect", "form"}),
     "delete": frozenset(),
     "open": frozenset({"balances"}),
     "transfer": frozenset({"from", "to", "amount"}),

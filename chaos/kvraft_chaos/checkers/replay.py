@@ -129,6 +129,8 @@ def _cas(store: _Overlay, key: str, argument: Any, revision: int) -> Any:
     if not _expected(found, argument["expect"]):
         return {"succeeded": False, "current": None if found is None else entry(found)}
     store.writes[key] = argument["value"]
+    if argument["value"] is None:  # a conditional delete, whose response has no entry
+        return {"succeeded": True}
     return {"succeeded": True, "mod_revision": revision}
 
 

@@ -62,15 +62,14 @@ class CheckThenSet(Performer):
     """Emulates compare-and-set with a read followed by a write, which is not atomic."""
 
     async def perform(self, call: Call) -> Answer:
-        """Perform a `cas` as a separate `get` and `put`, and other calls normally."""
-        if call.f != "cas":
+        """Perform a `cas` as a separate `get` and `put`, and deletes and other calls normally."""
+        if call.f != "cas" or call.argument["value"] is None:
             return await super().perform(call)
         found = await super().perform(Call("get", call.key))
         if not found.ok:
             return found
-        expect = call.argument["expect"]
-        wanted = None if expect.get("absent") else expect["mod_revision"]
-        if found.result.get("mod_revision") != wanted:
+        actual = {**found.result, "absent": found.result["value"] is None}
+        if not call.argument["expect"].items() <= actual.items():
             current = found.result if found.result["value"] is not None else None
             return Answer("ok", {"succeeded": False, "current": current})
         written = await super().perform(Call("put", call.key, {"value": call.argument["value"]}))

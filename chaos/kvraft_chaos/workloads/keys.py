@@ -27,16 +27,26 @@ REGISTERS = 4
 """Number of registers in use at a time. It is small, so that clients contend for each register."""
 CALLS_AN_EPOCH = 2_000
 """Number of calls after which clients switch to new keys, which keeps each key's history short."""
+DELETED_REGISTERS = 2
+"""Number of registers that are also deleted, so that clients race to create them again."""
+CALLS_A_RACE = 24
+"""Number of successive calls that prefer one register, so that their writes are concurrent."""
+RACING_SHARE = 0.7
+"""Share of the calls that use the preferred register. The others choose a register at random."""
+CONDITIONAL_CALLS = ("cas", "cas", "put", "update", "txn")
+"""The calls that write a value conditionally. `cas` is the most common one in programs too."""
+DELETE_SHARE = 0.25
+"""Share of the conditional writes that delete an existing register, if it may be deleted."""
 
 
 class Register(Workload):
-    """Clients get, put and compare-and-set a few shared keys.
+    """Clients get, put and conditionally write a few shared keys.
 
-    Each compare-and-set expects the revision that its client saw last, so some of them conflict.
+    Each conditional write expects the state that its client saw last, so many of them conflict.
     """
 
     name = "register"
-    sentence = "get, put and compare-and-set by revision; every key is linearizable"
+    sentence = "get, put and every form of a conditional write; every key is linearizable"
 
     def __init__(self) -> None:
         self._calls = count()
@@ -51,8 +61,11 @@ class Register(Workload):
         seen: dict[str, Mapping[str, Any]] = {}
         for call_number in self._calls:
             self._epoch = call_number // CALLS_AN_EPOCH
-            key = chance.choice(_keys(self._epoch))
-            call = _choose(chance, key, f"v{call_number}", seen.get(key))
+            is_racing = chance.random() < RACING_SHARE
+            raced = call_number // CALLS_A_RACE % REGISTERS
+            place = raced if is_racing else chance.randrange(REGISTERS)
+            key, value = _keys(self._epoch)[place], f"v{call_number}"
+            call = _choose(chance, key, value, seen.get(key), deletes=place < DELETED_REGISTERS)
             _learn(call, (yield call), seen)
 
     def finals(self) -> Script:
@@ -68,15 +81,26 @@ def _keys(epoch: int) -> list[str]:
     return [f"register-{epoch}-{place}" for place in range(REGISTERS)]
 
 
-def _choose(chance: Random, key: str, value: str, seen: Mapping[str, Any] | None) -> Call:
-    f = chance.choices(("get", "put", "cas"), (4, 1, 5))[0]
+def _choose(
+    chance: Random, key: str, value: str, seen: Mapping[str, Any] | None, *, deletes: bool
+) -> Call:
+    f = chance.choices(("get", "put", "cas"), (6, 1, 13))[0]
     if f == "get":
         return Call(f, key)
     if f == "put":
         return Call(f, key, {"value": value})
+    call = chance.choice(CONDITIONAL_CALLS)
     if seen is None or seen.get("value") is None:
-        return Call(f, key, {"value": value, "expect": {"absent": True}})
-    return Call(f, key, {"value": value, "expect": {"mod_revision": seen["mod_revision"]}})
+        return Call(f, key, {"value": value, "expect": {"absent": True}, "form": [call, "absent"]})
+    attributes = ["value", "mod_revision", "version"]
+    if deletes and chance.random() < DELETE_SHARE:
+        call = "delete"
+    elif deletes:
+        attributes.remove("version")  # versions repeat after a delete
+    attribute = chance.choice(attributes)
+    field = "value" if attribute == "value" else "mod_revision"
+    argument = {"value": None if call == "delete" else value, "expect": {field: seen[field]}}
+    return Call(f, key, {**argument, "form": [call, attribute]})
 
 
 def _learn(call: Call, answer: Answer, seen: dict[str, Mapping[str, Any]]) -> None:
@@ -88,6 +112,8 @@ def _learn(call: Call, answer: Answer, seen: dict[str, Mapping[str, Any]]) -> No
         seen[call.key] = answer.result
     elif call.f == "cas" and not answer.result["succeeded"]:
         seen[call.key] = answer.result.get("current") or {"value": None}
+    elif "mod_revision" not in answer.result:  # a delete
+        seen.pop(call.key, None)
     else:
         revision = answer.result["mod_revision"]
         seen[call.key] = {"value": call.argument["value"], "mod_revision": revision}

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from functools import reduce
 from typing import Any, TypeVar
 
+from kvraft_chaos.workloads import conditional
 from kvraft_chaos.workloads.script import Answer, Call
 from kvraft_client import (
     Applied,
@@ -37,6 +38,7 @@ from kvraft_client import (
     Refused,
     TxnResult,
     Unavailable,
+    Unmet,
     UpdateResult,
     actions,
     conditions,
@@ -183,6 +185,7 @@ class OpenResources:
 #     update {"append": text} | {"add": n}  -> {"mod_revision": r, "value": text}
 #
 # A value that the store omitted from its response is also omitted from the history.
+# The module `conditional` describes the forms in which a `cas` is sent.
 
 
 def key_handlers(client: AsyncClient) -> Mapping[str, CallHandler]:
@@ -200,9 +203,12 @@ def key_handlers(client: AsyncClient) -> Mapping[str, CallHandler]:
 class _Keys:
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
+        self._conditional = conditional.ConditionalWrites(client)
 
     async def get(self, call: Call) -> Entry | None:
-        return await self._client.get(key_of(call), timeout=CALL_SECONDS)
+        entry = await self._client.get(key_of(call), timeout=CALL_SECONDS)
+        self._conditional.saw(entry)
+        return entry
 
     async def list(self, call: Call) -> list[Entry]:
         revision = (call.argument or {}).get("revision")
@@ -212,16 +218,8 @@ class _Keys:
     async def put(self, call: Call) -> Entry:
         return await self._client.put(key_of(call), call.argument["value"], timeout=CALL_SECONDS)
 
-    async def cas(self, call: Call) -> CasResult:
-        expect = call.argument["expect"]
-        return await self._client.try_cas(
-            key_of(call),
-            call.argument["value"],
-            expect_absent=expect.get("absent", False),
-            expect_value=expect.get("value"),
-            expect_revision=expect.get("mod_revision"),
-            timeout=CALL_SECONDS,
-        )
+    async def cas(self, call: Call) -> conditional.Result:
+        return await self._conditional.write(key_of(call), call.argument, CALL_SECONDS)
 
     async def delete(self, call: Call) -> TxnResult:
         # Delete in a transaction, because a transaction's result includes the revision.
@@ -273,15 +271,18 @@ def _written_json(entry: Entry) -> dict[str, Any]:
     return {"mod_revision": entry.mod_revision}
 
 
-def _cas_json(result: CasResult) -> dict[str, Any]:
-    if result.swapped:
-        assert result.entry is not None
-        return {"succeeded": True, "mod_revision": result.entry.mod_revision}
-    if result.entry is None:
-        return {"succeeded": False, "current": None}
-    if result.entry.value_omitted:
-        return {"succeeded": False}
-    return {"succeeded": False, "current": entry_json(result.entry)}
+def _cas_json(result: conditional.Result) -> dict[str, Any]:
+    entry = conditional.entry_of(result)
+    match result:
+        case TxnResult(succeeded=True):
+            return {"succeeded": True, "mod_revision": result.revision}
+        case Unmet(entries_omitted=True) | TxnResult(unmet=None | Unmet(entries_omitted=True)):
+            return {"succeeded": False}
+        case Unmet() | TxnResult() | CasResult(swapped=False):
+            if entry is not None and entry.value_omitted:
+                return {"succeeded": False}
+            return {"succeeded": False, "current": None if entry is None else entry_json(entry)}
+    return {"succeeded": True, **({} if entry is None else _written_json(entry))}
 
 
 def _deleted_json(result: TxnResult) -> dict[str, Any]:

@@ -1,5 +1,6 @@
 """Each workload against a correct store, and against stores with one bug each."""
 
+from itertools import product
 from random import Random
 
 import pytest
@@ -122,6 +123,28 @@ def test_each_workload_detects_a_wrong_store(store, workload):
     assert verdict(workload, events) is Verdict.INVALID
     for finding in workload().check(events):
         assert set(finding.contradiction) <= set(range(len(events)))
+
+
+FORMS = [
+    *product(("cas", "put", "update", "txn"), ("value", "version", "mod_revision", "absent")),
+    *product(["delete"], ("value", "version", "mod_revision")),
+]
+
+
+@pytest.mark.parametrize("form", FORMS, ids="-".join)
+def test_the_register_detects_each_conditional_write_that_loses_a_race(form):
+    class ComparesEarly(SequentialStore):
+        """Evaluates this form's condition on the state before the latest write."""
+
+        def perform(self, call):
+            if call.f == "cas" and call.argument["form"] == list(form):
+                writes, _ = ask(Past(self.log, self.revision - 1), "cas", call.key, call.argument, 0)
+                if writes:
+                    call = Call("cas", call.key, {**call.argument, "expect": {}})
+            return super().perform(call)
+
+    events = history_of(Register(), 1_500, store=ComparesEarly())
+    assert verdict(Register, events) is Verdict.INVALID
 
 
 def test_an_invalid_register_has_an_explanation():
