@@ -320,6 +320,7 @@ class RaftEngine:
             learners=tuple(sorted(shared.configuration.learners)),
             bootstrap_size=identity.bootstrap_size,
             is_floor_saved=membership.local.is_floor_saved,
+            election_timeout_ms=shared.timing.election_min_ms,
             problems=(
                 *self._disk_watch.problems(),
                 *membership.diagnostics.problems(membership.facts, leader),

@@ -100,6 +100,8 @@ class ConsensusStatus:
     """
     is_floor_saved: bool = True
     """Whether the serving floor is durable. It is not while a slow disk is still writing it."""
+    election_timeout_ms: int | None = None
+    """The node's shortest election timeout; None for a store that holds no elections."""
 
 
 class Committed(NamedTuple):

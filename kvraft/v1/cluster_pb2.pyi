@@ -27,7 +27,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("header", "role", "leader", "leader_endpoint", "commit_index", "applied_index", "last_index", "durable_index", "snapshot_index", "cluster_time_ms", "keys", "leases", "state_bytes", "version", "disk_id", "peers", "counters", "quorum_reachable", "problems", "disk_free_bytes", "state_limit_bytes", "certificate_end_s", "command_version", "upgrade_waits_for", "cluster_name", "voters", "learners", "warnings", "access_mode")
+    __slots__ = ("header", "role", "leader", "leader_endpoint", "commit_index", "applied_index", "last_index", "durable_index", "snapshot_index", "cluster_time_ms", "keys", "leases", "state_bytes", "version", "disk_id", "peers", "counters", "quorum_reachable", "problems", "disk_free_bytes", "state_limit_bytes", "certificate_end_s", "command_version", "upgrade_waits_for", "cluster_name", "voters", "learners", "warnings", "access_mode", "election_timeout_ms")
     class CountersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -64,6 +64,7 @@ class StatusResponse(_message.Message):
     LEARNERS_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     ACCESS_MODE_FIELD_NUMBER: _ClassVar[int]
+    ELECTION_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     role: Role
     leader: str
@@ -93,7 +94,8 @@ class StatusResponse(_message.Message):
     learners: _containers.RepeatedScalarFieldContainer[str]
     warnings: _containers.RepeatedCompositeFieldContainer[NodeWarning]
     access_mode: _access_pb2.AccessMode
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., leader: _Optional[str] = ..., leader_endpoint: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., durable_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., cluster_time_ms: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., state_bytes: _Optional[int] = ..., version: _Optional[str] = ..., disk_id: _Optional[str] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., counters: _Optional[_Mapping[str, int]] = ..., quorum_reachable: bool = ..., problems: _Optional[_Iterable[str]] = ..., disk_free_bytes: _Optional[int] = ..., state_limit_bytes: _Optional[int] = ..., certificate_end_s: _Optional[int] = ..., command_version: _Optional[int] = ..., upgrade_waits_for: _Optional[_Iterable[str]] = ..., cluster_name: _Optional[str] = ..., voters: _Optional[_Iterable[str]] = ..., learners: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[_Union[NodeWarning, _Mapping]]] = ..., access_mode: _Optional[_Union[_access_pb2.AccessMode, str]] = ...) -> None: ...
+    election_timeout_ms: int
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., leader: _Optional[str] = ..., leader_endpoint: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., durable_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., cluster_time_ms: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., state_bytes: _Optional[int] = ..., version: _Optional[str] = ..., disk_id: _Optional[str] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., counters: _Optional[_Mapping[str, int]] = ..., quorum_reachable: bool = ..., problems: _Optional[_Iterable[str]] = ..., disk_free_bytes: _Optional[int] = ..., state_limit_bytes: _Optional[int] = ..., certificate_end_s: _Optional[int] = ..., command_version: _Optional[int] = ..., upgrade_waits_for: _Optional[_Iterable[str]] = ..., cluster_name: _Optional[str] = ..., voters: _Optional[_Iterable[str]] = ..., learners: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[_Union[NodeWarning, _Mapping]]] = ..., access_mode: _Optional[_Union[_access_pb2.AccessMode, str]] = ..., election_timeout_ms: _Optional[int] = ...) -> None: ...
 
 class NodeWarning(_message.Message):
     __slots__ = ("code", "fact", "advice", "fields")

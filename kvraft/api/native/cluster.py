@@ -246,6 +246,7 @@ class ClusterService:
             cluster_name=node.cluster_name,
             voters=seen.voters,
             learners=seen.learners,
+            election_timeout_ms=seen.election_timeout_ms,
             disk_free_bytes=self._host_status.free_disk_bytes(),
             certificate_end_s=self._host_status.certificate_end_s(),
             access_mode=f"ACCESS_MODE_{node.machine.access.mode.name}",
