@@ -34,7 +34,7 @@ class Instrumentation:
     """
 
     disks: bool = False
-    """Whether nodes start through the `slow_disk` wrapper, which can delay their fsync calls."""
+    """Whether nodes start through the `slow_disk` wrapper, which delays and records fsyncs."""
     clocks: bool = False
     """Whether nodes preload a library that can shift their wall clock (see `wall_clock`)."""
 
@@ -392,6 +392,13 @@ class ChaosCluster(ObservedCluster):
 
     def disk(self, name: str) -> NodeDisk:
         return LocalDisk(self, name)
+
+    def discard_unsynced(self) -> int | None:
+        directories = [node.directory for node in self.nodes.values()]
+        records = {each: slow_disk.sync_records(disk_file(each)) for each in directories}
+        if not all(each.path.exists() for each in records.values()):
+            raise Unsupported("the fsync calls of these nodes cannot be observed")
+        return sum(each.discard_unsynced(path / "wal") for path, each in records.items())
 
     def repair(self) -> None:
         self.holds.forget()

@@ -272,6 +272,9 @@ class ExternalCluster(FaultProxy):
         self.act("start", name)
         self._down.discard(name)
 
+    def discard_unsynced(self) -> int | None:
+        raise Unsupported("a run never changes the files of an existing cluster")
+
     def pause(self, name: str) -> None:
         self._paused.add(name)
         self.act("pause", name)

@@ -4,15 +4,18 @@ Usage: `python -m kvraft_chaos.slow_disk serve ...`.
 
 The environment variable KVRAFT_CHAOS_DISK names a file that holds a delay in milliseconds. Every
 fsync first waits for that delay. This needs neither root privileges nor a special block device.
+The process also records what it has synced, for `power_failure`.
 """
 
 import os
+import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import ParamSpec
 
 from kvraft.cli.main import main
+from kvraft_chaos.power_failure import SyncRecords
 
 CONTROL = "KVRAFT_CHAOS_DISK"
 LONGEST_MS = 60_000
@@ -53,6 +56,19 @@ def slow_down() -> None:
             os.fdatasync = slowed(os.fdatasync, control)
 
 
+def sync_records(control: Path) -> SyncRecords:
+    """Return the records of the process that has this control file."""
+    return SyncRecords(control.with_suffix(".synced"))
+
+
+def record_syncs() -> None:
+    """Record this process's fsync calls. Nodes on macOS sync in another way, and record nothing."""
+    if sys.platform == "linux" and (named := os.environ.get(CONTROL)):
+        records = sync_records(Path(named))
+        os.fsync, os.fdatasync = records.recording(os.fsync), records.recording(os.fdatasync)
+
+
 if __name__ == "__main__":
     slow_down()
+    record_syncs()
     main()

@@ -133,7 +133,7 @@ class Cost(Enum):
 
 SHORTEST_MS = 1_000
 LONGEST_MS = 5_000
-"""Maximum duration of a generated fault. It is long enough for an election and a lease expiry."""
+"""Usual maximum duration of a generated fault, which covers an election and a lease expiry."""
 
 
 class Fault(ABC):
@@ -154,11 +154,15 @@ class Fault(ABC):
     """For a periodic fault, the interval between its steps. None for other faults."""
     stops_nodes: ClassVar[bool] = False
     """Whether the affected nodes may be unable to respond at all, even with an error."""
+    slows_nodes: ClassVar[bool] = False
+    """Whether an affected leader may stay in office, and commit too slowly for the clients."""
 
     affected: tuple[str, ...] = ()
     """The names of the nodes that the fault affects. They are set when the fault is injected."""
     cuts: frozenset[tuple[str, str]] = frozenset()
     """The links on which the fault now drops all data, each with the label of its toxics."""
+    shortfall: str = ""
+    """A remark for the run's summary, if only a part of the fault could be injected."""
 
     @staticmethod
     def needs() -> str | None:
@@ -173,6 +177,12 @@ class Fault(ABC):
         """Return the fault's effect on availability with these arguments."""
         del arguments
         return cls.costs
+
+    @classmethod
+    def cuts_leader(cls, arguments: Mapping[str, Any]) -> bool:
+        """Whether the fault is certain to cut the leader's links, which forces a failover."""
+        del arguments
+        return False
 
     @classmethod
     def draw(cls, chance: Random, names: tuple[str, ...]) -> Mapping[str, Any]:

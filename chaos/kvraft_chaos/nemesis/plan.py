@@ -63,7 +63,8 @@ def unsupported(names: Collection[str]) -> dict[str, str]:
 def instrumentation_for(names: Collection[str]) -> Instrumentation:
     """Return the options with which nodes must be started for these faults."""
     given = set(names) - unsupported(names).keys()
-    return Instrumentation(disks="slow-disk" in given, clocks="clock-jump" in given)
+    disks = not given.isdisjoint({"slow-disk", "kill-all"})
+    return Instrumentation(disks=disks, clocks="clock-jump" in given)
 
 
 # -- The plan; `--plan` runs one again
@@ -326,6 +327,10 @@ class _Execution:
         except Exception as error:  # noqa: BLE001 - the other faults must continue
             result, detail = Injection.FAILED, f"failed: {_line(error)}"
         self._mark("strike", occurrence, detail, result, begun_ns)
+        if occurrence.fault.shortfall:
+            self.mark(
+                Mark(begun_ns, "note", occurrence.fault.name, detail=occurrence.fault.shortfall)
+            )
         self._mark_links(begun_ns)
         if any(link in self._cut for link, _ in occurrence.fault.cuts):
             # On a busy machine or over ssh, cutting links can take as long as the partition should

@@ -36,7 +36,7 @@ class Kill(ReversibleFault):
 
 class KillAll(ReversibleFault):
     name = "kill-all"
-    sentence = "kill -9 of all nodes at once, as in a power failure"
+    sentence = "a power failure: kill -9 of all nodes, whose logs lose what was not synced"
     costs = Cost.MAJORITY
     stops_nodes = True
 
@@ -45,7 +45,12 @@ class KillAll(ReversibleFault):
         self.affected = cluster.names
         for node in cluster.names:
             self.take_down(cluster, node)
-        return "all"
+        try:
+            lost = cluster.discard_unsynced()
+        except Unsupported as reason:
+            self.shortfall = f"only killed the nodes, and kept unsynced data, because {reason}"
+            return "all"
+        return "all" if lost is None else f"all; the logs lost {lost} unsynced bytes"
 
 
 class Pause(ReversibleFault):
@@ -185,6 +190,7 @@ class SlowDisk(ReversibleFault):
     sentence = "every fsync of a node takes longer"
     costs = Cost.MINORITY
     stops_nodes = True
+    slows_nodes = True
     takes = taking(node=NodeOrRole(), sync_ms=Number(50, 1_500, most=60_000))
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:

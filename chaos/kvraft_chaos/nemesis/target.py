@@ -171,6 +171,13 @@ class Target(ABC):
         """Return the object that injects faults into a node's disk."""
         raise Unsupported(f"the disk of {name} cannot be controlled")
 
+    def discard_unsynced(self) -> int | None:
+        """Discard the unsynced part of each node's log, after all nodes have been killed.
+
+        Returns the number of lost bytes, or None if the cluster has no real files.
+        """
+        return None
+
     def without_disk(self) -> list[str]:
         """Return the nodes whose data was deleted and that have not finished rejoining."""
         return []

@@ -58,6 +58,9 @@ class Mark:
     - `leader` (a new leader was observed): the leader's term.
     - `recovered`: the recovery times, and the share of CPU time that the nodes got.
     - `busy`: the average time in milliseconds that a node waited for a CPU.
+    - `stall`: the milliseconds for which the machine or its disk has just stood still.
+    - `timing`: the highest election timeout of the nodes in milliseconds, or 0 if a node does not
+      report it. Runs of releases before 0.7 have no such record, and keep their rules for `served`.
     - `phase`: for the `setup` phase of a run on an external cluster, the node addresses.
     """
 
@@ -111,14 +114,17 @@ class RunDirectory:
 
 
 MarkType = Literal[
-    "strike", "heal", "leader", "lost", "back", "busy", "recovered", "phase", "links", "voters"
-]
+    "strike", "heal", "leader", "lost", "back", "busy", "recovered", "phase", "links", "voters",
+    "note", "timing", "stall", "stopped", "unread",
+]  # fmt: skip
 """The types of records in `faults.jsonl`. `strike` and `heal` mark the start and end of a fault.
 `lost` and `back` mean that a node became unavailable or available. `voters` lists the voting nodes
 when the run starts; runs of releases before 0.6 had no probes, and have no such record.
+`note` names a fault or probe that was limited or skipped. `stopped` means that the run was ended
+early, and `unread` that its final reads did not succeed.
 """
 MARK_TYPES = get_args(MarkType)
-VALUES = {"leader": "a term", "busy": "milliseconds"}
+VALUES = {"leader": "a term", **dict.fromkeys(("busy", "stall", "timing"), "milliseconds")}
 """The record types that require a numeric value, each with a description for error messages."""
 
 
@@ -225,4 +231,5 @@ def _is_measured(value: Any) -> bool:
         isinstance(value, dict)
         and all(part in value and isinstance(value[part], int | None) for part in measured)
         and isinstance(value.get("processor_percent"), int | None)
+        and isinstance(value.get("waited_percent", 0), int)
     )
