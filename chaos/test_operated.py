@@ -144,7 +144,7 @@ def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
         }
 
 
-def test_a_closed_cluster_is_tested_with_a_password(operate, tmp_path):
+def test_a_closed_cluster_is_tested_with_a_password_and_without_lock_rights(operate, tmp_path):
     operated = operate()
     wait_until_closable(operated.endpoints)
     (password := tmp_path / "password").write_text("secret")
@@ -161,6 +161,17 @@ def test_a_closed_cluster_is_tested_with_a_password(operate, tmp_path):
         assert kv.access.refusals().refusals == ()
     written = b"".join(each.read_bytes() for each in (tmp_path / "run").iterdir() if each.is_file())
     assert b"kvr_" not in written
+
+    with operated.client(user="root", password_file=password, timeout=START_S) as kv:
+        kv.access.set_role("tester", ["read,write kvraft-chaos/", "operate"])
+        kv.access.add_user("tester", roles="tester")
+        (token := tmp_path / "token").write_text(kv.access.create_token("tester").secret)
+    done = chaos(operated, tmp_path / "few", f"--token-file={token}", "--faults=", "--duration=1")
+
+    assert done.returncode == 0, done.stderr
+    (note,) = json.loads(done.stdout)["notes"]
+    assert "Lock.Acquire" in note
+    assert "Lease.KeepAlive" not in note
 
 
 def test_nodes_that_read_locally_are_found(operate, tmp_path):

@@ -15,6 +15,7 @@ import pytest
 from kvraft_chaos.machine import ProcessReaper
 from kvraft_chaos.nemesis.plan import write_plan
 from kvraft_chaos.proxies import find_binary, real_server
+from kvraft_chaos.run.quorum_calls import Fixture, quorum_calls
 from kvraft_chaos.run.request import Request
 from tests.harness.releases import ROOT
 
@@ -78,6 +79,10 @@ def test_every_node_is_probed_and_minorities_refuse(run, tmp_path):
         assert {it["f"] for it in probed if (it["node"], it["type"]) == (node, "ok")} >= kinds
     assert {it["f"] for it in probed if (it["error"] or "").startswith("NO_QUORUM")} >= kinds
     assert all(each["node"] for each in events if each["type"] == "ok")
+    calls = quorum_calls(Fixture(b"")).values()
+    refused = {it["f"] for it in probed if (it["error"] or "").startswith("NO_QUORUM")}
+    assert refused >= {call.name for call in calls if not call.is_etcd}
+    assert {it["f"] for it in probed} >= {call.name for call in calls}
 
 
 @pytest.mark.long
@@ -90,7 +95,8 @@ def test_a_minority_bug_is_convicted(run, tmp_path, bug):
     partitions = run("invalid", "--plan=plan.json")
 
     events = history(tmp_path)
-    assert {events[at]["f"] for each in partitions for at in each["contradiction"]} == {BUGS[bug]}
+    shown = {events[at]["f"] for each in partitions for at in each["contradiction"]}
+    assert shown - quorum_calls(Fixture(b"")).keys() == {BUGS[bug]}
 
 
 @pytest.mark.long

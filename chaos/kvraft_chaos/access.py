@@ -31,17 +31,17 @@ class Access:
     http: bool = False
     """Whether asyncio clients connect to the nodes' HTTP listeners instead of using gRPC."""
     responders: Responders | None = None
-    """Tracks the node that last responded to an asyncio client."""
+    """Tracks the node that last responded to a client."""
 
     def client(self, endpoints: str | Sequence[str], **more: Any) -> Client:
         """Create a blocking client."""
-        return Client(endpoints, network=self._dials(grpc), **self._arguments, **more)
+        return Client(
+            endpoints, network=self._watched(self._dials(grpc)), **self._arguments, **more
+        )
 
     def async_client(self, endpoints: str | Sequence[str], **more: Any) -> AsyncClient:
         """Create an asyncio client."""
-        network = self._async_dials()
-        if self.responders is not None:
-            network = self.responders.watched(network)
+        network = self._watched(self._async_dials())
         if self.http:  # HTTP has no sessions, so retries are deduplicated by idempotency key
             return AsyncClient(endpoints, network=network, sessions=False, token="", **more)
         return AsyncClient(endpoints, network=network, **self._arguments, **more)
@@ -83,6 +83,9 @@ class Access:
     def _credentials(self, address: str) -> Credentials:
         tls: dict[str, Any] = {name: self.given.get(name) for name in ("ca", "cert", "key")}
         return configure(address, **tls).credentials
+
+    def _watched(self, dial: Callable[..., Any]) -> Callable[..., Any]:
+        return dial if self.responders is None else self.responders.watched(dial)
 
     def _async_dials(self) -> Callable[[str, Any, Options], Any]:
         return HttpNodes() if self.http else self._dials(grpc.aio)

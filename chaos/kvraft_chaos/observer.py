@@ -62,6 +62,8 @@ class NodeStatus:
     applied: int
     rejoining: bool = False
     """Whether the node is catching up after losing its data, and cannot vote yet."""
+    election_timeout_ms: int = 0
+    """The node's election timeout, or 0 if its release does not report it."""
 
 
 class NodeClient:
@@ -129,6 +131,7 @@ class NodeClient:
             revision=answer.header.revision,
             applied=answer.applied_index,
             rejoining=answer.role == cluster_pb2.ROLE_REJOINING,
+            election_timeout_ms=answer.election_timeout_ms,
         )
 
     def state_hashes(self, timeout_s: float) -> tuple[dict[str, str], list[str]]:
@@ -251,6 +254,10 @@ class ObservedCluster(Target):
         """Open a new connection to a node that bypasses the proxy."""
         return NodeClient(name, self._direct[name], self.access)
 
+    def direct_address(self, name: str) -> str:
+        """Return the node's own gRPC address, which no fault disrupts."""
+        return self._direct[name]
+
     def probe_address(self, name: str) -> str:
         """Return the node's own address for the clients' protocol, which no fault disrupts."""
         return self._direct[name]
@@ -258,6 +265,14 @@ class ObservedCluster(Target):
     def voters(self) -> tuple[str, ...]:
         """Return the nodes that count towards a majority."""
         return self.names
+
+    def election_timeout_ms(self) -> int:
+        """Return the highest election timeout of the nodes, or 0 if a node does not report it."""
+        timeouts = dict.fromkeys(self.names, 0)
+        for name in self.names:
+            with suppress(NodeError):
+                timeouts[name] = self._observers[name].status(READY_SECONDS).election_timeout_ms
+        return max(timeouts.values()) if all(timeouts.values()) else 0
 
     def pids(self) -> list[int]:
         """Return the process IDs of the nodes that run on this machine."""

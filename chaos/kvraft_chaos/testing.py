@@ -14,7 +14,6 @@ from typing import Any, Literal, ParamSpec, Self, TypeVar, cast
 
 from kvraft import platforms
 from kvraft_chaos.access import Access
-from kvraft_chaos.checkers.linearizability import shortened
 from kvraft_chaos.checkers.model import Model
 from kvraft_chaos.checkers.models import judge, not_compared, not_judged
 from kvraft_chaos.checkers.verdict import Finding, Verdict
@@ -24,6 +23,7 @@ from kvraft_chaos.nemesis.fault import ReversibleFault
 from kvraft_chaos.nemesis.target import Target
 from kvraft_chaos.observer import ClusterError
 from kvraft_chaos.proxies import embedded_server
+from kvraft_chaos.run.violations import explained
 from kvraft_chaos.topology import NODES, client_link, peer_link, peer_links
 from kvraft_client import Client, Outcome
 from kvraft_client.credential import VARIABLES
@@ -290,12 +290,6 @@ def _caller() -> object:
 # -- Checking a history
 
 
-EVENTS_SHOWN = 8
-"""Maximum number of events that an assertion message shows for a violation. Most violations involve
-four or fewer.
-"""
-
-
 def assert_linearizable(
     history: "History | Sequence[Event] | str | Path", model: str | Model = "register"
 ) -> None:
@@ -345,8 +339,8 @@ def assert_linearizable(
         model: `register`, `bank`, `lock`, or your own `Model`.
 
     Raises:
-        AssertionError: The history is not linearizable, and the message shows the first
-            contradiction. Also raised if the verdict is unknown, for example because the search
+        AssertionError: The history is not linearizable, and the message shows the conflicting
+            calls. Also raised if the verdict is unknown, for example because the search
             reached a limit or no operation succeeded.
         HistoryError: The history is malformed or does not fit the model, or the model name is
             unknown.
@@ -388,18 +382,12 @@ def _invalid(
     wrong: Sequence[Finding], events: Sequence[Event], model: str, path: str | None
 ) -> list[str]:
     lines = [f"no order of the operations explains this {model} history:"]
-    for finding in wrong:
+    for finding, shown in zip(wrong, explained(wrong, events, events[0].time_ns), strict=True):
         lines.append(f"  {finding.checker}: {finding.sentence}")
-        lines += [f"    {_shown(events[at])}" for at in finding.contradiction[:EVENTS_SHOWN]]
+        lines += [f"    {call}" for call in shown.calls]
     if path is not None:
         lines.append(f"  full history: {path}")
     return lines
-
-
-def _shown(event: Event) -> str:
-    key = "" if event.key is None else f" {event.key}"
-    value = "" if event.value is None else f" {shortened(event.value)}"
-    return f"event {event.index}: process {event.process} {event.type} {event.f}{key}{value}"
 
 
 # -- A local cluster of three nodes, and faults for it
@@ -611,7 +599,11 @@ class LocalCluster:
         return fault
 
     def lose_replies(self, *names: str) -> Fault:
-        """Drop the responses that nodes send to clients. Requests still arrive and take effect.
+        """Drop the responses that nodes send to clients.
+
+        The requests of a client that has already made a write still arrive and take effect. A new
+        client gets no response when it connects, and so never sends its write. To test a function
+        that opens its own client, use `MemoryStore.lose_answer`.
 
         The affected connections hang while the fault is active, and are closed when it is healed.
 

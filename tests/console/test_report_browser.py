@@ -68,14 +68,14 @@ def test_a_valid_run(page, tmp_path):
     assert page.tell("document.querySelectorAll('.finding.valid').length") == 3
 
 
-def test_the_header_has_the_counts_of_the_verdict(page, tmp_path):
+def test_the_header_counts_the_calls_that_the_picture_shows(page, tmp_path):
     directory = Sample(tmp_path, operations=300).write()
     verdict = json.loads(directory.verdict.read_text())
     verdict |= {"operations": 297, "unknown": 2, "outage_ms": 870}
     directory.verdict.write_text(json.dumps(verdict))
     page.open(write_timeline(directory))
     facts = page.tell("document.getElementById('facts').innerText")
-    assert "297 operations" in facts
+    assert "300 operations2 failed" in facts
     assert "2 unknown (0.7 %)" in facts
     assert facts.endswith("longest outage for clients 870 ms")
 

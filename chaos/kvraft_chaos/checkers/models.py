@@ -595,7 +595,7 @@ def not_judged(
     With `on_judged_keys`, count only those on keys that the model checks.
     """
     words = _harmless(model) if on_judged_keys else OPERATIONS[model] | CHAOS_OPERATIONS
-    asked = Counter((event.f, event.key) for event in events if event.type == "invoke")
+    asked = Counter((it.f, it.key) for it in events if it.type == "invoke" and not is_probe(it))
     judged = {key for f, key in asked if f in OPERATIONS[model]}
     strange: Counter[str] = Counter()
     for (f, key), times in sorted(asked.items(), key=lambda each: each[0][0]):

@@ -10,6 +10,8 @@ from kvraft_chaos.history import Event
 
 PREFIX = "~probe/"
 """The key of every probe's call has this prefix, which no workload uses."""
+SWEEP_PREFIX = f"{PREFIX}sweep/"
+"""The prefix of the calls that only minorities receive (see `run.sweeps`)."""
 NO_RESPONSE = "NO_RESPONSE"
 """The error type of a call to which the node sent neither a result nor an error."""
 

@@ -23,6 +23,10 @@ EVERY_MS = 1_300
 at once if they are allowed to overlap.
 """
 SHORTEST_RUN_MS = 2 * QUIET_MS + 1_000
+LEADER_CUT_MS = 10_000
+"""Duration of the first cut of the leader of each kind and direction, if the run is long enough.
+It is far above the limit of the check `served`, which can thus tell a failover from an outage.
+"""
 
 PARTITION = "partition"
 """A name in `--faults` that stands for all of `PARTITIONS`."""
@@ -102,26 +106,46 @@ needs about this long to restart.
 """
 
 
+class _Pick(NamedTuple):
+    """A fault with its arguments, before it is scheduled."""
+
+    kind: _Kind
+    arguments: Mapping[str, Any]
+
+    def wanted_ms(self, steps: Sequence[Step]) -> int:
+        """Return the time that the fault should get at least, if it follows these steps."""
+        fault, shortest_ms = self.kind
+        is_first_cut = fault.cuts_leader(self.arguments) and not any(
+            (step.fault, step.arguments) == (fault.name, self.arguments) for step in steps
+        )
+        return LEADER_CUT_MS if is_first_cut else shortest_ms
+
+
 def _successive(
     faults: Sequence[_Kind], window_ms: int, chance: Random, names: tuple[str, ...]
 ) -> list[Step]:
-    bag: list[_Kind] = []
+    bag: list[_Pick] = []
     steps: list[Step] = []
     free_ms, end_ms = QUIET_MS, QUIET_MS + window_ms
     while end_ms - free_ms >= SHORTEST_MS:
-        bag = bag or chance.sample(list(faults), len(faults))
-        fault, shortest_ms = bag.pop()
-        arguments = _leaving_a_majority(fault, chance, names)
-        cost = fault.cost(arguments)
+        bag = bag or [
+            _Pick(kind, _leaving_a_majority(kind.fault, chance, names))
+            for kind in chance.sample(list(faults), len(faults))
+        ]
+        (fault, shortest_ms), arguments = pick = bag.pop()
+        cost, wanted_ms = fault.cost(arguments), pick.wanted_ms(steps)
         if cost is Cost.MAJORITY:  # a quorum-breaking fault starts after all earlier faults end
             free_ms = max([free_ms, *(step.at_ms + step.for_ms for step in steps)])
-        room_ms = end_ms - free_ms
+        room_ms = spare_ms = end_ms - free_ms
         if room_ms < shortest_ms and steps:
             break
         if len(steps) < len(faults):  # leave time for the faults that are not in the plan yet
-            room_ms -= sum(SETTLE_MS + each.shortest_ms for each in bag)
-        shortest_ms = min(shortest_ms, window_ms)
-        for_ms = chance.randint(shortest_ms, max(shortest_ms, min(room_ms, LONGEST_MS)))
+            room_ms -= sum(SETTLE_MS + each.kind.shortest_ms for each in bag)
+            spare_ms -= sum(SETTLE_MS + each.wanted_ms(steps) for each in bag)
+        elif room_ms < wanted_ms:  # a first cut that is too short would prove nothing
+            continue
+        shortest_ms = min(max(shortest_ms, min(wanted_ms, room_ms)), window_ms)
+        for_ms = chance.randint(shortest_ms, max(shortest_ms, min(spare_ms, LONGEST_MS)))
         steps.append(Step(free_ms, for_ms, fault.name, arguments))
         free_ms += chance.randint(0, EVERY_MS) if cost is Cost.NOTHING else for_ms + SETTLE_MS
     return steps

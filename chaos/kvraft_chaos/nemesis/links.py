@@ -50,7 +50,11 @@ class _Isolated(ReversibleFault):
         del arguments
         node = resolve(cluster, self.role)
         self.affected = (node,)
-        self.cut(cluster, around(node, cluster.names))
+        # Cut peer by peer, so that a leader keeps its quorum until the last links. The probes then
+        # reach it before it steps down, even if the cuts are slow.
+        for peer in cluster.names:
+            if peer != node:
+                self.cut(cluster, _both_ways(node, peer))
         return f"{node} isolated"
 
 
@@ -59,6 +63,11 @@ class IsolateLeader(_Isolated):
     sentence = "the leader is cut off from all other nodes, but not from its clients"
     role = "leader"
 
+    @classmethod
+    def cuts_leader(cls, arguments: Mapping[str, Any]) -> bool:
+        del arguments
+        return True
+
 
 class IsolateFollower(_Isolated):
     name = "isolate-follower"
@@ -66,7 +75,15 @@ class IsolateFollower(_Isolated):
     role = "follower"
 
 
-class OneWay(ReversibleFault):
+class _NodeCut(ReversibleFault):
+    """A fault that cuts links of the node that its argument `node` selects."""
+
+    @classmethod
+    def cuts_leader(cls, arguments: Mapping[str, Any]) -> bool:
+        return bool(arguments["node"] == "leader")
+
+
+class OneWay(_NodeCut):
     name = "one-way"
     sentence = "all peer messages from a node (out) or to a node (in) are dropped"
     takes = taking(node=NodeOrRole(), direction=Choice(("in", "out")))
@@ -112,7 +129,7 @@ class Ring(ReversibleFault):
         return " > ".join([*order, order[0]])
 
 
-class Disconnect(ReversibleFault):
+class Disconnect(_NodeCut):
     name = "disconnect"
     sentence = "a node loses its network: neither peers nor clients can reach it"
     takes = taking(node=NodeOrRole())
@@ -139,6 +156,7 @@ WHERE = Choice(("peers", "clients"))
 class _BadLinks(ReversibleFault):
     """A network fault on the client connections or peer connections of one node or of all nodes."""
 
+    slows_nodes = True
     costs_of_all: ClassVar[Cost] = Cost.MAJORITY
     """The fault's effect on the cluster's availability if it is applied to all nodes."""
 
@@ -253,6 +271,7 @@ class Flapping(ReversibleFault):
     sentence = "the links of a node go down and up several times a second"
     takes = taking(node=NodeOrRole())
     costs = Cost.MINORITY
+    slows_nodes = True
     tick_ms: ClassVar[int | None] = 300
     """Interval at which the links go down or come up. It is shorter than the election timeout, so
     the cluster never stabilizes.

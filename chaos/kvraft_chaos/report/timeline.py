@@ -9,7 +9,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
-from kvraft_chaos.checkers.probes import PREFIX
+from kvraft_chaos.checkers.probes import PREFIX, SWEEP_PREFIX
 from kvraft_chaos.history import Event
 from kvraft_chaos.report.evidence import FAMILIES, OTHER, Evidence, read
 from kvraft_chaos.run.directory import RunDirectory
@@ -61,6 +61,7 @@ def document(evidence: Evidence) -> dict[str, Any]:
         "findings": list(evidence.verdict.get("findings", ())),
         "end": _micros(evidence.end_ns - zero),
         "probePrefix": PREFIX,
+        "sweepPrefix": SWEEP_PREFIX,
         "total": len(pairs),
         "operations": _columns(shown, zero),
         "faults": [

@@ -8,16 +8,17 @@ import json
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from importlib.metadata import version
+from itertools import takewhile
 from typing import Any
 
 from rich.text import Text
 
-from kvraft.consensus.settings import Timing
 from kvraft.formats.printable import printable
 from kvraft_chaos.checkers.leaders import LeaderFact, check_leaders, facts_in_log
 from kvraft_chaos.checkers.probes import check_probes, is_probe
+from kvraft_chaos.checkers.store_log import timed_calls
 from kvraft_chaos.checkers.verdict import Finding, Verdict, worst
 from kvraft_chaos.history import Event, HistoryError, load, operations
 from kvraft_chaos.nemesis.plan import Plan, PlanError, read_plan
@@ -25,11 +26,13 @@ from kvraft_chaos.report.evidence import Evidence
 from kvraft_chaos.report.plots import write_plots
 from kvraft_chaos.report.timeline import write_timeline
 from kvraft_chaos.run.directory import Injection, Mark, RunDirectory, RunError, load_marks
-from kvraft_chaos.run.processors import STARVED_PERCENT
+from kvraft_chaos.run.processors import STARVED_PERCENT, WAITING_PERCENT
 from kvraft_chaos.run.repeat import public_command, repeat_command
 from kvraft_chaos.run.request import known
-from kvraft_chaos.run.served import longest_outage_ms, longest_silence, served
-from kvraft_chaos.run.split_brain import SPLIT_BRAIN, split_brain
+from kvraft_chaos.run.served import longest_outage_ms, longest_silence, served, worst_silence
+from kvraft_chaos.run.split_brain import SPLIT_BRAIN, counted, split_brain
+from kvraft_chaos.run.stalls import stalled_ms
+from kvraft_chaos.run.time_limits import DEFAULT_LIMITS, limits_of
 from kvraft_chaos.run.violations import explained
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_client import DeadlineExceeded, NoQuorum, OutcomeUnknown, Unavailable, Unreachable
@@ -126,15 +129,28 @@ def complete(marks: Sequence[Mark], planned: int = 0) -> Finding:
     if "end" not in phases:
         last = phases[-1] if phases else "starting"
         return Finding("complete", Verdict.UNKNOWN, f"the run stopped early, in phase {last}")
-    struck = {
-        mark.stroke
-        for mark in marks
-        if mark.type == "strike" and mark.value not in (Injection.SKIPPED, Injection.FAILED)
-    }
+    struck = _injected(marks)
     if planned and not struck:
         return Finding("complete", Verdict.UNKNOWN, f"none of {planned} faults was injected")
-    words = f"the run finished; {len(struck)} of {planned} faults were injected and healed"
+    ended = "finished" if stopped_ms(marks) is None else "was stopped early"
+    words = f"the run {ended}; {struck} of {planned} faults were injected and healed"
     return Finding("complete", Verdict.VALID, words)
+
+
+def _injected(marks: Iterable[Mark]) -> int:
+    missed = Injection.SKIPPED, Injection.FAILED
+    return len({it.stroke for it in marks if it.type == "strike" and it.value not in missed})
+
+
+def stopped_ms(marks: Sequence[Mark]) -> int | None:
+    """Return for how long the clients had run when the run was stopped or killed, if it was."""
+    times = [mark.time_ns for mark in marks if mark.type == "stopped"]
+    if marks and phase_ns(marks, "finals") is None:
+        times.append(marks[-1].time_ns)
+    if not times:
+        return None
+    begun_ns = phase_ns(marks, "faults")
+    return 0 if begun_ns is None else (times[0] - begun_ns) // 1_000_000
 
 
 def share(operations: int, unknown: int) -> Finding:
@@ -150,10 +166,10 @@ def share(operations: int, unknown: int) -> Finding:
 # -- Recovery after the last heal, according to the probes and the clients' history
 
 
-LEADER_MS = 2 * Timing().election_max_ms
-"""Time allowed for electing a leader: one election timeout, plus another for a split vote."""
-OPERATIONS_MS = 5_000
-"""Time that the cluster gets to serve all requests again after the last fault is removed."""
+LEADER_MS, OPERATIONS_MS = DEFAULT_LIMITS.leader_ms, DEFAULT_LIMITS.operations_ms
+"""The limits of a recovery with the default election timeout."""
+LOG_EVENTS_A_MS = 2
+"""The final read of the change log gets one more millisecond for this many events of a history."""
 UNSERVED = frozenset(
     kind.__name__
     for kind in (Unavailable, NoQuorum, Unreachable, DeadlineExceeded, OutcomeUnknown, TimeoutError)
@@ -188,25 +204,55 @@ def phase_ns(marks: Iterable[Mark], name: str) -> int | None:
     return next((mark.time_ns for mark in marks if (mark.type, mark.name) == ("phase", name)), None)
 
 
-def recovered(found: Recovery, marks: Iterable[Mark]) -> Finding:
+def recovered(found: Recovery, marks: Sequence[Mark]) -> Finding:
     """Check that the cluster recovered within the allowed times."""
     mark = next((each for each in marks if each.type == "recovered"), None)
     if mark is None:
         return Finding("recovery", Verdict.UNKNOWN, "the run stopped before recovery was measured")
     if mark.nodes:
         return _late(f"no response from {', '.join(mark.nodes)} after the last heal", mark)
-    leader = _compared(found["leader_ms"], LEADER_MS, "a leader")
-    served = _compared(found["operations_ms"], OPERATIONS_MS, "all new operations succeed")
-    late = [words for words, in_time in (leader, served) if not in_time]
-    if late:
-        return _late("; ".join(late), mark)
-    return Finding("recovery", Verdict.VALID, f"{leader[0]}; {served[0]}")
+    limits = limits_of(marks)
+    leader = _compared(found["leader_ms"], limits.leader_ms, "a leader")
+    served = _compared(found["operations_ms"], limits.operations_ms, "all new operations succeed")
+    late = "; ".join(words for words, in_time in (leader, served) if not in_time)
+    if not late:
+        return Finding("recovery", Verdict.VALID, f"{leader[0]}; {served[0]}")
+    leader_ms, served_ms = found["leader_ms"], found["operations_ms"]
+    if leader_ms is not None and served_ms is not None:
+        healed_ns = phase_ns(marks, "healed") or 0
+        stalled = stalled_ms(marks, healed_ns, healed_ns + max(leader_ms, served_ms) * 1_000_000)
+        if stalled >= max(leader_ms - limits.leader_ms, served_ms - limits.operations_ms):
+            busy = f"the machine is too busy: it or its disk stalled for {stalled} ms"
+            return Finding("recovery", Verdict.UNKNOWN, f"{late}; {busy}")
+    return _late(late, mark)
+
+
+def final_reads(events: Sequence[Event], marks: Sequence[Mark]) -> Finding | None:
+    """Return a finding if the final reads did not succeed. It is INVALID if one of them hung."""
+    ended_ns = next((mark.time_ns for mark in marks if mark.type == "unread"), None)
+    if ended_ns is None:
+        return None
+    begun_ns = phase_ns(marks, "finals") or 0
+    reads = timed_calls(it for it in events if it.time_ns >= begun_ns and it.f != STATE_HASH)
+    attempts = list(takewhile(lambda it: not it.is_ok, reversed(reads)))
+    if not attempts:
+        return Finding("recovery", Verdict.UNKNOWN, "the final reads ran out of time")
+    read = attempts[-1]
+    ms = (ended_ns - read.sent_ns) // 1_000_000
+    allowed_ms = limits_of(marks).operations_ms + stalled_ms(marks, read.sent_ns, ended_ns)
+    if read.f == "log":
+        allowed_ms += len(events) // LOG_EVENTS_A_MS
+    verdict = Verdict.INVALID if ms > allowed_ms else Verdict.UNKNOWN
+    words = f"the final {read.f} of {read.key} did not succeed within {ms} ms on the healed cluster"
+    return Finding("recovery", verdict, words, contradiction=read.indexes)
 
 
 def _late(words: str, mark: Mark) -> Finding:
     """Return an INVALID finding for a late recovery, or UNKNOWN if the nodes lacked CPU time."""
     percent = mark.value.get("processor_percent")
-    if percent is None or percent >= STARVED_PERCENT:
+    is_idle = mark.value.get("waited_percent", WAITING_PERCENT) < WAITING_PERCENT
+    is_dead = is_idle and mark.value["operations_ms"] is None
+    if percent is None or percent >= STARVED_PERCENT or is_dead:
         return Finding("recovery", Verdict.INVALID, words)
     busy = f"the machine is too busy: nodes got {percent} % of the CPU time they needed"
     return Finding("recovery", Verdict.UNKNOWN, f"{words}; {busy}")
@@ -258,6 +304,15 @@ class Judgement:
     outage_ms: int | None
     """The longest period in which no operation succeeded, with or without a quorum."""
     findings: Sequence[Finding]
+    calls: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
+    """The numbers of all calls on the timeline, by their source and their outcome."""
+    leader_changes: int = 0
+    injected: int = 0
+    """The number of planned faults that were injected."""
+    stopped_ms: int | None = None
+    """For a run that ended early, the time for which its clients had run."""
+    notes: Sequence[str] = ()
+    """The faults and probes that were limited or skipped. They do not change the verdict."""
 
     @property
     def verdict(self) -> Verdict:
@@ -281,6 +336,11 @@ class Judgement:
             "recovery": dict(self.recovery),
             "silent_ms": self.silent_ms,
             "outage_ms": self.outage_ms,
+            "calls": dict(self.calls),
+            "leader_changes": self.leader_changes,
+            "injected": self.injected,
+            "stopped_ms": self.stopped_ms,
+            "notes": list(self.notes),
             "kvraft": version("kvraft"),
             "command": self.public_command,
         }
@@ -303,8 +363,8 @@ def judge(directory: RunDirectory) -> Judgement:
         *_safety(plan, history, events, marks),
         leaders(logs, marks),
         states(events, plan.nodes),
-        recovered(measured, marks),
-        *served(silence, marks),
+        *_recovery_findings(recovered(measured, marks), final_reads(events, marks)),
+        *served(worst_silence(plan, history, marks), marks),
         crashes(logs, marks, plan.nodes),
         complete(marks, len(plan.steps)),
         share(asked, unknown),
@@ -319,9 +379,26 @@ def judge(directory: RunDirectory) -> Judgement:
         None if silence is None else silence.ms,
         longest_outage_ms(events, marks),
         explained(findings, history, Evidence(history, marks).start_ns),
+        _outcomes(history),
+        max(sum(mark.type == "leader" for mark in marks) - 1, 0),
+        _injected(marks),
+        stopped_ms(marks),
+        list(dict.fromkeys(f"{it.name}: {it.detail}" for it in marks if it.type == "note")),
     )
     directory.verdict.write_text(json.dumps(judgement.as_json(), indent=2) + "\n")
     return judgement
+
+
+def _recovery_findings(healing: Finding, reading: Finding | None) -> list[Finding]:
+    return [it for it in (healing, reading) if it and it.verdict is not Verdict.VALID] or [healing]
+
+
+def _outcomes(history: Iterable[Event]) -> dict[str, dict[str, int]]:
+    counts = {source: {"ok": 0, "failed": 0, "unknown": 0} for source in ("workload", "probes")}
+    for call in timed_calls(history):
+        source = "probes" if is_probe(call.invoke) or call.f == STATE_HASH else "workload"
+        counts[source]["ok" if call.is_ok else "unknown" if call.is_unknown else "failed"] += 1
+    return counts
 
 
 def _safety(
@@ -385,26 +462,45 @@ def summary(judgement: Judgement, directory: RunDirectory, *, verbose: bool) -> 
 
     Passed checks other than the split-brain check are explained only if `verbose` is set.
     """
-    plan = judgement.plan
-    title = f"  {plan.workload}, seed {plan.seed}, {plan.duration_ms / 1_000:g} s"
-    if plan.negative:
-        title += f", negative control {plan.negative}"
-    counts = f"{judgement.operations} operations, {judgement.unknown} unknown"
-    yield Text.assemble(_coloured(judgement.verdict), f"{title}: {counts}")
+    yield Text.assemble(_coloured(judgement.verdict), f"  {_title(judgement)}")
     good = []
     for finding in judgement.findings:
         if finding.verdict is not Verdict.VALID or finding.checker == SPLIT_BRAIN or verbose:
             key = printable(finding.key or "")
             name = finding.checker if key in finding.sentence else f"{finding.checker} {key}"
+            if (finding.checker, finding.verdict) == (SPLIT_BRAIN, Verdict.VALID):
+                name = "no split brain"
             yield Text.assemble("  ", _coloured(finding.verdict), f"  {name}: {finding.sentence}")
             yield from (Text(f"{'':13}{line}") for line in finding.calls)
         else:
             good.append(finding)
     if good:
         yield Text.assemble("  ", _coloured(Verdict.VALID), f"  {_names(good)}")
+    sources = (
+        f"{source}: {', '.join(f'{number} {outcome}' for outcome, number in counts.items())}"
+        for source, counts in judgement.calls.items()
+    )
+    yield Text(f"  calls   {'; '.join(sources)}")
+    yield from (Text(f"  note    {printable(note)}") for note in judgement.notes)
     look = directory.timeline if directory.timeline.exists() else directory.path
     yield Text(f"  report  {printable(str(look))}")
     yield Text(f"  repeat  {printable(judgement.command)}")
+
+
+def _title(judgement: Judgement) -> str:
+    plan = judgement.plan
+    extent = f"{plan.duration_ms / 1_000:g} s"
+    if judgement.stopped_ms is not None:
+        seconds = min(judgement.stopped_ms, plan.duration_ms) // 1_000
+        faults = f"{judgement.injected} of {len(plan.steps)} faults"
+        extent = f"stopped after {seconds} of {extent} and {faults}"
+    if plan.negative:
+        extent += f", negative control {plan.negative}"
+    total = sum(sum(each.values()) for each in judgement.calls.values())
+    unknown = sum(each["unknown"] for each in judgement.calls.values())
+    changes = counted(judgement.leader_changes, "leader change")
+    counts = f"{total} operations, {unknown} unknown, {changes}"
+    return f"{plan.workload}, seed {plan.seed}, {extent}: {counts}"
 
 
 def _coloured(verdict: Verdict) -> tuple[str, str]:

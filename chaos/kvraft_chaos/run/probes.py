@@ -2,12 +2,12 @@
 
 The clients of a workload fail over, so they soon leave an isolated node. A probe makes single
 attempts at its node's own address, like a program on the node's host. Each node has one probe per
-kind of call, so that a write that hangs delays no read.
+kind of call, so that a write that hangs delays no read. `sweeps` covers all other calls.
 """
 
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Container, Iterator
 from itertools import count
 from random import Random
 from typing import Any
@@ -46,9 +46,15 @@ class ProbeScripts:
         self._revisions: dict[tuple[str, str], int | None] = {}
         """The revision that each node last reported for each key."""
 
-    def for_node(self, node: str, chance: Random) -> Iterator[Script]:
-        """Yield the script of each probe of a node."""
-        yield from (self._read(node), self._write(node), self._grant(), self._lock(chance))
+    def for_node(self, node: str, chance: Random, skipped: Container[str] = ()) -> Iterator[Script]:
+        """Yield the script of each probe of a node, unless its method is among `skipped`."""
+        scripts = {
+            "KV.Get": self._read(node),
+            "KV.CompareAndSet": self._write(node),
+            "Lease.Grant": self._grant(),
+            "Lock.Acquire": self._lock(chance),
+        }
+        yield from (script for method, script in scripts.items() if method not in skipped)
 
     def _read(self, node: str) -> Script:
         while True:
@@ -79,6 +85,12 @@ class ProbeScripts:
                 yield Call("release", name, {"token": answer.result["token"]})
 
 
+def failed(error: NodeError) -> Answer:
+    """Return a failed call's outcome. Its text starts with the node's reason, or `NO_RESPONSE`."""
+    text = f"{error.failure.reason or NO_RESPONSE}: {error.failure.message}"
+    return Answer("fail" if error.outcome is Outcome.NOT_APPLIED else "info", error=text)
+
+
 class Probe:
     """Sends each call once to one node, with a timeout that follows the node's response time."""
 
@@ -95,17 +107,15 @@ class Probe:
         }
 
     async def perform(self, call: Call) -> Answer:
-        """Perform a call. An error text starts with the node's reason, or with `NO_RESPONSE`."""
+        """Perform a call, and return its outcome."""
         begun = time.monotonic()
         try:
             answer = await self._handlers[call.f](key_of(call).encode(), call.argument)
         except NodeError as error:
-            failure = error.failure
             # A node reports a timeout shortly before the deadline, and with various codes.
             if time.monotonic() - begun > self._timeout_s / 2:
                 self._set_timeout(2 * self._timeout_s)
-            text = f"{failure.reason or NO_RESPONSE}: {failure.message}"
-            return Answer("fail" if error.outcome is Outcome.NOT_APPLIED else "info", error=text)
+            return failed(error)
         self._set_timeout(ROUND_TRIPS * (time.monotonic() - begun))
         return answer
 

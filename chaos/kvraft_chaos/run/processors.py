@@ -15,6 +15,10 @@ STARVED_PERCENT = 50
 """If nodes get less than this percentage of the CPU time they need, a missed time limit is blamed
 on the machine and not reported as a bug.
 """
+WAITING_PERCENT = 20
+"""The machine explains a cluster that never recovers only if the nodes waited for a CPU for this
+share of the time. One starved node among five reaches it; dead or idle nodes do not.
+"""
 
 
 class ProcessorShare:
@@ -22,7 +26,7 @@ class ProcessorShare:
 
     def __init__(self, pids: Iterable[int]) -> None:
         self._pids = tuple(pids)
-        self._before = self._times()
+        self._before, self._begun = self._times(), time.monotonic()
 
     def percent(self) -> int | None:
         """Return the processes' CPU time as a percentage of the time that they were runnable.
@@ -36,6 +40,10 @@ class ProcessorShare:
         """Return the average time that a process waited for a CPU."""
         waited = self._times()[1] - self._before[1]
         return max(waited, 0) // (1_000_000 * max(len(self._pids), 1))
+
+    def waited_percent(self) -> int:
+        """Return `waited_ms` as a percentage of the elapsed time."""
+        return round(100 * self.waited_ms() / max(1_000 * (time.monotonic() - self._begun), 1))
 
     def _times(self) -> tuple[int, int]:
         """Return the total running time and CPU wait time of the processes' threads, in

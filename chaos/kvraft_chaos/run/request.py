@@ -23,6 +23,8 @@ from kvraft_chaos.workloads.catalogue import WORKLOADS
 
 DEFAULT_WORKLOAD = "register"
 DEFAULT_SECONDS = 20.0
+PARTITION_SECONDS = 23.0
+"""Default duration with `--faults partition`, which fits a long cut and two short ones."""
 DEFAULT_FAULTS = ("isolate-leader", "one-way", "halves", "kill", "pause", "delay", "resets")
 """The faults from which a run chooses if `--faults` is not given."""
 DEFAULT_COUNT = 4
@@ -135,7 +137,9 @@ class Request:
         )
 
     def _duration_ms(self) -> int:
-        seconds = DEFAULT_SECONDS if self.seconds is None else self.seconds
+        is_partition = PARTITION in (self.faults or ()) and not self.storm
+        default = PARTITION_SECONDS if is_partition else DEFAULT_SECONDS
+        seconds = default if self.seconds is None else self.seconds
         if not math.isfinite(seconds) or round(seconds * 1_000) < 1:
             raise RunError(f"--duration: a positive number of seconds, got {seconds:g}")
         if seconds * 1_000 > LONGEST_RUN_MS:

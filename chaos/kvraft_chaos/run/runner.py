@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, contextmanager
 from dataclasses import dataclass, replace
@@ -34,13 +34,17 @@ from kvraft_chaos.observer import (
 )
 from kvraft_chaos.responders import Responders
 from kvraft_chaos.run import probes
-from kvraft_chaos.run.directory import Marks, RunError
+from kvraft_chaos.run.directory import Mark, Marks, RunError
 from kvraft_chaos.run.judge import STATE_HASH
 from kvraft_chaos.run.processors import ProcessorShare, Waits
+from kvraft_chaos.run.stalls import stalls_recorded
+from kvraft_chaos.run.sweeps import Recorded, Sweeps
+from kvraft_chaos.run.time_limits import DEFAULT_LIMITS, TimeLimits, limits_of
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_chaos.workloads.perform import Performer
 from kvraft_chaos.workloads.scope import Performs, Scope, Scoped
 from kvraft_chaos.workloads.script import Answer, Call, Script
+from kvraft_chaos.workloads.synchronous import SynchronousPerformer, both_clients
 from kvraft_client import KvraftError
 
 # -- Event loops in threads, where clients run
@@ -252,7 +256,7 @@ count as recovery time, because process startup depends on the speed of the mach
 """
 PATIENCE_SECONDS = 15.0
 """Maximum time to wait for the cluster to recover. It is longer than the allowed recovery time, so
-that a late recovery can still be measured.
+that a late recovery can still be measured, and grows with that time.
 """
 STATUS_SECONDS = 0.5
 PROBE_SECONDS = 1.0
@@ -268,8 +272,11 @@ class Recovery:
     It polls the nodes directly to find the leader, and sends test requests through the proxies.
     """
 
-    def __init__(self, cluster: ObservedCluster, prefix: str = "") -> None:
+    def __init__(
+        self, cluster: ObservedCluster, prefix: str = "", limits: TimeLimits = DEFAULT_LIMITS
+    ) -> None:
         """`prefix` is prepended to the keys that the test requests write."""
+        self._patience_s = PATIENCE_SECONDS * limits.operations_ms / DEFAULT_LIMITS.operations_ms
         self._cluster, self._prefix = cluster, prefix
         self._share = ProcessorShare(cluster.pids())
 
@@ -303,6 +310,7 @@ class Recovery:
             "leader_ms": leads.result(),
             "operations_ms": slowest,
             "processor_percent": self._share.percent(),
+            "waited_percent": self._share.waited_percent(),
         }
 
     def _answers(self, name: str) -> bool:
@@ -326,7 +334,7 @@ class Recovery:
                     for node, term in leading.items()
                 )
 
-            wait_until(agreed, PATIENCE_SECONDS, "a majority follows one leader")
+            wait_until(agreed, self._patience_s, "a majority follows one leader")
 
     def _serves(self, name: str) -> None:
         key = self._prefix + PROBE_KEY.format(name)
@@ -340,7 +348,7 @@ class Recovery:
                     return False
                 return True
 
-            wait_until(served, PATIENCE_SECONDS, f"{name} serves")
+            wait_until(served, self._patience_s, f"{name} serves")
 
 
 def _status(client: NodeClient) -> NodeStatus | None:
@@ -400,6 +408,10 @@ FINALS_SECONDS = 60.0
 """Timeout of the verification reads at the end of a run. Reading the store's change log takes most
 of this time.
 """
+FINAL_ATTEMPTS = 5
+"""Number of attempts at a final read. Together they outlast the time allowed for a recovery."""
+SYNCHRONOUS_CLIENTS = (2, 5)
+"""The numbers of the workload's clients that use the synchronous client."""
 HEALED_SECONDS = 1.0
 """Minimum time for which clients keep running after the cluster has recovered, to detect failures
 that appear late.
@@ -433,22 +445,48 @@ class Runner:
         workload = WORKLOADS[self.plan.workload]()
         self.marks.add("phase", "setup", value=self.cluster.operated_at)
         self.marks.add("voters", "", nodes=self.cluster.voters())
-        with self._observed():
-            self._alone("setup", workload.setup(), SETUP_SECONDS)
-            self._phase("faults")
+        timing = self.marks.add("timing", "election", value=self.cluster.election_timeout_ms())
+        is_local = self.cluster.operated_at is None
+        with self._observed(), stalls_recorded(self.marks, of_disk=is_local):
+            if not self._alone("setup", workload.setup(), SETUP_SECONDS):
+                raise RunError(f"setup: not done within {SETUP_SECONDS:g} s")
             scripts = [
                 workload.script(number, Random(f"{self.plan.seed}-client-{number}"))
                 for number in range(workload.clients)
             ]
-            with self._clients(scripts) as clients:
-                over = time.monotonic() + self.plan.duration_ms / 1_000
-                self._inject(clients)
-                self._recover()
-                self._work_until(max(over, time.monotonic() + HEALED_SECONDS), clients)
+            self._work(scripts, limits_of([timing]))
             self._phase("finals")
-            self._alone("finals", workload.finals(), FINALS_SECONDS)
+            self._read_finally(workload.finals())
             record_states(self.cluster, self.recorder)
         self._phase("end")
+
+    @property
+    def _prefix(self) -> str:
+        return self.scope.prefix if self.scope else ""
+
+    def _work(self, scripts: list[Script], limits: TimeLimits) -> None:
+        """Run the clients and probes through the faults and the recovery."""
+
+        def recording(performer: Performs, node: str) -> Recorded:
+            return Process(performer, self.recorder, lambda: node).call
+
+        loop = self.loops.get()
+        with Sweeps(self.cluster, self.marks, loop, recording, self._prefix) as sweeps:
+            self._phase("faults")
+            with self._clients(scripts, loop, sweeps.skipped) as clients:
+                over = time.monotonic() + self.plan.duration_ms / 1_000
+                is_whole = self._inject(clients, sweeps)
+                self._recover(limits)
+                self._work_until(max(over, time.monotonic() + HEALED_SECONDS), clients)
+                if is_whole and time.monotonic() < over:
+                    self.marks.add("stopped", "early")
+
+    def _read_finally(self, finals: Script) -> None:
+        """Make the final reads, and record if one of them hangs or keeps failing."""
+        done = threading.Event()
+        self._alone("finals", _insisting(finals, done), FINALS_SECONDS)
+        if not done.is_set():
+            self.marks.add("unread", "finals")
 
     def _phase(self, name: str) -> None:
         self.marks.add("phase", name)
@@ -471,14 +509,21 @@ class Runner:
         negative = NEGATIVES[self.plan.negative] if self.plan.negative else None
         responders = Responders(dict(zip(endpoints, self.cluster.names, strict=True)))
         access = replace(self.cluster.access, http=self.plan.http, responders=responders)
-        connect = partial(negative.connect if negative else ordinary, access, endpoints, number)
-        performer = self._scoped(negative.performer if negative else Performer)
+        connect: Callable[..., AbstractAsyncContextManager[Any]] = ordinary
+        performer: Callable[[Any], Performs] = Performer
+        if negative is not None:
+            connect, performer = negative.connect, negative.performer
+        elif number in SYNCHRONOUS_CLIENTS and not self.plan.http:
+            connect, performer = both_clients, SynchronousPerformer
+        connect, performer = partial(connect, access, endpoints, number), self._scoped(performer)
         return Client(name, script, self.recorder, connect, performer, node=responders.take)
 
-    def _probes(self, node: str, scripts: probes.ProbeScripts) -> Iterator[Client]:
+    def _probes(
+        self, node: str, scripts: probes.ProbeScripts, skipped: Container[str]
+    ) -> Iterator[Client]:
         access = replace(self.cluster.access, http=self.plan.http)
         chance = Random(f"{self.plan.seed}-probe-{node}")
-        for script in scripts.for_node(node, chance):
+        for script in scripts.for_node(node, chance, skipped):
             yield Client(
                 f"probe of {node}",
                 script,
@@ -493,14 +538,16 @@ class Runner:
         scope = self.scope
         return performer if scope is None else lambda client: Scoped(performer(client), scope)
 
-    def _alone(self, what: str, script: Script, within_s: float) -> None:
+    def _alone(self, what: str, script: Script, within_s: float) -> bool:
+        """Run a script with one client, and return whether it finished in time."""
         client = self._client(what, 0, script)
         client.begin(self.loops.get())
-        if not client.join(within_s):
-            raise RunError(f"{what}: not done within {within_s:g} s")
+        return client.join(within_s)
 
     @contextmanager
-    def _clients(self, scripts: list[Script]) -> Iterator[list[Client]]:
+    def _clients(
+        self, scripts: list[Script], probe_loop: asyncio.AbstractEventLoop, skipped: Container[str]
+    ) -> Iterator[list[Client]]:
         """Run the workload's clients and the probes until the `with` block exits.
 
         If the plan pauses clients, register them with the cluster so that faults can find them.
@@ -514,10 +561,10 @@ class Runner:
                 client.begin(loop)
                 if pauses_clients(self.plan):
                     self.cluster.clients.append(LoopClient(client.name, loop))
-            loop, probe_scripts = self.loops.get(), probes.ProbeScripts()
+            probe_scripts = probes.ProbeScripts()
             for node in self.cluster.names:
-                for probe in self._probes(node, probe_scripts):
-                    probe.begin(loop)
+                for probe in self._probes(node, probe_scripts, skipped):
+                    probe.begin(probe_loop)
                     clients.append(probe)
             yield clients
         finally:
@@ -528,26 +575,35 @@ class Runner:
             for client in clients:
                 client.join(max(deadline - time.monotonic(), 0.0))
 
-    def _inject(self, clients: list[Client]) -> None:
-        """Execute the fault plan and heal all faults, stopping early if the run has to end."""
+    def _inject(self, clients: list[Client], sweeps: Sweeps) -> bool:
+        """Execute the fault plan and heal all faults. Return False if the run had to end first."""
+
+        def on_mark(mark: Mark) -> None:
+            sweeps.saw(mark)
+            self.marks.write(mark)
+
         heal = threading.Event()
         errors: list[BaseException] = []
-        faults = partial(execute_plan, self.plan, self.cluster, self.marks.write, heal)
+        faults = partial(execute_plan, self.plan, self.cluster, on_mark, heal)
         nemesis = threading.Thread(target=_kept, args=(faults, errors), name="nemesis", daemon=True)
         nemesis.start()
         waits = Waits(self.cluster, self.marks)
         while nemesis.is_alive() and not self._ends(clients):
             waits.look()
+        is_whole = not nemesis.is_alive()
+        if not is_whole:
+            self.marks.add("stopped", "early")
         heal.set()
         nemesis.join(NEMESIS_SECONDS)
         if nemesis.is_alive():
             raise RunError(f"the faults are not healed after {NEMESIS_SECONDS:g} s")
         if errors:
             raise RunError(f"fault injection failed: {errors[0]}") from errors[0]
+        return is_whole
 
-    def _recover(self) -> None:
+    def _recover(self, limits: TimeLimits) -> None:
         """Wait until all nodes respond after the last fault, then measure the recovery time."""
-        recovery = Recovery(self.cluster, self.scope.prefix if self.scope else "")
+        recovery = Recovery(self.cluster, self._prefix, limits)
         silent = recovery.silent()
         self._phase("healed")
         self.marks.add("recovered", "", nodes=tuple(silent), value=recovery.measure())
@@ -563,6 +619,20 @@ class Runner:
         """
         stopped = self.stop.wait(LOOK_SECONDS) or self.recorder.is_nearly_full
         return stopped or any(client.failed for client in clients)
+
+
+def _insisting(script: Script, done: threading.Event) -> Script:
+    """Repeat each failed call of a script a few times. Set `done` if all calls have succeeded."""
+    with contextlib.suppress(StopIteration):
+        call = next(script)
+        while True:
+            for _ in range(FINAL_ATTEMPTS):
+                if (answer := (yield call)).ok:
+                    break
+            else:
+                return
+            call = script.send(answer)
+    done.set()
 
 
 def pauses_clients(plan: Plan) -> bool:

@@ -28,10 +28,11 @@ NOT_RECEIVED = frozenset({NO_RESPONSE, "UNAUTHENTICATED", "PERMISSION_DENIED"})
 KINDS = {
     "get": "read",
     "cas": "write",
-    "grant": "lease grant",
+    "grant": "lease call",
     "acquire": "lock call",
     "release": "lock call",
 }
+"""The groups in which calls are counted. A sweep's call names its group in its argument."""
 WRITES = frozenset({"put", "cas", "update", "put_leased", "fenced_put"})
 """The operations that have written a key if their result has a revision."""
 
@@ -100,7 +101,7 @@ def _finding(partition: Partition, calls: Sequence[TimedCall], running: Iterable
     committed = [call for call in calls if call.node not in minority and _wrote(call)]
     seconds = (partition.ended_ns - partition.begun_ns) / 1e9
     who = f"{'+'.join(minority)}, cut off for {seconds:.1f} s,"
-    majority = f"the majority committed {_counted(len(committed), 'write')}"
+    majority = f"the majority committed {counted(len(committed), 'write')}"
     if received:
         sentence = f"{who} received {_by_kind(received)}, and acknowledged "
         sentence += f"{_by_kind(acknowledged) or 'none'}; {majority}"
@@ -127,13 +128,13 @@ def _wrote(call: TimedCall) -> bool:
         return any(step[0] in ("put", "append", "add") for step in steps)
     if call.f == "delete":
         return bool(call.result.get("deleted"))
-    return call.f in WRITES and "mod_revision" in call.result
+    return call.f in WRITES and bool(call.result.get("succeeded", "mod_revision" in call.result))
 
 
 def _by_kind(calls: Iterable[TimedCall]) -> str:
-    counts = Counter(KINDS[call.f] for call in calls)
-    return ", ".join(_counted(counts[it], it) for it in dict.fromkeys(KINDS.values()) if counts[it])
+    counts = Counter(call.argument.get("kind") or KINDS[call.f] for call in calls)
+    return ", ".join(counted(counts[it], it) for it in dict.fromkeys(KINDS.values()) if counts[it])
 
 
-def _counted(number: int, noun: str) -> str:
+def counted(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"

@@ -6,7 +6,6 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from itertools import filterfalse
 
 from rich.console import Console, Group
 from rich.live import Live
@@ -15,7 +14,6 @@ from rich.table import Table
 from rich.text import Text
 
 from kvraft.formats.printable import printable
-from kvraft_chaos.checkers.probes import is_probe
 from kvraft_chaos.history import Recorder
 from kvraft_chaos.nemesis.plan import Plan
 from kvraft_chaos.run.directory import Mark
@@ -69,6 +67,8 @@ class Scoreboard:
             if mark.type in SHOWN:
                 self._last.append(f"{self._seconds(mark.time_ns):6.1f} s  {words(mark)}")
             match mark.type:
+                case "phase" if mark.name == "setup":  # the timeline starts here too
+                    self._begun_ns = mark.time_ns
                 case "leader":
                     self._leader, self._term = mark.name, mark.value
                 case "strike":
@@ -76,12 +76,13 @@ class Scoreboard:
                 case "heal":
                     self._active.pop(mark.stroke, None)
 
-    def score(self) -> Score:
+    def score(self, time_ns: int | None = None) -> Score:
+        """Return the current state, labelled with the time `time_ns` if that is given."""
         with self._lock:
             now_ns = self._now_ns()
             self._count(now_ns)
             return Score(
-                self._seconds(now_ns),
+                self._seconds(now_ns if time_ns is None else time_ns),
                 self._leader,
                 self._term,
                 tuple(self._active.values()),
@@ -95,7 +96,7 @@ class Scoreboard:
     def _count(self, now_ns: int) -> None:
         events = self._recorder.events[self._counted :]
         self._counted += len(events)
-        for event in filterfalse(is_probe, events):
+        for event in events:
             self._counts[event.type] += 1
             if event.type != "invoke":
                 self._recent.append(event.time_ns)
@@ -111,6 +112,8 @@ def words(mark: Mark) -> str:
     match mark.type:
         case "links":
             return f"cut links: {', '.join(mark.value) or 'none'}"
+        case "timing":
+            return f"election timeout: {f'{mark.value} ms' if mark.value else 'not reported'}"
         case "voters":
             return f"voters: {', '.join(mark.nodes)}"
         case "leader":
@@ -155,7 +158,7 @@ class Watching:
         def on_mark(mark: Mark) -> None:
             board.saw(mark)
             if self._verbose or mark.type in SHOWN:
-                self._console.print(Text(line(mark, board.score())))
+                self._console.print(Text(line(mark, board.score(mark.time_ns))))
 
         yield on_mark
 

@@ -112,7 +112,10 @@ Faults = Annotated[
     ),
 ]
 Duration = Annotated[
-    float | None, typer.Option(help="Workload duration. Default: 20.", metavar="SECONDS")
+    float | None,
+    typer.Option(
+        help="Workload duration. Default: 20, or 23 with --faults partition.", metavar="SECONDS"
+    ),
 ]
 Seed = Annotated[
     int | None,

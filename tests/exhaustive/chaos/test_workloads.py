@@ -138,7 +138,9 @@ def test_the_register_detects_each_conditional_write_that_loses_a_race(form):
 
         def perform(self, call):
             if call.f == "cas" and call.argument["form"] == list(form):
-                writes, _ = ask(Past(self.log, self.revision - 1), "cas", call.key, call.argument, 0)
+                writes, _ = ask(
+                    Past(self.log, self.revision - 1), "cas", call.key, call.argument, 0
+                )
                 if writes:
                     call = Call("cas", call.key, {**call.argument, "expect": {}})
             return super().perform(call)

@@ -2,6 +2,7 @@
 
 import json
 import zlib
+from collections import defaultdict
 from dataclasses import asdict
 from itertools import pairwise
 
@@ -9,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft_chaos.nemesis.drawing import QUIET_MS, SETTLE_MS, make_plan
+from kvraft_chaos.nemesis.drawing import LEADER_CUT_MS, QUIET_MS, SETTLE_MS, make_plan
 from kvraft_chaos.nemesis.fault import LONGEST_MS, Cost
 from kvraft_chaos.nemesis.plan import (
     FAULTS,
@@ -44,7 +45,8 @@ def test_a_random_plan_is_valid_and_quiet_at_both_ends(
     for step in plan.steps:
         assert step.at_ms >= QUIET_MS
         assert step.at_ms + step.for_ms <= duration_ms - QUIET_MS
-        assert step.for_ms <= LONGEST_MS
+        may_be_long = not storm and FAULTS[step.fault].cuts_leader(step.arguments)
+        assert step.for_ms <= (LEADER_CUT_MS if may_be_long else LONGEST_MS)
     assert list(plan.steps) == sorted(plan.steps, key=lambda step: step.at_ms)
 
 
@@ -76,6 +78,21 @@ def test_every_named_fault_strikes_if_there_is_time(seed):
     named = ["isolate-leader", "one-way", "kill", "pause", "ring", "kill-all", "snapshot", "delay"]
     plan = make_plan("register", named, 22_000, seed, nodes=NODES)
     assert {step.fault for step in plan.steps} == set(named)
+
+
+@pytest.mark.parametrize(
+    ("faults", "duration_ms"),
+    [(["one-way"], 14_000), (["one-way", "isolate-leader", "disconnect", "kill"], 90_000)],
+)
+def test_only_the_first_cut_of_the_leader_of_each_kind_is_long(faults, duration_ms):
+    lengths = defaultdict(list)
+    for seed in range(50):
+        for step in make_plan("register", faults, duration_ms, seed, nodes=NODES).steps:
+            if step.fault != "kill" and step.arguments.get("node", "leader") == "leader":
+                lengths[seed, step.fault, step.arguments.get("direction")].append(step.for_ms)
+
+    assert {each[0] for each in lengths.values()} == {10_000}
+    assert all(ms <= LONGEST_MS for each in lengths.values() for ms in each[1:])
 
 
 def test_a_storm_is_the_plan_that_its_seed_has_given_since_version_0_2():

@@ -110,3 +110,22 @@ def test_a_run_without_the_measurement_is_unknown():
     found = judged([], [Mark(0, "phase", "faults")])
 
     assert found.verdict is Verdict.UNKNOWN
+
+
+@pytest.mark.parametrize(("waited", "verdict"), [(5, "invalid"), (60, "unknown")])
+def test_a_busy_machine_does_not_excuse_dead_nodes(waited, verdict):
+    never = {"leader_ms": None, "operations_ms": None}
+    value = {**never, "processor_percent": 25, "waited_percent": waited}
+
+    assert recovered(never, [Mark(0, "recovered", "", value=value)]).verdict.value == verdict
+
+
+@pytest.mark.parametrize(
+    ("kind", "ms", "verdict"),
+    [("timing", 1_000, "valid"), ("stall", 1_500, "unknown"), ("stall", 500, "invalid")],
+)
+def test_an_election_timeout_or_a_stall_can_explain_a_late_recovery(kind, ms, verdict):
+    late = {"leader_ms": 3_000, "operations_ms": 6_000}
+    given = [Mark(2 * 10**9, kind, "", value=ms), Mark(0, "recovered", "", value=late)]
+
+    assert recovered(late, given).verdict.value == verdict

@@ -133,9 +133,17 @@ def test_partition_isolates_the_leader_and_lasts_long_enough():
         whole = Request(faults=["partition"], seed=seed).plan_asked().steps
         short = Request(faults=["partition"], seed=seed, seconds=8).plan_asked().steps
 
-        assert {step.fault for step in whole} == {"isolate-leader", "isolate-follower", "halves"}
+        assert sorted((step.fault, step.for_ms) for step in whole) == [
+            ("halves", 3_500),
+            ("isolate-follower", 3_500),
+            ("isolate-leader", 10_000),
+        ]
         assert [step.fault for step in short] == ["isolate-leader"]
         assert min(step.for_ms for step in (*whole, *short)) >= 3_500
+
+
+def test_a_storm_of_partitions_keeps_its_duration():
+    assert Request(faults=["partition"], storm=True).plan_asked().duration_ms == 20_000
 
 
 def test_partition_is_refused_if_links_cannot_be_cut():

@@ -63,6 +63,16 @@ def test_answers_are_counted_and_the_rate_covers_the_last_seconds():
     assert later.per_second == 1 / RATE_SECONDS
 
 
+def test_the_view_has_the_times_and_the_calls_of_the_timeline():
+    clock = Clock()
+    recorder, seen = board(clock)
+    seen.saw(Mark(clock.now + 8 * S, "phase", "setup"))
+    clock.now += 10 * S
+    recorder.record(0, "fail", "get", key="~probe/key-0")
+
+    assert (seen.score().seconds, seen.score().fail) == (2.0, 1)
+
+
 def test_a_measured_recovery_is_shown():
     mark = Mark(0, "recovered", "", value={"leader_ms": 300, "operations_ms": None})
 
@@ -90,7 +100,7 @@ def test_internal_records_are_shown_only_on_request(terminal):
 
 
 def test_without_a_terminal_each_event_is_a_line():
-    assert shown(terminal=False) == "   0.0 s  strike kill: n1  [0 ok, 0 fail, 0 unknown]\n"
+    assert shown(terminal=False) == "   1.0 s  strike kill: n1  [0 ok, 0 fail, 0 unknown]\n"
     assert shown(terminal=True, lines=True) == shown(terminal=False)
 
 

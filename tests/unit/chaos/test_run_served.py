@@ -1,5 +1,7 @@
 """Whether clients were served: silence counts only while a majority was up and connected."""
 
+from dataclasses import replace
+
 import pytest
 from run_samples import NODES
 
@@ -7,7 +9,13 @@ from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.history import Event
 from kvraft_chaos.nemesis.plan import Plan, Step
 from kvraft_chaos.run.directory import Mark
-from kvraft_chaos.run.served import SILENT_MS, longest_outage_ms, longest_silence, served
+from kvraft_chaos.run.served import (
+    SILENT_MS,
+    longest_outage_ms,
+    longest_silence,
+    served,
+    worst_silence,
+)
 
 MS = 1_000_000
 END_MS = 20_000
@@ -181,3 +189,70 @@ def test_a_run_without_any_majority_says_so():
         Verdict.VALID,
         "there was no quorum during the faults",
     )
+
+
+# -- Runs that record the election timeout
+
+
+CUT = 2_000, 10_000, "isolate-leader", {}, ("n1",)
+OUTAGE = except_for(2_000, 12_000)
+BUSY = Mark(9_000 * MS, "busy", "", value=8_000)
+
+
+def verdict(*steps, answers=OUTAGE, commits=OUTAGE, refusal_ms=None, more=(), timeout_ms=500):
+    """Judge a run whose probes commit at some times, and are refused with some delay."""
+    timing = Mark(0, "timing", "election", value=timeout_ms)
+    plan, events, marks = run(*steps, answers=answers, more=[timing, *more])
+    calls = [(at, 0, "ok", "n2") for at in commits]
+    if refusal_ms:
+        calls += [(at, refusal_ms, "fail", node) for at in ALWAYS for node in NODES]
+    for process, (at, took, outcome, node) in enumerate(calls, 2):
+        invoke = Event(0, at * MS, process, "invoke", "cas", "~probe/key-0")
+        events += invoke, replace(invoke, time_ns=(at + took) * MS, type=outcome, node=node)
+    events.sort(key=lambda event: event.time_ns)
+    history = [replace(event, index=index) for index, event in enumerate(events)]
+    (finding,) = served(worst_silence(plan, history, marks), marks)
+    return finding.verdict.value
+
+
+def test_a_busy_machine_does_not_excuse_a_majority_that_refuses_promptly():
+    assert verdict(CUT, more=[BUSY], refusal_ms=25) == "invalid"
+    assert verdict(CUT, more=[BUSY], refusal_ms=400) == "unknown"
+    assert verdict(CUT, refusal_ms=400) == "invalid"
+
+
+@pytest.mark.parametrize(("ended_ms", "expected"), [(11_000, "unknown"), (19_000, "invalid")])
+def test_a_stalled_disk_explains_only_an_outage_at_the_same_time(ended_ms, expected):
+    stall = Mark(ended_ms * MS, "stall", "machine", value=7_000)
+
+    assert verdict(CUT, more=[stall], refusal_ms=25) == expected
+
+
+def test_an_excused_outage_does_not_hide_a_shorter_one():
+    twice = [at for at in OUTAGE if not 13_000 < at < 19_000]
+
+    assert verdict(CUT, answers=twice, commits=twice, more=[BUSY]) == "invalid"
+
+
+def test_reads_do_not_hide_that_nothing_commits():
+    slow = 2_000, 10_000, "bandwidth", {"node": "leader", "where": "peers"}, ("n1",)
+
+    assert verdict(CUT, answers=ALWAYS) == "invalid"
+    assert verdict(CUT, answers=ALWAYS, commits=ALWAYS) == "valid"
+    assert verdict(slow, answers=ALWAYS) == "valid"
+
+
+@pytest.mark.parametrize(
+    ("timeout_ms", "expected"), [(1_900, "invalid"), (2_000, "valid"), (0, "unknown")]
+)
+def test_the_limit_follows_the_election_timeout(timeout_ms, expected):
+    assert verdict(CUT, timeout_ms=timeout_ms) == expected
+
+
+def test_an_outage_that_faults_of_the_clients_explain_is_not_counted():
+    links = [(2_000, 10_000, "half-open", {"node": it, "where": "clients"}, (it,)) for it in NODES]
+    pauses = [(2_000, 10_000, "pause-client", {"client": it}, ()) for it in range(6, 12)]
+
+    for faults in (links, pauses, [CUT, *links[1:]]):
+        assert verdict(*faults, commits=ALWAYS) == "valid"
+        assert verdict(*faults[1:], commits=ALWAYS) == "invalid"

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import threading
 import time
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -67,7 +68,7 @@ class FakeWorkload(Workload):
 
 
 class FakeRecovery:
-    def __init__(self, _cluster, _prefix):
+    def __init__(self, _cluster, _prefix, _limits):
         pass
 
     def silent(self):
@@ -93,6 +94,9 @@ class FakeCluster:
     def voters(self):
         return NAMES
 
+    def election_timeout_ms(self):
+        return 500
+
     def pids(self):
         return []
 
@@ -114,6 +118,9 @@ class Run:
     def phases(self):
         return [mark.name for mark in load_marks(self._path) if mark.type == "phase"]
 
+    def marked(self):
+        return {mark.type for mark in load_marks(self._path)} & {"stopped", "unread"}
+
     def asked(self, f):
         return [event for event in self.recorder.events if (event.type, event.f) == ("invoke", f)]
 
@@ -126,6 +133,7 @@ def run(tmp_path, monkeypatch):
     monkeypatch.setattr(runner, "ordinary", lambda *_where: Connection())
     monkeypatch.setattr(runner, "Observer", lambda *_whom: contextlib.nullcontext())
     monkeypatch.setattr(runner.probes.ProbeScripts, "for_node", lambda *_where: ())
+    monkeypatch.setattr(runner, "Sweeps", lambda *_given: contextlib.nullcontext(Mock()))
     monkeypatch.setattr(runner, "Recovery", FakeRecovery)
     monkeypatch.setattr(runner, "HEALED_SECONDS", 0.1)
     monkeypatch.setattr(runner, "END_SECONDS", 1.0)
@@ -163,6 +171,7 @@ def test_the_phases_of_a_run(run):
     assert (order[0], order[-2:]) == ("prepare", ["read", "state_hash"])
     assert {event.key for event in made.asked("ask")} == {"0", "1"}
     assert set(order[1:-2]) == {"ask"}
+    assert made.marked() == set()
 
 
 def test_recovery_is_measured_right_after_the_last_heal(run, monkeypatch):
@@ -182,6 +191,7 @@ def test_a_stop_heals_all_faults_and_does_the_final_reads(run):
 
     assert made.phases() == PHASES
     assert made.asked("read")
+    assert made.marked() == {"stopped"}
 
 
 def test_a_nearly_full_history_ends_the_run_in_time(run, monkeypatch):
@@ -215,13 +225,29 @@ def test_a_failed_nemesis_ends_the_run(run):
         run(nemesis, LONG_MS).run()
 
 
-@pytest.mark.parametrize(("what", "f"), [("setup", "prepare"), ("finals", "read")])
-def test_setup_and_final_reads_have_time_limits(run, monkeypatch, what, f):
-    monkeypatch.setattr(FakePerformer, "hangs_at", f)
-    monkeypatch.setattr(runner, f"{what.upper()}_SECONDS", 0.2)
+def test_the_setup_has_a_time_limit(run, monkeypatch):
+    monkeypatch.setattr(FakePerformer, "hangs_at", "prepare")
+    monkeypatch.setattr(runner, "SETUP_SECONDS", 0.2)
 
-    with pytest.raises(RunError, match=f"{what}: not done within 0.2 s"):
+    with pytest.raises(RunError, match=r"setup: not done within 0\.2 s"):
         run().run()
+
+
+def test_a_final_read_that_hangs_is_recorded_and_the_run_continues(run, monkeypatch):
+    monkeypatch.setattr(FakePerformer, "hangs_at", "read")
+    monkeypatch.setattr(runner, "FINALS_SECONDS", 0.2)
+    made = run()
+    made.run()
+
+    assert (made.phases(), made.marked()) == (PHASES, {"unread"})
+
+
+def test_a_final_read_that_fails_is_repeated_and_then_recorded(run, monkeypatch):
+    monkeypatch.setattr(FakePerformer, "perform", AsyncMock(return_value=Answer("fail")))
+    made = run()
+    made.run()
+
+    assert (len(made.asked("read")), made.marked()) == (runner.FINAL_ATTEMPTS, {"unread"})
 
 
 def test_a_call_that_hangs_does_not_keep_the_run_from_ending(run, monkeypatch):

@@ -233,3 +233,45 @@ def test_probes_do_not_make_a_history_fit_the_wrong_model():
     assert {each.verdict for each in models.judge(events, "register")} == {Verdict.VALID}
     with pytest.raises(HistoryError):
         models.judge(events, "lock")
+
+
+def judged_with(path, events, *marks):
+    """Judge the sample run with more events and marks; return the judgement and its summary."""
+    directory = run_with(path, events)
+    recorded = [replace(each, time_ns=0) for each in load_marks(directory.faults)]
+    judgement = judge(with_marks(directory, *recorded, *marks))
+    return judgement, [each.plain for each in summary(judgement, directory, verbose=False)]
+
+
+def test_the_summary_says_what_happened(tmp_path):
+    judgement, lines = judged_with(
+        tmp_path,
+        REFUSED + probe("n1", "cas", error="NO_RESPONSE", outcome="info"),
+        Mark(0, "voters", "", nodes=NODES),
+        Mark(0, "note", "probes", detail="skipped Lock.Acquire"),
+        Mark(0, "leader", "n2", value=1),
+        Mark(S, "leader", "n3", value=2),
+        Mark(9 * S, "stopped", "early"),
+    )
+
+    assert lines[0] == (
+        "valid    register, seed 7, stopped after 9 of 20 s and 1 of 1 faults: "
+        "7 operations, 1 unknown, 1 leader change"
+    )
+    assert lines[1].startswith("  valid    no split brain: ")
+    assert "  note    probes: skipped Lock.Acquire" in lines
+    assert judgement.as_json()["findings"][0]["checker"] == "split-brain"
+
+
+@pytest.mark.parametrize(
+    ("ended", "stalled_ms", "verdict"),
+    [(61, 0, "invalid"), (61, 58_000, "unknown"), (2, 0, "unknown")],
+)
+def test_a_final_read_that_hangs_is_a_finding(tmp_path, ended, stalled_ms, verdict):
+    read = [replace(it, key="k") for it in probe("n1", "get", 1, ended, error="DeadlineExceeded")]
+    marks = Mark(ended * S, "stall", "", value=stalled_ms), Mark(ended * S, "unread", "finals")
+
+    judgement, _ = judged_with(tmp_path, read, *marks)
+
+    verdicts = {each.checker: each.verdict.value for each in judgement.findings}
+    assert (verdicts["recovery"], verdicts["linearizability"]) == (verdict, "valid")

@@ -169,7 +169,7 @@ def test_the_assertion_explains_the_first_contradiction(history):
 
     with pytest.raises(AssertionError) as raised:
         assert_linearizable(history)
-    assert str(raised.value).splitlines() == [
+    assert re.sub(r"[\d.]+-[\d.]+ s  ", "", str(raised.value)).splitlines() == [
         "no order of the operations explains this register history:",
         (
             "  linearizability: seat: not linearizable (3 operations): the longest valid order has "
@@ -177,10 +177,40 @@ def test_the_assertion_explains_the_first_contradiction(history):
             '{"value": "ann"} -> null (process 0, events 2 to 3)) and leaves \'ann\'; get -> '
             '{"value": "free"} (process 0, events 4 to 5) is impossible after that'
         ),
-        "    event 4: process 0 invoke get seat",
-        '    event 5: process 0 ok get seat {"value": "free"}',
+        '    process 0  put seat value="free" -> ok  (event 1)',
+        '    process 0  put seat value="ann" -> ok  (event 3)',
+        '    process 0  get seat -> value="free"  (event 5)',
         f"  full history: {history.path}",
     ]
+
+
+def shown_events(history):
+    with pytest.raises(AssertionError) as raised:
+        assert_linearizable(history)
+    return [int(each) for each in re.findall(r"\(event (\d+)\)$", str(raised.value), re.MULTILINE)]
+
+
+@pytest.mark.parametrize(
+    ("free", "expect"), [(None, {"absent": True}), ("free", {"value": "free"})]
+)
+def test_the_assertion_shows_both_winners_and_no_bystander(history, free, expect):
+    put(history, free)
+    for buyer, won in (("ann", True), ("bob", False), ("eve", True)):
+        with history.call("cas", "seat", {"value": buyer, "expect": expect}) as call:
+            call.result = {"succeeded": won}
+
+    assert shown_events(history)[-2:] == [3, 7]
+
+
+@pytest.mark.parametrize("outcome", ["ok", "fail", "unknown"])
+def test_the_assertion_shows_the_disputed_write_whatever_its_outcome(history, outcome):
+    with history.call("put", "seat", {"value": "ann"}) as call:
+        getattr(call, outcome)()
+    saw(history, "ann")
+    put(history, "bob")
+    saw(history, "ann")
+
+    assert shown_events(history)[0] == 1
 
 
 def test_a_long_value_is_cut_short(history):

@@ -144,7 +144,8 @@ def test_check_judges_a_directory(given, verdict, status, tmp_path):
     result = kvraft("chaos", "check", directory.path)
 
     assert result.exit_code == status
-    assert result.stdout.startswith(f"{verdict:<7}  register, seed 7, 20 s: 2 operations")
+    assert result.stdout.startswith(f"{verdict:<7}  register, seed 7, ")
+    assert ": 5 operations, 0 unknown" in result.stdout
     assert json.loads(directory.verdict.read_text())["verdict"] == verdict
     assert directory.timeline.exists()
 

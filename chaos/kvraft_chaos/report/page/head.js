@@ -13,11 +13,11 @@ function fillHead() {
 function figures() {
   const counts = [0, 0, 0];
   for (let row = 0; row < run.count; row++) counts[run.type[row]]++;
-  // Prefer the verdict's counts, which exclude the final state hashes that the timeline also draws.
-  const { operations = run.count, unknown = counts[INFO] } = run.count < run.total ? {} : run.run;
+  const operations = run.count, unknown = counts[INFO];
   const share = operations ? ` (${((100 * unknown) / operations).toFixed(1)} %)` : "";
-  const list = [counted(operations, "operation", "operations"), `${unknown.toLocaleString("en")} unknown${share}`, clock(run.span, 1e5)];
+  const list = [counted(operations, "operation", "operations"), `${counts[FAIL].toLocaleString("en")} failed`, `${unknown.toLocaleString("en")} unknown${share}`, clock(run.span, 1e5)];
   if (run.count < run.total) list.unshift(`showing part of ${run.total.toLocaleString("en")} operations:`);
+  if (run.run.stopped_ms != null) list.push("stopped early");
   if (run.faults.length) list.push(counted(run.faults.length, "fault", "faults"));
   if (run.leaders.length) list.push(counted(run.leaders.length - 1, "change of leader", "changes of leader"));
   if (run.run.outage_ms != null) list.push(`longest outage for clients ${duration(run.run.outage_ms * 1_000)}`);

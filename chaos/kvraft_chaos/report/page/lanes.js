@@ -1,9 +1,12 @@
 // The vertical layout: faults, then nodes, then the workload's processes, then the probes.
 const AXIS = 30, FAULT_ROW = 20, NODE_ROW = 22, GAP = 12;
 const LANE_MIN = 20, LANE_MAX = 38;
+// For each row, the latest end of that row and of the earlier rows in its lane.
+const latestEnd = new Float64Array(run.count);
 
 // After an unknown outcome, a client continues under a new process number. In the packed layout,
-// these successive processes share a lane, so each lane shows one client.
+// these successive processes share a lane, so each lane shows one client. The concurrent calls
+// of a node's sweeps share one lane too.
 function processLanes(packed) {
   const processes = new Map();
   for (let row = 0; row < run.count; row++) {
@@ -18,7 +21,8 @@ function processLanes(packed) {
     let lane = null;
     if (packed) {
       for (const each of lanes) {
-        if (each.probe === process.probe && each.to <= process.from && (lane === null || each.to > lane.to)) lane = each;
+        const fits = each.to <= process.from || isSweep(process.rows[0]);
+        if (each.probe === process.probe && fits && (lane === null || each.to > lane.to)) lane = each;
       }
     }
     if (lane === null) {
@@ -30,7 +34,12 @@ function processLanes(packed) {
     lane.to = process.to;
   }
   lanes.sort((a, b) => a.probe.localeCompare(b.probe) || a.processes[0] - b.processes[0]);
-  for (const lane of lanes) lane.unknown = lane.rows.filter((row) => run.type[row] === INFO);
+  for (const lane of lanes) {
+    lane.rows.sort((a, b) => a - b);
+    lane.unknown = lane.rows.filter((row) => run.type[row] === INFO);
+    let latest = 0;
+    for (const row of lane.rows) latestEnd[row] = latest = Math.max(latest, run.end[row]);
+  }
   return lanes;
 }
 
@@ -86,7 +95,7 @@ function firstEnding(rows, time) {
   let low = 0, high = rows.length;
   while (low < high) {
     const middle = (low + high) >> 1;
-    if (run.end[rows[middle]] < time) low = middle + 1;
+    if (latestEnd[rows[middle]] < time) low = middle + 1;
     else high = middle;
   }
   return low;

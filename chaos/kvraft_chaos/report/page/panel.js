@@ -30,10 +30,11 @@ function orderOf(rows, key, open) {
 
 function card(finding, number) {
   const contradicting = rowsOf(finding.contradiction), prefix = rowsOf(finding.prefix);
+  const name = finding.checker === "split-brain" && finding.verdict === "valid" ? "no split brain" : finding.checker;
   const element = make(
     "article", { class: `finding ${finding.verdict}` },
     make("h3", {},
-      make("b", {}, `${said[finding.verdict] ?? ""} ${finding.verdict}`), finding.checker,
+      make("b", {}, `${said[finding.verdict] ?? ""} ${finding.verdict}`), name,
       finding.key ? make("code", {}, finding.key) : null),
     make("p", { class: "sentence" }, finding.sentence),
   );
@@ -43,6 +44,9 @@ function card(finding, number) {
       const show = () => showFinding(number);
       element.append(make("button", { type: "button", class: "more", onclick: show }, "Show in the timeline"));
     }
+  }
+  if (finding.calls?.length > contradicting.length) {
+    element.append(make("h4", {}, "Conflicting calls"), ...finding.calls.map((line) => make("p", { class: "sentence" }, line)));
   }
   if (prefix.length) element.append(orderOf(prefix, finding.key, number === focus.finding));
   return element;
@@ -70,6 +74,7 @@ function fillAbout() {
   const fact = (name, value) => value && facts.append(make("dt", {}, name), make("dd", {}, value));
   fact("kvraft", given.kvraft);
   fact("Faults", [...new Set((run.faults ?? []).map((fault) => fault.name))].join(", "));
+  for (const note of given.notes ?? []) fact("Note", note);
   fact("Slowest", longest());
   place.append(facts);
 }

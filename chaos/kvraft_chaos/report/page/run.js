@@ -35,7 +35,8 @@ const errorOf = (row) => text("error", run.error[row]);
 
 // The name of the probe that made a call, such as "n1 cas", or "" for a call of the workload.
 const PROBES = { get: "read", cas: "cas", grant: "lease", acquire: "lock", release: "lock" };
-const probeOf = (row) => (keyOf(row)?.startsWith(run.probePrefix) ? `${nodeOf(row) ?? "?"} ${PROBES[nameOf(row)]}` : "");
+const probeOf = (row) => (keyOf(row)?.startsWith(run.probePrefix) ? `${nodeOf(row) ?? "?"} ${PROBES[nameOf(row)] ?? "sweep"}` : "");
+const isSweep = (row) => Boolean(keyOf(row)?.startsWith(run.sweepPrefix));
 
 // The distinct operation rows of these events, except for events that are not on the page.
 function rowsOf(events) {
