@@ -202,14 +202,16 @@ async def test_an_unknown_outcome_is_resolved_with_the_store(
     assert (answer.type, answer.result) == (kind, result)
 
 
-async def test_a_refusal_has_no_effect(node, client, impatient):
+async def test_a_refusal_has_no_effect(node, client, reached, impatient):
     performer = Performer(client)
     await asked(performer, "put", "k", {"value": "text"})
     answer = await asked(performer, "update", "k", {"add": 1})
     assert (answer.type, answer.error.split(":")[0]) == ("fail", "WrongType")
     node.script = [RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no quorum")] * 1_000
     answer = await asked(performer, "put", "k", {"value": "v"})
-    assert (answer.type, answer.error.split(":")[0]) == ("fail", "NoQuorum")
+    # Over HTTP, a node cannot rule out an earlier attempt with the same idempotency key.
+    expected = ("info", "OutcomeUnknown") if "network" in reached else ("fail", "NoQuorum")
+    assert (answer.type, answer.error.split(":")[0]) == expected
 
 
 async def test_an_unknown_operation_is_an_error(client):

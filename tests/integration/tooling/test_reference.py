@@ -134,6 +134,7 @@ def names_in_signatures(text):
 def test_a_python_page_defines_or_links_every_name_in_its_signatures(name_of_page):
     text = page(name_of_page)
     standard = {*dir(builtins), *typing.__all__, "Decimal", "Path", "datetime"}
+    standard.add("AbstractContextManager")
     headings = re.findall(r"^#+ (\w+)$", text, re.MULTILINE)
     links = re.findall(r"\[`(\w+)`\]\(python", text)
     names = names_in_signatures(text)
