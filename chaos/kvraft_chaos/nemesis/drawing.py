@@ -104,6 +104,10 @@ SETTLE_MS = 1_000
 """Pause between the end of a fault that disables a node and the start of the next fault. A node
 needs about this long to restart.
 """
+LEADER_DRAWS = 100
+"""Number of draws of a fault's arguments among which a cut of the leader is preferred. This applies
+to the first two uses of a fault, one for each direction.
+"""
 
 
 class _Pick(NamedTuple):
@@ -121,6 +125,23 @@ class _Pick(NamedTuple):
         return LEADER_CUT_MS if is_first_cut else shortest_ms
 
 
+def _round(
+    faults: Sequence[_Kind],
+    steps: Sequence[Step],
+    room_ms: int,
+    chance: Random,
+    names: tuple[str, ...],
+) -> list[_Pick]:
+    """Draw each fault once. Prefer a new cut of the leader, if it shortens no other fault."""
+    has_room = room_ms >= LEADER_CUT_MS + (len(faults) - 1) * (SETTLE_MS + LONGEST_MS)
+    picks = []
+    for kind in chance.sample(list(faults), len(faults)):
+        draws = range(LEADER_DRAWS if has_room and len(steps) < 2 * len(faults) else 1)
+        drawn = (_Pick(kind, _leaving_a_majority(kind.fault, chance, names)) for _ in draws)
+        picks.append(max(drawn, key=lambda pick: pick.wanted_ms(steps)))
+    return picks
+
+
 def _successive(
     faults: Sequence[_Kind], window_ms: int, chance: Random, names: tuple[str, ...]
 ) -> list[Step]:
@@ -128,10 +149,7 @@ def _successive(
     steps: list[Step] = []
     free_ms, end_ms = QUIET_MS, QUIET_MS + window_ms
     while end_ms - free_ms >= SHORTEST_MS:
-        bag = bag or [
-            _Pick(kind, _leaving_a_majority(kind.fault, chance, names))
-            for kind in chance.sample(list(faults), len(faults))
-        ]
+        bag = bag or _round(faults, steps, end_ms - free_ms, chance, names)
         (fault, shortest_ms), arguments = pick = bag.pop()
         cost, wanted_ms = fault.cost(arguments), pick.wanted_ms(steps)
         if cost is Cost.MAJORITY:  # a quorum-breaking fault starts after all earlier faults end

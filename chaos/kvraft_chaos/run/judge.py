@@ -10,7 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from importlib.metadata import version
-from itertools import takewhile
+from itertools import groupby
 from typing import Any
 
 from rich.text import Text
@@ -32,7 +32,13 @@ from kvraft_chaos.run.request import known
 from kvraft_chaos.run.served import longest_outage_ms, longest_silence, served, worst_silence
 from kvraft_chaos.run.split_brain import SPLIT_BRAIN, counted, split_brain
 from kvraft_chaos.run.stalls import stalled_ms
-from kvraft_chaos.run.time_limits import DEFAULT_LIMITS, limits_of
+from kvraft_chaos.run.time_limits import (
+    DEFAULT_LIMITS,
+    NOT_REPORTED,
+    SLOWEST,
+    limits_of,
+    recorded_timeout_ms,
+)
 from kvraft_chaos.run.violations import explained
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_client import DeadlineExceeded, NoQuorum, OutcomeUnknown, Unavailable, Unreachable
@@ -168,6 +174,8 @@ def share(operations: int, unknown: int) -> Finding:
 
 LEADER_MS, OPERATIONS_MS = DEFAULT_LIMITS.leader_ms, DEFAULT_LIMITS.operations_ms
 """The limits of a recovery with the default election timeout."""
+FINAL_READS = frozenset({"get", "list", "log", "watch"})
+"""The operations of a run's last phase that must succeed."""
 LOG_EVENTS_A_MS = 2
 """The final read of the change log gets one more millisecond for this many events of a history."""
 UNSERVED = frozenset(
@@ -224,6 +232,8 @@ def recovered(found: Recovery, marks: Sequence[Mark]) -> Finding:
         if stalled >= max(leader_ms - limits.leader_ms, served_ms - limits.operations_ms):
             busy = f"the machine is too busy: it or its disk stalled for {stalled} ms"
             return Finding("recovery", Verdict.UNKNOWN, f"{late}; {busy}")
+        if recorded_timeout_ms(marks) == 0 and served_ms <= SLOWEST.operations_ms:
+            return Finding("recovery", Verdict.UNKNOWN, late).in_doubt(NOT_REPORTED)
     return _late(late, mark)
 
 
@@ -233,11 +243,16 @@ def final_reads(events: Sequence[Event], marks: Sequence[Mark]) -> Finding | Non
     if ended_ns is None:
         return None
     begun_ns = phase_ns(marks, "finals") or 0
-    reads = timed_calls(it for it in events if it.time_ns >= begun_ns and it.f != STATE_HASH)
-    attempts = list(takewhile(lambda it: not it.is_ok, reversed(reads)))
-    if not attempts:
+    reads = timed_calls(it for it in events if it.time_ns >= begun_ns and it.f in FINAL_READS)
+    series = (list(same) for _, same in groupby(reads, lambda it: (it.f, it.key, it.is_ok)))
+    failures = [
+        (attempts[0], attempts[-1].ended_ns if attempts[-1].end else ended_ns)
+        for attempts in series
+        if not attempts[0].is_ok
+    ]
+    if not failures:
         return Finding("recovery", Verdict.UNKNOWN, "the final reads ran out of time")
-    read = attempts[-1]
+    read, ended_ns = max(failures, key=lambda it: it[1] - it[0].sent_ns)
     ms = (ended_ns - read.sent_ns) // 1_000_000
     allowed_ms = limits_of(marks).operations_ms + stalled_ms(marks, read.sent_ns, ended_ns)
     if read.f == "log":
@@ -390,6 +405,8 @@ def judge(directory: RunDirectory) -> Judgement:
 
 
 def _recovery_findings(healing: Finding, reading: Finding | None) -> list[Finding]:
+    if reading is not None and healing.verdict is Verdict.UNKNOWN:
+        reading = reading.in_doubt("the cluster may still have been recovering")
     return [it for it in (healing, reading) if it and it.verdict is not Verdict.VALID] or [healing]
 
 

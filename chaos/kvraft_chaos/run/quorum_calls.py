@@ -146,6 +146,7 @@ def _of_keys(fixture: Fixture) -> Iterator[QuorumCall]:
     yield write("Put", put)
     yield write("Put:fenced", {**put, "fences": [{"lock": fixture.key, "token": fixture.token}]})
     yield write("CompareAndSet", {**put, "expect": {"value": VALUE}})
+    yield _pipelined(WRITE, "compare_and_set", {**put, "expect": {"value": VALUE}})
     yield write("Update", {**leased, "actions": [{"set": VALUE}]})
     yield write("Txn", {"then": [{"put": put}]})
     yield write("Delete", key, consumes=True)

@@ -35,7 +35,7 @@ from kvraft_chaos.observer import (
 from kvraft_chaos.responders import Responders
 from kvraft_chaos.run import probes
 from kvraft_chaos.run.directory import Mark, Marks, RunError
-from kvraft_chaos.run.judge import STATE_HASH
+from kvraft_chaos.run.judge import FINAL_READS, STATE_HASH
 from kvraft_chaos.run.processors import ProcessorShare, Waits
 from kvraft_chaos.run.stalls import stalls_recorded
 from kvraft_chaos.run.sweeps import Recorded, Sweeps
@@ -483,9 +483,8 @@ class Runner:
 
     def _read_finally(self, finals: Script) -> None:
         """Make the final reads, and record if one of them hangs or keeps failing."""
-        done = threading.Event()
-        self._alone("finals", _insisting(finals, done), FINALS_SECONDS)
-        if not done.is_set():
+        unread: list[Call] = []
+        if not self._alone("finals", _insisting(finals, unread), FINALS_SECONDS) or unread:
             self.marks.add("unread", "finals")
 
     def _phase(self, name: str) -> None:
@@ -621,18 +620,21 @@ class Runner:
         return stopped or any(client.failed for client in clients)
 
 
-def _insisting(script: Script, done: threading.Event) -> Script:
-    """Repeat each failed call of a script a few times. Set `done` if all calls have succeeded."""
+def _insisting(script: Script, unread: list[Call]) -> Script:
+    """Repeat a script's failed reads, and collect those that keep failing in `unread`.
+
+    After the first such read, the others get one attempt each, which limits the total time.
+    """
     with contextlib.suppress(StopIteration):
         call = next(script)
         while True:
-            for _ in range(FINAL_ATTEMPTS):
-                if (answer := (yield call)).ok:
+            for _ in range(1 if unread else FINAL_ATTEMPTS):
+                answer = yield call
+                if answer.ok or call.f not in FINAL_READS:
                     break
             else:
-                return
+                unread.append(call)
             call = script.send(answer)
-    done.set()
 
 
 def pauses_clients(plan: Plan) -> bool:

@@ -19,6 +19,7 @@ from kvraft_chaos.run.processors import STARVED_PERCENT
 from kvraft_chaos.run.stalls import stalled_ms, stalls
 from kvraft_chaos.run.time_limits import (
     DEFAULT_LIMITS,
+    NOT_REPORTED,
     SLOWEST,
     limits_of,
     recorded_timeout_ms,
@@ -111,7 +112,7 @@ def served(silence: Silence | None, marks: Sequence[Mark]) -> list[Finding]:
         words += f"; meanwhile the majority answered promptly for {silence.prompt_ms} ms"
     finding = Finding("served", verdict, words, contradiction=silence.around)
     if recorded_timeout_ms(marks) == 0 and silence.ms <= SLOWEST.silent_ms:
-        return [finding.in_doubt("the nodes do not report their election timeout")]
+        return [finding.in_doubt(NOT_REPORTED)]
     return [finding]
 
 
@@ -193,7 +194,8 @@ def _responsive(node: str, probes: Iterable[TimedCall]) -> list[Span]:
 
 def _is_commit(call: TimedCall) -> bool:
     """Whether the call's response proves that the cluster has committed a log entry."""
-    return call.is_ok and call.f in ("put", "cas", "update", "delete", "grant", "acquire")
+    is_write = call.f in ("put", "cas", "update", "grant", "acquire")
+    return is_write and call.is_ok and call.result.get("succeeded") is not False
 
 
 def longest_outage_ms(events: Sequence[Event], marks: Iterable[Mark]) -> int | None:

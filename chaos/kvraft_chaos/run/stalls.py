@@ -33,8 +33,8 @@ def stalls_recorded(marks: Marks, *, of_disk: bool) -> Iterator[None]:
                         file.write(b".")
                         os.fsync(file.fileno())
                 now_ns = time.monotonic_ns()
-                ms, begun_ns = (now_ns - begun_ns) // MS, now_ns
-                if ms >= POLL_MS + STALL_MS:
+                ms, begun_ns = (now_ns - begun_ns) // MS - POLL_MS, now_ns
+                if ms >= STALL_MS:
                     marks.write(Mark(now_ns, "stall", "machine", detail=f"{ms} ms", value=ms))
 
     thread = threading.Thread(target=watch, name="stalls", daemon=True)

@@ -34,7 +34,7 @@ RETRY_SECONDS = 0.5
 """Pause after a failed attempt to create a fixture."""
 FIXTURE_CALL_SECONDS = 5.0
 """Timeout of the calls that create or remove a fixture. It covers an election."""
-ATTEMPTS = 3
+ATTEMPTS = 10
 """Number of attempts to create a fixture before the faults begin."""
 
 Recorded = Callable[[Call], Awaitable[Answer]]
@@ -198,7 +198,11 @@ class Sweeps:
         """The names of the calls that the cluster forbids, each with the reason."""
 
     def __enter__(self) -> Self:
-        asyncio.run_coroutine_threadsafe(self._start(), self._loop).result()
+        try:
+            asyncio.run_coroutine_threadsafe(self._start(), self._loop).result()
+        except RunError:
+            self.__exit__()
+            raise
         return self
 
     def __exit__(self, *_exc: object) -> None:
@@ -231,6 +235,8 @@ class Sweeps:
         try:
             await sweep.prepare()
         except NodeError as error:
+            if self._cluster.operated_at is None:  # only an existing cluster can have quotas
+                raise RunError(f"the probes of {node} could not be set up: {error}") from error
             detail = f"skipped the sweeps of {node}, because their setup failed: {error}"
             self._marks.add("note", "probes", detail=detail)
             return

@@ -36,6 +36,7 @@ class TimeLimits:
 DEFAULT_LIMITS = TimeLimits()
 SLOWEST = TimeLimits(ELECTION_TIMEOUTS_MS[-1])
 """The limits for the highest election timeout that a node accepts."""
+NOT_REPORTED = "the nodes do not report their election timeout"
 
 
 def recorded_timeout_ms(marks: Iterable[Mark]) -> int | None:

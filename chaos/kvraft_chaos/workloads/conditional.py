@@ -17,6 +17,7 @@ from kvraft_client import (
     Condition,
     ConditionFailed,
     Entry,
+    PutResult,
     TxnResult,
     Unavailable,
     Unmet,
@@ -118,4 +119,6 @@ def entry_of(result: Result | None) -> Entry | None:
             return result.entry
         case Unmet(entries=[entry]) | TxnResult(unmet=Unmet(entries=[entry])):
             return entry
+        case TxnResult(results=[PutResult() as put]):
+            return put.entry
     return None

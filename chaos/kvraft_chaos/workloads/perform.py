@@ -216,7 +216,9 @@ class _Keys:
         return [entry async for entry in listed]
 
     async def put(self, call: Call) -> Entry:
-        return await self._client.put(key_of(call), call.argument["value"], timeout=CALL_SECONDS)
+        entry = await self._client.put(key_of(call), call.argument["value"], timeout=CALL_SECONDS)
+        self._conditional.saw(entry)
+        return entry
 
     async def cas(self, call: Call) -> conditional.Result:
         return await self._conditional.write(key_of(call), call.argument, CALL_SECONDS)

@@ -95,6 +95,12 @@ def test_only_the_first_cut_of_the_leader_of_each_kind_is_long(faults, duration_
     assert all(ms <= LONGEST_MS for each in lengths.values() for ms in each[1:])
 
 
+def test_one_way_cuts_the_leader_in_both_directions_if_there_is_time():
+    for seed in range(30):
+        steps = make_plan("register", ["one-way"], 25_000, seed, nodes=NODES).steps
+        assert {(*it.arguments.values(),) for it in steps} == {("leader", "in"), ("leader", "out")}
+
+
 def test_a_storm_is_the_plan_that_its_seed_has_given_since_version_0_2():
     """The checksums are of the steps that release 0.2.0 draws."""
     for faults, seed, checksum in (

@@ -122,7 +122,12 @@ def test_a_busy_machine_does_not_excuse_dead_nodes(waited, verdict):
 
 @pytest.mark.parametrize(
     ("kind", "ms", "verdict"),
-    [("timing", 1_000, "valid"), ("stall", 1_500, "unknown"), ("stall", 500, "invalid")],
+    [
+        ("timing", 1_000, "valid"),
+        ("timing", 0, "unknown"),
+        ("stall", 1_500, "unknown"),
+        ("stall", 500, "invalid"),
+    ],
 )
 def test_an_election_timeout_or_a_stall_can_explain_a_late_recovery(kind, ms, verdict):
     late = {"leader_ms": 3_000, "operations_ms": 6_000}

@@ -244,10 +244,13 @@ def test_a_final_read_that_hangs_is_recorded_and_the_run_continues(run, monkeypa
 
 def test_a_final_read_that_fails_is_repeated_and_then_recorded(run, monkeypatch):
     monkeypatch.setattr(FakePerformer, "perform", AsyncMock(return_value=Answer("fail")))
+    finals = ("put", "list", "log")
+    monkeypatch.setattr(FakeWorkload, "finals", lambda _self: (Call(f) for f in finals))
     made = run()
     made.run()
 
-    assert (len(made.asked("read")), made.marked()) == (runner.FINAL_ATTEMPTS, {"unread"})
+    assert [len(made.asked(f)) for f in finals] == [1, runner.FINAL_ATTEMPTS, 1]
+    assert made.marked() == {"unread"}
 
 
 def test_a_call_that_hangs_does_not_keep_the_run_from_ending(run, monkeypatch):
