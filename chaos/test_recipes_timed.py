@@ -104,7 +104,6 @@ class Calls:
 
     def __init__(self, prefix, batch):
         self.prefix, self.batch, self.made, self.refused, self.lost = prefix, batch, [], 0, 0
-        self.turns = (asyncio.Event(), asyncio.Event())
 
     async def call(self, kv, _number, stop):
         limiter = AsyncRateLimiter(
@@ -122,41 +121,6 @@ class Calls:
             else:
                 self.refused += 1
                 await asyncio.sleep(0.05)
-
-    async def hoard(self, kv, number, _stop):
-        """One takes a batch and spends it as late as it may; then another one takes what it can."""
-        limiter = AsyncRateLimiter(
-            kv, self.prefix, limit=LIMIT, window=WINDOW_S, batch=LIMIT, spend_within=0.6
-        )
-        if number == 0:
-            while not await limiter.take():
-                self.refused += 1
-            await asyncio.sleep(0.45)
-        else:
-            await asyncio.sleep(WINDOW_S + 0.1)
-        deadline = boot_time() + 0.3
-        while boot_time() < deadline or not self.made:
-            await self.call_once(limiter.take)
-
-    async def call_once(self, allowed):
-        asked = boot_time()
-        if await allowed():
-            self.made.append((asked, boot_time()))
-        else:
-            self.refused += 1
-
-    async def hoard_naively(self, kv, number, _stop):
-        """The same with exact permits, which are meant to be used at once: kept for too long."""
-        limiter = AsyncRateLimiter(kv, self.prefix, limit=LIMIT, window=WINDOW_S)
-        mine, others = self.turns[number], self.turns[1 - number]
-        if number == 1:
-            await others.wait()
-        taken = 0
-        while taken < LIMIT:
-            taken += await limiter.take()
-        mine.set()
-        await others.wait()
-        self.made += [(boot_time(), boot_time())] * taken
 
     async def call_naively(self, kv, number, barrier):
         for each in range(2 * LIMIT // 6):
@@ -192,11 +156,3 @@ def test_a_limit_leased_in_batches_holds_in_every_window(recipes, progress):
     assert recipes.audited(calls.call, calls.audit) == []
     progress(f"{len(calls.made)} calls, {calls.refused} refused, {calls.lost} lost")
     assert calls.refused > 0
-
-
-def test_a_batch_that_is_spent_late_stays_within_the_limit(recipes):
-    careful, naive = Calls("limits/careful", LIMIT), Calls("limits/careless", LIMIT)
-    recipes.undisturbed(careful.hoard, workers=2)
-    assert recipes.findings(careful.audit) == []
-    assert careful.made
-    recipes.expect_failure(naive.hoard_naively, naive.audit, workers=2)

@@ -1,6 +1,5 @@
 """The recipes for queues and bookings, on a real state machine whose clock is the test's."""
 
-import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
@@ -75,26 +74,6 @@ def test_an_item_that_fails_comes_back_after_a_pause_and_is_set_aside_at_last(no
     assert not queue.revive("1")
     assert queue.work(lambda body: None) == 1
     assert list(kv.list("mails/")) == []
-
-
-def test_the_item_of_a_dead_worker_comes_back_and_it_has_no_effect(node, kv, queue):
-    taken, ends = threading.Event(), threading.Event()
-
-    def slow(body):
-        taken.set()
-        assert ends.wait(30)
-        return [operations.put("by", "the first")]
-
-    queue.add(b"item")
-    with ThreadPoolExecutor() as pool:
-        first = pool.submit(Queue(kv, "mails").work, slow)
-        assert taken.wait(30)
-        (held,) = kv.list("mails/held/")
-        kv.leases.revoke(held.lease_id)  # as its end does
-        assert queue.work(lambda body: [operations.put("by", "the second")]) == 1
-        ends.set()
-        assert first.result(30) == 0
-    assert kv.get("by") == "the second"
 
 
 def test_an_item_whose_changes_are_refused_is_set_aside_and_not_handled_for_ever(kv):

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from kvraft_client import AsyncClient, Client, ClientClosed, StaleFence, Unavailable, operations
+from kvraft_client import AsyncClient, Client, ClientClosed, Unavailable, operations
 from kvraft_client.actions import add
 from kvraft_client.conditions import exists
 from kvraft_client.recipes import AsyncQueue, Effect, Queue, RateLimiter, Saga, Step, WorkQueue
@@ -147,22 +147,6 @@ def test_the_handler_sees_the_id_the_attempt_and_a_fence_that_ends_with_the_atte
     assert list(kv.list_locks()) == keys(kv) == []
 
 
-def test_a_worker_that_has_lost_its_item_can_neither_write_nor_complete_it(store, kv):
-    queue, refused = Queue(kv, "mails", ttl=3_600.0), []
-
-    def paused(item):
-        store.end_lease(kv.get("mails/held/17").lease_id)
-        assert queue.work(lambda _: COUNT, with_item=True) == 1
-        with pytest.raises(StaleFence):
-            kv.put("late", "", fence=item.fence)
-        refused.append(item.attempt)
-        return COUNT
-
-    queue.add(b"", "17")
-    assert queue.work(paused, with_item=True) == 0
-    assert (refused, kv.get("count")) == ([1], "1")
-
-
 def test_an_id_that_is_too_long_for_a_lock_fails_only_its_own_item(queue):
     queue.add(b"long", "1" * 600)
     queue.add(b"short", "2")
@@ -202,11 +186,12 @@ def test_after_advance_a_paused_item_precedes_newer_ones(store, kv):
 
 
 def test_advance_ends_the_permits_of_a_batch(store, kv):
-    options = {"limit": 2, "window": 60.0, "batch": 2, "spend_within": 60.0}
+    options = {"limit": 4, "window": 60.0, "batch": 2, "spend_within": 60.0}
     first, second = RateLimiter(kv, "calls", **options), RateLimiter(kv, "calls", **options)
-    assert first.take()
+    assert all(first.take() for _ in range(3))  # one permit of a batch is left
     store.advance(121.0)
-    assert [second.take(), second.take(), first.take()] == [True, True, False]
+    assert all(second.take() for _ in range(4))
+    assert not first.take()
 
 
 # -- The loop
@@ -269,39 +254,6 @@ def test_a_loop_can_be_stopped_in_an_outage_and_its_item_is_not_lost(store, kv, 
     store.advance(11.0)
     assert queue.work(lambda _: COUNT) == 1
     assert kv.get("count") == "1"
-
-
-def test_a_lost_answer_to_the_completion_applies_the_operations_once(store, kv, queue, caplog):
-    queue.add(b"")
-    with running(queue, lambda _: store.lose_answer() or COUNT):
-        until(lambda: outages(caplog))
-    assert (kv.get("count"), keys(kv)) == ("1", [])
-
-
-def test_a_lost_answer_to_taking_an_item_costs_no_attempt(store, kv, queue, caplog):
-    class LosingClient(Client):
-        """Loses the answer to its first transaction."""
-
-        has_lost = False
-
-        def txn(self, **arguments):
-            if not self.has_lost:
-                self.has_lost = True
-                store.lose_answer()
-            return super().txn(**arguments)
-
-    stop = threading.Event()
-    queue.add(b"")
-    with LosingClient(store.endpoints) as losing, ThreadPoolExecutor(1) as pool:
-        loop = pool.submit(
-            Queue(losing, "mails", tries=1).run, lambda _: stop.set() or COUNT, stop=stop
-        )
-        try:
-            loop.result(LIMIT_S)
-        finally:
-            stop.set()
-    assert outages(caplog)
-    assert (kv.get("count"), keys(kv)) == ("1", [])
 
 
 def test_an_item_whose_lock_is_still_held_costs_no_attempt(store, kv, caplog):

@@ -84,8 +84,8 @@ class AsyncSaga:
             LookupError: The saga's key was deleted during the run.
         """
         opening = {"next": 0, "undoing": False, "over": False, "steps": len(self._steps)}
-        await self._kv.update(self._key, actions.set_if_absent(json.dumps(opening)))
-        created = None
+        opened = await self._kv.update(self._key, actions.set_if_absent(json.dumps(opening)))
+        created = None if opened.entry is None else opened.entry.create_revision
         while True:
             entry = await self._kv.get(self._key)
             if entry is None or created not in (None, entry.create_revision):

@@ -85,8 +85,8 @@ class Saga:
             LookupError: The saga's key was deleted during the run.
         """
         opening = {"next": 0, "undoing": False, "over": False, "steps": len(self._steps)}
-        self._kv.update(self._key, actions.set_if_absent(json.dumps(opening)))
-        created = None
+        opened = self._kv.update(self._key, actions.set_if_absent(json.dumps(opening)))
+        created = None if opened.entry is None else opened.entry.create_revision
         while True:
             entry = self._kv.get(self._key)
             if entry is None or created not in (None, entry.create_revision):
