@@ -4,15 +4,24 @@ A full store accepts them, as a prefix at its quota does. Otherwise a backlog th
 store could not be drained by consumers that delete each item together with writing its result.
 """
 
-from kvraft.core.format.commands import Command, Delete, Operation, Put, Request, Txn, Update
+import json
+
+from kvraft.core.format.commands import (
+    Action,
+    Command,
+    Delete,
+    Operation,
+    Put,
+    Request,
+    Txn,
+    Update,
+)
 from kvraft.core.format.conditions import All, Clause, Condition, Operator, Target
 from kvraft.core.machine import StateMachine
 from kvraft.replica.writes.traits import takes_space
 
-NUMBER_BYTES = 20
-"""Maximum length of a counter."""
-JSON_BYTES = 48
-"""Allowance for a JSON number, or for the punctuation around a new JSON member."""
+PUNCTUATION_BYTES = 4
+"""Allowance for the punctuation of one level of a JSON pointer, or for a sum's sign and carry."""
 
 
 def cannot_grow(command: Command, machine: StateMachine, *, key_bytes: int) -> bool:
@@ -54,11 +63,16 @@ def _written(operation: Operation, key_bytes: int) -> int:
         case Put():
             size = len(operation.value)
         case Update():
-            size = sum(
-                (len(each.operand) if isinstance(each.operand, bytes) else NUMBER_BYTES)
-                + (len(each.pointer.encode()) + JSON_BYTES if each.pointer else 0)
-                for each in operation.actions
-            )
+            size = sum(map(_added, operation.actions))
         case _:
             return 0
     return key_bytes * (1 if operation.ttl_ms is None else 2) + len(operation.key) + size
+
+
+def _added(action: Action) -> int:
+    """Return the bytes that an action can add. A sum that spells out a stored exponent can take a
+    few more digits, once.
+    """
+    operand = action.operand if isinstance(action.operand, bytes) else str(action.operand)
+    levels = 1 + action.pointer.count("/")
+    return len(operand) + len(json.dumps(action.pointer)) + levels * PUNCTUATION_BYTES

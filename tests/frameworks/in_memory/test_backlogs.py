@@ -105,6 +105,15 @@ def test_a_full_queue_is_drained(kv, fill, with_item):
     assert list(kv.list("q/")) == list(kv.list_locks()) == []
 
 
+def test_small_items_of_a_full_store_can_update_a_json_counter(kv):
+    queue = queue_of(kv, 0)
+    kv.txn(then=[queue.item(b"") for _ in range(3)])
+    fill_store(kv)
+    assert (
+        queue.work(lambda _: operations.update("stats/orders", actions.json_add("/done", 1))) == 3
+    )
+
+
 def test_a_full_work_queue_and_a_full_outbox_are_drained(kv, fill):
     queue, outbox = WorkQueue(kv, "q/work"), Outbox(kv, "q/outbox")
     kv.txn(then=[queue.item("ann", BODY), outbox.message(BODY)])
@@ -241,6 +250,20 @@ def test_a_failing_message_blocks_the_later_messages(kv):
     with pytest.raises(ZeroDivisionError):
         outbox.drain(lambda message_id, body: UUID(message_id).int / int(body))
     assert [int(each.value) for each in outbox.pending()] == [*range(10)]
+
+
+def test_messages_that_are_replaced_together_during_a_drain_keep_their_order(kv):
+    outbox, delivered = Outbox(kv, "q"), []
+    kv.txn(then=[outbox.message(b"old", each) for each in "abc"])
+    changes = [operations.delete("q/b"), *(outbox.message(b"new", each) for each in "ac")]
+
+    def deliver(message_id, body):
+        if not delivered:
+            kv.txn(then=changes)
+        delivered.append((message_id, body))
+
+    assert [outbox.drain(deliver), outbox.drain(deliver)] == [0, 2]
+    assert delivered == [("a", b"old"), ("a", b"new"), ("c", b"new")]
 
 
 # -- Requests per item

@@ -68,8 +68,8 @@ class AsyncOutbox:
         while messages:
             if is_outdated and await self._kv.get(messages[0].key) is None:
                 # Another process is ahead in the same list, so do not repeat its deliveries.
-                rest = {each.key for each in messages}
-                messages = deque([each for each in await self.pending() if each.key in rest])
+                current = {each.key: each.mod_revision for each in await self.pending()}
+                messages = deque(it for it in messages if current.get(it.key) == it.mod_revision)
                 is_outdated = False
                 continue
             entry = messages.popleft()
