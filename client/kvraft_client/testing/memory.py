@@ -73,7 +73,7 @@ class MemoryStore:
     Create the store in a `with MemoryStore() as store:` block, and connect with
     `Client(store.endpoints)`. The store behaves like a cluster, and discards its data when it is
     closed. Clients of a `MemoryStore` do not retry, so an injected fault raises an error
-    immediately.
+    immediately. However, a job of `kv.once` repeats its own requests while it holds its lock.
     """
 
     _all: ClassVar[dict[str, "MemoryStore"]] = {}

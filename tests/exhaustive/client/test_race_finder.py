@@ -155,7 +155,67 @@ def missed_event(race, *, is_fixed):
     race.run(waiter=wait, setter=lambda: signalled.append(race.kv.put("flag", "up")))
 
 
+def retry_after_a_timeout(race, *, is_fixed):
+    async def charge():
+        async with AsyncClient.from_env() as kv:
+            add = partial(kv.update, "n", actions.add(1), idempotency_key="1" if is_fixed else None)
+            try:
+                await asyncio.wait_for(add(), 0.05)
+            except TimeoutError:
+                await add()
+
+    race.run(shop=charge)
+    assert race.kv.get("n").value == b"1"
+
+
+def sleeping_task(race, *, is_fixed):
+    async def add(kv, delay_s):
+        await asyncio.sleep(delay_s)
+        if is_fixed:
+            await kv.update("n", actions.add(1))
+        else:
+            await kv.put("n", str(int((await kv.get("n")).value) + 1))
+
+    async def both():
+        async with AsyncClient.from_env() as kv:
+            await asyncio.gather(add(kv, 0), add(kv, 0.001))
+
+    race.kv.put("n", "0")
+    race.run(app=both)
+    assert race.kv.get("n").value == b"2"
+
+
+def detached_task(race, *, is_fixed):
+    async def later():
+        await asyncio.sleep(0.01)
+        assert await cached(AsyncClient).get("key") or is_fixed
+
+    async def start():
+        tasks.add(task := asyncio.create_task(later()))
+        task.add_done_callback(tasks.discard)
+
+    tasks = set()
+    race.run(app=start)
+
+
+def lock_of_the_setup(race, *, is_fixed):
+    def take_over():
+        if race.kv.try_lock("leader"):
+            return race.kv.put("config", "new")
+        return None
+
+    kv = race.kv
+    lock = kv.lock("leader").acquire()
+    fence = lock if is_fixed else None
+    results = race.run(old=lambda: kv.put("config", "old", fence=fence), new=take_over)
+    assert not results.get("new") or kv.get("config").value == b"new"
+
+
 PROGRAMS = [
+    (retry_after_a_timeout, []),
+    (sleeping_task, []),
+    (detached_task, []),
+    (lock_of_the_setup, ["stall"]),
     (check_then_act, []),
     (blind_retry, ["lost_response"]),
     (assumed_success, ["lost_request"]),

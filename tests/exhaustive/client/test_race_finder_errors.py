@@ -11,7 +11,14 @@ from queue import SimpleQueue
 
 import pytest
 
-from kvraft_client import AsyncClient, Client, ClientClosed, Conflict
+from kvraft_client import (
+    AsyncClient,
+    Client,
+    ClientClosed,
+    Conflict,
+    InvalidRequest,
+    OutcomeUnknown,
+)
 from kvraft_client.testing import RaceFound, SearchError, find_races
 
 
@@ -71,6 +78,7 @@ def is_a_generator(race):
         (never_ends, "has not returned"),
         (watches_forever, "app would wait forever"),
         (is_a_generator, "generator"),
+        (lambda _: never_ends, "returned a function"),
         (lambda race: race.run(inner=list), "only the scenario"),
         (lambda _: find_races(print), "cannot call"),
         (lambda _: None, "nothing was explored"),
@@ -88,6 +96,7 @@ def test_an_unsupported_function_is_refused(function, words):
     ("scenario", "words"),
     [
         (blocks_the_loop, "regular function"),
+        (lambda race: race.run(list), "a name"),
         (lambda _: False, "use assert"),
         (lambda _: None, "nothing was explored"),
         (lambda race: race.run(app=race.kv.get("key")), "lambda"),
@@ -169,6 +178,26 @@ def test_an_exception_without_a_fault_fails_the_search():
     with pytest.raises(RaceFound) as caught:
         find_races(scenario, faults=["lost_response"])
     assert isinstance(caught.value.__cause__, Conflict)
+
+
+def test_a_fault_does_not_excuse_an_invalid_request():
+    def scenario(race):
+        def save():
+            try:
+                race.kv.put("key", "1")
+            except OutcomeUnknown:
+                race.kv.get("")
+
+        race.run(app=save)
+
+    with pytest.raises(RaceFound) as caught:
+        find_races(scenario, faults=["lost_response"])
+    assert isinstance(caught.value.__cause__, InvalidRequest)
+
+
+def test_a_search_that_could_inject_no_fault_is_an_error():
+    with pytest.raises(SearchError, match="no fault"):
+        find_races(two_readers, faults=["stall"])
 
 
 def test_an_exception_of_the_setup_is_raised_unchanged():

@@ -7,12 +7,13 @@ from collections.abc import Callable, Collection, Mapping
 from contextvars import copy_context
 from functools import cached_property, partial
 from math import inf
-from typing import Any
+from types import AsyncGeneratorType, FunctionType, GeneratorType, MethodType
+from typing import Any, TypeGuard
 
-from kvraft.v1 import kv_pb2
+from kvraft.v1 import kv_pb2, lease_pb2, lock_pb2
 from kvraft_client import rpc
 from kvraft_client.arguments import MisleadingUse
-from kvraft_client.errors import KvraftError
+from kvraft_client.errors import InvalidRequest, KvraftError
 from kvraft_client.policy.retry import Effect
 from kvraft_client.testing.races import faults
 from kvraft_client.testing.races.channels import Link
@@ -55,6 +56,15 @@ class Racer(Actor):
         return [] if self.has_crashed else [each for each in self.calls if each.is_held]
 
 
+def _note_lease(link: Link, response: Any) -> None:
+    """Remember a lock or a lease of the setup, for a function that uses the same client."""
+    match response:
+        case lock_pb2.AcquireResponse():
+            link.leases.add(response.granted.lease_id)
+        case lease_pb2.GrantResponse() if response.ttl_ms / 1_000 < faults.STALL_MAX_S:
+            link.leases.add(response.lease_id)
+
+
 class Run:
     """Executes a scenario in one order, with at most one of the faults `fault_names`."""
 
@@ -74,7 +84,18 @@ class Run:
     @cached_property
     def loop(self) -> Loop:
         """The event loop of all async functions."""
-        return Loop(self.scheduler, "an async function")
+        loop = Loop(self.scheduler, "an async function")
+        loop.set_exception_handler(self._task_failed)
+        return loop
+
+    def _task_failed(self, _loop: object, context: dict[str, Any]) -> None:
+        if (error := context.get("exception")) and not self._is_excused(error):
+            self.scheduler.fail(error)
+
+    def _is_excused(self, error: BaseException) -> TypeGuard[KvraftError]:
+        """Return whether the run's fault explains an exception."""
+        is_of_store = isinstance(error, KvraftError) and not isinstance(error, InvalidRequest)
+        return self.fault is not None and is_of_store
 
     def race(self, scenario: Actor, functions: Mapping[str, Callable[[], Any]]) -> list[Racer]:
         """Wait until the test's thread has run the functions."""
@@ -89,6 +110,7 @@ class Run:
             method is rpc.KEEP_ALIVE or method.effect is Effect.READ
         )
         if not isinstance(racer, Racer) or is_upkeep or method in _PLUMBING:
+            call.on_response = partial(_note_lease, link)
             self._store.send(call)
         elif getattr(call.request, "consistency", None) == kv_pb2.CONSISTENCY_SERIALIZABLE:
             raise self.scheduler.refuse(
@@ -109,12 +131,13 @@ class Run:
                 result = self.loop.finish(racer, result)
         except Exception as error:
             self._note(racer, f"raises {type(error).__name__}")
-            if self.fault is None or not isinstance(error, KvraftError):
+            if not self._is_excused(error):
                 raise
             racer.error = error
         else:
-            if inspect.isgenerator(result) or inspect.isasyncgen(result):
-                raise SearchError(f"{racer.name} returned a generator, whose code has not run")
+            if isinstance(result, GeneratorType | AsyncGeneratorType | FunctionType | MethodType):
+                kind = type(result).__name__
+                raise SearchError(f"{racer.name} returned a {kind}, whose code has not run")
             racer.result = result
             if result is not None:
                 self._note(racer, f"returns {brief(result)}")
@@ -167,7 +190,7 @@ class Run:
     def _is_ready(self, racer: Racer) -> bool:
         if racer.held or not racer.has_started:
             return True
-        return not racer.has_ended and racer.wake_at < self._horizon()
+        return not racer.has_crashed and racer.wake_at < self._horizon()
 
     def _horizon(self) -> float:
         """Return the time by which a held call must get its turn."""
@@ -192,8 +215,8 @@ class Run:
         self._turns += 1
         if self._turns > TURNS_MAX:
             raise SearchError(
-                f"{racer.name} has not returned after {TURNS_MAX} calls and sleeps: give its loop "
-                "an end. If it waits for a TTL, note that time.sleep() does not advance the "
+                f"{racer.name} or its task has not returned after {TURNS_MAX} calls and sleeps: "
+                "give its loop an end. If it waits for a TTL, time.sleep() does not advance the "
                 "simulated time, but race.sleep() and asyncio.sleep() do"
             )
         self._last, racer.last_turn = racer, self._turns
@@ -203,17 +226,37 @@ class Run:
             scheduler.settle()
         elif not racer.held:
             self._wake(racer)
-        if held := racer.held:
-            calls = {f"#{at + 1}" if at else "": each for at, each in enumerate(held)}
-            described = " and ".join(f"{name_of(each.method)} at {each.line}" for each in held)
-            situation = f"{racer.name} calls {described}"
-            word = self.order.choose(situation, {each: int(bool(each)) for each in calls})
+        if racer.held:
+            self._choose_call(racer)
+
+    def _choose_call(self, racer: Racer) -> None:
+        """Execute one of a function's calls. A sleep or a timeout of the same function can end
+        before the call (`#wait`), or before its response (`#slow`).
+        """
+        held = racer.held
+        calls = {f"#{at + 1}" if at else "": each for at, each in enumerate(held)}
+        delays: dict[str, Call | None] = {}
+        if racer.wake_at < self._horizon():
+            delays["#wait"] = None
+            for word, call in calls.items():
+                if call.served is None and not call.is_background:
+                    delays[f"{word}#slow"] = call
+        described = " and ".join(f"{name_of(each.method)} at {each.line}" for each in held)
+        situation = f"{racer.name} calls {described}"
+        word = self.order.choose(situation, {each: int(bool(each)) for each in (*calls, *delays)})
+        if word in calls:
             self._execute(racer, calls[word], situation)
+            return
+        if slow := delays[word]:
+            self._apply(racer, slow)
+        self._wake(racer)
 
     def _wake(self, racer: Racer) -> None:
-        scheduler, wake_at = self.scheduler, racer.wake_at
-        self._note(racer, f"waits for up to {wake_at - scheduler.now:.3f} s")
-        while scheduler.now < wake_at and not (racer.held or racer.has_ended):
+        scheduler, wake_at, held = self.scheduler, racer.wake_at, racer.held
+        if wake_at < inf:
+            delayed = f", while its {name_of(held[0].method)} is delayed" if held else ""
+            self._note(racer, f"waits for up to {wake_at - scheduler.now:.3f} s{delayed}")
+        while racer.wake_at <= wake_at < inf and racer.held == held:
             if not scheduler.advance(self._horizon()):
                 return
 

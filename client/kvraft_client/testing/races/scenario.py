@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any, Never, TypeVar
 
 from kvraft_client import credential, runtime, shared
 from kvraft_client._sync.client import Client
@@ -55,12 +55,14 @@ class Race:
         """The name of the fault that this run has injected so far, or None."""
         return self._run.fault
 
-    def run(self, /, **functions: Callable[[], Any]) -> dict[str, Any]:
+    def run(self, /, *unnamed: Never, **functions: Callable[[], Any]) -> dict[str, Any]:
         """Run functions concurrently, in this run's order of calls, until all of them have ended.
 
         An exception in a function fails the test, except for a `KvraftError` after a fault.
+        `InvalidRequest` always fails it.
 
         Args:
+            *unnamed: Not allowed, because every function needs a name.
             **functions: Regular or async functions without arguments, by the names that a failure
                 shows. To pass arguments, use `lambda` or `functools.partial`.
 
@@ -71,6 +73,8 @@ class Race:
         actor, refuse = self._blocking("run"), self._run.scheduler.refuse
         if isinstance(actor, Racer):
             raise refuse(f"{actor.name} calls race.run(), which only the scenario may call")
+        if unnamed:
+            raise refuse("give each function a name, as in race.run(ann=book, bob=book)")
         for name, function in functions.items():
             if not re.fullmatch(r"\w[^\s*]*", name):
                 raise refuse(f"the name of a function must be one word, not {name!r}")

@@ -34,7 +34,7 @@ class Search:
 
     def __str__(self) -> str:
         faults = ", ".join(f"{runs} with {name}" for name, runs in self.faults.items())
-        extent = "complete" if self.is_complete else "incomplete"
+        extent = "complete" if self.is_complete else "incomplete, as max_switches or replay asked"
         orders = f"{self.runs} order{'s' * (self.runs != 1)}"
         return f"no failure in {orders}{faults and f' ({faults})'}; the search was {extent}"
 
@@ -98,6 +98,11 @@ def find_races(
             injected[run.fault] = injected.get(run.fault, 0) + 1
     if not has_calls:
         raise SearchError("nothing was explored: pass functions that call the store to race.run()")
+    if faults and replay is None and not any(injected.values()):
+        raise SearchError(
+            "no fault could be injected: a stall needs a function whose client holds a lock or a "
+            "lease, and a lost request needs a write"
+        )
     return Search(runs, is_complete, injected)
 
 
@@ -173,5 +178,7 @@ def _too_many(runs: int, switches: int) -> SearchError:
 def _report(headline: str, run: Run) -> str:
     if not run.steps:
         return headline
+    if isinstance(run.order, Replay):
+        return f"{headline}\n\n{listing(run.steps)}"
     advice = f'To run only this order, pass replay="{run.order}" to find_races.'
     return f"{headline}\n\n{listing(run.steps)}\n\n{advice}"
