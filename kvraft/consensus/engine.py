@@ -32,6 +32,7 @@ from kvraft.consensus.membership.identity import Directory, NodeIdentity
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.peer_set import PeerSet
 from kvraft.consensus.quorum import Configuration
+from kvraft.consensus.raft.backlog import Backlog
 from kvraft.consensus.raft.disk_room import DiskRoom
 from kvraft.consensus.raft.disk_watch import DiskWatch
 from kvraft.consensus.raft.dispatch import Dispatcher
@@ -42,6 +43,7 @@ from kvraft.consensus.raft.read_index import Reads
 from kvraft.consensus.raft.repair import Repair
 from kvraft.consensus.raft.replication import AppendReceiver
 from kvraft.consensus.raft.snapshots import OwnSnapshot, SnapshotReceiver
+from kvraft.consensus.raft.succession import Succession
 from kvraft.consensus.raft.transfer import Transfer
 from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.consensus.shared import Shared, entry_point
@@ -259,7 +261,7 @@ class RaftEngine:
             return False
         now = self._shared.runtime.now()
         if leader := self._leadership.current:
-            return not self._shared.disk_stalled and leader.contact.has_quorum(now, limit_ms)
+            return not leader.is_blocked and leader.contact.has_quorum(now, limit_ms)
         elections = self._elections
         return (
             elections.leader is not None
@@ -328,6 +330,7 @@ class RaftEngine:
                 *self._links.refusals().values(),
                 *self._handshake.outdated(),
                 *self._repair.problems(),
+                *self._backlog.problems(),
                 *(leading.lagging.problems() if (leading := self._leadership.current) else ()),
             ),
         )
@@ -445,6 +448,11 @@ class RaftEngine:
         if leader := self._leadership.current:
             if leader.replication.report_majority():
                 self._shared.runtime.wake()
+            if leader.proposals.held:
+                leader.proposals.resume()
+                self._shared.runtime.wake()
+        elif self._backlog.deferred:
+            self._shared.runtime.wake()
         elif self._shared.syncobj.behind:
             self._apply_soon()
 
@@ -490,6 +498,8 @@ class RaftEngine:
 
     def _tick_syncobj(self, now: float) -> None:
         left = self._shared.syncobj.tick_if_needed(now)
+        if self._backlog.deferred:
+            self._dispatcher.resume_appends()
         self._after_tick()
         if left:
             self._shared.runtime.wake()
@@ -507,13 +517,15 @@ class RaftEngine:
         self._append_receiver = AppendReceiver(shared, self._links, self._membership)
         self._repair = Repair(shared)
         self._room = DiskRoom(shared)
+        self._backlog = Backlog(shared)
         self._receiver = SnapshotReceiver(
             shared, self._links, self._membership, self._handshake, self._repair, room=self._room
         )
         self._retention = LogRetention(shared, self._current_lagging)
         self._reads = Reads(shared, self._links, self._leadership, identity.boot_id)
-        self._transfer = Transfer(shared, self._links, self._leadership)
-        self._disk_watch = DiskWatch(shared, lambda: self._transfer.start(None, lambda _: None))
+        self._transfer = Transfer(shared, self._links, self._leadership, self._elections)
+        self._disk_watch = DiskWatch(shared)
+        self._succession = Succession(shared, self._disk_watch, self._transfer)
         self._dispatcher = Dispatcher(
             shared,
             self._links,
@@ -524,6 +536,7 @@ class RaftEngine:
             append_receiver=self._append_receiver,
             receiver=self._receiver,
             room=self._room,
+            backlog=self._backlog,
             reads=self._reads,
             rotation=self._rotation,
             handshake=self._handshake,
@@ -555,6 +568,7 @@ class RaftEngine:
     def _epoch_ended(self, peer: str) -> None:
         """Drop the pending requests to a peer, because a connection has opened or closed."""
         leader = self._leadership.current
+        self._backlog.discard(peer)
         if self._shared.switches.link_epochs:
             if leader:
                 leader.replication.stop_snapshot(peer)
@@ -590,6 +604,7 @@ class RaftEngine:
     # -- periodic work
     def _watch_time(self, now: float) -> None:
         self._watch_disk(now)
+        self._backlog.poll(now)
         if now >= self._room.poll_at:
             self._room.poll(now)
         if now >= self._retention.poll_at:
@@ -624,8 +639,8 @@ class RaftEngine:
             self._elections.reason = f"no majority answered for {limit_ms} ms"
             shared.syncobj.resign()
             return
-        if not self._shared.disk_stalled:
-            leader.contact.beat_if_due(now)
+        leader.contact.beat_if_due(now)
+        self._succession.poll(leader, now)
         shared.round_trip_s = leader.contact.measure_round_trip(now)
         leader.replication.poll(now)
         leader.sender.poll(now)
@@ -672,7 +687,7 @@ class RaftEngine:
 
     def _apply_soon(self) -> None:
         shared, runtime = self._shared, self._shared.runtime
-        if self._reads.waiting:
+        if self._reads.waiting or self._backlog.deferred:
             runtime.wake()
             return
         commit = shared.journal.commit
@@ -737,6 +752,7 @@ class RaftEngine:
         self._leadership.current = None
         self._timers_at = float("-inf")  # check the new role's timers now
         self._elections.changed_role()
+        self._backlog.discard()
         if new == LEADER:
             self._leadership.current = LeaderState(
                 shared,

@@ -51,7 +51,15 @@ class Timing:
     Writes wait during a transfer, so an unresponsive target would stall them.
     """
     disk_stall_ms: int = 2_000
-    """A leader whose fsync takes longer than this stops sending, which forces an election."""
+    """A disk counts as hung if one write or fsync takes longer than this. A leader then hands over
+    to a healthier follower, if it has one.
+    """
+    disk_slow_ms: int = 500
+    """A leader also hands over if proposals wait for its disk (`backlog_bytes`), and two writes in
+    a row take longer than this.
+    """
+    disk_patience_ms: int = 30_000
+    """The most by which slow disks lengthen a time limit, such as that of a leadership transfer."""
     disk_task_stall_ms: int = 10_000
     """A disk counts as hung if one step of its background work takes longer than this. The longest
     step, deleting a large snapshot, takes a few seconds.
@@ -151,6 +159,11 @@ class Flow:
     """Maximum size of an append message. Every single log entry must fit into this size."""
     window_appends: int = 64
     """Maximum number of unacknowledged appends per follower."""
+    backlog_bytes: int = 8 << 20
+    """Size at which each queue of log entries is full: the entries that a follower has not
+    acknowledged, those that a node has not fsynced, and those that are committed but not applied.
+    A queue below this size accepts one more append. A node with little memory lowers this limit.
+    """
     log_tail_bytes: int = 16 << 20
     """Bytes of log kept before the newest snapshot, so that a slow follower needs no snapshot."""
     disk_floor_bytes: int = 4 << 20

@@ -11,6 +11,7 @@ from kvraft.consensus.interface import (
     ProtocolError,
     Runtime,
 )
+from kvraft.consensus.latency import WriteLatency
 from kvraft.consensus.log.journal import Journal, NodeDisk
 from kvraft.consensus.log.syncobj import SyncObjNode
 from kvraft.consensus.quorum import Configuration
@@ -64,9 +65,9 @@ class Shared:
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
 
     disk_stalled: bool = False
-    """Whether a write of the log or of metadata hangs. If so, the node takes no part in elections,
-    and sends no heartbeats.
-    """
+    """Whether a write of the log or of metadata hangs. If so, the node does not campaign."""
+    disk_latency: WriteLatency = field(default_factory=WriteLatency)
+    """The latency of this node's log."""
     round_trip_s: float = 0.0
     """The round trip to a majority, as this node last measured it as the leader."""
     last_heartbeat: int = 0

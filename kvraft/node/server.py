@@ -68,7 +68,7 @@ from kvraft.node.plain_passwords import PlainPasswords
 from kvraft.problems import Code, Problem
 from kvraft.replica.access.credentials import Credential
 from kvraft.replica.access.mode_switch import PEER_TLS_ADVICE
-from kvraft.replica.limits import limits_within, log_tail_bytes
+from kvraft.replica.limits import backlog_bytes, limits_within, log_tail_bytes
 from kvraft.replica.replica import Replica
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import (
@@ -431,6 +431,7 @@ class Server:
             application=application,
             timing=self._timing,
             flow=Flow(
+                backlog_bytes=backlog_bytes(memory_limit),
                 log_tail_bytes=log_tail_bytes(memory_limit),
                 snapshot_backlog_bytes=limits_within(memory_limit).snapshot_backlog_bytes,
             ),

@@ -296,6 +296,14 @@ def log_tail_bytes(allowed: int) -> int:
     return min(LOG_TAIL_BYTES, allowed // LOG_TAIL_SHARE) if allowed else LOG_TAIL_BYTES
 
 
+def backlog_bytes(allowed: int) -> int:
+    """Return `Flow.backlog_bytes` for a memory limit of `allowed` (0 if unknown).
+
+    The queues use the memory that is reserved for the retained log, whose commands are on disk.
+    """
+    return max(log_tail_bytes(allowed) // 2, ReplicaLimits().window_bytes)
+
+
 def limits_within(allowed: int) -> ReplicaLimits:
     """Return the replica's limits, scaled to a memory limit of `allowed` bytes (0 if unknown)."""
     limits = ReplicaLimits()

@@ -490,13 +490,18 @@ class Replica:
             keepalives.flush(now)
         if self._forwarder.unsent:
             self._forwarder.flush()
-        # Cluster time stands still during a large command and on a full disk, as no keepalive can
-        # be applied either.
+        # Cluster time stands still during a large command and on a full or hung disk, as no
+        # keepalive can be applied either.
         if self.leader_state and not self._large.is_applying:
-            if (no_room := self.disk.stops_log) is None:
+            no_room, hung = self.disk.stops_log, self._availability.hung_disk
+            if no_room is None and (not hung or self.quorum_reachable()):
                 self.leader_state.propose(self._batcher, self.machine, now, keepalives.expiry_ms)
             elif self._batcher.queued:
-                self._batcher.refuse_queued(denied_by(no_room, Reason.NO_QUORUM))
+                self._batcher.refuse_queued(
+                    denied_by(no_room, Reason.NO_QUORUM)
+                    if no_room
+                    else self._availability.no_quorum(hung)
+                )
         if self._readers.waiting:
             self._readers.flush()
         # A follower with a hung or full disk gets no entries, so its streams must move elsewhere.

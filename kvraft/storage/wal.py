@@ -29,12 +29,15 @@ from kvraft.storage.segment import (
 
 SEGMENT_BYTES = 64 << 20
 """Maximum size of a log file. Larger files mean fewer files, but more to replay at startup."""
+WRITE_BYTES = 1 << 20
+"""A batch is written in pieces of about this size, because encoding makes two copies of a piece."""
 
 
 @dataclass(slots=True)
 class _Chunk:
     opens_segment: bool
     records: list[Record] = field(default_factory=list)
+    size: int = 0
 
 
 class Batch(NamedTuple):
@@ -206,12 +209,13 @@ class WriteAheadLog:
         self._failed = True
 
     def _buffer(self, kind: int, version: int, payload: bytes) -> int:
-        if not self._chunks:
+        if not self._chunks or self._chunks[-1].size >= WRITE_BYTES:
             self._chunks.append(_Chunk(opens_segment=False))
         self.sequence += 1
         size = FRAME_BYTES + len(payload)
         self._planned_bytes += size
         self.bytes_appended += size
+        self._chunks[-1].size += size
         self._chunks[-1].records.append(Record(self.sequence, kind, version, payload))
         return self.sequence
 

@@ -33,10 +33,21 @@ from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.operators import OPERATORS
 from kvraft_chaos.simulation.report import shown
 from kvraft_chaos.simulation.runs import found_by_schedule, run_seeds, try_mutants
+from kvraft_chaos.simulation.slowness import SLOW
 from kvraft_chaos.simulation.strangers import STRANGERS
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
-WITH_OWN_FAULTS = (ACCESS, OPERATORS, DAMAGE, DISKS, DISTANCE, MEMBERS, STRANGERS, COORDINATION)
+WITH_OWN_FAULTS = (
+    ACCESS,
+    OPERATORS,
+    DAMAGE,
+    DISKS,
+    DISTANCE,
+    MEMBERS,
+    SLOW,
+    STRANGERS,
+    COORDINATION,
+)
 WORKLOAD_NAMES = (*WORKLOADS, etcd.ETCD, *WITH_OWN_FAULTS)
 SEEDS = range(1, 21)
 MUTANT_SEEDS = range(1, 6)
@@ -164,6 +175,7 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
         f"{etcd.ETCD} (clients of etcd's API, with a rolling upgrade in every third seed), "
         f"{OPERATORS} (operator mistakes), {DAMAGE} (file corruption on running nodes), "
         f"{DISKS} (small, full and hung disks), "
+        f"{SLOW} (disks or nodes that stay slow), "
         f"{DISTANCE} (long and uneven delays between the nodes), "
         f"{MEMBERS} (membership changes) or {STRANGERS} (reads without a credential from a closed "
         "cluster); the default is a random mix of client operations",

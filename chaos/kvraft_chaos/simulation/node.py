@@ -448,6 +448,24 @@ class Process:
     def receives_snapshot(self) -> bool:
         return self.engine._receiver.incoming is not None  # noqa: SLF001 - as `_inside`
 
+    def queued_bytes(self) -> dict[str, int]:
+        """Measure the log entries in each of the node's queues, without its own accounting."""
+        journal, deferred = self._journal, self.engine._backlog.deferred  # noqa: SLF001 - as `_inside`
+
+        def after(index: int) -> int:
+            entries = journal.entries[max(index + 1 - journal.first_index, 0) :]
+            return sum(len(entry.command) for entry in entries)
+
+        return {
+            "unsynced": after(journal.durable_index),
+            "deferred": sum(len(it.command) for each in deferred for it in each.append.entries),
+            "unapplied": after(self._inside.syncobj.applied),
+        }
+
+    def set_flow(self, flow: Flow) -> None:
+        """Give this process other limits on replication than its peers have."""
+        self._inside.flow = flow
+
     def counted(self, counter: str) -> int:
         return self._inside.counters[counter]
 

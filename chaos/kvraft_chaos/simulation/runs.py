@@ -27,6 +27,7 @@ from kvraft_chaos.simulation.operators import OPERATORS, Operators
 from kvraft_chaos.simulation.planned import PlannedCampaign
 from kvraft_chaos.simulation.rolling_upgrade import UPGRADE_EVERY
 from kvraft_chaos.simulation.schedules import SCHEDULES
+from kvraft_chaos.simulation.slowness import SLOW, SlowCampaign
 from kvraft_chaos.simulation.strangers import STRANGERS, StrangersCampaign
 
 # -- Runs, in one process or several, with or without a mutant
@@ -40,6 +41,7 @@ _CAMPAIGNS: dict[str, Callable[[int, int, Switches, list[Fault] | None], Campaig
     DAMAGE: DamageCampaign,
     DISKS: DiskCampaign,
     DISTANCE: DistanceCampaign,
+    SLOW: SlowCampaign,
 }
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import accumulate
 from operator import attrgetter
 from struct import Struct
 from struct import error as struct_error
@@ -94,6 +95,18 @@ class Entry(NamedTuple):
     command: bytes
     log_index: int
     term: int
+
+
+ENTRY_MEMORY_BYTES: Final = 200
+"""Memory of a log entry in addition to its command."""
+
+
+def memory_bytes(entries: Iterable[Entry]) -> int:
+    """Return the size with which entries count toward `Flow.backlog_bytes`."""
+    size = 0
+    for entry in entries:
+        size += len(entry.command) + ENTRY_MEMORY_BYTES
+    return size
 
 
 @dataclass(frozen=True, slots=True)
@@ -373,12 +386,21 @@ class Journal:
         self._sizes = state.sizes  # size of each old command, kept after its eviction from memory
         self._checksums = state.checksums  # checksum of each old command, kept after its eviction
         self._recent = len(state.sizes)  # no command at or after this position has been evicted
+        sizes = (len(it.command) or state.sizes[at] for at, it in enumerate(self.entries))
+        self._totals = array("Q", accumulate(sizes))  # running total of the commands' sizes
+        self.unsynced_bytes = 0
+        """The `memory_bytes` of the entries that wait for the disk, even if they were truncated."""
+        self._unsynced: deque[tuple[int, int]] = deque()  # their sequence numbers and sizes
+        self._is_needed = is_needed
         self._read_ahead: dict[int, Entry] = {}  # entries about to be applied, by sequence number
         self._old_index = self.first_index + self._back_from(len(self.entries) - 1, recent_bytes)
-        self._steps: deque[int] = deque()  # last log index of each batch of commands to evict
+        self._steps: deque[tuple[int, int]] = deque()
+        """The last log index of each batch of commands to evict, with the bytes logged by then."""
         self._step_bytes = recent_bytes // _STEPS
         self._next_step = 0
         self.vote = state.vote
+        self.vote_sequence = 0
+        """Sequence number of the last change of the term or vote since startup."""
         self.members = state.members
         self.sequence = log.sequence
         """Sequence number of the newest write-ahead log record, which may not be durable yet."""
@@ -407,6 +429,10 @@ class Journal:
             )
         self._sequences.append(self._append(ADD, pack_add(entry)))
         self.entries.append(entry)
+        size = len(command)
+        self._totals.append(self._totals[-1] + size)
+        self._unsynced.append((self.sequence, size + ENTRY_MEMORY_BYTES))
+        self.unsynced_bytes += size + ENTRY_MEMORY_BYTES
         self._on_add(entry)
 
     def clear(self) -> None:
@@ -421,6 +447,7 @@ class Journal:
             self.on_cut(index)
         self._append(CUT, _CUT.pack(index))
         del self.entries[at:], self._sequences[at:], self._sizes[at:], self._checksums[at:]
+        del self._totals[at:]
         self._recent = len(self._sizes)
         self.durable_index = min(self.durable_index, self.entries[-1].log_index)
 
@@ -511,6 +538,19 @@ class Journal:
         """Whether all changes to the log are on disk."""
         return self.durable_sequence >= self.sequence
 
+    @property
+    def disk_progress(self) -> tuple[int, int]:
+        """A value that changes whenever the log's thread finishes a write or an fsync."""
+        return self._log.bytes_written, self._log.fsyncs
+
+    def memory_between(self, after: int, last: int) -> int:
+        """Return the `memory_bytes` of the log's entries above `after`, up to `last`."""
+        if last <= after:
+            return 0
+        first, totals = self.entries[0].log_index, self._totals
+        low, high = max(after - first, 0), min(last - first, len(totals) - 1)
+        return totals[high] - totals[low] + (high - low) * ENTRY_MEMORY_BYTES if low < high else 0
+
     def term_at(self, index: int) -> int | None:
         """Return the term of entry `index`, or None if that entry is not in the log."""
         at = index - self.entries[0].log_index
@@ -535,11 +575,14 @@ class Journal:
         while at < len(self.entries) and self._sequences[at] <= self.durable_sequence:
             at += 1
         self.durable_index = self.entries[0].log_index + at - 1
-        if self._log.bytes_appended >= self._next_step:
-            self._next_step = self._log.bytes_appended + self._step_bytes
-            self._steps.append(self.last_index)
-            if len(self._steps) > _STEPS:
-                self._old_index = self._steps.popleft()
+        while self._unsynced and self._unsynced[0][0] <= sequence:
+            self.unsynced_bytes -= self._unsynced.popleft()[1]
+        if (logged := self._log.bytes_appended) >= self._next_step:
+            steps, self._next_step = self._steps, logged + self._step_bytes
+            steps.append((self.last_index, logged))
+            # Large entries and slow disks make large batches, so their number is no bound.
+            while len(steps) > _STEPS or logged - steps[0][1] > self._flow.backlog_bytes // 2:
+                self._old_index, _ = steps.popleft()
         if self.entries[0].log_index + self._recent <= self._old_index:
             self._forget_commands()
 
@@ -578,7 +621,7 @@ class Journal:
         """Replace the log with an empty log that follows a snapshot ending at (index, term)."""
         sequence = self._append(RESET, _RESET.pack(index, term))
         self.entries = [Entry(NO_OP, index, term)]
-        self._sequences = [sequence]
+        self._sequences, self._totals = [sequence], array("Q", [0])
         self._sizes, self._checksums, self._recent = array("I"), array("I"), 0
         self.durable_index = 0  # the next fsync sets the real value
 
@@ -600,6 +643,7 @@ class Journal:
         if at > 0:
             self.older_starts = self.term_starts(index)
             del self.entries[:at], self._sequences[:at], self._sizes[:at], self._checksums[:at]
+            del self._totals[:at]
             self._recent = len(self._sizes)
         # If a repair has rewritten the log, keep the old records until their copies are durable.
         return self._sequences[0] if self._sequences[0] <= self.durable_sequence else 0
@@ -622,12 +666,18 @@ class Journal:
     def _forget_commands(self) -> None:
         entries = self.entries
         written = bisect_right(self._sequences, self.durable_sequence)
-        end = min(min(self._old_index, self._applied()) + 1 - entries[0].log_index, written)
+        last = applied = self._applied()
+        # A new leader commits nothing until a majority has its whole log. A follower must accept
+        # any amount of uncommitted entries, so it reads them again to apply them.
+        if self.memory_between(self.commit, self._old_index) >= self._flow.backlog_bytes:
+            last = self._old_index
+        end = min(min(self._old_index, last) + 1 - entries[0].log_index, written)
         for at in range(self._recent, min(end, self._recent + _EVICT_MAX)):
             command, index, term = entries[at]
             self._sizes.append(len(command))
             self._checksums.append(crc32(command))
-            if _may_evict(entries, at):
+            is_kept = index > applied and (command == NO_OP or self._is_needed(payload_of(command)))
+            if _may_evict(entries, at) and not is_kept:
                 entries[at] = Entry(b"", index, term)
         self._recent = len(self._sizes)
 
@@ -706,7 +756,7 @@ class Journal:
 
     def _set_vote(self, vote: Vote) -> int:
         self._append(TERM, pack_vote(vote))
-        self.vote = vote
+        self.vote, self.vote_sequence = vote, self.sequence
         return self.sequence
 
     def _append(self, kind: int, payload: bytes) -> int:

@@ -1,15 +1,14 @@
-"""Detects a hung disk by the age of the oldest unfinished operation of each kind.
+"""Detects a hung disk by the age of the oldest unfinished operation of each kind."""
 
-A leader whose write hangs stops sending heartbeats, so that another node takes over. If only a read
-or a background task hangs, the leader transfers its leadership, and keeps it if no other node can
-take it.
-"""
-
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
 
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
+
+PAUSE_S: Final = 0.5
+"""A longer interval between two polls counts as a pause of the process."""
 
 
 @dataclass(slots=True)
@@ -28,34 +27,40 @@ class _Wait:
 
 
 class DiskWatch:
-    """Sets `Shared.disk_stalled`, and reports the operation that hangs."""
+    """Sets `Shared.disk_stalled` and `Shared.disk_latency`, and reports a hung operation."""
 
-    def __init__(self, shared: Shared, hand_over: Callable[[], None]) -> None:
-        """`hand_over` is called when the disk hangs although the log can still be written."""
-        self._shared, self._hand_over = shared, hand_over
+    def __init__(self, shared: Shared) -> None:
+        self._shared = shared
         timing = shared.timing
         self._log = _Wait(timing.disk_stall_ms / 1000)
         self._call = _Wait(timing.disk_stall_ms / 1000)
         self._task = _Wait(timing.disk_task_stall_ms / 1000)
-        self._polled_at = self._hand_over_at = shared.runtime.now()
+        self._polled_at = shared.runtime.now()
         self._running_s = 0.0
         """A clock that skips pauses of the process, in which the disk's threads cannot run."""
-        self._awaited = 0  # sequence number of the log record whose fsync is being timed
         self._operation = ""
         self.hung_s = 0.0
         """How long the hung operation has been running; 0 if the disk does not hang."""
+        self.has_hung_call = False
+        """Whether a read or a metadata write hangs."""
+        self.noticed_at = 0.0
+        """The time at which the disk last began to count as hung."""
 
     def poll(self, now: float) -> None:
         shared, journal, queue = self._shared, self._shared.journal, self._shared.disk.queue
-        if self._awaited <= journal.durable_sequence:
-            self._awaited = journal.sequence
-        log_s = self._log.overdue_s(None if journal.durable else self._awaited, now)
-        self._running_s += min(now - self._polled_at, shared.timing.election_min_ms / 1000)
+        latency, is_durable = shared.disk_latency, journal.durable
+        if 0 < latency.awaited <= journal.durable_sequence:
+            latency.awaited, latency.last_s = 0, now - latency.since
+        if not (latency.awaited or is_durable):
+            latency.awaited, latency.since = journal.sequence, now
+        self._running_s += min(now - self._polled_at, PAUSE_S)
         self._polled_at = now
+        log_s = self._log.overdue_s(None if is_durable else journal.disk_progress, self._running_s)
         call_s = self._call.overdue_s(queue.oldest_call(), self._running_s)
         task_s = self._task.overdue_s(queue.oldest_task(), self._running_s)
         was_hung_s, self.hung_s = self.hung_s, max(log_s, call_s, task_s)
         shared.disk_stalled = bool(log_s or (call_s and queue.is_saving))
+        self.has_hung_call = bool(call_s)
         if not self.hung_s:
             if was_hung_s:
                 shared.runtime.event(f"the disk responds again after {was_hung_s:.0f} s")
@@ -65,13 +70,9 @@ class DiskWatch:
         else:
             self._operation = "read" if call_s else "background operation"
         if not was_hung_s:
+            self.noticed_at = now
             shared.counters["disk_stalls"] += 1
             shared.runtime.event(str(next(self.problems())), warning=True)
-        # A hung read stops replication, so try again if the transfer fails or the node is elected.
-        is_due = not was_hung_s or (call_s and now >= self._hand_over_at)
-        if is_due and shared.syncobj.is_leader and not shared.disk_stalled:
-            self._hand_over_at = now + shared.timing.disk_task_stall_ms / 1000
-            self._hand_over()
 
     def problems(self) -> Iterator[Problem]:
         if self.hung_s:

@@ -10,6 +10,7 @@ from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.id_rotation import DiskIdRotation
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.peer_set import PeerSet
+from kvraft.consensus.raft.backlog import Backlog
 from kvraft.consensus.raft.disk_room import DiskRoom
 from kvraft.consensus.raft.elections import Elections, FollowerContact
 from kvraft.consensus.raft.leader import Leadership, LeaderState
@@ -53,6 +54,7 @@ class Dispatcher:
         append_receiver: AppendReceiver,
         receiver: SnapshotReceiver,
         room: DiskRoom,
+        backlog: Backlog,
         reads: Reads,
         rotation: DiskIdRotation,
         handshake: Handshake,
@@ -68,6 +70,7 @@ class Dispatcher:
         self._append_receiver = append_receiver
         self._receiver = receiver
         self._room = room
+        self._backlog = backlog
         self._reads = reads
         self._follows = follows
         self._routes: dict[type[m.Message], Callable[[str, Any], None]] = {
@@ -126,13 +129,28 @@ class Dispatcher:
             self._append_receiver.follow(peer, message.term)
             elections.changed_role()
         if elections.hear(peer, shared.runtime.now()):
+            self._backlog.discard()
             self._follows(peer)
             shared.runtime.wake()
         return True
 
     def _append(self, peer: str, message: m.Append) -> None:
-        if self._from_leader(peer, message) and self._room.admits_append(message):
+        if not self._from_leader(peer, message):
+            return
+        if self._backlog.defers(peer, message):
+            self._append_receiver.note_commit(peer, message.term, message.commit)
+        elif self._room.admits_append(message):
             self._append_receiver.on_append(peer, message)
+
+    def resume_appends(self) -> None:
+        """Handle the deferred appends that fit now. They are no sign that the leader is alive."""
+        membership = self._membership
+        while deferred := self._backlog.take():
+            peer, message, _ = deferred
+            may_follow = membership.permissions.may_replicate and membership.may_lead(peer)
+            is_current = may_follow and message.term == self._shared.term
+            if is_current and self._room.admits_append(message):
+                self._append_receiver.on_append(peer, message)
 
     def _heartbeat(self, peer: str, message: m.Heartbeat) -> None:
         if self._from_leader(peer, message):
@@ -141,6 +159,7 @@ class Dispatcher:
 
     def _chunk(self, peer: str, message: m.SnapshotChunk) -> None:
         if self._from_leader(peer, message):
+            self._backlog.discard()
             self._receiver.on_chunk(peer, message)
 
     def _timeout_now(self, peer: str, message: m.TimeoutNow) -> None:
@@ -190,12 +209,7 @@ class Dispatcher:
             leader.replication.snapshot_done(peer, message.index, counts=True)
 
     def _read_ask(self, peer: str, message: m.ReadAsk) -> None:
-        """Handle a follower's read index request, unless this leader's disk is stalled.
-
-        A stalled leader must not send heartbeats for the read, as they would prevent a failover.
-        """
-        leads = self._leadership.current and not self._shared.disk_stalled
-        if leads and message.term == self._shared.term:
+        if self._leadership.current and message.term == self._shared.term:
             self._reads.on_ask(peer, message, counts=self._membership.counts(peer))
 
     def _join(self, peer: str, message: m.Join) -> None:

@@ -113,6 +113,10 @@ class LeaderContact:
         at = self._contact.get(peer)
         return None if at is None else now - at
 
+    def is_recent(self, peer: str, now: float) -> bool:
+        """Return whether the peer has acknowledged a heartbeat within the election timeout."""
+        return self._contact.get(peer, _NEVER) > now - self._shared.timing.election_max_ms / 1000
+
     def quorum_age(self, now: float) -> float:
         """Return the age in seconds of the newest heartbeat that a majority has acknowledged."""
         return now - self._quorum_at
@@ -163,6 +167,11 @@ class FollowerContact:
 # PySyncObj's election timer is disabled, so this module decides when to campaign. It adds PreVote,
 # refuses votes while a leader is alive, and steps down on seeing a higher term. If the connection
 # to the leader closes, followers start an election without waiting for the full timeout.
+#
+# An election needs two fsyncs in a row, the candidate's and a voter's, which can outlast any fixed
+# timeout. While a node stores a term or a vote, its timer therefore stands still, and it refuses
+# pre-votes. A further term then needs a majority that has finished storing, so a slow majority gets
+# the time that it needs, and a slow minority delays nobody.
 
 
 _QUICK_CAMPAIGNS = 4
@@ -194,6 +203,8 @@ class Elections:
         self._suspected_until: float | None = None  # deadline for reconnecting to the leader
         self._fast = False  # whether to campaign early, because the leader is known to be down
         self._fast_end = _NEVER
+        self._polled_at = shared.runtime.now()
+        self._successor_due = _NEVER
 
     # -- hearing a leader
     def hear(self, peer: str, now: float) -> bool:
@@ -206,6 +217,7 @@ class Elections:
             return False
         self.leader = peer
         self._forced_term = self._quick_campaigns = 0
+        self._successor_due = _NEVER
         self._reset(now)
         return True
 
@@ -270,8 +282,20 @@ class Elections:
         return True
 
     # -- time limits
+    def expect_successor(self, due: float) -> None:
+        """Support no other election until `due`, while a transfer's target stores its vote."""
+        self._successor_due = due
+
+    def _waits_for_disk(self, now: float) -> bool:
+        journal = self._shared.journal
+        return journal.vote_sequence > journal.durable_sequence or now < self._successor_due
+
     def poll(self, now: float, *, may_campaign: bool) -> bool:
         """Start an election if one is due; return True if the leader is now considered lost."""
+        elapsed, self._polled_at = now - self._polled_at, now
+        if self.leader is None and self._waits_for_disk(now):
+            longest = now + self._shared.timing.election_max_ms / 1000
+            self._deadline = min(self._deadline + elapsed, longest)
         if self._suspected_until is not None and now >= self._suspected_until:
             if self.leader is None or not self._links[self.leader].outbound:
                 return self.leader_unreachable("did not accept a new connection in time")
@@ -290,7 +314,7 @@ class Elections:
             if self._links[peer].outbound and self._membership.counts(peer)
         ]
         quorum = self._shared.configuration.is_quorum([self._shared.name, *reachable])
-        if not may_campaign or not quorum:
+        if not may_campaign or not quorum or self._waits_for_disk(now):
             self._deadline = now + self._shared.timing.fast_retry_ms / 1000
             return lost
         self._deadline = now + self._until_next(now)
@@ -341,6 +365,7 @@ class Elections:
             and not (leader_alive and self._shared.switches.stickiness)
             and self._is_up_to_date(message.last_index, message.last_term)
             and not self._shared.disk_stalled  # the real vote could not be stored
+            and not self._waits_for_disk(self._shared.runtime.now())
         )
         self._links.send(peer, PreVoteAnswer(self._shared.term, message.round, granted))
 

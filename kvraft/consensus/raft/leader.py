@@ -28,6 +28,9 @@ class LeaderState:
     ) -> None:
         self.may_propose = False
         """Whether this leader has applied an entry of its own term, and so may propose."""
+        self.is_blocked = False
+        """Whether this leader's disk hangs, and its followers cannot commit without that disk."""
+        self.elected_at = shared.runtime.now()
         self.contact = LeaderContact(shared, links, membership)
         self.sender = SnapshotSender(shared, links, repair)
         self.replication = Replication(

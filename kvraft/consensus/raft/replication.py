@@ -9,9 +9,10 @@ from typing import Any
 
 from kvraft.consensus import messages
 from kvraft.consensus.interface import Applied, Failure, ProposeDone
+from kvraft.consensus.latency import WriteLatency
 from kvraft.consensus.links import Links
 from kvraft.consensus.log.disk_queue import DiskReader, ReadPending
-from kvraft.consensus.log.journal import NO_OP, OVERHEAD, Entry
+from kvraft.consensus.log.journal import NO_OP, OVERHEAD, Entry, memory_bytes
 from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import Append, AppendAck, Heartbeat, Progress
@@ -31,7 +32,8 @@ class Proposals:
 
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
-        self._held: list[tuple[bytes, ProposeDone]] = []
+        self.held: list[tuple[bytes, ProposeDone]] = []
+        """The proposals that wait for a transfer or for the disk. The proposer bounds them."""
         self._queued: deque[tuple[bytes, ProposeDone]] = deque()
         self._appended: dict[int, ProposeDone] = {}
         self.holding = False
@@ -48,15 +50,26 @@ class Proposals:
             raise ValueError(
                 f"entry of {len(payload)} bytes exceeds the append_bytes limit {limit}"
             )
-        if self.holding:
-            self._held.append((payload, done))
+        if self.holding or self.held or self._is_disk_behind():
+            self.held.append((payload, done))
             return
         self._queued.append((self._shared.syncobj.propose(payload), done))
 
     def release(self) -> None:
         """Submit the proposals that were held back, because the leadership transfer has failed."""
         self.holding = False
-        held, self._held = self._held, []
+        self.resume()
+
+    def _is_disk_behind(self) -> bool:
+        """Followers commit without the leader's disk, so commits do not bound its backlog."""
+        size = self._shared.journal.unsynced_bytes
+        for command, _ in self._queued:
+            size += len(command)
+        return size >= self._shared.flow.backlog_bytes
+
+    def resume(self) -> None:
+        """Submit the proposals that were held back, unless they still have to wait."""
+        held, self.held = self.held, []
         for payload, done in held:
             self.propose(payload, done)
 
@@ -82,7 +95,7 @@ class Proposals:
         if not self._shared.switches.single_callback:
             return
         # NOT_LEADER is safe here: PySyncObj discards its queue before it becomes leader again.
-        for _, done in (*self._held, *self._queued):
+        for _, done in (*self.held, *self._queued):
             done(Failure.NOT_LEADER)
         for done in self._appended.values():
             done(Failure.LEADERSHIP_LOST)
@@ -245,7 +258,7 @@ class Pause(Enum):
     """Why SyncObj must not send to a follower now."""
 
     PROBE = "a probe is unanswered"
-    WINDOW = "too many appends are unanswered"
+    WINDOW = "too many appends or bytes are unanswered"
     LINK = "the follower's connection is full"
     DISK = "the next entries are being read from disk"
     SNAPSHOT = "the follower is receiving a snapshot"
@@ -277,11 +290,14 @@ class Follower:
     """Whether probes omit their entries, to avoid resending entries that are still in transit."""
     stale_upto: int = 0
     """Sequence number of the last append before a retry. Rejections up to it are ignored."""
-    in_flight: deque[tuple[int, float]] = field(default_factory=deque)
-    """Sequence number and send time of each unanswered append."""
+    in_flight: deque[tuple[int, float, int]] = field(default_factory=deque)
+    """Sequence number, send time and size of each unanswered append."""
+    in_flight_bytes: int = 0
+    latency: WriteLatency = field(default_factory=WriteLatency)
+    """The time from sending entries to their acknowledgement."""
     paused: Pause | None = None
     missed: bool = False
-    """Whether the leader skipped an append to this follower while its own disk was stalled."""
+    """Whether the leader skipped an append to this follower while it wrote its metadata."""
 
 
 class Replication:
@@ -341,6 +357,7 @@ class Replication:
         follower = self.followers.get(peer)
         if follower is None:
             return
+        follower.latency.awaited = 0
         if follower.paused is Pause.LINK:
             follower.paused = None
         if self._shared.switches.link_epochs:
@@ -378,7 +395,7 @@ class Replication:
         shared, follower = self._shared, self.followers[peer]
         if message["term"] != shared.term:
             return False
-        if shared.disk_stalled or self._disk.is_saving:
+        if self._disk.is_saving:
             follower.missed = True
             return False
         if follower.paused is not None or not self._links[peer].outbound:
@@ -442,13 +459,21 @@ class Replication:
             return Pause.LINK
         follower.next = previous + len(part) + 1
         follower.commit_sent = append.commit
-        follower.in_flight.append((shared.last_append, now))
+        size, latency = memory_bytes(part), follower.latency
+        follower.in_flight.append((shared.last_append, now, size))
+        follower.in_flight_bytes += size
+        if part and not latency.awaited:
+            latency.awaited, latency.since = shared.last_append, now
         if follower.state is State.PROBE and shared.switches.probe:
             follower.probe_sequence, follower.probe_sent_at = shared.last_append, now
             follower.probe_must_match = previous <= follower.match
             return Pause.PROBE
         follower.state = State.REPLICATE
-        return Pause.WINDOW if len(follower.in_flight) >= shared.flow.window_appends else None
+        is_full = (
+            len(follower.in_flight) >= shared.flow.window_appends
+            or follower.in_flight_bytes >= shared.flow.backlog_bytes
+        )
+        return Pause.WINDOW if is_full else None
 
     def _parts(self, entries: Sequence[Entry]) -> list[tuple[Entry, ...]]:
         if len(entries) == 1:  # fast path: a single entry always fits into one message
@@ -469,14 +494,24 @@ class Replication:
     # -- responses
     def on_answer(self, peer: str, message: AppendAck | Progress) -> None:
         shared, follower = self._shared, self.followers[peer]
-        in_flight = follower.in_flight
+        in_flight, latency = follower.in_flight, follower.latency
         while in_flight and in_flight[0][0] <= message.sequence:
-            in_flight.popleft()
+            follower.in_flight_bytes -= in_flight.popleft()[2]
+        if 0 < latency.awaited <= message.sequence:
+            if message.success:
+                latency.last_s = shared.runtime.now() - latency.since
+            latency.awaited = 0
+            if in_flight and in_flight[0][2]:
+                latency.awaited, latency.since, _ = in_flight[0]
         if message.success:
             self._accepted(peer, follower, message)
         else:
             self._refused(peer, follower, message)
-        if follower.paused is Pause.WINDOW and len(in_flight) <= shared.flow.window_appends // 2:
+        if (
+            follower.paused is Pause.WINDOW
+            and len(in_flight) <= shared.flow.window_appends // 2
+            and follower.in_flight_bytes < shared.flow.backlog_bytes
+        ):
             self._resume(peer, follower)
 
     def _accepted(self, peer: str, follower: Follower, message: AppendAck | Progress) -> None:
@@ -537,6 +572,7 @@ class Replication:
         follower.state = State.PROBE
         follower.probe_sequence, follower.probe_empty = 0, empty
         follower.in_flight.clear()
+        follower.in_flight_bytes = 0
         follower.next = index
         if follower.paused is not Pause.SNAPSHOT:
             self._resume(peer, follower)
@@ -559,6 +595,7 @@ class Replication:
 
     def _send_snapshot(self, peer: str) -> None:
         self._pause(peer, Pause.SNAPSHOT)
+        self.followers[peer].latency.awaited = 0
         self._sender.start(peer)
 
     def snapshot_done(self, peer: str, index: int, *, counts: bool) -> None:
@@ -599,7 +636,7 @@ class Replication:
         """Send the commit index to each follower whose last sent commit index is below `least`."""
         shared, commit = self._shared, self._shared.syncobj.commit
         for peer, follower in self.followers.items():
-            if follower.commit_sent < least and not self._shared.disk_stalled:
+            if follower.commit_sent < least:
                 follower.commit_sent = commit
                 self._links.send(peer, Heartbeat(shared.term, 0, 0, commit))
 
@@ -621,8 +658,9 @@ class Replication:
             else:
                 # Use a longer timeout for appends, because their acks wait for an fsync.
                 oldest = follower.in_flight[0][1] if follower.in_flight else now
-                overdue = now - oldest > 2 * timing.election_max_ms / 1000
-            missed = follower.missed and not (self._shared.disk_stalled or self._disk.is_saving)
+                disk_s = min(2 * follower.latency.last_s, timing.disk_patience_ms / 1000)
+                overdue = now - oldest > 2 * timing.election_max_ms / 1000 + disk_s
+            missed = follower.missed and not self._disk.is_saving
             if (overdue or missed) and follower.paused is not Pause.SNAPSHOT:
                 follower.missed = False
                 self._shared.counters["asked_again"] += 1

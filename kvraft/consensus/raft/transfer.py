@@ -5,29 +5,42 @@ from dataclasses import dataclass
 from kvraft.consensus.interface import NotHandedOver, TransferDone
 from kvraft.consensus.links import Links
 from kvraft.consensus.messages import TimeoutNow
+from kvraft.consensus.raft.elections import Elections
 from kvraft.consensus.raft.leader import Leadership, LeaderState
 from kvraft.consensus.shared import Shared
+
+CATCH_UP_WRITES, ALL_WRITES = 3, 8
+"""The number of consecutive disk writes for which a transfer's time limit allows: until the leader
+steps down, and including the election.
+"""
 
 
 @dataclass(slots=True)
 class _Transfer:
     to: str
-    deadline: float
+    begun_at: float
     done: TransferDone
+    is_urgent: bool
     told: bool = False
+    write_s: float = 0.0
+    """The expected duration of each disk write for which the transfer waits."""
 
 
 class Transfer:
     """Runs one leadership transfer at a time; new proposals are held back during the transfer."""
 
-    def __init__(self, shared: Shared, links: Links, leadership: Leadership) -> None:
+    def __init__(
+        self, shared: Shared, links: Links, leadership: Leadership, elections: Elections
+    ) -> None:
         self._shared = shared
         self._links = links
         self._leadership = leadership
+        self._elections = elections
         self.current: _Transfer | None = None
         """The transfer in progress. It finishes when a new leader appears, or on a timeout."""
 
-    def start(self, to: str | None, done: TransferDone) -> None:
+    def start(self, to: str | None, done: TransferDone, *, is_urgent: bool = False) -> None:
+        """Begin a transfer. The target of an urgent one campaigns even if it cannot catch up."""
         shared, leader = self._shared, self._leadership.current
         if leader is None:
             done(NotHandedOver(f"{shared.name} does not lead"))
@@ -42,9 +55,11 @@ class Transfer:
         elif not shared.peers:
             done(NotHandedOver(f"{shared.name} is the only member of this cluster"))
         else:
-            self._start(leader, to or self._most_caught_up(leader), done)
+            self._start(leader, to or self._most_caught_up(leader), done, is_urgent=is_urgent)
 
-    def _start(self, leader: LeaderState, to: str | None, done: TransferDone) -> None:
+    def _start(
+        self, leader: LeaderState, to: str | None, done: TransferDone, *, is_urgent: bool
+    ) -> None:
         now = self._shared.runtime.now()
         if to is None or not self._in_contact(leader, to, now):
             who = "no follower answers" if to is None else f"{to} does not answer"
@@ -52,8 +67,7 @@ class Transfer:
                 NotHandedOver(f"{who} as a voter; {self._shared.name} remains leader", silent=True)
             )
             return
-        limit = self._shared.timing.election_max_ms / 1000
-        self.current = _Transfer(to, now + limit, done)
+        self.current = _Transfer(to, now, done, is_urgent)
         leader.proposals.holding = True
         self._shared.runtime.event(f"transferring leadership to {to}")
         self._shared.runtime.wake()
@@ -67,35 +81,63 @@ class Transfer:
         limit = max(self._shared.timing.transfer_contact_ms / 1000, leader.contact.quorum_age(now))
         return self._links[peer].outbound and age is not None and age <= limit
 
+    def candidates(self, leader: LeaderState) -> list[str]:
+        """Return the voters to which a transfer can begin, in no particular order."""
+        now, others = (
+            self._shared.runtime.now(),
+            self._shared.configuration.voters - {self._shared.name},
+        )
+        return [it for it in others if self._links[it].up and self._in_contact(leader, it, now)]
+
     def _most_caught_up(self, leader: LeaderState) -> str | None:
-        now = self._shared.runtime.now()
-        candidates = [
-            (leader.replication.followers[peer].match, peer)
-            for peer in self._shared.configuration.voters - {self._shared.name}
-            if self._links[peer].up and self._in_contact(leader, peer, now)
-        ]
-        return max(candidates)[1] if candidates else None
+        followers = leader.replication.followers
+        return max(self.candidates(leader), key=lambda it: (followers[it].match, it), default=None)
 
     def poll(self, now: float) -> None:
-        transfer, shared, leader = self.current, self._shared, self._leadership.current
+        transfer, timing, leader = self.current, self._shared.timing, self._leadership.current
         if transfer is None:
             return
-        if now > transfer.deadline:
+        transfer.write_s = self._write_s(transfer, leader, now)
+        writes = ALL_WRITES if leader is None else CATCH_UP_WRITES
+        disk_s = min(writes * transfer.write_s, timing.disk_patience_ms / 1000)
+        limit_s = timing.election_max_ms / 1000 + disk_s
+        if now > transfer.begun_at + limit_s:
             missing = "did not take over" if transfer.told else "did not catch up"
-            why = f"{transfer.to} {missing} within {shared.timing.election_max_ms} ms"
+            why = f"{transfer.to} {missing} within {round(limit_s, 1) * 1000:.0f} ms"
             self.current = None
             transfer.done(NotHandedOver(why, may_yet=transfer.told))
             if leader is not None:
                 leader.proposals.release()
-        elif not transfer.told and leader is not None and leader.proposals.in_log:
-            last = shared.journal.last_index
-            # The follower is None if the transfer's target was removed from the cluster.
-            follower = leader.replication.followers.get(transfer.to)
-            # Wait for pending proposals, but not indefinitely, as the disk may be stalled.
-            half = shared.timing.election_max_ms / 2000
-            answered = shared.syncobj.applied == last or now > transfer.deadline - half
-            if follower is not None and follower.match == last and answered:
-                transfer.told = self._links.send(transfer.to, TimeoutNow(shared.term))
+        elif not transfer.told and leader and self._is_ready(transfer, leader, now - disk_s):
+            transfer.told = self._links.send(transfer.to, TimeoutNow(self._shared.term))
+            self._elections.expect_successor(now + disk_s)
+
+    def _write_s(self, transfer: _Transfer, leader: LeaderState | None, now: float) -> float:
+        """Estimate a disk write's duration. A hung or silent target must not prolong a transfer,
+        because writes wait meanwhile.
+        """
+        own_s = 0.0 if transfer.is_urgent else self._shared.disk_latency.estimate_s(now)
+        if leader is None:
+            return max(transfer.write_s, own_s)
+        if not leader.contact.is_recent(transfer.to, now):
+            return 0.0
+        target = leader.replication.followers[transfer.to].latency
+        usual_s = min(target.last_s, self._shared.timing.disk_stall_ms / 1000)
+        return max(transfer.write_s, usual_s, min(target.estimate_s(now), own_s))
+
+    def _is_ready(self, transfer: _Transfer, leader: LeaderState, until: float) -> bool:
+        """Return whether the target should campaign. Only the wait up to `until` counts."""
+        shared, waited_ms = self._shared, (until - transfer.begun_at) * 1000
+        # The follower is None if the transfer's target was removed from the cluster.
+        follower = leader.replication.followers.get(transfer.to)
+        if follower is None or not leader.proposals.in_log:
+            return False
+        if transfer.is_urgent and waited_ms > shared.timing.transfer_contact_ms:
+            return True
+        # Wait for pending proposals, but not indefinitely, as the disk may be stalled.
+        last = shared.journal.last_index
+        answered = shared.syncobj.applied == last or waited_ms > shared.timing.election_min_ms
+        return follower.match == last and answered
 
     def following(self, leader: str) -> None:
         """Finish the transfer, because another node has become leader."""

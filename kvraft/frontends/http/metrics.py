@@ -523,7 +523,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "disk_stalls_total",
             COUNTER,
             "Number of times a disk call exceeded the stall timeout. A leader with a stalled "
-            "disk stops sending heartbeats, so that another node takes over.",
+            "disk hands over to a healthier follower.",
             lambda seen: seen.counter("disk_stalls"),
         ),
         Metric(

@@ -24,6 +24,7 @@ from kvraft_chaos.simulation.mutants import (
     revivals,
     service,
     serving,
+    slow,
     state,
 )
 from kvraft_chaos.simulation.mutants.registry import MUTANTS, Mutant
@@ -48,5 +49,6 @@ __all__ = [
     "revivals",
     "service",
     "serving",
+    "slow",
     "state",
 ]

@@ -213,7 +213,7 @@ def held_write_forgotten() -> Patch:
     release = Proposals.release
 
     def without_the_first(self: Proposals) -> None:
-        del self._held[:1]
+        del self.held[:1]
         release(self)
 
     return replaced(Proposals, "release", without_the_first)

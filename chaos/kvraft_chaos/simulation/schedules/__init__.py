@@ -24,6 +24,7 @@ from kvraft_chaos.simulation.schedules import (
     revivals,
     service,
     serving,
+    slow,
 )
 
 __all__ = [
@@ -50,4 +51,5 @@ __all__ = [
     "revivals",
     "service",
     "serving",
+    "slow",
 ]

@@ -363,10 +363,8 @@ def reads_at_a_follower_keep_no_stalled_leader(world: World) -> Findings:
 
 
 @schedule()
-def a_write_of_the_turn_that_silences_the_leader_is_sent_later(world: World) -> Findings:
-    """A write arrives just as the leader detects a disk stall. The disk recovers before an
-    election, and the write must complete even though no other write follows.
-    """
+def a_write_that_meets_the_hand_over_of_a_stalled_leader_is_answered(world: World) -> Findings:
+    """A write arrives just as the leader detects a disk stall, and no other write follows."""
     world.boot("A")
     world["A"].speed.extra = 2.2
     writes = [world.write("A")]
@@ -377,7 +375,7 @@ def a_write_of_the_turn_that_silences_the_leader_is_sent_later(world: World) -> 
     world["A"].speed.extra = 0.0
     world.run(3.0)
     return findings(
-        handed_over=not world.leads("A"),
+        no_hand_over=world.leads("A"),
         not_answered=not all(write.done for write in writes),
         not_converged=not world.converged(),
     )

@@ -1,0 +1,28 @@
+"""Measures how long a node takes to make log records durable."""
+
+from dataclasses import dataclass
+from typing import Final
+
+SLOWER_FACTOR: Final = 3
+"""A latency is clearly higher than another if it exceeds it by this factor. Equal disks differ by a
+factor of two, because a record may have to wait for the fsync before its own.
+"""
+
+
+@dataclass(slots=True)
+class WriteLatency:
+    """Times one write at a time: a record of this node's log, or an append to a follower."""
+
+    awaited: int = 0
+    """The sequence number of the write that is being timed; 0 if there is none."""
+    since: float = 0.0
+    last_s: float = 0.0
+    """The duration of the last timed write."""
+
+    def age_s(self, now: float) -> float:
+        """Return the age of the unfinished write, or 0."""
+        return now - self.since if self.awaited else 0.0
+
+    def estimate_s(self, now: float) -> float:
+        """Return the time that a write is expected to take."""
+        return max(self.last_s, self.age_s(now))
