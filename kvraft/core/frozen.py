@@ -6,7 +6,7 @@ from enum import IntEnum
 from functools import partial
 from hashlib import blake2b
 from itertools import accumulate, chain, compress
-from operator import add
+from operator import add, itemgetter
 from struct import Struct
 from typing import Any, NamedTuple
 
@@ -33,7 +33,7 @@ from kvraft.core.format.layouts import I64, TEXT_8, U8, U32, sized
 from kvraft.core.format.limits import SNAPSHOT_BLOCK_BYTES, TABLE_CHUNK_RECORDS, ApplyLimits
 from kvraft.core.format.versions import FIRST_VERSION
 from kvraft.core.tables.history import NO_FLOOR, Chunk, Origin
-from kvraft.core.tables.keyspace import K, Table, TableView, V
+from kvraft.core.tables.keyspace import K, Record, Table, TableView, V
 from kvraft.core.tables.locks import encode_ended, encode_lock_request
 from kvraft.core.tables.session_outcomes import FrozenSessionOutcomes
 from kvraft.core.tables.state import State
@@ -208,6 +208,10 @@ def _encode_origin(origin: Origin) -> bytes:
 
 
 HASH_BYTES = 32
+DRAIN_BYTES = 1 << 20
+"""The encoder takes about this many bytes of values out of a view at a time. `held_bytes` does not
+count them.
+"""
 
 
 class FrozenState:
@@ -241,7 +245,7 @@ class FrozenState:
         self._roles, self._users = access.roles.copy(), access.users.copy()
         self._has_origins = history.attributed > history.compacted_revision
         self._keys_have_users = deduplication.outcomes.has_users
-        self._events, self._floor = history.freeze(), history.floor
+        self._history, self._events, self._floor = history, history.freeze(), history.floor
         self._releases: list[Callable[[], None]] = [partial(history.release, self._events)]
         self._views: list[TableView[Any, Any]] = []
         self._leases = self._freeze(state.leases.table)
@@ -268,8 +272,9 @@ class FrozenState:
 
     @property
     def held_bytes(self) -> int:
-        """Estimated memory of the old records that the tables keep for this view."""
-        return sum([view.held_bytes for view in self._views]) + self._sequences.held_bytes
+        """Estimated memory of the old records and events that are kept for this view."""
+        records = sum([view.held_bytes for view in self._views]) + self._sequences.held_bytes
+        return records + self._history.held_bytes(self._events)
 
     def sizes(self) -> Iterator[int]:
         """Yield numbers that add up to the size of all `blocks`, without reading the keys."""
@@ -284,11 +289,11 @@ class FrozenState:
 
         With `drain`, the view holds less memory, but cannot be read again.
         """
-        for piece in self._pieces(self._key_pieces(drain=drain)):
+        for piece in self._pieces(self._key_pieces(drain=drain), drain=drain):
             for start in range(0, len(piece) or 1, SNAPSHOT_BLOCK_BYTES):
                 yield piece[start : start + SNAPSHOT_BLOCK_BYTES]
 
-    def _pieces(self, keys: Iterable[bytes]) -> Iterator[bytes]:
+    def _pieces(self, keys: Iterable[bytes], *, drain: bool = False) -> Iterator[bytes]:
         return chain(
             self._heads(),
             self._lease_pieces(),
@@ -296,7 +301,7 @@ class FrozenState:
             self._session_pieces(),
             self._outcome_pieces(),
             self._invariant_pieces(),
-            self._history_pieces(),
+            self._history_pieces(drain=drain),
             self._lock_request_pieces(),
             self._guard_pieces(),
             self._access_pieces(),
@@ -324,7 +329,7 @@ class FrozenState:
 
     def _key_pieces(self, *, drain: bool = False) -> Iterator[bytes]:
         yield section(Section.KEYS, I64.pack(len(self._keys)))
-        for keys, records in self._keys.drain() if drain else self._keys.columns():
+        for keys, records in self._keys.drain(_fitting) if drain else self._keys.columns():
             if not keys:
                 yield b""
                 continue
@@ -360,9 +365,9 @@ class FrozenState:
         yield section(Section.INVARIANTS, U32.pack(len(self._invariants)))
         yield from _joined(sized(U32, INVARIANT.encode(each)) for each in self._invariants)
 
-    def _history_pieces(self) -> Iterator[bytes]:
+    def _history_pieces(self, *, drain: bool = False) -> Iterator[bytes]:
         yield _history_head(len(self._events), self._floor, has_origins=self._has_origins)
-        for chunk, offsets in self._events.pieces():
+        for chunk, offsets in self._events.pieces(drain=drain):
             for first in range(0, len(offsets), TABLE_CHUNK_RECORDS):
                 yield from self._event_rows(chunk, offsets[first : first + TABLE_CHUNK_RECORDS])
 
@@ -428,12 +433,20 @@ class FrozenState:
 
 
 def state_hash(state: FrozenState) -> Iterator[str | None]:
-    """Hash a state with BLAKE2b-256. Yields None after each block, and finally the hex digest."""
+    """Hash a state with BLAKE2b-256. Yields None after each block, and finally the hex digest.
+
+    The view cannot be read again.
+    """
     digest = blake2b(digest_size=HASH_BYTES)
-    for block in state.blocks():
+    for block in state.blocks(drain=True):
         digest.update(block)
         yield None
     yield digest.hexdigest()
+
+
+def _fitting(records: list[Record]) -> int:
+    """Return how many of the records, from the first on, make up about `DRAIN_BYTES`."""
+    return bisect_left(list(accumulate(map(len, map(itemgetter(0), records)))), DRAIN_BYTES) + 1
 
 
 def _rows(key_sizes: list[int], sizes: list[int], *columns: Sequence[bytes]) -> Iterator[bytes]:

@@ -1,17 +1,15 @@
-"""The frozen views from which backups are streamed, and the limit on the memory that they hold.
+"""The frozen views from which backups are streamed.
 
 A view keeps the old record of every key that changes before the backup has sent that key. The
 backup's reader sets the pace, so the node must be able to take a view away from a slow reader.
 """
 
 from collections.abc import Iterator
-from math import inf
 from typing import Any
 
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.frozen import FrozenState
 from kvraft.core.machine import StateMachine
-from kvraft.replica.limits import BACKUP_MEMORY_SHARE, ReplicaLimits
 from kvraft.replica.outcomes import RequestFailure
 
 
@@ -75,31 +73,17 @@ class BackupView:
 class BackupViews:
     """The views of a node's backups."""
 
-    def __init__(self, limits: ReplicaLimits) -> None:
-        self._limits = limits
-        self._room_bytes = inf
+    def __init__(self) -> None:
         self.views: list[BackupView] = []
 
     def open(self, machine: StateMachine) -> BackupView:
         self.views.append(BackupView(machine.freeze_for_backup()))
         return self.views[-1]
 
-    def fit_into(self, spare_bytes: int, memory_limit: int) -> None:
-        """Limit the views to the memory that the store does not need."""
-        self._room_bytes = max(spare_bytes, memory_limit // BACKUP_MEMORY_SHARE)
-
-    def check(self) -> None:
-        """Abort the backup with the largest view, if all views together hold too much memory."""
-        self.views = views = [view for view in self.views if view.is_open]
-        if not views:
-            return
-        largest = max(views, key=lambda view: view.held_bytes)
-        usual = max(self._limits.backup_held_bytes, largest.state_bytes // 2)
-        if sum(view.held_bytes for view in views) > (limit := int(min(usual, self._room_bytes))):
-            largest.abort(
-                f"more than {limit >> 20} MiB of data changed before the client had read it; "
-                "save the backup over a faster connection, or while there are fewer writes"
-            )
+    def still_open(self) -> list[BackupView]:
+        """Forget the closed views, and return the others."""
+        self.views = [view for view in self.views if view.is_open]
+        return self.views
 
     def on_replaced(self) -> None:
         """Abort all backups, because their views would keep the whole replaced state in memory."""

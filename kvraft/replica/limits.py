@@ -155,8 +155,9 @@ class ReplicaLimits:
     snapshot_backlog_bytes: int = 4 << 20
     """Maximum amount of snapshot data that is encoded but not yet written to disk."""
     backup_held_bytes: int = 256 << 20
-    """Memory for the old values that running backups have yet to send. Half the state size is used
-    instead if it is larger, and less if memory is short. Above the limit, a backup is aborted.
+    """Memory for the old values that running backups and hashes have yet to read. Half the state
+    size is used instead if it is larger, and less if memory is short. Above the limit, hashes are
+    aborted first, and then backups.
     """
     entry_overhead_bytes: int = 200
     """Bytes added to each log entry's payload when measuring log growth for the next snapshot."""
@@ -270,7 +271,7 @@ KEY_BYTES = 280
 """Memory overhead per key, excluding the key and value themselves (measured: 250 to 300)."""
 
 BACKUP_MEMORY_SHARE = 16
-"""Even in a full store, backups may hold 1/16 of the memory limit. The values that they hold were
+"""Even in a full store, backups and hashes may hold 1/16 of the memory limit. Their values were
 replaced recently, so the history holds many of them anyway.
 """
 SNAPSHOT_DELAY_SHARE = 4

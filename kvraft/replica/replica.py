@@ -109,6 +109,7 @@ from kvraft.replica.stats.contention import Contention
 from kvraft.replica.stats.timings import Timings
 from kvraft.replica.streams.locks import LockHub
 from kvraft.replica.streams.watches import Alarm, WatchHub
+from kvraft.replica.view_budget import ViewBudget
 from kvraft.replica.writes.admission import Admission
 from kvraft.replica.writes.batcher import (
     AppliedBatch,
@@ -257,8 +258,9 @@ class Replica:
         )
         self.handover = LeadershipTransfer(consensus, lambda: self.leader, self.disk)
         self._snapshotter = Snapshotter(consensus, limits, self.name, self.now)
-        self._backups = BackupViews(limits)
-        self._hashes = Hashes(consensus, limits, self.name)
+        self._backups = BackupViews()
+        self._hashes = Hashes(consensus, limits, self.name, environment.event)
+        self._views = ViewBudget(limits, self._snapshotter, self._hashes, self._backups)
         scheduler, should_yield = self.scheduler, self.scheduler.should_yield
         self._large = large = LargeCommands(scheduler, consensus, self.watches)
         self._snapshotting = Job(
@@ -299,7 +301,7 @@ class Replica:
             batcher=self._batcher,
             throttle=self._throttle,
             snapshotter=self._snapshotter,
-            backups=self._backups,
+            views=self._views,
             large=large,
             watches=self.watches,
         )
@@ -521,8 +523,8 @@ class Replica:
         if self.disk.is_near_limit:
             self.resources.update_disk()
         expire(self._expiring, now)
-        if self._backups.views:
-            self._backups.check()
+        if self._backups.views or self._hashes.hashing:
+            self._views.check(self.machine)
         if self.leader_state:
             self.leader_state.upgrades.expire(now)
         self._forwarder.step(now)
@@ -621,6 +623,8 @@ class Replica:
         machine = self.machine
         index = machine.index
         self._snapshotter.on_applied(len(payload))
+        if self._backups.views or self._hashes.hashing:  # a small entry can replace megabytes
+            self._views.check(machine)
         if machine.rights_changed:
             self._follow_mode()
         self.watches.feed(changes)

@@ -5,13 +5,13 @@ from functools import partial
 from math import inf
 
 from kvraft.problems import Problem
-from kvraft.replica.backup_views import BackupViews
 from kvraft.replica.cluster.disk_space import DiskSpace, Level
 from kvraft.replica.cluster.reports import Reports
 from kvraft.replica.large_commands import LargeCommands
 from kvraft.replica.leader_state import LeaderView
 from kvraft.replica.snapshots import Snapshotter
 from kvraft.replica.streams.watches import WatchHub
+from kvraft.replica.view_budget import ViewBudget
 from kvraft.replica.writes.batcher import (
     Batcher,
 )
@@ -34,7 +34,7 @@ class Resources:
         batcher: Batcher,
         throttle: Throttle,
         snapshotter: Snapshotter,
-        backups: BackupViews,
+        views: ViewBudget,
         large: LargeCommands,
         watches: WatchHub,
     ) -> None:
@@ -44,7 +44,7 @@ class Resources:
         self._node, self._state_bytes, self._space, self._disk = node, state_bytes, space, disk
         self._reports, self._problems = reports, problems
         self._batcher, self._throttle, self._snapshotter = batcher, throttle, snapshotter
-        self._backups, self._large, self._watches = backups, large, watches
+        self._views, self._large, self._watches = views, large, watches
 
     def check_disk(self) -> list[Problem]:
         """Update the estimate of disk space, and return its warnings. Called once per second."""
@@ -71,11 +71,11 @@ class Resources:
         self._large.check_memory(lambda: memory_limit - needed() if memory_limit else inf)
 
     def fit_watches(self, memory_limit: int) -> None:
-        """Limit new watches and running backups to the memory that the store does not need."""
+        """Limit new watches and frozen views to the memory that the store does not need."""
         if memory_limit:
             needed = self._space.memory.needed_bytes(self._node.machine, memory_limit)
             self._watches.fit_into(memory_limit - needed)
-            self._backups.fit_into(memory_limit - needed, memory_limit)
+            self._views.fit_into(memory_limit - needed, memory_limit)
 
     def update_limits(self) -> None:
         """Derive the limits on the store's size from the members' settings and memory."""

@@ -53,6 +53,11 @@ class Snapshotter:
         self.taken = self.abandoned = 0
         self.longest_slice_ms = 0.0
 
+    @property
+    def held_bytes(self) -> int:
+        """The memory that the view of the snapshot in progress holds."""
+        return 0 if self._frozen is None else self._frozen.held_bytes
+
     def report_progress(self) -> None:
         """Tell the peers if this node is writing a snapshot. Called once per second."""
         if self._sink is not None:
@@ -263,8 +268,10 @@ class _Request(Caller[list[StateHash] | RequestFailure]):
 class Hashes:
     """Computes this node's state hashes, and collects the hashes of all nodes for its callers."""
 
-    def __init__(self, consensus: Consensus, limits: ReplicaLimits, name: str) -> None:
-        self._consensus = consensus
+    def __init__(
+        self, consensus: Consensus, limits: ReplicaLimits, name: str, event: Callable[[str], None]
+    ) -> None:
+        self._consensus, self._event = consensus, event
         self._limits = limits
         self._name = name
         self.hashing: list[_Hashing] = []
@@ -328,11 +335,18 @@ class Hashes:
 
     def abort(self) -> None:
         """Abort all hash computations, because a snapshot has replaced the state."""
-        hashing, self.hashing = self.hashing, []
-        for one in hashing:
-            revision = one.frozen.revision
-            one.frozen.release()
-            self._report(HashReport(one.nonce, one.index, revision, ""))
+        while self.hashing:
+            self._end(self.hashing[0], "")
+
+    def abort_largest(self) -> None:
+        """Abort the computation whose view holds the most memory."""
+        self._event("aborted a state hash, because too much data changed while it was computed")
+        self._end(max(self.hashing, key=lambda each: each.frozen.held_bytes), "")
+
+    def _end(self, hashing: _Hashing, digest: str) -> None:
+        self.hashing.remove(hashing)
+        hashing.frozen.release()
+        self._report(HashReport(hashing.nonce, hashing.index, hashing.frozen.revision, digest))
 
     def step(self, should_yield: Callable[[], bool]) -> bool:
         """Hash the state for one time slice, and return whether more work is ready."""
@@ -344,10 +358,7 @@ class Hashes:
             if should_yield():
                 return True
             digest = next(hashing.steps)
-        self.hashing.pop(0)
-        revision = hashing.frozen.revision
-        hashing.frozen.release()
-        self._report(HashReport(hashing.nonce, hashing.index, revision, digest))
+        self._end(hashing, digest)
         return bool(self.hashing)
 
     def on_report(self, node: str, report: HashReport) -> None:

@@ -35,8 +35,8 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
     """Compare the nodes' state hashes at the same log index.
 
     Warns about endpoints of another cluster. With --data-dir, prints the hash that a stopped node
-    would reach with this version of kvraft. Exit status: 1 if the hashes differ, 3 if a node did
-    not respond. By default, the command waits for as long as nodes are still hashing.
+    would reach with this version of kvraft. Exit status: 1 if the hashes differ, 3 if a hash is
+    missing. By default, the command waits for as long as nodes are still hashing.
     """
     if data_dir is not None:
         result = _stored_hash(data_dir)
@@ -58,7 +58,10 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
         print_table(columns, rows)
         warn(result.problems)
     if result.missing:
-        tell(f"{', '.join(result.missing)} did not respond in time, so not all nodes were compared")
+        tell(
+            f"{', '.join(result.missing)} did not respond in time or had no memory for the hash, "
+            "so not all nodes were compared"
+        )
     if not result.is_equal:
         raise failure(
             "error: the nodes' states differ at the same log index; this is a bug in kvraft"

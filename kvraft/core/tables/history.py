@@ -273,20 +273,26 @@ class Chunk:
 class HistoryView:
     """A frozen history without the events' new records. Writes and compaction do not affect it."""
 
-    __slots__ = ("_end", "_first", "chunks")
+    __slots__ = ("_end", "_first", "chunks", "total")
 
-    def __init__(self, chunks: list[Chunk], first: int, end: int) -> None:
+    def __init__(self, chunks: list[Chunk], first: int, end: int, total: int) -> None:
         self.chunks = chunks
+        self.total = total
+        """The history's running total of bytes when it was frozen."""
         self._first = first
         self._end = end
 
     def __len__(self) -> int:
         return self._end - self._first
 
-    def pieces(self) -> Iterator[tuple[Chunk, range]]:
-        for chunk in self.chunks:
+    def pieces(self, *, drain: bool = False) -> Iterator[tuple[Chunk, range]]:
+        """Yield each chunk with its frozen offsets. With `drain`, drop it once it has been read."""
+        chunks = self.chunks if drain else [*self.chunks]
+        while chunks:
+            chunk = chunks[0]
             start = max(0, self._first - chunk.first)
             yield chunk, range(start, min(len(chunk), self._end - chunk.first))
+            del chunks[0]
 
 
 # -- The history
@@ -624,7 +630,18 @@ class History:
         A snapshot does not contain the new records. Keeping them could double the memory that the
         view retains once their keys are overwritten.
         """
-        return HistoryView(list(map(Chunk.without_records, self._chunks)), self._first, self._end)
+        chunks = list(map(Chunk.without_records, self._chunks))
+        return HistoryView(chunks, self._first, self._end, self._total)
+
+    def held_bytes(self, view: HistoryView) -> int:
+        """Return the size of the trimmed events that a view keeps.
+
+        They count only as far as new events have replaced them, because a trim takes no memory.
+        """
+        if not view.chunks:
+            return 0
+        trimmed = min(self._dropped_bytes, view.total) - view.chunks[0].totals[0]
+        return max(min(trimmed, self._total - view.total), 0)
 
     def release(self, view: HistoryView) -> None:
         """Release a snapshot of the history. Its memory is freed later, in small steps."""

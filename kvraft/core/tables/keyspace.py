@@ -171,13 +171,14 @@ class TableView(Generic[K, V]):
         """Like `chunks`, but yield each chunk as a list of keys and a list of records."""
         return ((keys, found) for _, keys, found in self._visit())
 
-    def drain(self) -> Iterator[tuple[list[K], list[V]]]:
+    def drain(self, fitting: Callable[[list[V]], int] = len) -> Iterator[tuple[list[K], list[V]]]:
         """Yield the `columns` for the last time.
 
-        The view keeps no old records of the keys that it has passed.
+        The view keeps no old records of the keys that it has passed. `fitting` returns how many
+        of the next records may form a chunk, which must be at least one if there are any.
         """
         before = self._before
-        for visited, keys, found in self._visit():
+        for visited, keys, found in self._visit(fitting):
             self._passed = visited[-1]
             for key in filter(before.__contains__, visited) if before else ():
                 self.held_bytes -= _saved_bytes(key, before.pop(key))
@@ -186,7 +187,9 @@ class TableView(Generic[K, V]):
             yield keys, found
         self._is_drained = True
 
-    def _visit(self) -> Iterator[tuple[list[K], list[K], list[V]]]:
+    def _visit(
+        self, fitting: Callable[[list[V]], int] = len
+    ) -> Iterator[tuple[list[K], list[K], list[V]]]:
         """Yield the next keys, those of them that belong to this view, and their records."""
         assert self._passed is None, "a drained view is incomplete"
         records, before = self._records, self._before
@@ -200,6 +203,9 @@ class TableView(Generic[K, V]):
                 found = list(map(before.get, keys, found))
                 existed = [record is not None for record in found]
                 keys, found = list(compress(keys, existed)), list(compress(found, existed))
+            if (count := fitting(found)) < len(found):
+                visited = visited[: visited.index(keys[count])]
+                keys, found = keys[:count], found[:count]
             last, left = visited[-1], left - len(keys)
             yield visited, keys, found
 

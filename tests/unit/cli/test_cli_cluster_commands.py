@@ -220,7 +220,10 @@ def test_missing_hashes_are_an_error(kvraft):
 
     assert shown["hashes"][0] == {"node": "n1", "index": 12, "revision": 9, "digest": "ab"}
     assert (shown["missing"], shown["equal"]) == (["n3"], True)
-    words = "kvraft: n3 did not respond in time, so not all nodes were compared\n"
+    words = (
+        "kvraft: n3 did not respond in time or had no memory for the hash, "
+        "so not all nodes were compared\n"
+    )
     assert (told.exit_code, told.stderr) == (3, words)
     assert (kvraft("hash").exit_code, kvraft("hash").stderr) == (3, words)
 

@@ -243,7 +243,7 @@ def test_the_hash_is_taken_block_by_block():
     machine = filled()
     frozen = machine.freeze()
     *steps, digest = state_hash(frozen)
-    assert steps == [None] * len(list(frozen.blocks()))
+    assert steps == [None] * len(list(machine.freeze().blocks()))
     assert digest == blake2b(encoding(machine), digest_size=32).hexdigest()
     apply(machine)
     *_, later = state_hash(machine.freeze())
