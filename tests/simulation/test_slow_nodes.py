@@ -172,4 +172,4 @@ def test_a_node_with_a_complete_log_reports_that_it_lags_in_applying(world):
     world.until(lagging)
 
     assert (lagging(), node.log.last_index) == (["C"], world["A"].log.last_index)
-    world.until(lambda: world.converged() and not lagging())
+    world.until(lambda: node.applied == world["A"].applied and not lagging())

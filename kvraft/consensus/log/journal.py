@@ -396,7 +396,7 @@ class Journal:
         self._old_index = self.first_index + self._back_from(len(self.entries) - 1, recent_bytes)
         self._steps: deque[tuple[int, int]] = deque()
         """The last log index of each batch of commands to evict, with the bytes logged by then."""
-        self._step_bytes = recent_bytes // _STEPS
+        self._step_bytes = min(recent_bytes, self._flow.backlog_bytes) // _STEPS
         self._next_step = 0
         self.vote = state.vote
         self.vote_sequence = 0

@@ -50,7 +50,7 @@ class DiskWatch:
         shared, journal, queue = self._shared, self._shared.journal, self._shared.disk.queue
         latency, is_durable = shared.disk_latency, journal.durable
         if 0 < latency.awaited <= journal.durable_sequence:
-            latency.awaited, latency.last_s = 0, now - latency.since
+            latency.awaited, latency.last_s = 0, self._polled_at - latency.since
         if not (latency.awaited or is_durable):
             latency.awaited, latency.since = journal.sequence, now
         self._running_s += min(now - self._polled_at, PAUSE_S)

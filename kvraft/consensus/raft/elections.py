@@ -171,7 +171,8 @@ class FollowerContact:
 # An election needs two fsyncs in a row, the candidate's and a voter's, which can outlast any fixed
 # timeout. While a node stores a term or a vote, its timer therefore stands still, and it refuses
 # pre-votes. A further term then needs a majority that has finished storing, so a slow majority gets
-# the time that it needs, and a slow minority delays nobody.
+# the time that it needs, and a slow minority delays nobody. The timer also backs off by the
+# duration of that wait, up to `disk_stall_ms`, because the other disks may be a little slower.
 
 
 _QUICK_CAMPAIGNS = 4
@@ -199,7 +200,7 @@ class Elections:
         self._votes: set[str] = set()
         self._refusals: set[str] = set()
         self._asked_at = _NEVER
-        self._forced_term = 0
+        self._forced_term = self._announced_term = 0
         self._suspected_until: float | None = None  # deadline for reconnecting to the leader
         self._fast = False  # whether to campaign early, because the leader is known to be down
         self._fast_end = _NEVER
@@ -290,12 +291,25 @@ class Elections:
         journal = self._shared.journal
         return journal.vote_sequence > journal.durable_sequence or now < self._successor_due
 
+    def _announce_term(self, now: float) -> None:
+        """Tell the peers of an election that waits for the disk, or they would split the vote."""
+        shared = self._shared
+        is_late = (
+            shared.syncobj.is_candidate and now - self._asked_at > shared.timing.tick_ms / 1000
+        )
+        if is_late and self._announced_term < shared.term:
+            self._announced_term = shared.term
+            for peer in shared.peers:
+                self.notify_higher_term(peer)
+
     def poll(self, now: float, *, may_campaign: bool) -> bool:
         """Start an election if one is due; return True if the leader is now considered lost."""
         elapsed, self._polled_at = now - self._polled_at, now
         if self.leader is None and self._waits_for_disk(now):
-            longest = now + self._shared.timing.election_max_ms / 1000
-            self._deadline = min(self._deadline + elapsed, longest)
+            timing = self._shared.timing
+            longest = now + (timing.election_max_ms + timing.disk_stall_ms) / 1000
+            self._deadline = min(self._deadline + 2 * elapsed, longest)
+            self._announce_term(now)
         if self._suspected_until is not None and now >= self._suspected_until:
             if self.leader is None or not self._links[self.leader].outbound:
                 return self.leader_unreachable("did not accept a new connection in time")
@@ -479,6 +493,7 @@ class Elections:
             self.reason = f"{peer} is in term {term}"
             self._shared.counters["terms_adopted"] += 1
             self._shared.syncobj.adopt_term(term)
+            self._prevotes = None  # they were granted for an earlier term
             if not self._shared.syncobj.is_leader:
                 self.leader, self.leader_seen = None, _NEVER
 

@@ -1,5 +1,7 @@
 """The frozen view of a backup: no history, a size known in advance, and little memory."""
 
+from dataclasses import replace
+
 import pytest
 from core_states import apply, bootstrapped, encoding, loaded
 
@@ -47,6 +49,34 @@ def test_a_view_holds_only_the_old_values_that_it_has_yet_to_encode(machine):
     assert read + b"".join(blocks) == expected
     apply(machine, Put(b"last", VALUE))
     assert frozen.held_bytes == 0
+
+
+def test_large_values_count_until_the_encoder_reaches_them(monkeypatch):
+    monkeypatch.setattr("kvraft.core.frozen.DRAIN_BYTES", 2 * len(VALUE))
+    machine = bootstrapped()
+    apply(machine, *(Put(key, VALUE) for key in KEYS))
+    expected, frozen = encoding(machine), machine.freeze()
+    blocks, read = frozen.blocks(drain=True), b""
+    apply(machine, Put(b"key0+", b""), Put(b"key1+", b""), Delete(KEYS[2]))
+    while KEYS[0] not in read:
+        read += next(blocks)
+
+    apply(machine, *(Put(key, b"") for key in KEYS))
+
+    assert frozen.held_bytes // len(VALUE) == 6
+    assert read + b"".join(blocks) == expected
+
+
+def test_trimmed_events_count_once_new_events_have_replaced_them(machine):
+    apply(machine, *(Put(KEYS[0], VALUE) for _ in range(5)))
+    expected, frozen = encoding(machine), machine.freeze()
+    machine.limits = replace(machine.limits, history_bytes=1)
+    apply(machine, Put(b"new", VALUE))
+    assert frozen.held_bytes < len(VALUE)
+    apply(machine, *(Put(b"new", VALUE) for _ in range(9)))
+    assert frozen.held_bytes // len(VALUE) == 5
+    assert b"".join(frozen.blocks(drain=True)) == expected
+    assert frozen.held_bytes < len(VALUE)
 
 
 def test_keys_beyond_the_bulk_index_are_indexed_too(machine, monkeypatch):

@@ -413,7 +413,7 @@ def history_trimmed_by_local_clock() -> Patch:
 def history_missing_from_snapshots() -> Patch:
     """Bug: snapshots omit the key history, and loading does not detect the omission."""
 
-    def nothing(_: FrozenState) -> Iterator[bytes]:
+    def nothing(_: FrozenState, **_options: bool) -> Iterator[bytes]:
         yield section(Section.HISTORY, I64.pack(0))
 
     def believes(_: LoadedHistory) -> None:

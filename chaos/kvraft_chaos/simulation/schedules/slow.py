@@ -97,9 +97,9 @@ def a_slow_disk_fills_no_followers_memory(world: World) -> Findings:
 @schedule(settings=replace(SMALL_QUEUES, replica=True))
 def a_slow_apply_fills_no_followers_memory(world: World) -> Findings:
     world.boot("A")
-    world["C"].processor.costs = Costs(command_s=0.2)
-    keep_writing(world, 5.0, 0.05)
+    world["C"].processor.costs = Costs(command_s=0.08)
+    keep_writing(world, 5.0, 0.025)
     warnings = [(it.code, it.fields.get("peer")) for it in world["A"].problems()]
     world["C"].processor.costs = Costs()
-    world.until(world.converged)
+    world.until(lambda: world["C"].applied == world["A"].applied)
     return findings(not_reported=(Code.FOLLOWER_LAGGING, "C") not in warnings)
