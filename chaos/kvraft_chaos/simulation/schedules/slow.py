@@ -94,11 +94,12 @@ def a_slow_disk_fills_no_followers_memory(world: World) -> Findings:
     return findings(no_service=not all(it.acknowledged for it in writes))
 
 
-@schedule(settings=replace(SMALL_QUEUES, replica=True))
+@schedule(settings=Settings(flow=replace(SMALL_QUEUES.flow, backlog_bytes=20_000), replica=True))
 def a_slow_apply_fills_no_followers_memory(world: World) -> Findings:
+    """The leader's window is so wide that the follower stores entries faster than it applies."""
     world.boot("A")
     world["C"].processor.costs = Costs(command_s=0.08)
-    keep_writing(world, 5.0, 0.025)
+    keep_writing(world, 6.0, 0.025)
     warnings = [(it.code, it.fields.get("peer")) for it in world["A"].problems()]
     world["C"].processor.costs = Costs()
     world.until(lambda: world["C"].applied == world["A"].applied)
