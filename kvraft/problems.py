@@ -278,7 +278,7 @@ class Code(Enum):
     ADDRESS_LOST = "no client can reach {address}: this machine no longer has that address"
     """The machine no longer has the IP address on which the node listens for clients."""
     FOLLOWER_LAGGING = _CATCHING_UP, _STOP_NONE
-    """A follower lags behind the leader by seconds, and is catching up."""
+    """A voter lags by seconds in storing or applying the log, and is catching up."""
     FOLLOWER_STALLED = _STALLED, f"check its network, disk and processor, and {_STOP_NONE}"
     """A lagging follower has not reduced its lag for 30 seconds."""
     LEARNER_LAGGING = _CATCHING_UP

@@ -409,6 +409,7 @@ class RaftEngine:
     def on_inbound_down(self, peer: str) -> None:
         self._links.inbound_down(peer)
         self._shared.application.on_peer_lost(peer)
+        self._transfer.lost(peer)
         self._suspect(peer)
 
     @entry_point
@@ -640,6 +641,7 @@ class RaftEngine:
             shared.syncobj.resign()
             return
         leader.contact.beat_if_due(now)
+        leader.discount_silence(now, shared.timing.recent_contact_ms)
         self._succession.poll(leader, now)
         shared.round_trip_s = leader.contact.measure_round_trip(now)
         leader.replication.poll(now)

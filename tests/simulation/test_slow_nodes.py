@@ -80,6 +80,31 @@ def test_a_hung_target_does_not_prolong_a_transfer(world):
     assert world.leads("A")
 
 
+def test_a_pause_of_a_follower_does_not_count_as_its_disk_latency(world):
+    world["B"].pause()
+    world.write("A")
+    world.run(2.5)
+    world["B"].resume()
+    world.run(0.3)
+    world["B"].speed.hangs = True
+    world.write("A")
+    assert transfer(world, "B")[0] < 1.2
+
+
+def test_a_deposed_leader_on_a_fast_disk_has_its_usual_timeout(world):
+    world.run(2.0)
+    world.hold_timers("B", "C")
+    for name in "ABC":
+        inject(world, "B" if name == "A" else "A", name, encode(HigherTerm(world[name].term + 1)))
+    world.until(lambda: world.leads("A"), 1.2)
+
+
+def test_a_hung_leader_hands_over_although_it_reaches_only_one_follower(world):
+    world.cut("A", "C")
+    world["A"].speed.hangs = True
+    assert keep_writing(world, 4.0)[-1].acknowledged
+
+
 def test_two_fsyncs_in_a_row_are_no_stall(world):
     slow_down(world, "ABC", 1.5)
     assert not any(each.failure for each in keep_writing(world, 8.0))

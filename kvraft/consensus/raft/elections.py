@@ -232,7 +232,7 @@ class Elections:
         """Forget the leader, because the role or the term has changed."""
         self.leader = self._shared.name if self._shared.syncobj.is_leader else None
         self.leader_seen = _NEVER
-        now = self._shared.runtime.now()
+        self._polled_at = now = self._shared.runtime.now()
         self._reset(now)
         self._deadline = now + self._timeout()
 
@@ -304,9 +304,10 @@ class Elections:
 
     def poll(self, now: float, *, may_campaign: bool) -> bool:
         """Start an election if one is due; return True if the leader is now considered lost."""
-        elapsed, self._polled_at = now - self._polled_at, now
+        polled_at, self._polled_at = self._polled_at, now
         if self.leader is None and self._waits_for_disk(now):
             timing = self._shared.timing
+            elapsed = min(now - polled_at, timing.heartbeat_ms / 1000)  # a pause is no disk wait
             longest = now + (timing.election_max_ms + timing.disk_stall_ms) / 1000
             self._deadline = min(self._deadline + 2 * elapsed, longest)
             self._announce_term(now)

@@ -50,6 +50,12 @@ class LeaderState:
         self.contact.forget(peer)
         self.replication.forget_match(peer)
 
+    def discount_silence(self, now: float, limit_ms: int) -> None:
+        """Keep partitions out of the latencies: a node with a slow disk answers heartbeats."""
+        for peer, follower in self.replication.followers.items():
+            if follower.latency.awaited and (self.contact.age(peer, now) or 0.0) > limit_ms / 1000:
+                follower.latency.since = now
+
     def close(self) -> None:
         """Stop replicating and fail the pending proposals, because this node has stepped down."""
         self.sender.stop_all()

@@ -1,6 +1,6 @@
 """Decides what a leader does while its own disk stalls.
 
-The leader hands over if a follower stores entries clearly faster, and a majority can store votes.
+The leader hands over if a follower stores entries clearly faster, and a majority may store votes.
 Otherwise an election would only add to the delay, so the leader keeps leading. The leader judges
 its followers by their acknowledgements, so they may run any release.
 """
@@ -28,10 +28,13 @@ class Succession:
         if not (watch.hung_s or throttled_s):
             leader.is_blocked, self._tried = False, {}
             return
-        can_store = self._majority_can_store(leader, now)
-        leader.is_blocked = shared.disk_stalled and (shared.disk.queue.is_saving or not can_store)
+        storing, is_quorum = self._storing(leader, now), shared.configuration.is_quorum
+        silent = {peer for peer in shared.peers if not leader.contact.is_recent(peer, now)}
+        can_commit = is_quorum(storing - silent) and not shared.disk.queue.is_saving
+        leader.is_blocked = shared.disk_stalled and not can_commit
+        can_elect = is_quorum(storing | silent)  # a successor may reach the silent peers
         is_urgent = shared.disk_stalled or bool(throttled_s)
-        if not can_store or not self._is_due(leader, now, is_urgent=is_urgent):
+        if not can_elect or not self._is_due(leader, now, is_urgent=is_urgent):
             return
         if successor := self._successor(leader, now, max(watch.hung_s, throttled_s)):
             self._tried_at = self._tried[successor] = now
@@ -56,16 +59,13 @@ class Succession:
         # a second attempt would make leadership circle.
         return max(self._tried_at, leader.elected_at) < watch.noticed_at
 
-    def _majority_can_store(self, leader: LeaderState, now: float) -> bool:
+    def _storing(self, leader: LeaderState, now: float) -> set[str]:
+        """Return the members whose disks do not appear to hang."""
         shared = self._shared
-        storing = [
-            peer
-            for peer, follower in leader.replication.followers.items()
-            if leader.contact.is_recent(peer, now) and not self._hangs(follower.latency, now)
-        ]
-        if not (shared.disk.queue.is_saving or self._hangs(shared.disk_latency, now)):
-            storing.append(shared.name)
-        return shared.configuration.is_quorum(storing)
+        latencies = {peer: it.latency for peer, it in leader.replication.followers.items()}
+        if not shared.disk.queue.is_saving:
+            latencies[shared.name] = shared.disk_latency
+        return {name for name, latency in latencies.items() if not self._hangs(latency, now)}
 
     def _hangs(self, latency: WriteLatency, now: float) -> bool:
         """Tell a hung disk from a slow one. The limit backs off after a slow write has finished."""
@@ -74,7 +74,9 @@ class Succession:
         return latency.age_s(now) > max(limit_s, timing.disk_stall_ms / 1000)
 
     def _is_healthier(self, latency: WriteLatency, now: float, own_s: float) -> bool:
-        return SLOWER_FACTOR * latency.estimate_s(now) < own_s
+        """Until a follower has been measured, assume the usual latency of this node's disk."""
+        follower_s = latency.estimate_s(now) or self._shared.disk_latency.last_s
+        return SLOWER_FACTOR * follower_s < own_s
 
     def _successor(self, leader: LeaderState, now: float, own_s: float) -> str | None:
         journal, followers = self._shared.journal, leader.replication.followers

@@ -101,16 +101,17 @@ class Transfer:
         writes = ALL_WRITES if leader is None else CATCH_UP_WRITES
         disk_s = min(writes * transfer.write_s, timing.disk_patience_ms / 1000)
         limit_s = timing.election_max_ms / 1000 + disk_s
-        if now > transfer.begun_at + limit_s:
+        waited_ms = (now - transfer.begun_at - disk_s) * 1000
+        if waited_ms > timing.election_max_ms:
             missing = "did not take over" if transfer.told else "did not catch up"
             why = f"{transfer.to} {missing} within {round(limit_s, 1) * 1000:.0f} ms"
             self.current = None
             transfer.done(NotHandedOver(why, may_yet=transfer.told))
             if leader is not None:
                 leader.proposals.release()
-        elif not transfer.told and leader and self._is_ready(transfer, leader, now - disk_s):
+        elif not transfer.told and leader and self._is_ready(transfer, leader, waited_ms):
             transfer.told = self._links.send(transfer.to, TimeoutNow(self._shared.term))
-            self._elections.expect_successor(now + disk_s)
+            self._elections.expect_successor(now + disk_s if transfer.told else now)
 
     def _write_s(self, transfer: _Transfer, leader: LeaderState | None, now: float) -> float:
         """Estimate a disk write's duration. A hung or silent target must not prolong a transfer,
@@ -123,11 +124,12 @@ class Transfer:
             return 0.0
         target = leader.replication.followers[transfer.to].latency
         usual_s = min(target.last_s, self._shared.timing.disk_stall_ms / 1000)
+        # The target's unfinished write counts only as far as this node's disk is slow too.
         return max(transfer.write_s, usual_s, min(target.estimate_s(now), own_s))
 
-    def _is_ready(self, transfer: _Transfer, leader: LeaderState, until: float) -> bool:
-        """Return whether the target should campaign. Only the wait up to `until` counts."""
-        shared, waited_ms = self._shared, (until - transfer.begun_at) * 1000
+    def _is_ready(self, transfer: _Transfer, leader: LeaderState, waited_ms: float) -> bool:
+        """Return whether the target should campaign. `waited_ms` excludes the disks' time."""
+        shared = self._shared
         # The follower is None if the transfer's target was removed from the cluster.
         follower = leader.replication.followers.get(transfer.to)
         if follower is None or not leader.proposals.in_log:
@@ -138,6 +140,11 @@ class Transfer:
         last = shared.journal.last_index
         answered = shared.syncobj.applied == last or waited_ms > shared.timing.election_min_ms
         return follower.match == last and answered
+
+    def lost(self, peer: str) -> None:
+        """Stop reserving the election for a target whose connection has closed."""
+        if self.current is not None and peer == self.current.to:
+            self._elections.expect_successor(self._shared.runtime.now())
 
     def following(self, leader: str) -> None:
         """Finish the transfer, because another node has become leader."""
