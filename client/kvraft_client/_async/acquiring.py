@@ -88,8 +88,10 @@ class PendingReleases:
             self._closed(number)
 
     def later(self, key: bytes, *, owns_lease: bool, lease: AsyncLease | None) -> None:
-        """Release a lock in the background, retrying until the store acknowledges or the lease is
-        lost.
+        """Release a lock in the background, retrying for a limited time.
+
+        The retries outlast `lease`, because the store may keep a lease that the client has given
+        up, and the lock with it.
         """
 
         async def run() -> None:
@@ -107,7 +109,7 @@ class PendingReleases:
 
     async def _until_done(self, key: bytes, *, owns_lease: bool, lease: AsyncLease | None) -> None:
         plan = ReleaseBackoff(self._caller.now())
-        while lease is None or not lease.lost.is_set():
+        while True:
             try:
                 await self._send(key, self._caller.config.timeout_s, owns_lease=owns_lease)
             except ClientClosed:
@@ -120,7 +122,7 @@ class PendingReleases:
                 await backend.sleep(pause_s)
             else:
                 return
-        if lease is not None:
+        if lease is not None and not lease.lost.is_set():
             lease.drop()
 
     async def _send(self, key: bytes, timeout_s: float, *, owns_lease: bool) -> None:

@@ -89,8 +89,10 @@ class PendingReleases:
             self._closed(number)
 
     def later(self, key: bytes, *, owns_lease: bool, lease: Lease | None) -> None:
-        """Release a lock in the background, retrying until the store acknowledges or the lease is
-        lost.
+        """Release a lock in the background, retrying for a limited time.
+
+        The retries outlast `lease`, because the store may keep a lease that the client has given
+        up, and the lock with it.
         """
 
         def run() -> None:
@@ -108,7 +110,7 @@ class PendingReleases:
 
     def _until_done(self, key: bytes, *, owns_lease: bool, lease: Lease | None) -> None:
         plan = ReleaseBackoff(self._caller.now())
-        while lease is None or not lease.lost.is_set():
+        while True:
             try:
                 self._send(key, self._caller.config.timeout_s, owns_lease=owns_lease)
             except ClientClosed:
@@ -121,7 +123,7 @@ class PendingReleases:
                 backend.sleep(pause_s)
             else:
                 return
-        if lease is not None:
+        if lease is not None and not lease.lost.is_set():
             lease.drop()
 
     def _send(self, key: bytes, timeout_s: float, *, owns_lease: bool) -> None:

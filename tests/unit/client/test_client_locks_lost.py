@@ -1,5 +1,6 @@
 """Locks that are lost, or given up."""
 
+import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -10,6 +11,7 @@ from moved_clock import Clock
 
 from kvraft.v1 import lock_pb2
 from kvraft_client import (
+    AsyncClient,
     Client,
     InvalidRequest,
     LeaseLost,
@@ -273,3 +275,15 @@ def test_waiting_for_the_loss_ends_when_the_client_is_closed(store):
 
     assert lock.lost.wait(10)
     assert not lock.held
+
+
+def test_a_release_goes_on_after_its_lease_could_not_be_revoked(store):
+    async def main():
+        async with AsyncClient(store.endpoints) as kv:
+            async with kv.lease(ttl=600) as lease, kv.lock("job", lease=lease):
+                store.cut()
+            store.heal()
+            assert await kv._releases.settled(60)
+            assert await kv.describe_lock("job") is None
+
+    asyncio.run(main())
