@@ -1,8 +1,10 @@
 """The responses of real nodes are true, in situations that random faults seldom create."""
 
 import sys
+import threading
 import time
 from contextlib import contextmanager
+from itertools import islice
 
 import pytest
 
@@ -75,14 +77,11 @@ def test_every_node_applies_a_repeated_request_once(nodes):
 
 def test_a_watch_replays_a_history_of_many_responses(kv):
     written = [kv.put("watched", bytes(50_000)).mod_revision for _ in range(20)]
-    seen = []
     with kv.watch("watched", start_revision=written[0]) as watch:
-        for event in watch:
-            if not seen:  # a later event ends the loop even if past events are lost
-                written.append(kv.put("watched", "last").mod_revision)
-            seen.append(event.revision)
-            if event.revision == written[-1]:
-                break
+        limit = threading.Timer(PATIENCE_S, watch.close)  # a lost event must not hang the test
+        limit.start()
+        seen = [event.revision for event in islice(watch, len(written))]
+        limit.cancel()
 
     assert seen == written
 
