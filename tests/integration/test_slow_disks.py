@@ -47,7 +47,7 @@ def test_slow_disks_elect_a_leader_and_keep_it(tmp_path, fsync_s):
 
         term = cluster.leader().status().term
         assert all(repeat(60.0, *[lambda: kv.put("k", "v")] * 8))
-        assert [node.status().term for node in cluster.running()] == [term, term]
+        assert [node.status().term for node in cluster.running] == [term, term]
 
 
 @pytest.mark.timeout(900)
