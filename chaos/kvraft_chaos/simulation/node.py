@@ -471,9 +471,9 @@ class Process:
 
     @property
     def holds(self) -> bool:
-        """Whether the node is holding back proposals during a leadership transfer."""
+        """Whether the node is holding back proposals for a leadership transfer or for its disk."""
         leader = self.engine._leadership.current  # noqa: SLF001 - as `_inside`
-        return leader is not None and leader.proposals.holding
+        return leader is not None and (leader.proposals.holding or bool(leader.proposals.held))
 
     @property
     def role(self) -> Role:
@@ -886,7 +886,7 @@ class SimulatedNode:
 
     @property
     def holds(self) -> bool:
-        """Whether the node is holding back proposals during a leadership transfer."""
+        """Whether the node is holding back proposals for a leadership transfer or for its disk."""
         return self.process is not None and self.process.holds
 
     @property

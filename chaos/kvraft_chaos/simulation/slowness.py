@@ -15,6 +15,7 @@ from kvraft_chaos.simulation.campaign import Campaign
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import application
 from kvraft_chaos.simulation.clients import Clients
+from kvraft_chaos.simulation.disk import DiskSpeed
 from kvraft_chaos.simulation.nemesis import Fault, Nemesis
 from kvraft_chaos.simulation.node import Settings
 from kvraft_chaos.simulation.processor import Costs
@@ -28,7 +29,7 @@ SLOW_APPLY: Final = Costs(entry_s=0.04, command_s=0.002)
 FAULTS_S: Final = 8.0
 """Duration of the usual clients and faults."""
 SERVE_S: Final = 30.0
-"""Seconds within which a slow cluster must acknowledge a write."""
+"""Seconds within which a slow cluster must acknowledge a write, once no node is catching up."""
 SETTLE_S, STABLE_S = 5.0, 8.0
 """Seconds in which a slow leader may hand over, and in which the term must then stay the same."""
 BULK_S, BULK_WRITERS, BULK_VALUE = 0.03, 4, b"v" * 900
@@ -113,18 +114,24 @@ class SlowCampaign(Campaign):
 
     def _require_service(self) -> None:
         world, before = self._world, self._acknowledged
-        end = world.now + SERVE_S
+        end, committed, copied = world.now + SERVE_S, world.invariants.max_committed, 0
         while self._acknowledged == before and world.now < end:
             self._write_for(BULK_S)
+            # The quorum may need a lagging node, which a tiny window gives few entries per fsync.
+            held = sum(min(node.log.last_index, committed) for node in world.running())
+            if held > copied:
+                end, copied = world.now + SERVE_S, held
         if self._acknowledged == before:
             world.invariants.report("no-service-while-slow", world.summary())
 
     def _require_stable_leader(self, slow: list[str]) -> None:
         world = self._world
         stalls = len(slow) == 1 and self._fsync_s > world.settings.timing.disk_stall_ms / 1000
-        if stalls and (leader := world.leader()):
-            world.transfer(leader, slow[0])
-            self._write_for(SERVE_S / 2)
+        if stalls:  # the node could not catch up and win an election on its slow disk
+            speed = world[slow[0]].speed
+            fsync, speed.fsync = speed.fsync, DiskSpeed().fsync
+            world.lead(slow[0], SERVE_S)
+            speed.fsync = fsync
         self._write_for(SETTLE_S)
         elections = world.invariants.elections
         self._write_for(STABLE_S)
