@@ -24,7 +24,7 @@ async def unchecked(*_):
 BUGS = {
     "modify-stale": (Modification, "_has_held", unchecked),
     "job-abandoned": (AsyncOnce, "_persist", lambda _, request: request()),
-    "job-not-due": (BlockGuard, "enter", lambda *_: None),
+    "job-not-due": (BlockGuard, "enter", lambda guard, _: guard._in_use.acquire(blocking=False)),
     "lock-not-held": (Acquisition, "needs_confirm", False),
     "transaction-key": (AsyncTransaction, "_require_earlier_commit", unchecked),
 }
