@@ -38,8 +38,14 @@ async def once(process: Process) -> None:
 
 
 async def _enter(process: Process, job: AsyncOnce, *, retry: bool) -> None:
-    begun, tokens = process.world.now, process.timeline.last_tokens
-    tokens.pop(owner(), None)
+    begun, owners = process.world.now, process.timeline.owners
+    earlier = max(owners, default=0)
+
+    def own_state() -> str | None:
+        """Return the state of the run record, if this block has written the record."""
+        state, token = _record(process.timeline.value(job.marker))
+        return state if token > earlier and owners[token] == owner() else None
+
     process.disturb(0.05, within_s=0.06)
     try:
         async with job:
@@ -49,18 +55,17 @@ async def _enter(process: Process, job: AsyncOnce, *, retry: bool) -> None:
         process.require(job, "job-state", f"an object that started no job raised {error!r}")
         return
     except KvraftError as error:
-        record = _record(process.timeline.value(job.marker))
         gave_up = is_outage(error) and job.lock.phase is Phase.RELEASED
         detail = f"{job.marker!r} was left running while its lock was held: {error!r}"
-        is_open = record == ("running", tokens.get(owner()))
+        is_open = own_state() == "running"
         process.require(not (gave_up and is_open), "job-abandoned", detail)
-        is_denied = record == ("done", tokens.get(owner())) and isinstance(error, NotApplied)
-        detail = f"{job.marker!r} is {record} with ran={job.ran}, but raised {error!r}"
+        is_denied = own_state() == "done" and isinstance(error, NotApplied)
+        detail = f"{job.marker!r} is {own_state()} with ran={job.ran}, but raised {error!r}"
         process.require(not (job.ran or is_denied), "job-state", detail)
         raise
     records = [_record(each) for each in process.timeline.values_since(job.marker, begun)]
     if job or job.ran:
-        is_true = job.ran and records[-1] == ("done", tokens.get(owner()))
+        is_true = job.ran and own_state() == "done"
     elif job.state == "crashed":
         is_true = records[-1][0] == "running" and records[-1][1] not in process.timeline.holders
     else:

@@ -28,8 +28,8 @@ class Timeline:
         self.versions: defaultdict[bytes, list[Version]] = defaultdict(lambda: [Version(None)])
         self.holders: dict[int, bytes] = {}
         """The owner of each fencing token that is held now."""
-        self.last_tokens: dict[bytes, int] = {}
-        """The latest fencing token of each owner."""
+        self.owners: dict[int, bytes] = {}
+        """The owner of each fencing token that was ever granted."""
 
     def on_applied(self, applied: AppliedEntry) -> None:
         """Record the changes of a log entry."""
@@ -41,7 +41,7 @@ class Timeline:
         for lock in applied.lock_changes:
             for token in lock.tokens:
                 if lock.kind is LockRequestState.GRANTED:
-                    self.holders[token], self.last_tokens[lock.owner] = lock.owner, token
+                    self.holders[token] = self.owners[token] = lock.owner
                 else:
                     self.holders.pop(token, None)
 
