@@ -83,9 +83,14 @@ def test_a_failure_is_recorded_after_an_outage(store, kv, before_retries):
 
 @pytest.mark.parametrize(("ttl", "outage_s"), [(60, 61), (3_600, 241)])
 def test_retries_end_with_the_lock_or_after_four_minutes(store, kv, before_retries, ttl, outage_s):
+    def cut():
+        store.cut()
+        with pytest.raises(Unavailable):  # A write that races with the reset would be unknown.
+            kv.get(RECORD)
+
     before_retries.append(lambda: store.advance(outage_s))
     with pytest.raises(Unavailable):
-        run(job := kv.once("pay", key="may", ttl=ttl), store.cut)
+        run(job := kv.once("pay", key="may", ttl=ttl), cut)
     store.heal()
     assert (job.ran, state(kv)) == (False, "running")
 
