@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import cycle, pairwise
 from random import Random
@@ -118,6 +118,11 @@ class RegisterWorkload:
         process = self.recorder.process()
         call = next(script)
         while not self._stop.wait(PAUSE_SECONDS):
+            if call.f == "cas":  # These clients have only one form of a conditional write.
+                if call.argument["value"] is None:
+                    call = script.send(Answer("fail"))
+                    continue
+                call = replace(call, argument={it: call.argument[it] for it in ("value", "expect")})
             result, error = recorded(
                 self.recorder,
                 process,
