@@ -94,7 +94,7 @@ SCENARIOS = {
     ),
     "register-http": (
         Step(500, 1_500, "half-open", ALL_CLIENTS),
-        Step(2_500, 1_500, "isolate-leader"),
+        Step(5_500, 1_500, "isolate-leader"),  # after the calls on dead connections have timed out
     ),
     "fenced-counter-http": (
         *(Step(300, 1_700, "pause-client", {"client": client}) for client in (0, 1, 2)),
@@ -104,8 +104,8 @@ SCENARIOS = {
 }  # fmt: skip
 """By workload, and a word where it has more than one."""
 LONGER_MS = {
-    **dict.fromkeys(("bank", "fenced-counter", "register", "register-http", "set"), 9_000),
-    **dict.fromkeys(("append", "fenced-counter-http"), 13_000),
+    **dict.fromkeys(("bank", "fenced-counter", "register", "set"), 9_000),
+    **dict.fromkeys(("append", "fenced-counter-http", "register-http"), 13_000),
 }
 """These scenarios block the clients for most of `RUN_MS`, which leaves too few operations."""
 NOT_SIMULATED = {"clock-jump"}
