@@ -78,10 +78,7 @@ class Client:
     def cas(self, key, value, expect, _timeout_s):
         with self.store.lock:
             current = self.store.entries.get(key)
-            held = current is None if "absent" in expect else current is not None
-            if held and "mod_revision" in expect:
-                held = current["mod_revision"] == expect["mod_revision"]
-            if not held:
+            if not expect.items() <= (current or {"absent": True}).items():
                 return {"succeeded": False, "current": current}
             return self._lossy({"succeeded": True, **self.store.write(key, value)})
 
