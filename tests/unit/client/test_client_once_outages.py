@@ -4,13 +4,14 @@ import asyncio
 import json
 import logging
 import signal
+from unittest.mock import DEFAULT, Mock
 
 import pytest
 from command_line import kvraft
 
 from kvraft.cli.locks.supervision import SupervisedCommand
 from kvraft.cli.ui.options import Settings
-from kvraft_client import AsyncClient, Client, LockLost, OutcomeUnknown, Unavailable
+from kvraft_client import AsyncClient, Client, LockLost, NoSpace, OutcomeUnknown, Unavailable
 from kvraft_client.recipes import DailyJob
 
 RECORD = "kvraft/once/pay/may"
@@ -72,6 +73,18 @@ def test_outages_at_the_start_and_at_the_end(store, kv, before_retries):
     store.lose_answer()
     run(job := kv.once("pay", key="may", ttl=600), store.cut)
     assert (job.ran, state(kv)) == (True, "done")
+
+
+def test_a_job_waits_for_space_only_if_its_record_may_be_stored(store, kv):
+    full = NoSpace("the leader's disk is full")
+    kv.cas = Mock(wraps=kv.cas, side_effect=[full, DEFAULT, full, DEFAULT])
+    kv.put = Mock(wraps=kv.put, side_effect=[full, DEFAULT])
+    job = DailyJob(kv, "pay", ttl=600)
+    with pytest.raises(NoSpace):
+        job.run("may", bool)
+    store.lose_answer()
+    assert job.run("may", bool)
+    assert (kv.cas.call_count, kv.put.call_count, state(kv)) == (4, 2, "done")
 
 
 def test_a_failure_is_recorded_after_an_outage(store, kv, before_retries):
