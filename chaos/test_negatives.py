@@ -3,6 +3,7 @@
 from contextlib import contextmanager, nullcontext
 from threading import Event
 
+import grpc
 import pytest
 
 from kvraft_chaos.checkers.verdict import Verdict
@@ -11,6 +12,8 @@ from kvraft_chaos.negatives.catalogue import NEGATIVES
 from kvraft_chaos.run.judge import judge
 from kvraft_chaos.run.request import Request
 from kvraft_chaos.run.session import run
+from kvraft_chaos.run.sweeps import Sweep
+from tests.harness.cluster import Cluster
 
 CHECKERS = {
     "local-reads": "linearizability",
@@ -53,3 +56,13 @@ def test_each_negative_control_is_found_invalid(name, http, tmp_path, proxies, p
     events = load(directory.history)
     assert invalid[0].contradiction, "nothing to look at"
     assert all(events[index].type != "fail" for index in invalid[0].contradiction)
+
+
+@pytest.mark.asyncio
+async def test_stale_reads_do_not_prevent_the_setup_of_the_probes(tmp_path):
+    with Cluster(tmp_path, command=NEGATIVES["local-reads"].command) as cluster:
+        for node in cluster.start():
+            async with grpc.aio.insecure_channel(node.endpoint) as channel:
+                sweep = Sweep(node.name, channel)
+                for _ in range(20):
+                    await sweep.prepare()

@@ -42,13 +42,19 @@ class Fixture:
     lease_id: int = 0
     token: int = 1
     """The lock's fencing token."""
-    leader: etcd_election.LeaderKey | None = None
-    """The winner's key in an election of etcd's API, whose locks have the same form."""
+    elected_at: int = 0
+    """The revision that created the key of the election's winner."""
 
     @property
     def key(self) -> bytes:
         """The name of the key, of the lock and of the election."""
         return self.prefix + b"held"
+
+    @property
+    def leader(self) -> etcd_election.LeaderKey:
+        """The winner's key in an election of etcd's API, whose locks have the same form."""
+        key, lease = b"%b/%x" % (self.key, self.lease_id), self.lease_id
+        return etcd_election.LeaderKey(name=self.key, key=key, rev=self.elected_at, lease=lease)
 
     @property
     def request_id(self) -> bytes:
@@ -204,7 +210,7 @@ def _of_etcd(fixture: Fixture) -> Iterator[QuorumCall]:
     yield lease("LeaseRevoke", lease_id, consumes=True)
 
     lock, election = _service(etcd_lock, LOCK), _service(etcd_election, LOCK)
-    leader = fixture.leader or etcd_election.LeaderKey(key=fixture.key)
+    leader = fixture.leader
     yield lock("Lock", {"name": fixture.prefix + b"free-lock", **leased})
     yield lock("Unlock", {"key": leader.key}, consumes=True)
     yield election("Campaign", {"name": fixture.prefix + b"free-election", **leased})

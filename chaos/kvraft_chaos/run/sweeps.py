@@ -160,9 +160,10 @@ class Sweep:
             await self.send(calls["Lock.Confirm"])
             for fence in acquired.granted.fences:
                 fixture = replace(fixture, token=fence.token)
-        with _if_allowed():
-            won = await self.send(calls["etcd.Election.Campaign"], name=fixture.key)
-            fixture = replace(fixture, leader=won.leader)
+        # etcd's Campaign would read the key back, which fails on a follower that has stale reads.
+        # The run must still begin on such a node, so that it can report the bug.
+        won = await self.send(calls["KV.Put"], key=fixture.leader.key)
+        fixture = replace(fixture, elected_at=won.entry.create_revision)
         await self.send(calls["KV.Get"])  # a follower has now applied the writes above
         self.calls = quorum_calls(fixture)
         await asyncio.gather(*map(self._revoke, self._granted[:-1]))
