@@ -16,7 +16,8 @@ from benchmarks.options import ETCD, PUBLISHED_ROUNDS, cases_of, parse, selectio
 from benchmarks.part import OWN, Part, Store
 from benchmarks.work import record
 from tests.harness import tools
-from tests.harness.releases import RELEASES, ROOT, commit_of
+from tests.harness.paths import ROOT
+from tests.harness.releases import RELEASES, commit_of
 
 
 def _stores(part: Part, beside: list[str]) -> list[Store]:

@@ -6,7 +6,7 @@ from statistics import median, quantiles
 
 from benchmarks.part import Figure
 from benchmarks.rounds import Results
-from tests.harness.releases import ROOT
+from tests.harness.paths import ROOT
 
 PAGE = ROOT / "docs" / "performance.md"
 QUARTILE_ROUNDS = 10

@@ -5,16 +5,14 @@ import contextlib
 import os
 import sys
 import time
-from pathlib import Path
 
 import pytest
 
-from kvraft_chaos.cluster import ChaosCluster
-from kvraft_chaos.leader_faults import endpoints_of, under_faults, undisturbed
-from kvraft_chaos.proxies import ToxiproxyError, found_server
+from kvraft_chaos.cluster.local import ChaosCluster
+from kvraft_chaos.proxy.toxiproxy_client import ToxiproxyError, found_server
 from kvraft_client import AsyncClient
-
-ROOT = Path(__file__).resolve().parents[1]
+from tests.harness.paths import ROOT
+from tests.support.chaos.leader_faults import endpoints_of, under_faults, undisturbed
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ from itertools import islice
 
 import pytest
 
-from kvraft_chaos.cluster import ChaosCluster, Instrumentation
+from kvraft_chaos.cluster.local import ChaosCluster, Instrumentation
+from kvraft_chaos.cluster.observer import NodeError
 from kvraft_chaos.nemesis.plan import FAULTS
-from kvraft_chaos.observer import NodeError
 from kvraft_client import Client, Outcome, actions, operations
 
 PATIENCE_S = 30.0

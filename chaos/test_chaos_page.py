@@ -12,9 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.paths import ROOT
+
 pytestmark = pytest.mark.long
 
-PAGE = (Path(__file__).resolve().parents[1] / "docs/chaos.md").read_text()
+PAGE = (ROOT / "docs/chaos.md").read_text()
 SHORT = {"--duration": "5", "--histories": "1", "--seconds": "5"}
 """The shortest runs with faults."""
 COMMAND_SECONDS = 100
@@ -27,7 +29,7 @@ def shown():
     """The commands of the page, in order, but for those against a cluster of one's own.
 
     `tests/test_docs_chaos.py` runs these, with stand-ins for the operator's programs.
-    `tests/integration/test_drills.py` runs the drills.
+    `tests/integration/testing_tools/test_drills.py` runs the drills.
     """
     blocks = re.findall(r"^```console\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL)
     lines = "".join(blocks).replace("\\\n", "").splitlines()

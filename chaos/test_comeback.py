@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from kvraft_chaos.leader_faults import endpoints_of
 from kvraft_client import AsyncClient, KvraftError
+from tests.support.chaos.leader_faults import endpoints_of
 
 pytestmark = pytest.mark.long
 

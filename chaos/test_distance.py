@@ -6,11 +6,11 @@ import threading
 import pytest
 
 from kvraft_chaos.checkers.verdict import Verdict
+from kvraft_chaos.cluster.topology import NODES
 from kvraft_chaos.nemesis.plan import Plan, Step
 from kvraft_chaos.report import evidence
-from kvraft_chaos.run.judge import concluded
 from kvraft_chaos.run.session import run
-from kvraft_chaos.topology import NODES
+from kvraft_chaos.verdict.judge import concluded
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1_200)]
 

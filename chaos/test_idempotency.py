@@ -9,9 +9,9 @@ from random import Random
 
 import pytest
 
-from kvraft_chaos.leader_faults import endpoints_of, until_answered, values
 from kvraft_client import actions, operations
 from kvraft_client.idempotency import AsyncRuns, StillRunning, Unfinished, idempotent, this_run
+from tests.support.chaos.leader_faults import endpoints_of, until_answered, values
 
 WORKERS = 4
 AT_ONCE = 32

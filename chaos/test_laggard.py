@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from kvraft_chaos.observer import NodeError
-from kvraft_chaos.topology import peer_link
+from kvraft_chaos.cluster.observer import NodeError
+from kvraft_chaos.cluster.topology import peer_link
 from kvraft_client import AsyncClient, KvraftError
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]

@@ -9,11 +9,11 @@ import pytest
 from kvraft_chaos.checkers.leaders import check_leaders
 from kvraft_chaos.checkers.linearizability import check, check_revisions
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import Recorder, load
-from kvraft_chaos.leader_faults import RegisterWorkload, recorded
-from kvraft_chaos.observer import NodeError, Observer
-from kvraft_chaos.topology import around
-from kvraft_client.policy.retry import Outcome
+from kvraft_chaos.cluster.observer import NodeError, Observer
+from kvraft_chaos.cluster.topology import around
+from kvraft_chaos.history.events import Recorder, load
+from kvraft_client._policy.retry import Outcome
+from tests.support.chaos.leader_faults import RegisterWorkload, recorded
 
 REFUSAL_SECONDS = 6.0
 """Without a quorum a node answers after an election timeout (1.1 s), unless the machine is busy."""

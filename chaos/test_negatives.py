@@ -7,12 +7,12 @@ import grpc
 import pytest
 
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import load
+from kvraft_chaos.history.events import load
 from kvraft_chaos.negatives.catalogue import NEGATIVES
-from kvraft_chaos.run.judge import judge
-from kvraft_chaos.run.request import Request
 from kvraft_chaos.run.session import run
 from kvraft_chaos.run.sweeps import Sweep
+from kvraft_chaos.run_options import Request
+from kvraft_chaos.verdict.judge import judge
 from tests.harness.cluster import Cluster
 
 CHECKERS = {

@@ -7,11 +7,11 @@ import time
 
 import pytest
 
-from kvraft_chaos import wall_clock
-from kvraft_chaos.cluster import ChaosCluster, Instrumentation, fill
+from kvraft_chaos.cluster import wall_clock
+from kvraft_chaos.cluster.local import ChaosCluster, Instrumentation, fill
+from kvraft_chaos.cluster.observer import NodeError
+from kvraft_chaos.cluster.target import Unsupported
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, Step, execute_plan
-from kvraft_chaos.nemesis.target import Unsupported
-from kvraft_chaos.observer import NodeError
 from kvraft_client import Client
 
 pytestmark = pytest.mark.long

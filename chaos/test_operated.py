@@ -7,16 +7,16 @@ import signal
 import subprocess
 import sys
 
-import operator_commands
 import pytest
-from closable import wait_until_closable
 
-from kvraft_chaos.cluster import KVRAFT
+from kvraft_chaos.cluster.local import KVRAFT
+from kvraft_chaos.cluster.topology import NODES, peer_link, peer_links
 from kvraft_chaos.machine import free_ports
-from kvraft_chaos.proxies import ProxySpec, embedded_server
-from kvraft_chaos.topology import NODES, peer_link, peer_links
+from kvraft_chaos.proxy.toxiproxy_client import ProxySpec, embedded_server
 from kvraft_client import Client
 from tests.harness.waiting import until
+from tests.support.chaos import operator_commands
+from tests.support.processes.closable import wait_until_closable
 
 START_S = 60.0
 ACTIONS = ("kill", "start", "pause", "resume", "cut", "join")

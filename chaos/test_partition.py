@@ -14,10 +14,10 @@ import pytest
 
 from kvraft_chaos.machine import ProcessReaper
 from kvraft_chaos.nemesis.plan import write_plan
-from kvraft_chaos.proxies import find_binary, real_server
+from kvraft_chaos.proxy.toxiproxy_client import find_binary, real_server
 from kvraft_chaos.run.quorum_calls import Fixture, quorum_calls
-from kvraft_chaos.run.request import Request
-from tests.harness.releases import ROOT
+from kvraft_chaos.run_options import Request
+from tests.harness.paths import ROOT
 
 BUGS = {"local-reads": "get", "minority-writes": "cas", "minority-leases": "grant"}
 """Each control, with the operation that its minority acknowledges."""

@@ -9,9 +9,9 @@ from random import Random
 
 import pytest
 
-from kvraft_chaos.leader_faults import until_answered, values
 from kvraft_client import actions
 from kvraft_client.recipes import AsyncAccounts, AsyncQuota, AsyncSeats
+from tests.support.chaos.leader_faults import until_answered, values
 
 WORKERS = 6
 

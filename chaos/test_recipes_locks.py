@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from kvraft_chaos.leader_faults import until_answered, values
 from kvraft_client import LeaseLost, LockLost, OutcomeUnknown, Unavailable, actions, operations
+from kvraft_client._process.environment import boot_time
 from kvraft_client.conditions import exists
-from kvraft_client.environment import boot_time
 from kvraft_client.recipes import AsyncDailyJob, AsyncPartitions, AsyncWorkQueue
+from tests.support.chaos.leader_faults import until_answered, values
 
 # -- a daily job
 

@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from kvraft_chaos.leader_faults import until_answered, values
 from kvraft_client import actions, operations
 from kvraft_client.conditions import number as number_of
 from kvraft_client.recipes import Abort, AsyncOutbox, AsyncSaga, AsyncStep, Effect
+from tests.support.chaos.leader_faults import until_answered, values
 
 pytestmark = pytest.mark.long
 

@@ -5,9 +5,9 @@ from collections import Counter
 
 import pytest
 
-from kvraft_chaos.leader_faults import until_answered, values
 from kvraft_client import LeaseLost, LeaseNotFound, OutcomeUnknown, Unavailable, actions, operations
 from kvraft_client.recipes import AsyncBookings, AsyncQueue
+from tests.support.chaos.leader_faults import until_answered, values
 
 pytestmark = pytest.mark.long
 

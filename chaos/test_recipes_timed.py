@@ -9,10 +9,10 @@ from random import Random
 
 import pytest
 
-from kvraft_chaos.leader_faults import until_answered, values
 from kvraft_client import OutcomeUnknown, Unavailable
-from kvraft_client.environment import boot_time
+from kvraft_client._process.environment import boot_time
 from kvraft_client.recipes import AsyncRateLimiter, AsyncReservations
+from tests.support.chaos.leader_faults import until_answered, values
 
 pytestmark = pytest.mark.long
 

@@ -7,8 +7,8 @@ from collections import Counter
 
 import pytest
 
-from kvraft_chaos.leader_faults import until_answered, values
 from kvraft_client.recipes import AsyncTokenPool
+from tests.support.chaos.leader_faults import until_answered, values
 
 pytestmark = pytest.mark.long
 

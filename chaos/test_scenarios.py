@@ -8,14 +8,14 @@ import pytest
 
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import load
+from kvraft_chaos.cluster.topology import NODES
+from kvraft_chaos.history.events import load
+from kvraft_chaos.history.run_directory import load_marks
 from kvraft_chaos.nemesis.plan import FAULTS, SKIPPED, Plan, Step, unsupported
-from kvraft_chaos.run.directory import load_marks
-from kvraft_chaos.run.judge import concluded
+from kvraft_chaos.run.progress import words
 from kvraft_chaos.run.session import run
-from kvraft_chaos.run.view import words
-from kvraft_chaos.simulation.planned import PlannedCampaign
-from kvraft_chaos.topology import NODES
+from kvraft_chaos.simulation.scenarios.stored_plan import PlannedCampaign
+from kvraft_chaos.verdict.judge import concluded
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
 RUN_MS = 5_000

@@ -13,14 +13,14 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 
 import pytest
-import stranger_flood
-from closable import wait_until_closable
 
 from kvraft.api.monitoring.capacity import RESOURCES
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
 from tests.harness.cluster import Cluster
 from tests.harness.waiting import LIMIT_S, own_time, until
+from tests.support.processes import stranger_flood
+from tests.support.processes.closable import wait_until_closable
 
 pytestmark = [
     pytest.mark.long,

@@ -63,9 +63,9 @@ def _testing(name: str) -> Any:
 
 def hide_client_variables(patch: pytest.MonkeyPatch) -> None:
     """Remove the shell's credentials, TLS files, cluster name and lock from the environment."""
-    credential = import_module("kvraft_client.credential")
+    credential = import_module("kvraft_client._config.credential")
     for name in (
-        *import_module("kvraft_client.variables").VARIABLES.values(),
+        *import_module("kvraft_client._config.variables").VARIABLES.values(),
         *credential.VARIABLES.values(),
         credential.CLEARTEXT_VARIABLE,
         *_LOCK_VARIABLES,

@@ -30,7 +30,7 @@ LONG_TESTS = {
     "frameworks": "tests/frameworks",
     "schedulers": "tests/frameworks/test_schedulers_beside_the_originals.py",
     "exhaustive": "tests/exhaustive",
-    "full-size": "tests/integration/test_full_size_recovery.py",
+    "full-size": "tests/integration/disks/test_full_size_recovery.py",
     "other": "tests",
 }
 """The parts into which the `long` tests are divided. A test belongs to its most specific path."""

@@ -65,7 +65,7 @@ failed() {  # records a failed check, so that the remaining checks still run
 check() {  # argument: more test files
     # shellcheck disable=SC2086  # one word per file
     "$python" -m pytest -q -n 3 --dist worksteal -p no:cacheprovider -m 'not long' $1 $selection "$generated_code" || failed "the tests"
-    "$python" tests/support/random_log.py "$log" || failed "the replay of the log"
+    "$python" tests/support/core/random_log.py "$log" || failed "the replay of the log"
 }
 
 first=
@@ -95,7 +95,7 @@ install "$first" oldest -c build/versions/oldest.txt opentelemetry-sdk
 export KVRAFT_OTHER_PYTHON="$PWD/build/versions/$last-newest/bin/python"
 check "$only_oldest tests/exhaustive/simulation/test_other_python.py"
 echo "== one cluster with the oldest and the newest Python"
-"$KVRAFT_OTHER_PYTHON" -m tests.support.two_pythons "$PWD/$python" || failed "the cluster of two Pythons"
+"$KVRAFT_OTHER_PYTHON" -m tests.support.processes.two_pythons "$PWD/$python" || failed "the cluster of two Pythons"
 echo "== the generated code with protobuf 6, the version in between"
 uv pip install --python "$python" --upgrade 'protobuf>=6,<7' grpcio-health-checking grpcio-reflection
 "$python" -m pytest -q -p no:cacheprovider "$generated_code" || failed "the test of protobuf 6"

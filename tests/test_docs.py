@@ -8,7 +8,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from manual import missing_figures
 
 from kvraft.consensus.settings import Switches
 from kvraft.core.format.limits import Amounts, ApplyLimits, RequestLimits
@@ -19,15 +18,16 @@ from kvraft.replica.limits import ReplicaLimits, limits_within
 from kvraft.replica.writes.space import MemoryMonitor
 from kvraft_client._async.modifying import ATTEMPTS_MAX
 from kvraft_client._async.transactions import RUNS_MAX
-from kvraft_client.config import DEFAULT_TIMEOUT_S
-from kvraft_client.policy.progress import WATCH_RETRY
-from kvraft_client.policy.retry import BURST, PER_SECOND, RetrySettings
+from kvraft_client._config.connection import DEFAULT_TIMEOUT_S
+from kvraft_client._policy.progress import WATCH_RETRY
+from kvraft_client._policy.retry import BURST, PER_SECOND, RetrySettings
 from kvraft_client.values import ClientWarningCode
 from scripts.generate_state_diagram import diagram
 from scripts.stage_site import site_paths
+from tests.harness.paths import ROOT
 from tests.harness.releases import RELEASES
+from tests.support.manual.figures import missing_figures
 
-ROOT = Path(__file__).resolve().parent.parent
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 GUARANTEES = (ROOT / "docs/guarantees.md").read_text()
 SIZING = (ROOT / "docs/sizing.md").read_text()

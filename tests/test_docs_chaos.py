@@ -6,17 +6,19 @@ import shlex
 from pathlib import Path
 
 import pytest
-from manual import missing_figures
 
 from kvraft.cli.testing.chaos import NO_VERDICT, STATUS
-from kvraft_chaos.history import MAX_EVENTS
-from kvraft_chaos.operated import ACTIONS, BY_COMMAND, UNDONE_BY, Commands, possible
-from kvraft_chaos.run import judge, probes, served, split_brain
-from kvraft_chaos.run.directory import RunDirectory
-from kvraft_chaos.run.request import DEFAULT_FAULTS
+from kvraft_chaos.history.events import MAX_EVENTS
+from kvraft_chaos.history.run_directory import RunDirectory
+from kvraft_chaos.run import probes
+from kvraft_chaos.run.external_cluster import ACTIONS, BY_COMMAND, UNDONE_BY, Commands, possible
+from kvraft_chaos.run_options import DEFAULT_FAULTS
+from kvraft_chaos.verdict import availability, judge, split_brain
 from kvraft_chaos.workloads.perform import CALL_SECONDS
+from tests.harness.paths import ROOT
+from tests.support.manual.figures import missing_figures
 
-PAGE = (Path(__file__).resolve().parent.parent / "docs/chaos.md").read_text()
+PAGE = (ROOT / "docs/chaos.md").read_text()
 
 
 def table(head: str) -> list[list[str]]:
@@ -91,7 +93,7 @@ def test_the_bounds_are_those_of_the_code() -> None:
         PAGE,
         ("election", f"{judge.LEADER_MS // 1_000} s"),
         ("operations", f"{judge.OPERATIONS_MS // 1_000} s"),
-        ("succeed", f"{served.SILENT_MS // 1_000} s"),
+        ("succeed", f"{availability.SILENT_MS // 1_000} s"),
         ("deadline", f"{CALL_SECONDS:g} s"),
         ("minority", f"{split_brain.LONG_ENOUGH_MS / 1_000:g} s"),
         ("timeout", f"{probes.SHORTEST_TIMEOUT_SECONDS:g} s"),

@@ -9,8 +9,8 @@ import pytest
 
 from benchmarks.catalog import NAMES
 from benchmarks.options import parse
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).resolve().parent.parent
 TARGETS = set(re.findall(r"^([a-z]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 CHANGELOG = ROOT / "CHANGELOG.md"

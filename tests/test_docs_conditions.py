@@ -5,7 +5,6 @@ from decimal import Decimal
 from pathlib import Path
 
 import pytest
-from core_states import apply, upgraded
 
 from kvraft.api.common.requests import condition_of
 from kvraft.api.native.keys import update_command
@@ -15,10 +14,12 @@ from kvraft.core.format.results import PutResult, Refused, Unmet
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.v1 import kv_pb2
 from kvraft_client import MisleadingUse, actions, conditions
-from kvraft_client.requests import action_protos, condition_proto
+from kvraft_client._wire.requests import action_protos, condition_proto
 from kvraft_client.text import parse_action, parse_condition
+from tests.harness.paths import ROOT
+from tests.support.core.states import apply, upgraded
 
-PAGE = (Path(__file__).resolve().parent.parent / "docs/conditions.md").read_text()
+PAGE = (ROOT / "docs/conditions.md").read_text()
 PROSE = " ".join(PAGE.split())
 KEY = b"item/456"
 BUILDERS = {name: getattr(conditions, name) for name in (

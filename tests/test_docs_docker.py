@@ -4,14 +4,14 @@ import re
 import shlex
 import tomllib
 
-import docker_pages as shown
 import pytest
 import yaml
-from command_line import kvraft
-from docker_pages import ROOT
-from docker_sandbox import Sandbox
 
 from kvraft import config
+from tests.harness.paths import ROOT
+from tests.support.containers.docker_sandbox import Sandbox
+from tests.support.manual import docker_pages as shown
+from tests.support.processes.command_line import kvraft
 
 PROJECT = yaml.safe_load(shown.PROJECT)
 NODES = ("n1", "n2", "n3")

@@ -3,12 +3,11 @@
 The import contracts in pyproject.toml forbid named modules, but cannot express an allowlist.
 """
 
-from pathlib import Path
-
 import grimp
 import pytest
 
-ROOT = Path(__file__).resolve().parent.parent
+from tests.harness.paths import ROOT
+
 CORE_MAY_IMPORT = {  # pure: what they return depends on the arguments alone
     "array", "bisect", "collections", "dataclasses", "enum", "functools", "hashlib", "heapq",
     "itertools", "json", "math", "operator", "re", "sortedcontainers", "struct", "typing", "zlib",

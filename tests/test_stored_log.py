@@ -20,11 +20,7 @@ Each line of a log has an entry, and the hash of the state after that entry. A s
 """
 
 from base64 import b64decode
-from pathlib import Path
 from typing import get_args
-
-from core_states import digest, encoding, loaded
-from random_log import first_difference
 
 from kvraft.core.format.access_commands import (
     ACCESS_LAYOUTS,
@@ -40,9 +36,12 @@ from kvraft.core.format.commands import (
     unwrapped,
 )
 from kvraft.core.format.etcd_commands import EtcdCommand
+from tests.harness.paths import DATA
+from tests.support.core.random_log import first_difference
+from tests.support.core.states import digest, encoding, loaded
 
-LOG = Path(__file__).parent / "stored_log.txt"
-STATE = Path(__file__).parent / "stored_state.txt"
+LOG = DATA / "stored/stored_log.txt"
+STATE = DATA / "stored/stored_state.txt"
 LOG_4, STATE_4 = LOG.with_stem("stored_log_4"), STATE.with_stem("stored_state_4")
 LOG_5, STATE_5 = LOG.with_stem("stored_log_5"), STATE.with_stem("stored_state_5")
 

@@ -2,9 +2,10 @@
 
 import re
 import runpy
-from pathlib import Path
 
-SCRIPT = Path(__file__).parent.parent / "scripts/trace_requests.py"
+from tests.harness.paths import ROOT
+
+SCRIPT = ROOT / "scripts/trace_requests.py"
 
 
 def test_it_counts_the_files_of_each_request(capsys):

@@ -1,6 +1,6 @@
 """Golden transcripts: command lines in; results, revision and state hash out.
 
-A transcript (tests/transcripts/*.txt) is a run of one state machine. Each block is one log entry:
+A transcript (tests/data/transcripts/) is a run of one state machine. Each block is one log entry:
 its lines, `----`, and what came of it; `#` begins a comment. After a wanted change of behaviour
 
     KVRAFT_REGENERATE=1 pytest tests/test_transcripts.py
@@ -11,10 +11,8 @@ of etcd/raft's testdata.)
 
 import os
 import shlex
-from pathlib import Path
 
 import pytest
-from core_states import digest, encoding, loaded
 
 from kvraft.core.format.commands import (
     Bootstrap,
@@ -44,8 +42,10 @@ from kvraft.core.format.results import (
 )
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import restored
+from tests.harness.paths import DATA
+from tests.support.core.states import digest, encoding, loaded
 
-TRANSCRIPTS = sorted((Path(__file__).parent / "transcripts").glob("*.txt"))
+TRANSCRIPTS = sorted((DATA / "transcripts").glob("*.txt"))
 REGENERATE = os.environ.get("KVRAFT_REGENERATE") == "1"
 
 

@@ -11,11 +11,12 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from kvraft_chaos.cluster import HOST
+from kvraft_chaos.cluster.local import HOST
 from kvraft_chaos.machine import free_ports
 from tests.harness import tools
 from tests.harness.cluster import FOREIGN_VARIABLES, Cluster
-from tests.harness.releases import ROOT, environment_of
+from tests.harness.paths import ROOT
+from tests.harness.releases import environment_of
 
 
 @cache

@@ -32,7 +32,7 @@ from benchmarks.loads.churn_clients import (
 from benchmarks.part import Figure, Part, Trial
 from benchmarks.process import process_s
 from kvraft.core.format.limits import CHANGEABLE
-from kvraft_chaos.cluster import HOST
+from kvraft_chaos.cluster.local import HOST
 from kvraft_client import AsyncClient
 from tests.harness.cluster import Cluster
 from tests.harness.waiting import eventually

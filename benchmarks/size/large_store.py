@@ -17,7 +17,7 @@ from benchmarks.loads.programs import environment
 from benchmarks.part import READY_S, Figure, Part, Trial
 from benchmarks.process import memory_mib, process_s
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, maintenance_pb2, maintenance_pb2_grpc
-from kvraft_chaos.observer import CHANNEL_OPTIONS
+from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS
 from tests.harness import tools
 from tests.harness.cluster import Node
 from tests.harness.waiting import until

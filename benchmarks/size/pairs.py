@@ -12,7 +12,7 @@ from benchmarks.loads.at_scale import NODES, driving
 from benchmarks.loads.programs import go_program, relayed
 from benchmarks.part import Figure, Part, Trial
 from benchmarks.process import memory_mib
-from kvraft_chaos.cluster import KVRAFT
+from kvraft_chaos.cluster.local import KVRAFT
 
 SLOW_FOLLOWER = "slow follower"
 LOADS = (

@@ -9,7 +9,7 @@ from itertools import count
 from benchmarks.part import Figure, Part, Trial
 from kvraft_chaos.checkers.linearizability import check
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import Event, Recorder
+from kvraft_chaos.history.events import Event, Recorder
 
 CLIENTS = 10
 

@@ -15,7 +15,7 @@ from benchmarks.part import Figure, Part, Trial
 from benchmarks.process import memory_mib
 from kvraft.etcd.kv_pb2 import PutRequest
 from kvraft.etcd.kv_pb2_grpc import KVStub
-from kvraft_chaos.observer import CHANNEL_OPTIONS
+from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS
 from kvraft_client import AsyncClient
 from tests.harness.cluster import Cluster
 

@@ -25,7 +25,7 @@ from benchmarks.part import Figure, Part, Trial
 from benchmarks.speed import timed_node
 from kvraft.etcd import kv_pb2 as etcd_pb2
 from kvraft.v1 import kv_pb2, watch_pb2
-from kvraft_chaos.cluster import HOST
+from kvraft_chaos.cluster.local import HOST
 from kvraft_client import AsyncClient
 from tests.harness.cluster import Cluster, Node
 from tests.harness.waiting import eventually

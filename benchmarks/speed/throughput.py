@@ -9,7 +9,7 @@ from benchmarks.loads.callers import CLIENTV3, GO, P99, PYTHON, RATE, UNARY, Cal
 from benchmarks.part import Figure, Part, Trial
 from benchmarks.process import CPU
 from tests.harness.cluster import Tls
-from tests.support.certificate_files import certificates
+from tests.support.net.certificate_files import certificates
 
 _RANGES = Callers(CLIENTV3, "range", 64, stretch=4)
 CASES = {

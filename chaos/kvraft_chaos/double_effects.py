@@ -22,8 +22,8 @@ from rich.progress import Progress
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft.config import PORT_STEP
-from kvraft_chaos.call_proxy import CallFaults, CallProxy
 from kvraft_chaos.machine import free_base_port
+from kvraft_chaos.proxy.call_proxy import CallFaults, CallProxy
 from kvraft_client import AsyncClient, KvraftError, NeverApplied, OutcomeUnknown, actions
 
 FAULTS = CallFaults(lost_replies=0.05, repeated_requests=0.05)

@@ -13,20 +13,20 @@ from pathlib import Path
 from typing import Any, Literal, ParamSpec, Self, TypeVar, cast
 
 from kvraft import platforms
-from kvraft_chaos.access import Access
-from kvraft_chaos.checkers.model import Model
-from kvraft_chaos.checkers.models import judge, not_compared, not_judged
+from kvraft_chaos.checkers.specification import Model
+from kvraft_chaos.checkers.user_histories import judge, not_compared, not_judged
 from kvraft_chaos.checkers.verdict import Finding, Verdict
-from kvraft_chaos.cluster import ChaosCluster
-from kvraft_chaos.history import Event, HistoryError, Recorder, load
+from kvraft_chaos.cluster.access import Access
+from kvraft_chaos.cluster.local import ChaosCluster
+from kvraft_chaos.cluster.observer import ClusterError
+from kvraft_chaos.cluster.target import Target
+from kvraft_chaos.cluster.topology import NODES, client_link, peer_link, peer_links
+from kvraft_chaos.history.events import Event, HistoryError, Recorder, load
 from kvraft_chaos.nemesis.fault import ReversibleFault
-from kvraft_chaos.nemesis.target import Target
-from kvraft_chaos.observer import ClusterError
-from kvraft_chaos.proxies import embedded_server
-from kvraft_chaos.run.violations import explained
-from kvraft_chaos.topology import NODES, client_link, peer_link, peer_links
+from kvraft_chaos.proxy.toxiproxy_client import embedded_server
+from kvraft_chaos.verdict.violations import explained
 from kvraft_client import Client, Outcome
-from kvraft_client.credential import VARIABLES
+from kvraft_client._config.credential import VARIABLES
 
 __all__ = ["Call", "Fault", "History", "LocalCluster", "Model", "assert_linearizable"]
 

@@ -16,8 +16,8 @@ from time import perf_counter
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from kvraft_client._policy.retry import Failure
 from kvraft_client.errors import KvraftError
-from kvraft_client.policy.retry import Failure
 
 API = "opentelemetry.trace"
 """The module name of OpenTelemetry's tracing API. Frequently called code skips telemetry entirely

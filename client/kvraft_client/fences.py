@@ -5,9 +5,9 @@ from contextlib import suppress
 from typing import NamedTuple, Protocol, Self, runtime_checkable
 
 from kvraft.v1 import kv_pb2
+from kvraft_client._wire.requests import Data, as_bytes
 from kvraft_client.arguments import plain_int, shown
 from kvraft_client.errors import InvalidRequest, LockLost
-from kvraft_client.requests import Data, as_bytes
 
 # `fence=` takes a lock that this process holds, a (name, token) pair, or a list of these.
 

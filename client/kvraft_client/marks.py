@@ -13,13 +13,13 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any, Literal, NamedTuple, Protocol
 
+from kvraft_client._config.connection import check_timeout
+from kvraft_client._policy.retry import Outcome
 from kvraft_client.arguments import NotRunError, plain_bytes, plain_json
-from kvraft_client.config import check_timeout
 from kvraft_client.errors import InvalidRequest, KeyReused, KvraftError, NotApplied
 from kvraft_client.fences import Fencing
 from kvraft_client.lock_values import JobState
 from kvraft_client.operations import Operation
-from kvraft_client.policy.retry import Outcome
 from kvraft_client.values import Entry, keep_state
 
 MARKER_PREFIX = b"kvraft/once/"

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Protocol
 
-from kvraft_client.config import SYSTEM_RANDOM, Random
+from kvraft_client._config.connection import SYSTEM_RANDOM, Random
+from kvraft_client._process.forks import detect_fork, reset_in_child
 from kvraft_client.errors import ClientClosed
-from kvraft_client.forks import detect_fork, reset_in_child
 
 
 class AscendingClock:

@@ -11,14 +11,16 @@ from typing import Any, TypeVar, overload
 from weakref import WeakValueDictionary
 
 from kvraft_client import runtime, shared
+from kvraft_client._config.connection import DEFAULT_TIMEOUT_S
+from kvraft_client._process.environment import boot_time
+from kvraft_client._process.forks import detect_fork, reset_in_child
+from kvraft_client._process.uwsgi import is_uwsgi_master
 from kvraft_client._sync.client import Client
 from kvraft_client._sync.watching import Watch
 from kvraft_client._telemetry import mark_as_background
-from kvraft_client._uwsgi import is_uwsgi_master
+from kvraft_client._wire.requests import Data, as_prefix
 from kvraft_client.answers import Event
 from kvraft_client.arguments import SWITCH_WORDS
-from kvraft_client.config import DEFAULT_TIMEOUT_S
-from kvraft_client.environment import boot_time
 from kvraft_client.errors import (
     AccessDenied,
     ClientClosed,
@@ -27,8 +29,6 @@ from kvraft_client.errors import (
     Unavailable,
     WrongType,
 )
-from kvraft_client.forks import detect_fork, reset_in_child
-from kvraft_client.requests import Data, as_prefix
 
 _LOG = logging.getLogger("kvraft_client")
 OUTAGE_S = 1.0

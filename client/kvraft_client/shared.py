@@ -14,11 +14,11 @@ from typing import Any
 
 from kvraft_client._async.client import AsyncClient
 from kvraft_client._async.runs import AsyncRuns
+from kvraft_client._config.variables import find_endpoints
+from kvraft_client._process.forks import detect_fork, reset_in_child
+from kvraft_client._process.uwsgi import is_uwsgi_master, wait_for_first_workers
 from kvraft_client._sync.client import Client
 from kvraft_client._sync.runs import Runs
-from kvraft_client._uwsgi import is_uwsgi_master, wait_for_first_workers
-from kvraft_client.forks import detect_fork, reset_in_child
-from kvraft_client.variables import find_endpoints
 
 LOOP_END_S = 1.0
 """Timeout for releasing the client's lock when an event loop shuts down. The lock is held to show

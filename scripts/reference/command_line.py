@@ -9,7 +9,7 @@ from typer.main import get_command
 
 from kvraft.cli.app import app
 from kvraft_chaos.negatives.catalogue import NEGATIVES
-from kvraft_chaos.run.request import catalogue
+from kvraft_chaos.run_options import catalogue
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from scripts.reference.markdown import fenced, table
 

@@ -1,13 +1,11 @@
 """The manual's examples for etcd's API, with the addresses of a test cluster."""
 
 import re
-from pathlib import Path
-
-from doc_examples import blocks
 
 from tests.harness.cluster import Cluster
+from tests.harness.paths import ROOT
+from tests.support.manual.doc_examples import blocks
 
-ROOT = Path(__file__).resolve().parents[2]
 ADDRESS = re.compile(r"\d+\.\d+\.\d+\.(\d+):\d+")
 
 

@@ -6,9 +6,6 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from certificate_files import certificates
-from command_line import kvraft
-from upgrades import VERSIONS, in_use, install
 
 from kvraft.core.format.versions import NEWEST_VERSION
 from tests.compat.access import Access, issue_certificates, tls_options
@@ -18,6 +15,9 @@ from tests.harness import tools
 from tests.harness.cluster import Cluster, Tls
 from tests.harness.releases import LAST_RELEASE, environment_of, folder_of
 from tests.harness.waiting import until
+from tests.support.net.certificate_files import certificates
+from tests.support.processes.command_line import kvraft
+from tests.support.processes.upgrades import VERSIONS, in_use, install
 
 TTL_S = 10
 """The TTL of the clients' leases and locks."""

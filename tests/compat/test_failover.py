@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from upgrades import VERSIONS, in_use
 
 from kvraft.core.format.versions import NEWEST_VERSION
 from tests.compat.leader_kills import Kill, leaders_killed
@@ -20,6 +19,7 @@ from tests.harness import tools
 from tests.harness.cluster import Cluster
 from tests.harness.releases import LAST_RELEASE
 from tests.harness.waiting import until
+from tests.support.processes.upgrades import VERSIONS, in_use
 
 COUNTER = "watched/counter"
 LOCKS = ("mutex", "election")

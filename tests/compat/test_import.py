@@ -10,8 +10,6 @@ import time
 from contextlib import ExitStack
 
 import pytest
-from certificate_files import certificates
-from command_line import kvraft
 
 from kvraft.cli.data.migration import copying
 from kvraft.cli.data.migration.access import Access
@@ -23,6 +21,8 @@ from kvraft_client import Client
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.harness import tools
 from tests.harness.cluster import Cluster, Tls
+from tests.support.net.certificate_files import certificates
+from tests.support.processes.command_line import kvraft
 
 LEASE = 0x694D77AA9E38260F
 PATIENT = ("--timeout", "60")

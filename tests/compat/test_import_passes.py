@@ -9,9 +9,7 @@ from itertools import count
 from random import Random
 
 import pytest
-from command_line import kvraft
 from google.protobuf.json_format import ParseDict
-from migration_stores import PATIENT, killed_after, ranks, visible
 
 from benchmarks.process import process_s
 from kvraft.cli.data.migration import copying
@@ -21,6 +19,8 @@ from kvraft.etcd import kv_pb2
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.harness import releases, tools
 from tests.harness.cluster import Cluster
+from tests.support.nodes.migration_stores import PATIENT, killed_after, ranks, visible
+from tests.support.processes.command_line import kvraft
 
 KEYS = [b"app/%02d" % number for number in range(60)]
 RELEASES = {"3.4": (tools.old_etcd, tools.old_etcdctl), "3.7": (tools.etcd, tools.etcdctl)}

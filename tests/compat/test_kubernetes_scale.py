@@ -17,11 +17,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
-from doc_examples import blocks
 
 from benchmarks.process import memory_mib, process_s
 from tests.compat import kubernetes_load as load
-from tests.compat import manual
 from tests.compat.access import tls_options
 from tests.compat.kubernetes_control_plane import (
     LOST_CONNECTION,
@@ -35,7 +33,9 @@ from tests.compat.leader_kills import Kill, in_background, leaders_killed
 from tests.compat.programs import LIMIT_S
 from tests.harness import tools
 from tests.harness.cluster import Cluster, Node
+from tests.harness.paths import ROOT
 from tests.harness.waiting import until
+from tests.support.manual.doc_examples import blocks
 
 NODES = int(os.environ.get("KVRAFT_TEST_KUBE_NODES", "1000"))
 PODS = int(os.environ.get("KVRAFT_TEST_KUBE_PODS", "20000"))
@@ -85,7 +85,7 @@ class Meter:
 
 
 def size_the_history_as_in_the_manual(cluster, access):
-    examples = blocks((manual.ROOT / "docs/sizing.md").read_text(), "sh")
+    examples = blocks((ROOT / "docs/sizing.md").read_text(), "sh")
     (command,) = [each for each in examples if "history_bytes" in each]
     options = [f"--endpoints={cluster[0].endpoint}", f"--timeout={LIMIT_S}"]
     options += tls_options(access.tls, "root", "--ca --cert --key")

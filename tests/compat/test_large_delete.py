@@ -11,12 +11,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
-from command_line import kvraft
 
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, maintenance_pb2, maintenance_pb2_grpc, watch_pb2_grpc
 from kvraft.etcd.watch_pb2 import WatchRequest
 from tests.compat.programs import LIMIT_S, environment, follower_of
 from tests.harness.waiting import until
+from tests.support.processes.command_line import kvraft
 
 pytestmark = pytest.mark.long
 

@@ -17,13 +17,13 @@ from pathlib import Path
 
 import grpc
 import pytest
-from command_line import kvraft
 
 from benchmarks.process import memory_mib
 from kvraft.etcd import kv_pb2, kv_pb2_grpc
 from tests.compat.leader_kills import in_background
 from tests.harness.cluster import Cluster
 from tests.harness.waiting import until
+from tests.support.processes.command_line import kvraft
 
 MIB = int(os.environ.get("KVRAFT_TEST_MIB") or 48)
 MEMORY_MIB = 256 + MIB * 15 // 8

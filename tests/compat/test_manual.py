@@ -6,14 +6,14 @@ import subprocess
 
 import pytest
 import yaml
-from closable import wait_until_closable
-from command_line import kvraft
-from guide import Page, Shell, addresses_of
 
 from tests.compat import manual
 from tests.compat.programs import environment
 from tests.harness import tools
 from tests.harness.cluster import Cluster
+from tests.support.manual.guide import Page, Shell, addresses_of
+from tests.support.processes.closable import wait_until_closable
+from tests.support.processes.command_line import kvraft
 
 PAGE, PATRONI_PAGE = Page("etcd.md"), Page("patroni.md")
 (CONNECT,) = PAGE.take("Connecting")

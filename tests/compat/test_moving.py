@@ -16,19 +16,19 @@ from pathlib import Path
 
 import pytest
 import trustme
-from reader import section
 
 from kvraft.etcd_settings import advice
-from tests.compat import manual
 from tests.compat.access import Access, issue_certificates, tls_options
 from tests.compat.kubernetes_control_plane import ControlPlane
 from tests.compat.leader_kills import in_background
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.compat.test_patroni import LOGIN, Member, replicate_a_row
 from tests.harness import tools
+from tests.harness.paths import ROOT
 from tests.harness.waiting import until
+from tests.support.manual.reader import section
 
-GUIDE = (manual.ROOT / "docs/moving-from-etcd.md").read_text()
+GUIDE = (ROOT / "docs/moving-from-etcd.md").read_text()
 SECTIONS = dict(re.findall(r"^#+ ([^\n]*)\n(.*?)(?=^#|\Z)", GUIDE, re.MULTILINE | re.DOTALL))
 SECTIONS["Patroni"] = section("docs/patroni.md", "Moving from etcd")  # the guide links to it
 OBJECTS = int(os.environ.get("KVRAFT_TEST_OBJECTS", "20000"))
@@ -288,7 +288,7 @@ def test_the_tables_name_flags_and_metrics_that_exist():
         return {name for row in rows for name in re.findall(r"`(--[\w-]+|\w+_\w+)`", row[number])}
 
     def words_of(page):
-        return set(re.findall(r"[\w-]+", (manual.ROOT / "docs/reference" / page).read_text()))
+        return set(re.findall(r"[\w-]+", (ROOT / "docs/reference" / page).read_text()))
 
     usage = "".join(subprocess.getoutput(f"'{it()}' --help") for it in (tools.etcd, tools.old_etcd))
     flags = set(re.findall(r"^  (--[\w-]+)", usage, re.MULTILINE))

@@ -13,10 +13,8 @@ from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
-import postgres_programs
 import pytest
 import yaml
-from guide import Page, Shell
 
 from tests.compat import manual
 from tests.compat.access import Access
@@ -24,6 +22,8 @@ from tests.compat.leader_kills import in_background
 from tests.compat.programs import LIMIT_S, addresses, environment
 from tests.harness import tools
 from tests.harness.waiting import until
+from tests.support.frameworks import postgres_programs
+from tests.support.manual.guide import Page, Shell
 
 TTL_S = 20
 """The shortest leader lease that Patroni accepts."""

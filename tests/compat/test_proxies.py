@@ -5,7 +5,6 @@ import subprocess
 from contextlib import contextmanager
 
 import grpc
-import nginx
 import pytest
 
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, watch_pb2, watch_pb2_grpc
@@ -14,6 +13,7 @@ from tests.compat.access import issue_certificates
 from tests.compat.programs import environment
 from tests.harness import tools
 from tests.harness.waiting import until
+from tests.support.net import nginx
 
 CADDY = """{{
     admin off

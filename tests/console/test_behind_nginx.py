@@ -3,13 +3,13 @@
 import asyncio
 from contextlib import asynccontextmanager
 
-import browser
-import nginx
 import pytest
 import pytest_asyncio
-from http_node import HttpNode, close, serving
 
 from kvraft.core.format.commands import Put
+from tests.support.console import browser
+from tests.support.net import nginx
+from tests.support.nodes.http_node import HttpNode, close, serving
 
 pytestmark = [
     pytest.mark.asyncio,

@@ -7,11 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
 import pytest
-from console_page import NEEDS_BROWSER, console, expect_complaint, tab  # noqa: F401 - fixtures
 
 from kvraft.replica.stats.contention import TRACKED
 from kvraft_client import Client
 from tests.harness.cluster import Cluster
+from tests.support.console.console_page import NEEDS_BROWSER, console, expect_complaint, tab  # noqa: F401 - fixtures
 
 pytestmark = NEEDS_BROWSER
 MANY = 10_000

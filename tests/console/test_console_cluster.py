@@ -6,15 +6,15 @@ import re
 import threading
 from contextlib import contextmanager, suppress
 
-import nginx
 import pytest
-from certificate_files import certificates
-from console_page import NEEDS_BROWSER, OPENINGS, Console, tab  # noqa: F401 - a fixture
 
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client, KvraftError
 from tests.harness.cluster import Cluster
 from tests.harness.waiting import until
+from tests.support.console.console_page import NEEDS_BROWSER, OPENINGS, Console, tab  # noqa: F401 - a fixture
+from tests.support.net import nginx
+from tests.support.net.certificate_files import certificates
 
 pytestmark = NEEDS_BROWSER
 WIDTHS = pytest.mark.parametrize("width", [1400, 390])

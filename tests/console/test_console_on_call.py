@@ -10,14 +10,14 @@ from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
 
 import pytest
-from closable import wait_until_closable
-from console_page import NEEDS_BROWSER, console, tab  # noqa: F401 - fixtures
 
 from kvraft_client import Client, Unauthenticated
 from kvraft_client.idempotency import Runs
 from kvraft_client.marks import answer_of
 from kvraft_client.recipes import Queue
 from tests.harness.cluster import Cluster
+from tests.support.console.console_page import NEEDS_BROWSER, console, tab  # noqa: F401 - fixtures
+from tests.support.processes.closable import wait_until_closable
 
 pytestmark = NEEDS_BROWSER
 PASSWORD = "correct horse battery"

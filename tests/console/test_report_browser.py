@@ -2,13 +2,13 @@
 
 import json
 
-import browser
 import pytest
-from report_samples import Sample
-from unit.chaos.test_report_timeline import recorded
 
-from kvraft_chaos.history import load
+from kvraft_chaos.history.events import load
 from kvraft_chaos.report import write_timeline
+from tests.support.chaos.report_samples import Sample
+from tests.support.console import browser
+from tests.unit.chaos.test_report_timeline import recorded
 
 BINARY = browser.find()
 pytestmark = [

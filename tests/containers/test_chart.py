@@ -13,14 +13,16 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import trustme
 import yaml
-from doc_examples import blocks
-from kubernetes_namespace import (
+
+from tests.harness.paths import ROOT
+from tests.harness.releases import LAST_RELEASE, text_of
+from tests.harness.waiting import until
+from tests.support.containers.kubernetes_namespace import (
     CONTEXT,
     IMAGE,
     LIMIT_S,
     MANIFEST,
     OPEN_CLIENT,
-    ROOT,
     Namespace,
     container_of,
     diagnosed,
@@ -30,10 +32,8 @@ from kubernetes_namespace import (
     started_at,
     uids,
 )
-from writer_checks import Writer
-
-from tests.harness.releases import LAST_RELEASE, text_of
-from tests.harness.waiting import until
+from tests.support.containers.writer_checks import Writer
+from tests.support.manual.doc_examples import blocks
 
 pytestmark = [
     pytest.mark.skipif(not CONTEXT, reason="KVRAFT_TEST_KUBE_CONTEXT names no Kubernetes context"),

@@ -4,26 +4,9 @@ import json
 import os
 from contextlib import contextmanager
 
-import argo_cd
 import pytest
 import trustme
 import yaml
-from doc_examples import blocks
-from kubernetes_namespace import (
-    CONTEXT,
-    IMAGE,
-    LIMIT_S,
-    MANIFEST,
-    ROOT,
-    SELECTOR,
-    container_of,
-    diagnosed,
-    is_ready,
-    namespace,
-    uids,
-)
-from revocation_lists import crl
-from writer_checks import Writer
 
 from tests.containers.test_chart import (
     ADD_APPLICATION,
@@ -33,8 +16,25 @@ from tests.containers.test_chart import (
     kvraft,
     secrets_of,
 )
+from tests.harness.paths import ROOT
 from tests.harness.releases import LAST_RELEASE
 from tests.harness.waiting import until
+from tests.support.containers import argo_cd
+from tests.support.containers.kubernetes_namespace import (
+    CONTEXT,
+    IMAGE,
+    LIMIT_S,
+    MANIFEST,
+    SELECTOR,
+    container_of,
+    diagnosed,
+    is_ready,
+    namespace,
+    uids,
+)
+from tests.support.containers.writer_checks import Writer
+from tests.support.manual.doc_examples import blocks
+from tests.support.net.revocation_lists import crl
 
 pytestmark = [
     pytest.mark.skipif(not CONTEXT, reason="KVRAFT_TEST_KUBE_CONTEXT names no Kubernetes context"),

@@ -6,17 +6,17 @@ import shutil
 import subprocess
 from functools import partial
 
-import docker_pages as shown
 import pytest
 import yaml
-from docker_pages import ROOT
-from docker_sandbox import Sandbox, has_engine
-from writer_checks import Writer
 
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft_client import Client
+from tests.harness.paths import ROOT
 from tests.harness.releases import LAST_RELEASE, RELEASES, text_of
 from tests.harness.waiting import until
+from tests.support.containers.docker_sandbox import Sandbox, has_engine
+from tests.support.containers.writer_checks import Writer
+from tests.support.manual import docker_pages as shown
 
 pytestmark = pytest.mark.timeout(1_800)
 

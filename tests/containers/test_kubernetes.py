@@ -11,13 +11,16 @@ import re
 from contextlib import contextmanager
 
 import pytest
-from kubernetes_namespace import (
+
+from tests.harness.paths import ROOT
+from tests.harness.releases import text_of
+from tests.harness.waiting import until
+from tests.support.containers.kubernetes_namespace import (
     CONTEXT,
     IMAGE,
     LIMIT_S,
     MANIFEST,
     OPEN_CLIENT,
-    ROOT,
     container_of,
     diagnosed,
     is_ready,
@@ -25,10 +28,7 @@ from kubernetes_namespace import (
     started_at,
     uids,
 )
-from writer_checks import PARTITION_S, Writer
-
-from tests.harness.releases import text_of
-from tests.harness.waiting import until
+from tests.support.containers.writer_checks import PARTITION_S, Writer
 
 OLD_IMAGE = os.environ.get("KVRAFT_TEST_OLD_IMAGE") or IMAGE
 pytestmark = [

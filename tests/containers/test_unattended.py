@@ -12,17 +12,23 @@ from base64 import b64decode
 from datetime import UTC, datetime
 from pathlib import Path
 
-import docker_pages as shown
 import pytest
 import yaml
-from doc_examples import blocks
-from docker_pages import only, page
-from docker_sandbox import Sandbox, has_engine
-from kubernetes_namespace import CONTEXT, LIMIT_S, diagnosed, namespace, uids
-from writer_checks import Writer
 
 from kvraft.formats.x509 import certificates_in
 from tests.harness.waiting import until
+from tests.support.containers.docker_sandbox import Sandbox, has_engine
+from tests.support.containers.kubernetes_namespace import (
+    CONTEXT,
+    LIMIT_S,
+    diagnosed,
+    namespace,
+    uids,
+)
+from tests.support.containers.writer_checks import Writer
+from tests.support.manual import docker_pages as shown
+from tests.support.manual.doc_examples import blocks
+from tests.support.manual.docker_pages import only, page
 
 pytestmark = pytest.mark.timeout(1_800)
 

@@ -3,18 +3,18 @@
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from pathlib import Path
 
 import psycopg
 import pytest
-from fenced_rows import LIMIT_S, Database, FencedRowTests
-from postgres import postgres  # noqa: F401 - a fixture
 from psycopg.errors import SerializationFailure
 from psycopg.rows import dict_row
 
 from kvraft_client import AsyncClient, StaleFence
 from kvraft_client.recipes import AsyncFencedRow
+from tests.harness.paths import ROOT
 from tests.harness.waiting import until
+from tests.support.client.fenced_rows import LIMIT_S, Database, FencedRowTests
+from tests.support.frameworks.postgres import postgres  # noqa: F401 - a fixture
 
 LEVELS = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 FORMER, CURRENT = ("counter", 1), ("counter", 2)
@@ -122,7 +122,7 @@ class TestPostgres(FencedRowTests):
         assert database.hits() == [2, 0]
 
     def test_the_example_for_users_of_other_stores(self, kv, database):
-        page = (Path(__file__).parents[2] / "docs/coming-from.md").read_text()
+        page = (ROOT / "docs/coming-from.md").read_text()
         blocks = re.findall(r"^```python\n(.*?)^```", page, flags=re.MULTILINE | re.DOTALL)
         (example,) = [each for each in blocks if "FencedRow" in each]
         db = database.db

@@ -1,12 +1,12 @@
 """SQLAlchemy models as keys of idempotent functions."""
 
 import pytest
-from shared_node import node, nodes  # noqa: F401 - fixtures
 from sqlalchemy import create_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, MappedAsDataclass, Session, mapped_column
 
 from kvraft_client import KeyReused
 from kvraft_client.idempotency import idempotent
+from tests.support.nodes.shared_node import node, nodes  # noqa: F401 - fixtures
 
 
 class Base(MappedAsDataclass, DeclarativeBase):

@@ -4,16 +4,16 @@ import json
 import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
-from shared_node import node, nodes  # noqa: F401 - fixtures
 from sqlalchemy import create_engine, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
 
 from kvraft_client.idempotency import idempotent
+from tests.harness.paths import ROOT
+from tests.support.nodes.shared_node import node, nodes  # noqa: F401 - fixtures
 
-PAGE = (Path(__file__).parents[2] / "docs/idempotency.md").read_text()
+PAGE = (ROOT / "docs/idempotency.md").read_text()
 SECTION = PAGE.partition("## Database transactions")[2].partition("\n## ")[0]
 SQLALCHEMY, DJANGO = re.findall(r"^```python\n(.*?)^```", SECTION, flags=re.MULTILINE | re.DOTALL)
 pytestmark = pytest.mark.usefixtures("node")

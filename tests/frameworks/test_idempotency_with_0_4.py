@@ -5,9 +5,8 @@ import os
 import subprocess
 import sys
 
-from shared_node import node, nodes  # noqa: F401 - fixtures
-
 from tests.harness.releases import environment_of
+from tests.support.nodes.shared_node import node, nodes  # noqa: F401 - fixtures
 
 WORKER = """
 import json, sys

@@ -12,9 +12,10 @@ from uuid import uuid4
 
 import pytest
 
+from tests.harness.paths import ROOT
 from tests.harness.releases import environment_of, folder_of
 
-PROGRAM = Path(__file__).parents[1] / "support/idempotent_worker.py"
+PROGRAM = ROOT / "tests/support/frameworks/idempotent_worker.py"
 REPLAYED_BY_BOTH = "plain", "coroutine", "model", "models", "objects"
 BOTH_ORDERS = pytest.mark.parametrize(("first", "second"), [("old", "new"), ("new", "old")])
 

@@ -9,13 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
-from cut_network import Cut, CutNetwork
-from shell_jobs import machine  # noqa: F401 - a fixture
 
 from kvraft.cli.locks.lock import TTL_S
 from kvraft.cli.locks.renewals import INTERVAL_MIN_S, RENEWALS_PER_TTL
 from kvraft.cli.locks.supervision import grace_period
 from tests.harness.waiting import until
+from tests.support.net.cut_network import Cut, CutNetwork
+from tests.support.processes.shell_jobs import machine  # noqa: F401 - a fixture
 
 TERMINAL = [sys.executable, "-c", "import pty, sys; sys.exit(pty.spawn(sys.argv[1:]) >> 8)"]
 STUBBORN = """

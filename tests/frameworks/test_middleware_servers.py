@@ -4,8 +4,13 @@ from dataclasses import replace
 from random import Random
 
 import pytest
-from served_shop import PARTS
-from web_servers import (
+
+from kvraft_client import Client
+from tests.harness.cluster import Cluster
+from tests.harness.releases import environment_of
+from tests.harness.waiting import until
+from tests.support.frameworks.served_shop import PARTS
+from tests.support.frameworks.web_servers import (
     TIMEOUT_S,
     WITHOUT_CHUNKED_REQUESTS,
     Purchase,
@@ -14,11 +19,6 @@ from web_servers import (
     reset_on_close,
     serving,
 )
-
-from kvraft_client import Client
-from tests.harness.cluster import Cluster
-from tests.harness.releases import environment_of
-from tests.harness.waiting import until
 
 SEEDS = 100
 KINDS = "whole", "stream", "file"

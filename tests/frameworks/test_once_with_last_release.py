@@ -6,10 +6,10 @@ import sys
 from datetime import UTC, datetime
 
 import pytest
-from shell_jobs import machine  # noqa: F401 - a fixture
 
 from tests.harness.releases import environment_of
 from tests.harness.waiting import until
+from tests.support.processes.shell_jobs import machine  # noqa: F401 - a fixture
 
 COUNT = "--", "sh", "-c", "echo ran >>runs"
 UNTIL_TOLD = "--", "sh", "-c", "echo ran >>runs; until [ -e finish ]; do sleep 0.1; done"

@@ -6,13 +6,11 @@ import subprocess
 import sys
 import threading
 from io import BytesIO
-from pathlib import Path
 
 import pytest
 from apscheduler.events import EVENT_JOB_ERROR
 from apscheduler.schedulers.background import BackgroundScheduler
 from celery import Celery
-from doc_examples import blocks
 from opentelemetry import metrics, trace
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
@@ -25,9 +23,11 @@ from kvraft_client.apscheduler import OnceExecutor
 from kvraft_client.celery import Scheduler
 from kvraft_client.idempotency import idempotent
 from kvraft_client.settings import Settings
+from tests.harness.paths import ROOT
 from tests.harness.waiting import until
+from tests.support.manual.doc_examples import blocks
 
-MANUAL = Path(__file__).resolve().parents[2] / "docs/client.md"
+MANUAL = ROOT / "docs/client.md"
 SECRET = "4111111111111111"
 
 

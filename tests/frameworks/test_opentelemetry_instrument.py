@@ -9,9 +9,9 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
+from tests.harness.paths import ROOT
 from tests.harness.waiting import until
 
-ROOT = Path(__file__).resolve().parents[2]
 INSTRUMENTED = [Path(sys.executable).with_name("opentelemetry-instrument"), sys.executable]
 LIMIT_S = 120
 CALLS = ["lock.acquire", "watch", "update", "lock.release", "get"]
@@ -28,7 +28,10 @@ CLIENT_TESTS = (
 @contextmanager
 def shop(endpoints):
     """Run the application, and yield a function that sends it a request."""
-    variables = {"KVRAFT_ENDPOINTS": endpoints, "PYTHONPATH": str(ROOT / "tests/support")}
+    variables = {
+        "KVRAFT_ENDPOINTS": endpoints,
+        "PYTHONPATH": str(ROOT / "tests/support/frameworks"),
+    }
     with socket.create_server(("127.0.0.1", 0)) as listener:
         number, address = listener.fileno(), listener.getsockname()
         command = [*INSTRUMENTED, "-m", "uvicorn", "--fd", str(number), "traced_shop:app"]

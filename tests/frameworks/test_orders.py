@@ -13,20 +13,20 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
-from pathlib import Path
 
 import psycopg
 import pytest
-from command_line import kvraft
-from postgres import postgres  # noqa: F401 - a fixture
 
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
 from kvraft_client.idempotency import Runs
 from tests.harness.cluster import Cluster
+from tests.harness.paths import ROOT
 from tests.harness.releases import LAST_RELEASE, environment_of
 from tests.harness.tools import require
 from tests.harness.waiting import until
+from tests.support.frameworks.postgres import postgres  # noqa: F401 - a fixture
+from tests.support.processes.command_line import kvraft
 
 ORDERS = int(os.environ.get("KVRAFT_ORDERS", "1000"))
 LIMIT_S = 300.0
@@ -103,7 +103,7 @@ class Shop:
 
     def _run(self, user, deployment, words, **options):
         base = self._old if deployment == 1 else os.environ
-        paths = filter(None, [base.get("PYTHONPATH"), str(Path(__file__).parents[1] / "support")])
+        paths = filter(None, [base.get("PYTHONPATH"), str(ROOT / "tests/support/frameworks")])
         own = {
             "PYTHONPATH": os.pathsep.join(paths),
             "KVRAFT_TOKEN_FILE": f"{user}.token",

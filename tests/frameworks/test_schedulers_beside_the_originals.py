@@ -2,9 +2,9 @@
 
 import logging
 
-import apscheduler_differential
-import beat_differential
 import pytest
+
+from tests.support.frameworks import apscheduler_differential, beat_differential
 
 SEEDS, GROUP = 500, 20
 LATER_GROUPS = [pytest.param(first, marks=pytest.mark.long) for first in range(GROUP, SEEDS, GROUP)]

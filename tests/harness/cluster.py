@@ -26,9 +26,9 @@ from typing import Any, ClassVar, NamedTuple, Self
 import grpc
 
 from kvraft.etcd import cluster_pb2, cluster_pb2_grpc
-from kvraft_chaos.cluster import HOST, KVRAFT, LAST_LINES
+from kvraft_chaos.cluster.local import HOST, KVRAFT, LAST_LINES
+from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS, NodeClient, NodeError
 from kvraft_chaos.machine import ProcessReaper, free_ports
-from kvraft_chaos.observer import CHANNEL_OPTIONS, NodeClient, NodeError
 from kvraft_client import Client, NodeStatus
 from tests.harness.forking import ForkedNode
 from tests.harness.releases import environment_of

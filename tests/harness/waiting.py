@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Literal, TypeVar, cast
 
 from kvraft_chaos.machine import wait_until
 from kvraft_client import Client
-from kvraft_client.policy.retry import Attempts, RetrySettings
+from kvraft_client._policy.retry import Attempts, RetrySettings
 
 if TYPE_CHECKING:
     import pytest

@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import nginx
 import trustme
 from cryptography.hazmat.primitives import serialization as formats
 
@@ -12,6 +11,7 @@ from kvraft_chaos.machine import free_ports
 from tests.harness.cluster import Cluster, Node, Tls
 from tests.harness.waiting import until
 from tests.interop.drivers import Target
+from tests.support.net import nginx
 
 CLUSTER = "shop"
 NODES = ("plain", "tls", "plain-http", "tls-http", "tls-grpcio")

@@ -5,9 +5,9 @@ import shlex
 import sysconfig
 
 import pytest
-from reader import new_reader, section
 
 from tests.harness import tools
+from tests.support.manual.reader import new_reader, section
 
 PAGE = "docs/other-languages.md"
 

@@ -1,15 +1,6 @@
 """Encodings of commands, entries and results: reversible, canonical, and safe for any bytes."""
 
 import pytest
-from core_strategies import (
-    any_command,
-    any_condition,
-    any_entry,
-    any_fences,
-    any_identity,
-    any_mutation,
-    any_result,
-)
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -24,6 +15,15 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.layouts import CodecError
 from kvraft.core.format.results import decode_result, encode_result
+from tests.support.core.strategies import (
+    any_command,
+    any_condition,
+    any_entry,
+    any_fences,
+    any_identity,
+    any_mutation,
+    any_result,
+)
 
 DECODERS = {
     decode_command: encode_command,

@@ -4,7 +4,6 @@ import json
 from fractions import Fraction
 from math import inf, nextafter, ulp
 
-from core_states import MEMBERS, knowing
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -24,6 +23,7 @@ from kvraft.core.format.results import PutResult
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import StateMachine
 from kvraft_chaos.model.store import Model
+from tests.support.core.states import MEMBERS, knowing
 
 floats = st.floats(-1e300, 1e300)
 int64s = st.integers(1 - (1 << 63), (1 << 63) - 1)

@@ -3,9 +3,6 @@
 import re
 from random import Random
 
-from core_locks import COUNTED, EXCLUSIVE, LEASE, SHARED, acquire, tokens, with_lease
-from core_pair import Pair
-from core_states import apply, bootstrapped, encoding, loaded
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,6 +11,9 @@ from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import AcquireResult, LockRequestState, Refused
 from kvraft_chaos.model.locks import NEVER
 from kvraft_chaos.model.state import Place
+from tests.support.core.locks import COUNTED, EXCLUSIVE, LEASE, SHARED, acquire, tokens, with_lease
+from tests.support.core.pair import Pair
+from tests.support.core.states import apply, bootstrapped, encoding, loaded
 
 NAMES = (b"a", b"b", b"c", b"d")
 name_sets = st.sets(st.sampled_from(NAMES), min_size=1).map(lambda names: tuple(sorted(names)))

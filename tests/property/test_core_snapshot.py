@@ -1,12 +1,12 @@
 """Arbitrary bytes as a snapshot: refused, or loaded as a canonical state."""
 
-from core_states import apply, encoding, loaded, with_locks
-from core_traffic import Traffic
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.core.format.layouts import CodecError
 from kvraft.core.frozen import MAGIC
+from tests.support.core.states import apply, encoding, loaded, with_locks
+from tests.support.core.traffic import Traffic
 
 
 def loads_canonically_or_is_refused(raw, piece):

@@ -5,7 +5,8 @@ from contextlib import closing
 from http.client import HTTPConnection
 
 import pytest
-from reader import new_reader, section, shows
+
+from tests.support.manual.reader import new_reader, section, shows
 
 
 @pytest.fixture

@@ -6,10 +6,10 @@ import json
 from contextlib import closing, suppress
 
 import grpc
-from closed_node import PIPELINE, bearer, pipeline_field
 from google.protobuf.json_format import MessageToDict, MessageToJson
 
 from kvraft.v1 import error_pb2
+from tests.support.nodes.closed_node import PIPELINE, bearer, pipeline_field
 
 TIMEOUT_S = 60
 ENDLESS = ("/Watch", "/WatchMembers", "/Observe")

@@ -9,15 +9,15 @@ import json
 import os
 import re
 from functools import cache
-from pathlib import Path
 
 import grpc
 import pytest
-from closed_node import closed_node
-from recorded.observers import Observer
-from recorded.script import SCRIPTS
 
 from kvraft.node.in_memory import MemoryNode
+from tests.harness.paths import DATA
+from tests.recorded.observers import Observer
+from tests.recorded.script import SCRIPTS
+from tests.support.nodes.closed_node import closed_node
 
 pytestmark = pytest.mark.asyncio
 
@@ -113,7 +113,7 @@ async def test_responses_are_as_recorded(name):
     lines = []
     for title, by_text in by_call.items():
         lines += [title, *(f"  {' '.join(who)}: {text}" for text, who in by_text.items())]
-    record = Path(__file__).with_name(f"{name}.txt")
+    record = DATA / "recorded" / f"{name}.txt"
     if os.environ.get("KVRAFT_REGENERATE") == "1":
         record.write_text("\n".join([*lines, ""]))
     assert lines == record.read_text().splitlines()

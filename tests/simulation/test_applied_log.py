@@ -1,7 +1,6 @@
 """The applied log and the tally of mutations report contradictions in hand-made logs."""
 
 import pytest
-from watched_log import WatchedLog
 
 from kvraft.core.format.commands import (
     Delete,
@@ -16,6 +15,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.results import DeleteResult, KeyValue, PutResult
 from kvraft.core.machine import StateMachine
 from kvraft.replica.writes.batcher import AppliedBatch
+from tests.support.chaos.watched_log import WatchedLog
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ from contextlib import ExitStack, closing, contextmanager
 from typing import get_args
 
 import pytest
-from scripted_node import BytesBackup
 
 from kvraft.consensus.interface import ApplyError
 from kvraft.core.format.access_commands import (
@@ -79,11 +78,12 @@ from kvraft.datadir.offline import as_backup, stored_state
 from kvraft.datadir.open_disk import open_contents, restore
 from kvraft.replica.replica import OwnCommand
 from kvraft.storage.directory import DataDirectory
-from kvraft_chaos.simulation.application import Store
-from kvraft_chaos.simulation.disk import SimulatedDisk
+from kvraft_chaos.simulation.cluster.application import Store
+from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.mutants.registry import replaced
-from kvraft_chaos.simulation.node import DATA, Settings
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.runtime.disk import SimulatedDisk
+from tests.support.nodes.scripted_node import BytesBackup
 
 PLAIN = Settings(replica=True)
 KEY = b"bad"

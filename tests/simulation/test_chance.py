@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 
 import kvraft_chaos.simulation
-from kvraft_chaos.simulation.chance import Chance
+from kvraft_chaos.simulation.runtime.randomness import Chance
 
 MODULES = sorted(Path(kvraft_chaos.simulation.__path__[0]).rglob("*.py"))
 SOURCES_OF_CHANCE = {"random", "secrets", "uuid", "os.urandom"}
 ALLOWED = {
-    ("chance.py", "random.Random"),
-    ("workload_clients.py", "random.Random"),  # scripts are written for it, on real clusters too
+    ("randomness.py", "random.Random"),
+    ("named_workloads.py", "random.Random"),  # scripts are written for it, on real clusters too
 }
 
 
@@ -98,7 +98,7 @@ def test_the_simulator_draws_random_numbers_only_from_chance():
 
 def test_chance_uses_only_the_random_method_of_the_generator():
     """The one method whose sequence Python promises to keep for a seed."""
-    (chance,) = [path for path in MODULES if path.name == "chance.py"]
+    (chance,) = [path for path in MODULES if path.name == "randomness.py"]
     tree = ast.parse(chance.read_text())
     made = [
         node

@@ -7,10 +7,10 @@ import pytest
 
 from kvraft.api.access.controller import STALE_RIGHTS_MS
 from kvraft.consensus.settings import ELECTION_TIMEOUTS_MS, Switches
-from kvraft_chaos.simulation.campaign import Campaign
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.world import World
-from tests.harness.releases import ROOT
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.scenarios.campaign import Campaign
+from tests.harness.paths import ROOT
 
 LEAST, MOST = ELECTION_TIMEOUTS_MS[0], ELECTION_TIMEOUTS_MS[-1]
 MANUAL = [

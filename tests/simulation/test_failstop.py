@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvraft_chaos.simulation.nemesis import Fault, Nemesis
-from kvraft_chaos.simulation.node import DATA
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis
+from kvraft_chaos.simulation.cluster.node import DATA
+from kvraft_chaos.simulation.cluster.world import World
 
 
 @pytest.fixture

@@ -3,11 +3,11 @@
 from types import SimpleNamespace
 
 import pytest
-from watched_log import WatchedLog
 
 from kvraft.core.format.commands import Acquire, LeaseGrant, LeaseKeepAlive
-from kvraft_chaos.simulation.lease_watch import COMMIT, SAMPLE, SLACK, Availability, Holder
-from kvraft_client.policy.progress import LeaseClock
+from kvraft_chaos.simulation.checks.leases import COMMIT, SAMPLE, SLACK, Availability, Holder
+from kvraft_client._policy.progress import LeaseClock
+from tests.support.chaos.watched_log import WatchedLog
 
 TTL_MS = 1000
 
@@ -100,7 +100,7 @@ def leader(term=1, commit=5, last=5):
 
 @pytest.fixture
 def cluster(monkeypatch):
-    monkeypatch.setattr("kvraft_chaos.simulation.lease_watch._period", lambda _: 0.25)
+    monkeypatch.setattr("kvraft_chaos.simulation.checks.leases._period", lambda _: 0.25)
     nodes = {"A": leader()}
     availability = Availability(nodes)
     availability.look(0.0)

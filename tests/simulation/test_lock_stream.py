@@ -5,10 +5,10 @@ import pytest
 from kvraft.core.format.commands import Acquire, LeaseGrant, Release
 from kvraft.core.format.results import Ending, LockRequestState, Refused
 from kvraft.replica.outcomes import RequestFailure
-from kvraft_chaos.simulation.client_process import NoAnswer, Reply, mutate
-from kvraft_chaos.simulation.locking import SILENCE_S, acquiring, following, hanging_up
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.clients.locks import SILENCE_S, acquiring, following, hanging_up
+from kvraft_chaos.simulation.cluster.client_process import NoAnswer, Reply, mutate
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
 
 LEASE = 7
 FIRST, SECOND = (Acquire(key, (b"lock",), lease_id=LEASE) for key in (b"first", b"second"))

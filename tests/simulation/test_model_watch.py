@@ -1,7 +1,6 @@
 """The model agrees with the state machine, and reports any difference."""
 
 import pytest
-from watched_log import WatchedLog
 
 from kvraft.core.format.commands import (
     Acquire,
@@ -31,8 +30,9 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.core.format.layouts import INT64_MAX
 from kvraft.core.format.results import DeleteResult
+from kvraft_chaos.simulation.checks.past_reads import get_at
 from kvraft_chaos.simulation.mutants import MUTANTS
-from kvraft_chaos.simulation.past_reads import get_at
+from tests.support.chaos.watched_log import WatchedLog
 
 LIMITS = {
     "attach_ms": 1_000,

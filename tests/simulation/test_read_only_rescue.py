@@ -3,15 +3,15 @@
 from contextlib import closing
 
 import pytest
-from core_states import digest
 
 from kvraft.datadir.offline import salvaged_state, stored_state
 from kvraft.storage.directory import identity_of
 from kvraft.storage.record import write_new
 from kvraft.storage.segment import segment_path
 from kvraft.storage.wal import WriteAheadLog
-from kvraft_chaos.simulation.node import DATA, Settings
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.world import World
+from tests.support.core.states import digest
 
 WAL = f"{DATA}/wal"
 

@@ -7,8 +7,8 @@ import pytest
 
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull
-from kvraft_chaos.simulation.chance import Chance
-from kvraft_chaos.simulation.disk import SECTOR_BYTES, Crash, Loss, SimulatedDisk
+from kvraft_chaos.simulation.runtime.disk import SECTOR_BYTES, Crash, Loss, SimulatedDisk
+from kvraft_chaos.simulation.runtime.randomness import Chance
 
 
 @pytest.fixture

@@ -6,17 +6,17 @@ import pytest
 
 from kvraft.consensus.messages import Append, HigherTerm, encode
 from kvraft.problems import Code
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.processor import Costs
-from kvraft_chaos.simulation.schedule import arrivals, decoded, inject
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.processor import Costs
+from kvraft_chaos.simulation.scenarios.slowness import check_queues
+from kvraft_chaos.simulation.schedules.scripting import arrivals, decoded, inject
 from kvraft_chaos.simulation.schedules.slow import (
     LONG_TIMEOUT,
     SMALL_QUEUES,
     keep_writing,
     slow_down,
 )
-from kvraft_chaos.simulation.slowness import check_queues
-from kvraft_chaos.simulation.world import World
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from kvraft.consensus.interface import Failure
-from kvraft_chaos.simulation.application import Command
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.application import Command
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
 
 PLAIN = Settings(replica=True)
 SNAPSHOTS = replace(

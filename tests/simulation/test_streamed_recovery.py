@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft_chaos.simulation.node import DATA, Settings
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.world import World
 
 
 @pytest.fixture

@@ -4,9 +4,9 @@ import pytest
 
 from kvraft.core.tables.history import Cause, Event, Revision
 from kvraft.replica.streams.watches import Change, Kind, WatchSpec
-from kvraft_chaos.simulation.applied_log import AppliedLog
-from kvraft_chaos.simulation.model_watch import ModelWatch
-from kvraft_chaos.simulation.watching import Subscription
+from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.clients.watches import Subscription
+from kvraft_chaos.simulation.cluster.applied_log import AppliedLog
 
 ALL = WatchSpec(Kind.PREFIX, b"")
 

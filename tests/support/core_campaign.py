@@ -10,14 +10,13 @@ from random import Random
 from time import process_time
 from unittest.mock import patch
 
-from core_callers import CallerPair, CallerTraffic
-from core_etcd import HISTORY_BYTES, EtcdPair, EtcdTraffic
-from core_pair import Pair, name_of
-from core_states import knowing
-from core_traffic import PASSED_MS, Traffic, some_limits
-
 from kvraft.core.format.commands import Upgrade
 from kvraft.core.format.versions import NEWEST_VERSION
+from tests.support.core.callers import CallerPair, CallerTraffic
+from tests.support.core.etcd import HISTORY_BYTES, EtcdPair, EtcdTraffic
+from tests.support.core.pair import Pair, name_of
+from tests.support.core.states import knowing
+from tests.support.core.traffic import PASSED_MS, Traffic, some_limits
 
 PIECES = [1, 7, 64, 1 << 20]
 SMALL_PIECES = {

@@ -3,11 +3,11 @@
 import re
 
 import pytest
-from guide import Page
 
 from kvraft.cli.admin.serve import main
 from kvraft.config import SETTINGS, load
 from kvraft.etcd_settings import DIFFERENCES, EQUIVALENTS, RESTRICTIONS, about_variables, advice
+from tests.support.manual.guide import Page
 
 OWN_FLAGS = {each.flag for each in SETTINGS.values()}
 

@@ -1,10 +1,10 @@
 """The order in which heavy connections get the node's time."""
 
 import pytest
-from scheduling import ManualLoop
 
 from kvraft.scheduling.fair_steps import Account, FairSteps
 from kvraft.scheduling.scheduler import LONGEST_STEP_S
+from tests.support.frameworks.scheduling import ManualLoop
 
 
 class Connection:

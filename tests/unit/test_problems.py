@@ -1,14 +1,12 @@
 """The table of refusals and warnings, and their encoding."""
 
 import ast
-from pathlib import Path
 from string import Formatter
 
 import pytest
 
 from kvraft.problems import Code, Problem
-
-ROOT = Path(__file__).resolve().parents[2]
+from tests.harness.paths import ROOT
 
 
 def placeholders(code: Code) -> set[str]:

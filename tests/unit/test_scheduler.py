@@ -5,7 +5,6 @@ from collections import Counter
 from functools import partial
 
 import pytest
-from scheduling import ManualLoop, loop_scheduler
 
 from kvraft.scheduling.scheduler import (
     BUDGET_S,
@@ -16,6 +15,7 @@ from kvraft.scheduling.scheduler import (
     Origin,
     Priority,
 )
+from tests.support.frameworks.scheduling import ManualLoop, loop_scheduler
 
 MS = 0.001
 LIMITED = [each for each in Priority if each not in (Priority.CONSENSUS, Priority.APPLY)]

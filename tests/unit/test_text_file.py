@@ -3,11 +3,11 @@
 import pytest
 
 from kvraft.config import load as load_settings
-from kvraft_chaos.history import Recorder
-from kvraft_chaos.history import load as load_history
-from kvraft_chaos.nemesis.drawing import make_plan
+from kvraft_chaos.history.events import Recorder
+from kvraft_chaos.history.events import load as load_history
+from kvraft_chaos.history.run_directory import Marks, load_marks
 from kvraft_chaos.nemesis.plan import read_plan, write_plan
-from kvraft_chaos.run.directory import Marks, load_marks
+from kvraft_chaos.nemesis.random_plans import make_plan
 
 FORMS = {
     "a mark": lambda text: text.encode("utf-8-sig"),

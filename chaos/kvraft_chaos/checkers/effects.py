@@ -18,7 +18,7 @@ from kvraft_chaos.checkers.store_log import (
     writes,
 )
 from kvraft_chaos.checkers.verdict import Finding, Verdict
-from kvraft_chaos.history import Event, HistoryError
+from kvraft_chaos.history.events import Event, HistoryError
 
 # -- Appends and set elements
 # An element is a word appended to a list, or a key added to a set. A read must return every element

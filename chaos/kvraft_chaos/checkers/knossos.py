@@ -11,10 +11,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from kvraft_chaos.checkers.linearizability import check, linearizability_findings, on_keys
-from kvraft_chaos.checkers.model import Model, Step
 from kvraft_chaos.checkers.register import ABSENT, Register, holding, model_from
+from kvraft_chaos.checkers.specification import Model, Step
 from kvraft_chaos.checkers.verdict import Finding, Verdict
-from kvraft_chaos.history import Event, JepsenEvent, Operation
+from kvraft_chaos.history.events import Event, JepsenEvent, Operation
 
 
 def is_from_jepsen(events: Sequence[Event]) -> bool:

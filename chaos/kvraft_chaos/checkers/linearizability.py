@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from kvraft_chaos.checkers.model import Model, State, Step
 from kvraft_chaos.checkers.parallel import spread
 from kvraft_chaos.checkers.register import MODEL as REGISTER
 from kvraft_chaos.checkers.register import STEPS
+from kvraft_chaos.checkers.specification import Model, State, Step
 from kvraft_chaos.checkers.verdict import Finding, Verdict, worst
-from kvraft_chaos.history import Event, Operation, operations
+from kvraft_chaos.history.events import Event, Operation, operations
 
 # -- The search for a legal order of the operations on one object
 # The algorithm is from J. Wing and C. Gong, "Testing and Verifying Concurrent Objects" (1993), with

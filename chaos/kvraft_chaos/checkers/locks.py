@@ -14,8 +14,8 @@ from kvraft_chaos.checkers.store_log import (
     writes,
 )
 from kvraft_chaos.checkers.verdict import Finding, Verdict
-from kvraft_chaos.history import Event
-from kvraft_client.policy.progress import ATTACH_S, LeaseClock
+from kvraft_chaos.history.events import Event
+from kvraft_client._policy.progress import ATTACH_S, LeaseClock
 
 # -- Exclusion and tokens, as clients observed them
 # The mutual exclusion check uses only the periods in which a client certainly held a lock. Such a

@@ -6,7 +6,7 @@ from kvraft_chaos.checkers.linearizability import linearizable, ordered
 from kvraft_chaos.checkers.locks import check_exclusion, check_tokens
 from kvraft_chaos.checkers.store_log import TimedCall, timed_calls
 from kvraft_chaos.checkers.verdict import Finding, Verdict
-from kvraft_chaos.history import Event
+from kvraft_chaos.history.events import Event
 
 PREFIX = "~probe/"
 """The key of every probe's call has this prefix, which no workload uses."""

@@ -9,7 +9,7 @@ from itertools import groupby, pairwise
 
 from kvraft_chaos.checkers.store_log import Change, TimedCall, final_log, timed_calls
 from kvraft_chaos.checkers.verdict import Finding, Verdict
-from kvraft_chaos.history import Event
+from kvraft_chaos.history.events import Event
 
 # -- Seats: a show is never oversold, and each response matches the change log
 

@@ -18,8 +18,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Any, NamedTuple, cast
 
-from kvraft_chaos.checkers import model
-from kvraft_chaos.history import HistoryError, Operation
+from kvraft_chaos.checkers import specification
+from kvraft_chaos.history.events import HistoryError, Operation
 
 ABSENT = None
 SHOWN = {"value", "mod_revision"}
@@ -147,7 +147,7 @@ def step_of(operation: Operation) -> Step:
         return make(operation.argument or {}, operation.result or {}, operation.completed is None)
     except (KeyError, TypeError) as error:
         raise HistoryError(
-            f"event {operation.invoked}: malformed {operation.f}: {model.complaint(error)}"
+            f"event {operation.invoked}: malformed {operation.f}: {specification.complaint(error)}"
         ) from error
 
 
@@ -179,7 +179,7 @@ def _put(argument: dict[str, Any], result: dict[str, Any], _unknown: bool) -> St
 
 
 def _delete(_argument: dict[str, Any], result: dict[str, Any], unknown: bool) -> Step:  # noqa: FBT001
-    revision, deleted = _revision(result, "revision"), model.yes_or_no(result, "deleted")
+    revision, deleted = _revision(result, "revision"), specification.yes_or_no(result, "deleted")
 
     def deletes(state: Register) -> Register | None:
         return None if state.value is ABSENT else written(state, ABSENT, revision)
@@ -198,8 +198,8 @@ def _cas(argument: dict[str, Any], result: dict[str, Any], unknown: bool) -> Ste
         raise TypeError(f"expect may have {sorted(EXPECTATIONS)}, not {sorted(expect)}")
     for said in (argument, expect, result.get("current") or {}):
         _revision(said)
-    model.yes_or_no(expect, "absent")
-    succeeded = model.yes_or_no(result, "succeeded")
+    specification.yes_or_no(expect, "absent")
+    succeeded = specification.yes_or_no(result, "succeeded")
     if succeeded is None and not unknown:
         raise KeyError("succeeded")
 
@@ -317,18 +317,18 @@ def _got(operation: Operation) -> dict[str, Any]:
     return (operation.result or {}) if operation.f == "get" else {}
 
 
-MODEL = model.Model(
+MODEL = specification.Model(
     "register",
     INITIAL,
     # the cast is safe, because this model's states are always `Register` objects
-    cast("Callable[[Operation], model.Step]", step_of),
+    cast("Callable[[Operation], specification.Step]", step_of),
     observes,
     placeable,
     rank,
-    cast("Callable[[model.State, model.State], bool]", covers),
+    cast("Callable[[specification.State, specification.State], bool]", covers),
 )
 
 
-def model_from(initial: Register) -> model.Model:
+def model_from(initial: Register) -> specification.Model:
     """Return the model of a register that starts in this state."""
     return replace(MODEL, initial=initial)

@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 from kvraft_chaos.checkers.store_log import Change, TimedCall, final_log, timed_calls
 from kvraft_chaos.checkers.verdict import Finding, Verdict
-from kvraft_chaos.history import Event, HistoryError
+from kvraft_chaos.history.events import Event, HistoryError
 
 # -- The sequential specification of the store
 # These pure functions compute the correct result of each call. The checker compares the recorded

@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import Any
 
 from kvraft_chaos.checkers.verdict import Finding, Verdict
-from kvraft_chaos.history import Event, HistoryError
+from kvraft_chaos.history.events import Event, HistoryError
 
 # -- Calls with their responses and times, including failures
 # If a call took effect, it did so at a single moment between its request and its response.

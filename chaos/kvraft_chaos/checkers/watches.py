@@ -18,7 +18,7 @@ from kvraft_chaos.checkers.store_log import (
     writes,
 )
 from kvraft_chaos.checkers.verdict import Finding, Verdict
-from kvraft_chaos.history import Event
+from kvraft_chaos.history.events import Event
 
 NAME = "watches"
 

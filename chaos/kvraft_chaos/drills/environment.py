@@ -15,11 +15,11 @@ from typing import TypeVar
 import grpc
 
 from kvraft.v1 import kv_pb2, kv_pb2_grpc
-from kvraft_chaos.cluster import ChaosCluster
+from kvraft_chaos.cluster.local import ChaosCluster
+from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS
+from kvraft_chaos.cluster.topology import around, client_link, peer_link, peer_links
 from kvraft_chaos.machine import free_ports
-from kvraft_chaos.observer import CHANNEL_OPTIONS
-from kvraft_chaos.proxies import Proxies, ProxySpec, embedded_server
-from kvraft_chaos.topology import around, client_link, peer_link, peer_links
+from kvraft_chaos.proxy.toxiproxy_client import Proxies, ProxySpec, embedded_server
 from kvraft_client import Client
 
 # -- The cluster: three nodes in a temporary folder, with a proxy on every link

@@ -4,6 +4,7 @@ import contextlib
 import threading
 from collections.abc import Callable
 
+from kvraft_chaos.cluster.observer import ClusterError
 from kvraft_chaos.drills import (
     ambiguous_timeout,
     deadlock,
@@ -17,8 +18,7 @@ from kvraft_chaos.drills import (
 from kvraft_chaos.drills.environment import Environment, private_environment
 from kvraft_chaos.drills.output import Drill, Output, Report
 from kvraft_chaos.machine import signals_noted
-from kvraft_chaos.observer import ClusterError
-from kvraft_chaos.proxies import ToxiproxyError
+from kvraft_chaos.proxy.toxiproxy_client import ToxiproxyError
 
 # -- All drills, in the recommended order
 

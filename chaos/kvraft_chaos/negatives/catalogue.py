@@ -4,8 +4,8 @@ import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from kvraft_chaos.access import Access
-from kvraft_chaos.cluster import KVRAFT
+from kvraft_chaos.cluster.access import Access
+from kvraft_chaos.cluster.local import KVRAFT
 from kvraft_chaos.nemesis.plan import Step
 from kvraft_chaos.workloads.perform import Performer
 from kvraft_chaos.workloads.script import Answer, Call

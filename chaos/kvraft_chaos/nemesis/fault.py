@@ -9,10 +9,10 @@ from itertools import count
 from random import Random
 from typing import Any, ClassVar, Literal, ParamSpec
 
-from kvraft_chaos.nemesis.target import Links, Target
-from kvraft_chaos.observer import ClusterError
-from kvraft_chaos.proxies import STREAMS
-from kvraft_chaos.topology import around, client_link, peer_link, peer_links
+from kvraft_chaos.cluster.observer import ClusterError
+from kvraft_chaos.cluster.target import Links, Target
+from kvraft_chaos.cluster.topology import around, client_link, peer_link, peer_links
+from kvraft_chaos.proxy.toxiproxy_client import STREAMS
 
 # -- Arguments of faults: drawn at random for a plan, or read from a plan's file
 

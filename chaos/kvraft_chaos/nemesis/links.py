@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
+from kvraft_chaos.cluster.target import Target
+from kvraft_chaos.cluster.topology import around, client_link, peer_link, peer_links
 from kvraft_chaos.nemesis.fault import (
     ROLES,
     Choice,
@@ -18,9 +20,7 @@ from kvraft_chaos.nemesis.fault import (
     resolve,
     taking,
 )
-from kvraft_chaos.nemesis.target import Target
-from kvraft_chaos.proxies import STREAMS
-from kvraft_chaos.topology import around, client_link, peer_link, peer_links
+from kvraft_chaos.proxy.toxiproxy_client import STREAMS
 
 # -- Partitions, which drop all data on some peer links
 

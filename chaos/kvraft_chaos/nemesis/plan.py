@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any, Literal, Protocol
 
 from kvraft.formats.text_file import text_of
-from kvraft_chaos.cluster import Instrumentation
+from kvraft_chaos.cluster.local import Instrumentation
+from kvraft_chaos.cluster.target import Target, Unsupported
+from kvraft_chaos.cluster.topology import peer_link, peer_links
+from kvraft_chaos.history.run_directory import Injection, Mark
 from kvraft_chaos.nemesis import links, processes
 from kvraft_chaos.nemesis.fault import Fault
-from kvraft_chaos.nemesis.target import Target, Unsupported
-from kvraft_chaos.run.directory import Injection, Mark
-from kvraft_chaos.topology import peer_link, peer_links
 
 # -- All faults by the names that plans and `--faults` use
 

@@ -9,9 +9,9 @@ import threading
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from kvraft_chaos import wall_clock
+from kvraft_chaos.cluster import wall_clock
+from kvraft_chaos.cluster.target import NodeDisk, Pausable, Target, Unsupported
 from kvraft_chaos.nemesis.fault import Cost, NodeOrRole, Number, ReversibleFault, resolve, taking
-from kvraft_chaos.nemesis.target import NodeDisk, Pausable, Target, Unsupported
 
 # -- Nodes that are killed, restarted or paused
 

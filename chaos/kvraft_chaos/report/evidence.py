@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
-from kvraft_chaos.history import Event, HistoryError, load
-from kvraft_chaos.run.directory import Mark, RunDirectory, load_marks
+from kvraft_chaos.history.events import Event, HistoryError, load
+from kvraft_chaos.history.run_directory import Mark, RunDirectory, load_marks
 
 # -- Fault categories, each with one colour for light pages and one for dark pages
 

@@ -7,9 +7,9 @@ from itertools import filterfalse
 from xml.etree import ElementTree as ET
 
 from kvraft_chaos.checkers.probes import is_probe
+from kvraft_chaos.history.run_directory import RunDirectory
 from kvraft_chaos.report.evidence import FAMILIES, OTHER, Evidence, FaultPeriod, read
 from kvraft_chaos.report.timeline import TYPES, Pair, paired
-from kvraft_chaos.run.directory import RunDirectory
 
 # -- SVG pictures for light and dark pages
 # Each picture has its own background and both a light and a dark palette. It therefore stays

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from kvraft_chaos.checkers.probes import PREFIX, SWEEP_PREFIX
-from kvraft_chaos.history import Event
+from kvraft_chaos.history.events import Event
+from kvraft_chaos.history.run_directory import RunDirectory
 from kvraft_chaos.report.evidence import FAMILIES, OTHER, Evidence, read
-from kvraft_chaos.run.directory import RunDirectory
 
 # -- The page's data, in columns, because 50,000 objects would be large and slow to parse
 # In the page's data, times are microseconds since the start of the run, and event indexes are

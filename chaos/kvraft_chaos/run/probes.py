@@ -16,11 +16,12 @@ import grpc
 
 from kvraft.v1 import kv_pb2, lease_pb2, lock_pb2
 from kvraft_chaos.checkers.probes import NO_RESPONSE, PREFIX
-from kvraft_chaos.observer import NodeError, cas_json, entry_json
+from kvraft_chaos.cluster.observer import NodeError, cas_json, entry_json
 from kvraft_chaos.workloads.perform import CALL_SECONDS, key_of
 from kvraft_chaos.workloads.script import Answer, Call, Script
-from kvraft_client import Outcome, rpc
-from kvraft_client.replies import failure_from
+from kvraft_client import Outcome
+from kvraft_client._wire import rpc
+from kvraft_client._wire.responses import failure_from
 
 PAUSE_SECONDS = (0.15, 0.35)
 """The range of a probe's pause between calls. A probe calls at least once before an isolated leader

@@ -19,12 +19,8 @@ from random import Random
 from typing import Any
 
 from kvraft_chaos.checkers.leaders import LeaderFact
-from kvraft_chaos.history import Recorder
-from kvraft_chaos.machine import POLL_SECONDS, wait_until
-from kvraft_chaos.negatives.catalogue import NEGATIVES, ordinary
-from kvraft_chaos.nemesis.plan import Plan, execute_plan
-from kvraft_chaos.nemesis.processes import LoopClient, PauseClient
-from kvraft_chaos.observer import (
+from kvraft_chaos.cluster.cpu_wait import ProcessorShare, Waits
+from kvraft_chaos.cluster.observer import (
     CHANNEL_OPTIONS,
     NodeClient,
     NodeError,
@@ -32,14 +28,18 @@ from kvraft_chaos.observer import (
     ObservedCluster,
     Observer,
 )
-from kvraft_chaos.responders import Responders
+from kvraft_chaos.cluster.responders import Responders
+from kvraft_chaos.cluster.stalls import stalls_recorded
+from kvraft_chaos.history.events import Recorder
+from kvraft_chaos.history.run_directory import Mark, Marks, RunError
+from kvraft_chaos.machine import POLL_SECONDS, wait_until
+from kvraft_chaos.negatives.catalogue import NEGATIVES, ordinary
+from kvraft_chaos.nemesis.plan import Plan, execute_plan
+from kvraft_chaos.nemesis.processes import LoopClient, PauseClient
 from kvraft_chaos.run import probes
-from kvraft_chaos.run.directory import Mark, Marks, RunError
-from kvraft_chaos.run.judge import FINAL_READS, STATE_HASH
-from kvraft_chaos.run.processors import ProcessorShare, Waits
-from kvraft_chaos.run.stalls import stalls_recorded
 from kvraft_chaos.run.sweeps import Recorded, Sweeps
-from kvraft_chaos.run.time_limits import DEFAULT_LIMITS, TimeLimits, limits_of
+from kvraft_chaos.verdict.judge import FINAL_READS, STATE_HASH
+from kvraft_chaos.verdict.time_limits import DEFAULT_LIMITS, TimeLimits, limits_of
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_chaos.workloads.perform import Performer
 from kvraft_chaos.workloads.scope import Performs, Scope, Scoped

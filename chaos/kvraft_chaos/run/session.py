@@ -8,18 +8,18 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
-from kvraft_chaos.access import Access
-from kvraft_chaos.cluster import KVRAFT, ChaosCluster
-from kvraft_chaos.history import Recorder
+from kvraft_chaos.cluster.access import Access
+from kvraft_chaos.cluster.local import KVRAFT, ChaosCluster
+from kvraft_chaos.cluster.observer import ClusterError, ObservedCluster
+from kvraft_chaos.history.events import Recorder
+from kvraft_chaos.history.run_directory import Mark, Marks, RunDirectory, RunError
 from kvraft_chaos.negatives.catalogue import NEGATIVES
 from kvraft_chaos.nemesis.plan import HealError, Plan, instrumentation_for, write_plan
-from kvraft_chaos.observer import ClusterError, ObservedCluster
-from kvraft_chaos.operated import Commands, ExternalCluster, operated
-from kvraft_chaos.proxies import Proxies, ToxiproxyError, found_server
-from kvraft_chaos.run.directory import Mark, Marks, RunDirectory, RunError
-from kvraft_chaos.run.repeat import save_options
+from kvraft_chaos.proxy.toxiproxy_client import Proxies, ToxiproxyError, found_server
+from kvraft_chaos.run.external_cluster import Commands, ExternalCluster, operated
+from kvraft_chaos.run.progress import Scoreboard
 from kvraft_chaos.run.runner import Runner, loops, pauses_clients
-from kvraft_chaos.run.view import Scoreboard
+from kvraft_chaos.verdict.repeat_command import save_options
 from kvraft_chaos.workloads.scope import Scope
 
 LATEST = "latest"

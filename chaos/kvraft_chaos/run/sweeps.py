@@ -14,11 +14,11 @@ from itertools import count
 from typing import Any, Self
 
 from kvraft_chaos.checkers.probes import SWEEP_PREFIX
-from kvraft_chaos.observer import CHANNEL_OPTIONS, NodeError, ObservedCluster
-from kvraft_chaos.run.directory import Mark, Marks, RunError
+from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS, NodeError, ObservedCluster
+from kvraft_chaos.history.run_directory import Mark, Marks, RunError
 from kvraft_chaos.run.probes import failed
 from kvraft_chaos.run.quorum_calls import Fixture, Metadata, QuorumCall, quorum_calls
-from kvraft_chaos.run.split_brain import minorities
+from kvraft_chaos.verdict.split_brain import minorities
 from kvraft_chaos.workloads.perform import CALL_SECONDS
 from kvraft_chaos.workloads.script import Answer, Call
 

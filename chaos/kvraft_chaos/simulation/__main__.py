@@ -8,33 +8,28 @@ import time
 from contextlib import closing
 from pathlib import Path
 
+from kvraft_chaos.history.run_directory import RunError
 from kvraft_chaos.nemesis.plan import PlanError, read_plan
-from kvraft_chaos.run.directory import RunError
-from kvraft_chaos.run.request import known
-from kvraft_chaos.simulation import (
-    access_frontend,
-    damage,
-    disk_faults,
-    failure_file,
-    members,
-    report,
-    strangers,
-)
-from kvraft_chaos.simulation.access_clients import ACCESS
-from kvraft_chaos.simulation.campaign import Run
-from kvraft_chaos.simulation.coordination import workload as coordination
-from kvraft_chaos.simulation.coordination.workload import COORDINATION
-from kvraft_chaos.simulation.damage import DAMAGE
-from kvraft_chaos.simulation.disk_faults import DISKS
-from kvraft_chaos.simulation.distance import DISTANCE
-from kvraft_chaos.simulation.etcd import workload as etcd
-from kvraft_chaos.simulation.members import MEMBERS
+from kvraft_chaos.run_options import known
+from kvraft_chaos.simulation import failure_file, report
+from kvraft_chaos.simulation.clients import access_frontend
+from kvraft_chaos.simulation.clients.etcd import workload as etcd
 from kvraft_chaos.simulation.mutants import MUTANTS
-from kvraft_chaos.simulation.operators import OPERATORS
 from kvraft_chaos.simulation.report import shown
 from kvraft_chaos.simulation.runs import found_by_schedule, run_seeds, try_mutants
-from kvraft_chaos.simulation.slowness import SLOW
-from kvraft_chaos.simulation.strangers import STRANGERS
+from kvraft_chaos.simulation.scenarios import damage, disk_faults, strangers
+from kvraft_chaos.simulation.scenarios.access import ACCESS
+from kvraft_chaos.simulation.scenarios.campaign import Run
+from kvraft_chaos.simulation.scenarios.coordination import workload as coordination
+from kvraft_chaos.simulation.scenarios.coordination.workload import COORDINATION
+from kvraft_chaos.simulation.scenarios.damage import DAMAGE
+from kvraft_chaos.simulation.scenarios.disk_faults import DISKS
+from kvraft_chaos.simulation.scenarios.distance import DISTANCE
+from kvraft_chaos.simulation.scenarios.members import scenario
+from kvraft_chaos.simulation.scenarios.members.scenario import MEMBERS
+from kvraft_chaos.simulation.scenarios.operators import OPERATORS
+from kvraft_chaos.simulation.scenarios.slowness import SLOW
+from kvraft_chaos.simulation.scenarios.strangers import STRANGERS
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
 WITH_OWN_FAULTS = (
@@ -63,7 +58,7 @@ COUNTED = {
     DAMAGE: damage.COUNTED,
     DISKS: disk_faults.COUNTED,
     etcd.ETCD: etcd.COUNTED,
-    MEMBERS: members.COUNTED,
+    MEMBERS: scenario.COUNTED,
     STRANGERS: strangers.COUNTED,
 }
 """The events whose totals the report of each scenario includes."""

@@ -19,9 +19,9 @@ from pysyncobj.version import VERSION as PYSYNCOBJ_VERSION
 
 import kvraft
 import kvraft_chaos
-from kvraft_chaos.simulation.campaign import Run
-from kvraft_chaos.simulation.nemesis import Fault
+from kvraft_chaos.simulation.cluster.nemesis import Fault
 from kvraft_chaos.simulation.runs import run_seed
+from kvraft_chaos.simulation.scenarios.campaign import Run
 
 # -- Minimizing a fault plan with delta debugging
 #

@@ -8,8 +8,8 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 from rich.table import Table
 
-from kvraft_chaos.simulation.campaign import Run
 from kvraft_chaos.simulation.runs import Verdict
+from kvraft_chaos.simulation.scenarios.campaign import Run
 
 # -- A progress bar on standard error, if that is a terminal
 

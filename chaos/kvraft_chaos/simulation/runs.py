@@ -10,25 +10,28 @@ from pathlib import Path
 
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.nemesis.plan import Plan
-from kvraft_chaos.simulation.access_clients import ACCESS, AccessCampaign
-from kvraft_chaos.simulation.application import Release
-from kvraft_chaos.simulation.campaign import Campaign, Run
-from kvraft_chaos.simulation.coordination.workload import COORDINATION, CoordinationCampaign
-from kvraft_chaos.simulation.damage import DAMAGE, DamageCampaign
-from kvraft_chaos.simulation.disk_faults import DISKS, DiskCampaign
-from kvraft_chaos.simulation.distance import DISTANCE, DistanceCampaign
-from kvraft_chaos.simulation.etcd.workload import ETCD
-from kvraft_chaos.simulation.liveness import LivenessCampaign
-from kvraft_chaos.simulation.members import MEMBERS, MembersCampaign
+from kvraft_chaos.simulation.clients.etcd.workload import ETCD
+from kvraft_chaos.simulation.cluster.application import Release
+from kvraft_chaos.simulation.cluster.nemesis import Fault
+from kvraft_chaos.simulation.cluster.rolling_upgrade import UPGRADE_EVERY
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.mutants.registry import Mutant
-from kvraft_chaos.simulation.nemesis import Fault
-from kvraft_chaos.simulation.operators import OPERATORS, Operators
-from kvraft_chaos.simulation.planned import PlannedCampaign
-from kvraft_chaos.simulation.rolling_upgrade import UPGRADE_EVERY
+from kvraft_chaos.simulation.scenarios.access import ACCESS, AccessCampaign
+from kvraft_chaos.simulation.scenarios.campaign import Campaign, Run
+from kvraft_chaos.simulation.scenarios.coordination.workload import (
+    COORDINATION,
+    CoordinationCampaign,
+)
+from kvraft_chaos.simulation.scenarios.damage import DAMAGE, DamageCampaign
+from kvraft_chaos.simulation.scenarios.disk_faults import DISKS, DiskCampaign
+from kvraft_chaos.simulation.scenarios.distance import DISTANCE, DistanceCampaign
+from kvraft_chaos.simulation.scenarios.liveness import LivenessCampaign
+from kvraft_chaos.simulation.scenarios.members.scenario import MEMBERS, MembersCampaign
+from kvraft_chaos.simulation.scenarios.operators import OPERATORS, Operators
+from kvraft_chaos.simulation.scenarios.slowness import SLOW, SlowCampaign
+from kvraft_chaos.simulation.scenarios.stored_plan import PlannedCampaign
+from kvraft_chaos.simulation.scenarios.strangers import STRANGERS, StrangersCampaign
 from kvraft_chaos.simulation.schedules import SCHEDULES
-from kvraft_chaos.simulation.slowness import SLOW, SlowCampaign
-from kvraft_chaos.simulation.strangers import STRANGERS, StrangersCampaign
 
 # -- Runs, in one process or several, with or without a mutant
 

@@ -17,7 +17,7 @@ from kvraft_chaos.checkers.linearizability import linearizable, ordered
 from kvraft_chaos.checkers.replay import check_replay
 from kvraft_chaos.checkers.verdict import Finding
 from kvraft_chaos.checkers.watches import check_watches
-from kvraft_chaos.history import Event
+from kvraft_chaos.history.events import Event
 from kvraft_chaos.workloads.script import Answer, Call, Script, Workload
 
 # -- Registers: get, put and compare-and-set on a few keys that all clients share

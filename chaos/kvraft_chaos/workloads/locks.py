@@ -8,7 +8,7 @@ from kvraft_chaos.checkers.effects import check_counters
 from kvraft_chaos.checkers.leases import check_lease_keys, check_lease_times
 from kvraft_chaos.checkers.locks import check_exclusion, check_fences, check_tokens
 from kvraft_chaos.checkers.verdict import Finding
-from kvraft_chaos.history import Event
+from kvraft_chaos.history.events import Event
 from kvraft_chaos.workloads.script import Answer, Call, Script, Workload
 
 # -- Leases with keys: renewed for a while, then revoked or left to expire

@@ -6,7 +6,7 @@ from random import Random
 
 from kvraft_chaos.checkers.recipes import check_queue, check_quota, check_seats
 from kvraft_chaos.checkers.verdict import Finding
-from kvraft_chaos.history import Event
+from kvraft_chaos.history.events import Event
 from kvraft_chaos.workloads.script import Call, Script, Workload
 
 SEATS_PREFIX, QUOTA, QUEUE = "seats", "quota", "queue"

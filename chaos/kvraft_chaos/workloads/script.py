@@ -11,7 +11,7 @@ from random import Random
 from typing import Any, ClassVar, Literal
 
 from kvraft_chaos.checkers.verdict import Finding
-from kvraft_chaos.history import Event
+from kvraft_chaos.history.events import Event
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, cast
 
-from kvraft_chaos.access import Access
+from kvraft_chaos.cluster.access import Access
 from kvraft_chaos.workloads.perform import Performer
 from kvraft_chaos.workloads.script import Answer, Call
 from kvraft_client import AsyncClient, Client

@@ -8,10 +8,28 @@ from typing import Any
 
 from kvraft.formats.tokens import new_token
 from kvraft.v1 import access_pb2, cluster_pb2
-from kvraft_client import rpc
 from kvraft_client._async.caller import Caller
 from kvraft_client._async.mutations import Mutations
 from kvraft_client._backends import aio as backend
+from kvraft_client._config.connection import TIMEOUT_MAX_S
+from kvraft_client._policy.retry import Failure, Outcome
+from kvraft_client._wire import rpc
+from kvraft_client._wire.access_messages import (
+    MODES,
+    Grants,
+    Names,
+    grant_from,
+    grant_protos,
+    grants_from,
+    names_of,
+    quota_from,
+    refusal_from,
+    role_from,
+    time_from,
+    token_from,
+    user_from,
+)
+from kvraft_client._wire.requests import Data, as_bytes, as_int64, as_prefix
 from kvraft_client.access import (
     AccessChange,
     AccessCheck,
@@ -28,26 +46,8 @@ from kvraft_client.access import (
     User,
     UserRemoval,
 )
-from kvraft_client.access_messages import (
-    MODES,
-    Grants,
-    Names,
-    grant_from,
-    grant_protos,
-    grants_from,
-    names_of,
-    quota_from,
-    refusal_from,
-    role_from,
-    time_from,
-    token_from,
-    user_from,
-)
 from kvraft_client.arguments import as_switch, plain_seconds
-from kvraft_client.config import TIMEOUT_MAX_S
 from kvraft_client.errors import InvalidRequest, error_for
-from kvraft_client.policy.retry import Failure, Outcome
-from kvraft_client.requests import Data, as_bytes, as_int64, as_prefix
 
 CLIENT_TOKENS_SINCE = 6
 """The cluster version from which every node accepts the hash of a token that a client generated."""

@@ -15,7 +15,23 @@ from kvraft_client._async.caller import Answered, AttemptError, Caller, Result
 from kvraft_client._async.leases import AsyncLease, LeaseKeeper
 from kvraft_client._async.lock_wait import LockWait
 from kvraft_client._backends import aio as backend
-from kvraft_client.config import CLOSE_TIMEOUT_S
+from kvraft_client._config.connection import CLOSE_TIMEOUT_S
+from kvraft_client._policy.progress import (
+    LOCK_WAIT_RETRY,
+    OUTAGE_S,
+    OUTAGE_WARNING_S,
+    Acquisition,
+    Granted,
+    LeaseState,
+    LockRequestState,
+    Queued,
+    ReleaseBackoff,
+    Step,
+)
+from kvraft_client._policy.retry import Attempts, Effect, Failure, Outcome, conflict_pause
+from kvraft_client._wire.requests import as_int64, id_of
+from kvraft_client._wire.responses import failure_from, lock_state_from
+from kvraft_client._wire.rpc import ACQUIRE, CONFIRM, RELEASE, CallFailed, NoPipeline
 from kvraft_client.errors import (
     AccessDenied,
     AlreadyHeld,
@@ -33,22 +49,6 @@ from kvraft_client.errors import (
     not_had,
 )
 from kvraft_client.fences import label_of
-from kvraft_client.policy.progress import (
-    LOCK_WAIT_RETRY,
-    OUTAGE_S,
-    OUTAGE_WARNING_S,
-    Acquisition,
-    Granted,
-    LeaseState,
-    LockRequestState,
-    Queued,
-    ReleaseBackoff,
-    Step,
-)
-from kvraft_client.policy.retry import Attempts, Effect, Failure, Outcome, conflict_pause
-from kvraft_client.replies import failure_from, lock_state_from
-from kvraft_client.requests import as_int64, id_of
-from kvraft_client.rpc import ACQUIRE, CONFIRM, RELEASE, CallFailed, NoPipeline
 
 # -- Lock releases: attempted immediately, then retried in the background
 
@@ -163,7 +163,7 @@ class PendingReleases:
         await self.settled(CLOSE_TIMEOUT_S)
 
 
-# -- The I/O of one lock acquisition. `policy.progress` makes the decisions.
+# -- The I/O of one lock acquisition. `_policy.progress` makes the decisions.
 
 
 KEY_BYTES = 16

@@ -8,10 +8,10 @@ from kvraft_client._async.caller import Caller
 from kvraft_client._async.keys import KeyMethods
 from kvraft_client._async.leases import POLL_S, AsyncLease, LeaseKeeper
 from kvraft_client._backends import aio as backend
-from kvraft_client._pickling import ProcessLocal
+from kvraft_client._process.pickling import ProcessLocal
 from kvraft_client._reentry import BlockGuard
+from kvraft_client._wire.requests import Data, as_bytes, as_key, as_ttl_ms
 from kvraft_client.errors import ClientClosed, KvraftError
-from kvraft_client.requests import Data, as_bytes, as_key, as_ttl_ms
 
 _LOG = logging.getLogger("kvraft_client")
 

@@ -1,6 +1,6 @@
 """Keeps a client's endpoints in sync with the cluster's members, in the background.
 
-This module does the I/O; `policy.discovery` makes the decisions.
+This module does the I/O; `_policy.discovery` makes the decisions.
 """
 
 import logging
@@ -13,11 +13,11 @@ from kvraft.v1 import cluster_pb2
 from kvraft_client._async.member_watches import MemberWatches
 from kvraft_client._async.recovery import Recovering, Recovery
 from kvraft_client._backends import aio as backend
-from kvraft_client._uwsgi import is_uwsgi_master
-from kvraft_client.config import is_endpoint
-from kvraft_client.policy import discovery as policy
-from kvraft_client.policy.retry import Endpoints, Failure
-from kvraft_client.rpc import MEMBERS, STATUS, Method, Request, Response
+from kvraft_client._config.connection import is_endpoint
+from kvraft_client._policy import discovery as policy
+from kvraft_client._policy.retry import Endpoints, Failure
+from kvraft_client._process.uwsgi import is_uwsgi_master
+from kvraft_client._wire.rpc import MEMBERS, STATUS, Method, Request, Response
 
 _LOG = logging.getLogger("kvraft_client")
 

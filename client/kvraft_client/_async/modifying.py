@@ -7,13 +7,13 @@ from typing import Any
 from kvraft_client._async.caller import Caller
 from kvraft_client._async.keys import KeyMethods
 from kvraft_client._backends import aio as backend
+from kvraft_client._policy.progress import KeyQueue, KeyQueues, Waiter
+from kvraft_client._policy.retry import conflict_pause
+from kvraft_client._wire.requests import Data, as_bytes, as_key
+from kvraft_client._wire.responses import standing
 from kvraft_client.answers import ModifyResult
 from kvraft_client.errors import Conflict, DeadlineExceeded, InvalidRequest, Unreachable
 from kvraft_client.fences import FenceLike
-from kvraft_client.policy.progress import KeyQueue, KeyQueues, Waiter
-from kvraft_client.policy.retry import conflict_pause
-from kvraft_client.replies import standing
-from kvraft_client.requests import Data, as_bytes, as_key
 from kvraft_client.values import Entry
 
 Change = Callable[[bytes | None], Data | None]

@@ -1,7 +1,7 @@
 """Pauses a client's calls during an outage, and checks in the background whether the nodes are
 back.
 
-This module does the I/O; `policy.outage` makes the decisions.
+This module does the I/O; `_policy.outage` makes the decisions.
 """
 
 import logging
@@ -10,12 +10,12 @@ from functools import partial
 from typing import Any, Protocol
 
 from kvraft_client._backends import aio as backend
-from kvraft_client._uwsgi import is_uwsgi_master
-from kvraft_client.config import CLOSE_TIMEOUT_S, ClientConfig
+from kvraft_client._backends.outage_checks import SharedTurns, turns_for
+from kvraft_client._config.connection import CLOSE_TIMEOUT_S, ClientConfig
+from kvraft_client._policy.outage import Finding, Outage, Turn
+from kvraft_client._policy.retry import Attempts, Failure
+from kvraft_client._process.uwsgi import is_uwsgi_master
 from kvraft_client.errors import KvraftError
-from kvraft_client.policy.outage import Finding, Outage, Turn
-from kvraft_client.policy.retry import Attempts, Failure
-from kvraft_client.shared_turns import SharedTurns, turns_for
 
 _LOG = logging.getLogger("kvraft_client")
 

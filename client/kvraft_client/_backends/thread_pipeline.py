@@ -11,16 +11,15 @@ from typing import Any, Protocol
 import grpc
 
 from kvraft.v1 import kv_pb2
+from kvraft_client._backends.channel_health import ChannelHealth
 from kvraft_client._backends.nesting import Nesting, Serving
-from kvraft_client._telemetry import start_rpc
-from kvraft_client.contact import ChannelHealth
-from kvraft_client.environment import (
+from kvraft_client._config.metadata import Metadata, is_confirmed, names_cluster
+from kvraft_client._process.environment import (
     NO_THREAD,
     boot_time,
 )
-from kvraft_client.errors import Exhausted, KvraftError
-from kvraft_client.naming import Metadata, is_confirmed, names_cluster
-from kvraft_client.rpc import (
+from kvraft_client._telemetry import start_rpc
+from kvraft_client._wire.rpc import (
     PIPELINE,
     CallFailed,
     Method,
@@ -33,6 +32,7 @@ from kvraft_client.rpc import (
     settle_all,
     settle_broken,
 )
+from kvraft_client.errors import Exhausted, KvraftError
 
 WAKE_UP_S = 0.5
 """Maximum duration of one blocking wait. Python misses a Ctrl-C that arrives just before a thread

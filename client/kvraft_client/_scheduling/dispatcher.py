@@ -14,10 +14,10 @@ from typing import Any, Protocol
 
 from kvraft_client._scheduling.background import in_background
 from kvraft_client._scheduling.batch import Batch, is_missed
+from kvraft_client._scheduling.records import RETRY_S, Record, Schedule
 from kvraft_client._scheduling.timeline import NEVER, REREAD, Timeline
 from kvraft_client._scheduling.timelines import Notice, Timelines
 from kvraft_client.errors import InvalidRequest, KvraftError
-from kvraft_client.schedules import RETRY_S, Record, Schedule
 
 PATIENCE = timedelta(minutes=4)
 """Extra time, on top of a job's misfire grace time, by which a store outage or a full thread pool

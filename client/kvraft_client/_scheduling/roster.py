@@ -16,7 +16,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from kvraft_client import operations
-from kvraft_client.schedules import Record, Schedule
+from kvraft_client._scheduling.records import Record, Schedule
 
 _LOG = logging.getLogger("kvraft_client")
 RENEW_S = 3 * 3_600.0

@@ -21,8 +21,8 @@ from apscheduler.triggers.cron import CronTrigger
 
 from kvraft_client._scheduling.batch import Batch, Permit
 from kvraft_client._scheduling.identity import describe, has_id, name_of, recurs
+from kvraft_client._scheduling.records import CLOCKS_S, Record, State
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.schedules import CLOCKS_S, Record, State
 
 NEVER = datetime.max.replace(tzinfo=UTC)
 LONG_AGO = datetime.min.replace(tzinfo=UTC)

@@ -16,7 +16,23 @@ from kvraft_client._sync.caller import Answered, AttemptError, Caller, Result
 from kvraft_client._sync.leases import Lease, LeaseKeeper
 from kvraft_client._sync.lock_wait import LockWait
 from kvraft_client._backends import threads as backend
-from kvraft_client.config import CLOSE_TIMEOUT_S
+from kvraft_client._config.connection import CLOSE_TIMEOUT_S
+from kvraft_client._policy.progress import (
+    LOCK_WAIT_RETRY,
+    OUTAGE_S,
+    OUTAGE_WARNING_S,
+    Acquisition,
+    Granted,
+    LeaseState,
+    LockRequestState,
+    Queued,
+    ReleaseBackoff,
+    Step,
+)
+from kvraft_client._policy.retry import Attempts, Effect, Failure, Outcome, conflict_pause
+from kvraft_client._wire.requests import as_int64, id_of
+from kvraft_client._wire.responses import failure_from, lock_state_from
+from kvraft_client._wire.rpc import ACQUIRE, CONFIRM, RELEASE, CallFailed, NoPipeline
 from kvraft_client.errors import (
     AccessDenied,
     AlreadyHeld,
@@ -34,22 +50,6 @@ from kvraft_client.errors import (
     not_had,
 )
 from kvraft_client.fences import label_of
-from kvraft_client.policy.progress import (
-    LOCK_WAIT_RETRY,
-    OUTAGE_S,
-    OUTAGE_WARNING_S,
-    Acquisition,
-    Granted,
-    LeaseState,
-    LockRequestState,
-    Queued,
-    ReleaseBackoff,
-    Step,
-)
-from kvraft_client.policy.retry import Attempts, Effect, Failure, Outcome, conflict_pause
-from kvraft_client.replies import failure_from, lock_state_from
-from kvraft_client.requests import as_int64, id_of
-from kvraft_client.rpc import ACQUIRE, CONFIRM, RELEASE, CallFailed, NoPipeline
 
 # -- Lock releases: attempted immediately, then retried in the background
 
@@ -164,7 +164,7 @@ class PendingReleases:
         self.settled(CLOSE_TIMEOUT_S)
 
 
-# -- The I/O of one lock acquisition. `policy.progress` makes the decisions.
+# -- The I/O of one lock acquisition. `_policy.progress` makes the decisions.
 
 
 KEY_BYTES = 16

@@ -15,19 +15,14 @@ import grpc
 
 from kvraft.v1 import access_pb2, cluster_pb2, kv_pb2
 from kvraft_client import _telemetry as telemetry
-from kvraft_client import redirection
 from kvraft_client._sync.discovery import Discovery
 from kvraft_client._sync.recovery import Recovery
 from kvraft_client._sync.redial import NodeSearch
 from kvraft_client._backends import threads as backend
-from kvraft_client._uwsgi import is_uwsgi_master
-from kvraft_client.answers import Metrics
-from kvraft_client.config import ClientConfig, check_timeout
-from kvraft_client.credential import Credential
-from kvraft_client.environment import check_python
-from kvraft_client.errors import ClientClosed, KvraftError, error_for
-from kvraft_client.forks import belongs_here, check_grpc, detect_fork
-from kvraft_client.policy.retry import (
+from kvraft_client._config import redirection
+from kvraft_client._config.connection import ClientConfig, check_timeout
+from kvraft_client._config.credential import Credential
+from kvraft_client._policy.retry import (
     OLDER_NODE,
     OTHER_CLUSTER,
     Attempts,
@@ -39,9 +34,14 @@ from kvraft_client.policy.retry import (
     RetrySettings,
     may_retry,
 )
-from kvraft_client.replies import failure_from
-from kvraft_client.requests import check_size
-from kvraft_client.rpc import LOGIN, STATUS, CallFailed, Method, Request, Response
+from kvraft_client._process.environment import check_python
+from kvraft_client._process.forks import belongs_here, check_grpc, detect_fork
+from kvraft_client._process.uwsgi import is_uwsgi_master
+from kvraft_client._wire.requests import check_size
+from kvraft_client._wire.responses import failure_from
+from kvraft_client._wire.rpc import LOGIN, STATUS, CallFailed, Method, Request, Response
+from kvraft_client.answers import Metrics
+from kvraft_client.errors import ClientClosed, KvraftError, error_for
 
 # -- Probes: calls that need the same endpoint's status share one request.
 # Before a call uses an idle endpoint, the client checks the endpoint with a status request (a
@@ -155,7 +155,7 @@ class Probes:
         raise AttemptError(error.failure) from error.__cause__
 
 
-# -- The I/O of calls. `policy.retry` makes the decisions.
+# -- The I/O of calls. `_policy.retry` makes the decisions.
 
 
 Result = TypeVar("Result")

@@ -7,8 +7,8 @@ from functools import partial
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client._backends import threads as backend
-from kvraft_client.config import CLOSE_TIMEOUT_S
-from kvraft_client.rpc import WATCH_MEMBERS
+from kvraft_client._config.connection import CLOSE_TIMEOUT_S
+from kvraft_client._wire.rpc import WATCH_MEMBERS
 
 _LOG = logging.getLogger("kvraft_client")
 

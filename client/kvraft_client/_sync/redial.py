@@ -1,7 +1,7 @@
 # Generated from _async/redial.py by scripts/generate_sync_client.py: do not edit.
 """Looks for a node with a quorum behind an endpoint, by opening new connections to that endpoint.
 
-This module does the I/O; `policy.redial` decides when a new connection is due.
+This module does the I/O; `_policy.redial` decides when a new connection is due.
 """
 
 from collections.abc import Callable
@@ -12,9 +12,9 @@ from typing import Any, Protocol
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client._backends import threads as backend
+from kvraft_client._policy.redial import PAUSE_FIRST_S, Redials
+from kvraft_client._wire.rpc import STATUS
 from kvraft_client.errors import KvraftError
-from kvraft_client.policy.redial import PAUSE_FIRST_S, Redials
-from kvraft_client.rpc import STATUS
 
 DRAIN_POLL_S = 0.05
 """Interval at which the client checks whether a replaced connection still has calls in flight."""

@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 
+from kvraft_client._wire.requests import as_bytes
 from kvraft_client.conditions import Condition, exists, mod_revision
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.requests import as_bytes
 from kvraft_client.values import Entry
 
 PAUSE_MIN_S, PAUSE_MAX_S = 1.0, 86_400.0

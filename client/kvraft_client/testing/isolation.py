@@ -5,11 +5,11 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from kvraft_client import shared
-from kvraft_client.config import MEMORY, SEPARATOR, ClientConfig, parse_endpoints
-from kvraft_client.credential import ANONYMOUS
-from kvraft_client.environment import boot_time
-from kvraft_client.policy.retry import RetrySettings
-from kvraft_client.redirection import redirecting
+from kvraft_client._config.connection import MEMORY, SEPARATOR, ClientConfig, parse_endpoints
+from kvraft_client._config.credential import ANONYMOUS
+from kvraft_client._config.redirection import redirecting
+from kvraft_client._policy.retry import RetrySettings
+from kvraft_client._process.environment import boot_time
 from kvraft_client.testing.memory import NETWORK, RETRY, MemoryStore, stand_ins
 
 _in_use: set[str] = set()

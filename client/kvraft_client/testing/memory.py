@@ -19,16 +19,16 @@ import grpc
 import grpc.aio
 
 from kvraft_client._async.leases import AsyncLease
+from kvraft_client._config.connection import MEMORY, ClientConfig, MemoryNetwork
+from kvraft_client._config.redirection import redirected
+from kvraft_client._policy.retry import RetrySettings
+from kvraft_client._process.environment import boot_time
+from kvraft_client._process.forks import detect_fork, reset_in_child
 from kvraft_client._sync.leases import Lease
-from kvraft_client.config import MEMORY, ClientConfig, MemoryNetwork
-from kvraft_client.environment import boot_time
+from kvraft_client._wire.requests import Data
+from kvraft_client._wire.rpc import CallFailed
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.fences import as_lock_name
-from kvraft_client.forks import detect_fork, reset_in_child
-from kvraft_client.policy.retry import RetrySettings
-from kvraft_client.redirection import redirected
-from kvraft_client.requests import Data
-from kvraft_client.rpc import CallFailed
 from kvraft_client.testing.calls import Line, Served, TaskChannel, ThreadChannel
 
 try:

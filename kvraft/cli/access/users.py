@@ -13,8 +13,8 @@ from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_done, print_json, print_table
 from kvraft.formats.printable import printable
+from kvraft_client._config.credential import read_secret
 from kvraft_client.access import User
-from kvraft_client.credential import read_secret
 
 app = Commands(name="user", help="Manage users, with their roles, passwords and certificate names.")
 

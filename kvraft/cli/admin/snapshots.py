@@ -180,7 +180,7 @@ def check(
 
 def _ask(settings: Settings, file: "Path | BinaryIO", *, serializable: bool) -> SnapshotInfo:
     """Download a backup from the cluster, or from one node if `serializable`."""
-    from kvraft_client.config import DEFAULT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
+    from kvraft_client._config.connection import DEFAULT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
     from kvraft_client.errors import NoQuorum  # noqa: PLC0415
 
     with settings.client() as kv:
@@ -203,7 +203,7 @@ def _ask(settings: Settings, file: "Path | BinaryIO", *, serializable: bool) -> 
 
 
 def _transfer_s(kv: "Client") -> float:
-    from kvraft_client.config import SNAPSHOT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
+    from kvraft_client._config.connection import SNAPSHOT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
 
     state_bytes = max(node.state_bytes for node in kv.status())
     return SNAPSHOT_TIMEOUT_S * max(1, state_bytes / USUAL_BYTES)
@@ -224,7 +224,7 @@ def _require_majority(kv: "Client") -> None:
 def _salvage(stored: "StoredState", before: int | None, file: "Path | BinaryIO") -> SnapshotInfo:
     """Write a backup from the data directories of stopped nodes, and warn about missing data."""
     from kvraft.datadir.offline import as_backup  # noqa: PLC0415 - server code
-    from kvraft_client.environment import target_of  # noqa: PLC0415
+    from kvraft_client._process.environment import target_of  # noqa: PLC0415
 
     target = target_of(file)
     try:

@@ -10,8 +10,8 @@ from kvraft.cli.ui.exit_status import printing_result
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
 from kvraft.cli.ui.output import entry_json, print_entries, print_json
 from kvraft.formats.printable import printable
+from kvraft_client._policy.identity import Identity, SessionIdentity
 from kvraft_client.answers import Applied, Fate, Refused
-from kvraft_client.policy.identity import Identity, SessionIdentity
 
 CONDITIONS = frozenset({"CONDITION", "CONFLICT"})
 """The error reasons with which the store rejects a write whose condition is false."""
@@ -58,7 +58,7 @@ def outcome(
 
 
 def _identity(key: str | None, session: int | None, sequence: int | None) -> Identity:
-    from kvraft_client.requests import key_identity  # noqa: PLC0415 - loads gRPC
+    from kvraft_client._wire.requests import key_identity  # noqa: PLC0415 - loads gRPC
 
     if key is not None and session is None and sequence is None:
         return key_identity(key)

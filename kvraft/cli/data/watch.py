@@ -110,7 +110,7 @@ def _exit_when_unread(output: int) -> None:
 
 def _begin(wanted: "Callable[..., Watch]", settings: Settings, given: int | None) -> int:
     """Return the watch's start revision. Fail if no node responds, instead of retrying forever."""
-    from kvraft_client.config import DEFAULT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
+    from kvraft_client._config.connection import DEFAULT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
 
     patience_s = settings.timeout or DEFAULT_TIMEOUT_S
     with wanted(patience=patience_s) as probe:

@@ -13,8 +13,8 @@ from typing import Self
 from kvraft.v1 import lease_pb2
 from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.leases import Lease
+from kvraft_client._wire.rpc import KEEP_ALIVE
 from kvraft_client.errors import KvraftError
-from kvraft_client.rpc import KEEP_ALIVE
 
 RENEWALS_PER_TTL = 20
 """Number of lease renewals per TTL. By default, the lease is renewed every 0.5 s, and the command

@@ -23,11 +23,11 @@ from kvraft.cli.ui.output import console, print_json
 from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
 
 if TYPE_CHECKING:
-    from kvraft_chaos.front import FaultProxy
+    from kvraft_chaos.history.run_directory import RunDirectory
     from kvraft_chaos.nemesis.plan import Plan
-    from kvraft_chaos.run.directory import RunDirectory
-    from kvraft_chaos.run.judge import Judgement
-    from kvraft_chaos.run.request import Request
+    from kvraft_chaos.run.fault_proxy import FaultProxy
+    from kvraft_chaos.run_options import Request
+    from kvraft_chaos.verdict.judge import Judgement
 
 STATUS = {"valid": 0, "invalid": 1, "unknown": 2}
 NO_VERDICT = 3
@@ -62,7 +62,11 @@ def chaos_module(name: str, status: int = NO_VERDICT) -> Any:
 @contextmanager
 def errors_as_no_verdict() -> Iterator[None]:
     """Exit with status 3 on any error, including bugs and a closed output pipe (`| head`)."""
-    errors = (chaos_module("run.directory").RunError, chaos_module("history").HistoryError, OSError)
+    errors = (
+        chaos_module("history.run_directory").RunError,
+        chaos_module("history.events").HistoryError,
+        OSError,
+    )
     try:
         yield
     except typer.Exit:
@@ -85,7 +89,7 @@ def names_in(text: str) -> list[str]:
 
 def conclude(directory: "RunDirectory", *, as_json: bool, verbose: bool) -> int:
     """Check a chaos run's history, report the verdict, and return the exit status."""
-    judge = chaos_module("run.judge")
+    judge = chaos_module("verdict.judge")
     judgement: Judgement = judge.concluded(directory)
     out = console(to_stderr=as_json)
     for line in judge.summary(judgement, directory, verbose=verbose):
@@ -209,7 +213,7 @@ def run(
     and checks the run so far. `-o json` prints verdict.json on one line at the end, and all other
     output to stderr. Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict.
     """
-    requests = chaos_module("run.request")
+    requests = chaos_module("run_options")
     if show:
         _print_catalogue(requests.catalogue(), as_json=as_json)
         return
@@ -227,7 +231,7 @@ def run(
         )
 
         def view(plan: "Plan") -> Any:
-            return chaos_module("run.view").Watching(console(to_stderr=as_json), plan, verbose)
+            return chaos_module("run.progress").Watching(console(to_stderr=as_json), plan, verbose)
 
         directory = _run(asked, out, view, endpoints, on or (), settings)
         status = conclude(directory, as_json=as_json, verbose=verbose)
@@ -257,12 +261,16 @@ def _run(
             given |= {"token-file": settings.token_file, "user": settings.user}
             for name, value in {**given, "cluster": settings.cluster}.items():
                 if value:
-                    raise chaos_module("run.directory").RunError(f"--{name} needs --endpoints")
+                    raise chaos_module("history.run_directory").RunError(
+                        f"--{name} needs --endpoints"
+                    )
             plan = asked.plan_asked()
             directory = session.run(plan, path(plan), stop, view(plan))
         else:
-            commands = chaos_module("operated").Commands(on)
-            access = chaos_module("access").Access({**settings.access, **settings.credential})
+            commands = chaos_module("run.external_cluster").Commands(on)
+            access = chaos_module("cluster.access").Access(
+                {**settings.access, **settings.credential}
+            )
             with session.opened(_parsed(endpoints), commands, access) as cluster:
                 there = replace(asked, names=cluster.names, possible=cluster.possible())
                 plan = there.plan_asked()
@@ -311,7 +319,7 @@ def check(directory: Directory, *, as_json: bool, verbose: Verbose = False) -> N
     status: 0 valid, 1 invalid, 2 unknown, 3 no verdict (missing or damaged files).
     """
     with errors_as_no_verdict():
-        run = chaos_module("run.directory").RunDirectory(directory)
+        run = chaos_module("history.run_directory").RunDirectory(directory)
         status = conclude(run, as_json=as_json, verbose=verbose)
     raise typer.Exit(status)
 
@@ -388,7 +396,7 @@ def proxy(
     line. Ctrl-C heals all faults and exits. Exit status 3 if the proxy cannot start.
     """
     with errors_as_no_verdict():
-        front = chaos_module("front")
+        front = chaos_module("run.fault_proxy")
         if show:
             _print_faults(front.FAULTS, as_json=as_json)
             return
@@ -397,7 +405,7 @@ def proxy(
             first_port=listen or None,
             faults=list(front.FAULTS) if faults is None else names_in(faults),
             seed=random.randrange(1 << 32) if seed is None else seed,
-            calls=chaos_module("call_proxy").CallFaults(lose_replies, repeat_requests),
+            calls=chaos_module("proxy.call_proxy").CallFaults(lose_replies, repeat_requests),
             seconds=duration,
             commands=sys.stdin.fileno() if interactive else None,
         )
@@ -427,12 +435,12 @@ def _play(module: Any, asked: Any, *, as_json: bool) -> None:
 
 def _parsed(endpoints: str | None) -> tuple[str, ...]:
     from kvraft_client import InvalidRequest  # noqa: PLC0415 - `kvraft serve` must not load it
-    from kvraft_client.config import parse_endpoints  # noqa: PLC0415
+    from kvraft_client._config.connection import parse_endpoints  # noqa: PLC0415
 
     try:
         return parse_endpoints(endpoints_of(endpoints))
     except (InvalidRequest, typer.BadParameter) as error:
-        raise chaos_module("run.directory").RunError(str(error)) from error
+        raise chaos_module("history.run_directory").RunError(str(error)) from error
 
 
 def _print_faults(catalogue: dict[str, Any], *, as_json: bool) -> None:

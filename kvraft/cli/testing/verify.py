@@ -70,8 +70,8 @@ def verify(history: History, *, model: As, initial: Initial = None, as_json: boo
     """
     with errors_as_no_verdict():
         state = None if initial is None else _initial_state(initial)
-        events = chaos_module("history").load(STDIN if history == Path("-") else history)
-        models = chaos_module("checkers.models")
+        events = chaos_module("history.events").load(STDIN if history == Path("-") else history)
+        models = chaos_module("checkers.user_histories")
         findings = models.judge(events, model.value, initial=state)
         findings += models.not_compared(events, model.value)
         strange = models.not_judged(events, model.value)
@@ -108,5 +108,5 @@ def _initial_state(text: str) -> Any:
         value = None if text == "nil" else text.removeprefix(":")
     if isinstance(value, list | dict) or (isinstance(value, float) and math.isnan(value)):
         problem = f"--initial must be a number, a string or nil, got {text!r}"
-        raise chaos_module("history").HistoryError(problem)
+        raise chaos_module("history.events").HistoryError(problem)
     return chaos_module("checkers.register").holding(value)

@@ -262,7 +262,7 @@ def value_of(given: str) -> str | bytes:
     """Return the value, or the content of standard input for `-`."""
     if given != "-":
         return given
-    from kvraft_client.config import MESSAGE_MAX_BYTES  # noqa: PLC0415 - loads gRPC
+    from kvraft_client._config.connection import MESSAGE_MAX_BYTES  # noqa: PLC0415 - loads gRPC
 
     if sys.stdin is None:
         raise typer.BadParameter("'-' reads the value from standard input, which is closed")

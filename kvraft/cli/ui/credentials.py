@@ -47,7 +47,7 @@ def credential_advice(token_file: str | None, user: str | None) -> str:
 
 def credential_variables(arguments: dict[str, Any]) -> dict[str, str]:
     """Return the environment variables that give a child process the same credential."""
-    from kvraft_client.credential import VARIABLES  # noqa: PLC0415 - slow to import
+    from kvraft_client._config.credential import VARIABLES  # noqa: PLC0415 - slow to import
 
     given = {VARIABLES[name]: text for name, text in arguments.items() if text is not None}
     replaced = []
@@ -67,7 +67,7 @@ def _from_file(kind: str, name: str) -> dict[str, Any]:
 @cache
 def _read_once(kind: str, name: str) -> str:
     """Read a secret from a pipe and cache it, because a command may create several clients."""
-    from kvraft_client.credential import read_secret  # noqa: PLC0415 - slow to import
+    from kvraft_client._config.credential import read_secret  # noqa: PLC0415 - slow to import
 
     return read_secret(kind, name)
 

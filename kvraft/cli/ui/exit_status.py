@@ -20,7 +20,7 @@ from kvraft.formats.printable import printable
 
 if TYPE_CHECKING:
     from kvraft_client import Client
-    from kvraft_client.policy.identity import Identity
+    from kvraft_client._policy.identity import Identity
 
 INTERRUPTED = 130
 """The exit status that shells use for a command interrupted by Ctrl-C."""
@@ -169,7 +169,7 @@ def _advice(error: Any) -> str:
 
 
 def _question(identity: "Identity") -> str:
-    from kvraft_client.policy.identity import KeyIdentity  # noqa: PLC0415 - slow to import
+    from kvraft_client._policy.identity import KeyIdentity  # noqa: PLC0415 - slow to import
 
     if isinstance(identity, KeyIdentity):
         return f"kvraft outcome --idempotency-key {_quoted(identity.key)}"

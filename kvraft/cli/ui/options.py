@@ -180,7 +180,7 @@ class Settings:
         return endpoints_of(self.endpoints)
 
     def _reached(self) -> dict[str, Any]:
-        from kvraft_client.config import DEFAULT_TIMEOUT_S  # noqa: PLC0415
+        from kvraft_client._config.connection import DEFAULT_TIMEOUT_S  # noqa: PLC0415
 
         if os.environ.get(NODES_CA) and not any(self._tls_files().values()):
             note(

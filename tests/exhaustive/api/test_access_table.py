@@ -6,14 +6,14 @@ The rows are compared with the descriptors and the server's routes, so a method 
 from itertools import count
 
 import pytest
-from closed_node import PIPELINE, USERS, bearer, closed_node
-from method_samples import METHODS, sample
 
 from kvraft.core.format.access_commands import Mode, SetAccess
 from kvraft.core.format.commands import Put
 from kvraft.core.tables.history import Cause
 from kvraft.frontends.http.server import HttpServer, pages
 from kvraft.v1 import kv_pb2
+from tests.support.nodes.closed_node import PIPELINE, USERS, bearer, closed_node
+from tests.support.nodes.method_samples import METHODS, sample
 
 pytestmark = pytest.mark.asyncio
 

@@ -3,13 +3,13 @@
 import grpc.aio
 import pytest
 import pytest_asyncio
-from etcd_calls import apply
 
 from kvraft.core.format.commands import Limit, SetLimits
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdTxn
 from kvraft.core.format.limits import LARGE_EVENTS
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc, watch_pb2_grpc
 from kvraft.etcd.watch_pb2 import WatchRequest
+from tests.support.nodes.etcd_calls import apply
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 

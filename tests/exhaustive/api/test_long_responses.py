@@ -7,9 +7,6 @@ from dataclasses import replace
 
 import grpc.aio
 import pytest
-import raw_http2 as h2
-from etcd_requests import ALL, failure, then
-from grpc_wire import FRONTENDS, failing
 
 from kvraft.api.common.limits import ServiceLimits, service_limits
 from kvraft.api.etcd import ranges
@@ -22,6 +19,9 @@ from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.frontends.grpc.nghttp2.stream import Stream
 from kvraft.frontends.grpc.server import Nghttp2Server
 from tests.harness.waiting import eventually
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.etcd_requests import ALL, failure, then
+from tests.support.nodes.grpc_wire import FRONTENDS, failing
 
 pytestmark = pytest.mark.asyncio
 

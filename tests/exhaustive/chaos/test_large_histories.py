@@ -2,14 +2,13 @@
 
 import time
 
-from report_samples import Sample
-from unit.chaos.test_replay import call, finish, judged
-from unit.chaos.test_report_plots import BYTES_MAX, drawn
-from unit.chaos.test_report_timeline import PAGE_BYTES_PER_OPERATION
-
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import Recorder
+from kvraft_chaos.history.events import Recorder
 from kvraft_chaos.report.timeline import write_timeline
+from tests.support.chaos.report_samples import Sample
+from tests.unit.chaos.test_replay import call, finish, judged
+from tests.unit.chaos.test_report_plots import BYTES_MAX, drawn
+from tests.unit.chaos.test_report_timeline import PAGE_BYTES_PER_OPERATION
 
 
 def test_a_hundred_thousand_events_take_seconds():

@@ -8,7 +8,7 @@ import pytest
 
 from kvraft_chaos.checkers.linearizability import _Ranks, check, check_key
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import HistoryError, Operation, Recorder, operations
+from kvraft_chaos.history.events import HistoryError, Operation, Recorder, operations
 from tests.harness.waiting import own_time
 
 VALID, INVALID, UNKNOWN = Verdict.VALID, Verdict.INVALID, Verdict.UNKNOWN

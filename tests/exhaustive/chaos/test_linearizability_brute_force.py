@@ -4,7 +4,7 @@ import random
 
 from kvraft_chaos.checkers.linearizability import check_key
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import Operation
+from kvraft_chaos.history.events import Operation
 
 REVISIONS = range(1, 6)
 VALUES = ("a", "b")

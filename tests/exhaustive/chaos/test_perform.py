@@ -5,18 +5,18 @@ from random import Random
 
 import pytest
 import pytest_asyncio
-from http_node import serving
-from scripted_node import ScriptedNode
-from sequential_store import SequentialStore
 
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.outcomes import RequestFailure
-from kvraft_chaos.http_channel import HttpNodes
+from kvraft_chaos.cluster.http_channel import HttpNodes
 from kvraft_chaos.workloads import perform
 from kvraft_chaos.workloads.keys import Append, Bank, Mix, Register, UniqueSet
 from kvraft_chaos.workloads.perform import Performer
 from kvraft_chaos.workloads.script import Call
 from kvraft_client import AsyncClient
+from tests.support.chaos.sequential_store import SequentialStore
+from tests.support.nodes.http_node import serving
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

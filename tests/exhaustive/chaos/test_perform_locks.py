@@ -6,14 +6,12 @@ from random import Random
 
 import pytest
 import pytest_asyncio
-from http_node import serving
-from scripted_node import ScriptedNode
 
 from kvraft.core.format.commands import Entry, Outcome, Reason, Resolve
 from kvraft.replica.outcomes import RequestFailure
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import Recorder
-from kvraft_chaos.http_channel import HttpNodes
+from kvraft_chaos.cluster.http_channel import HttpNodes
+from kvraft_chaos.history.events import Recorder
 from kvraft_chaos.run.runner import Process
 from kvraft_chaos.workloads import perform
 from kvraft_chaos.workloads.keys import Watch
@@ -22,6 +20,8 @@ from kvraft_chaos.workloads.perform import Performer
 from kvraft_chaos.workloads.recipes import Recipe
 from kvraft_chaos.workloads.script import Call
 from kvraft_client import AsyncClient
+from tests.support.nodes.http_node import serving
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

@@ -6,11 +6,11 @@ import pytest
 
 from kvraft_chaos.checkers.linearizability import check
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import Recorder
-from kvraft_chaos.leader_faults import RegisterWorkload, recorded
-from kvraft_chaos.observer import NodeError, NodeStatus, Observer
-from kvraft_client.policy.retry import Effect, Failure, Outcome
+from kvraft_chaos.cluster.observer import NodeError, NodeStatus, Observer
+from kvraft_chaos.history.events import Recorder
+from kvraft_client._policy.retry import Effect, Failure, Outcome
 from tests.harness.waiting import until
+from tests.support.chaos.leader_faults import RegisterWorkload, recorded
 
 
 def failing(outcome, effect=Effect.MUTATION):

@@ -4,13 +4,18 @@ from itertools import product
 from random import Random
 
 import pytest
-from sequential_store import ConcurrentClients, Past, SequentialStore, history_of
 
 from kvraft_chaos.checkers.replay import ask
 from kvraft_chaos.checkers.verdict import Verdict, worst
-from kvraft_chaos.history import Recorder, load
+from kvraft_chaos.history.events import Recorder, load
 from kvraft_chaos.workloads.keys import Append, Bank, Mix, Register, UniqueSet
 from kvraft_chaos.workloads.script import Answer, Call
+from tests.support.chaos.sequential_store import (
+    ConcurrentClients,
+    Past,
+    SequentialStore,
+    history_of,
+)
 
 WORKLOADS = (Register, Mix, Bank, Append, UniqueSet)
 CALLS = 800

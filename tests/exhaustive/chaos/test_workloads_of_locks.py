@@ -3,11 +3,11 @@
 from random import Random
 
 import pytest
-from lock_store import STALE, LockStore, history
 
 from kvraft_chaos.checkers.verdict import Verdict, worst
 from kvraft_chaos.workloads.locks import COUNTER, GUARDED, LEASES, FencedCounter, Lease, Lock
 from kvraft_chaos.workloads.script import Answer
+from tests.support.chaos.lock_store import STALE, LockStore, history
 
 LOGS = {FencedCounter: COUNTER, Lock: GUARDED, Lease: LEASES}
 OFTEN = 0.05

@@ -1,13 +1,13 @@
 """A client that names its cluster talks to no other."""
 
 import pytest
-from grpc_wire import FRONTENDS
-from named_node import NamedNodes
 
 from kvraft.formats.cluster_name import abbreviated
 from kvraft_client import Client, InvalidRequest, KvraftError, OutcomeUnknown, Unavailable
 from kvraft_client.errors import UpgradePending
 from tests.harness.waiting import own_time
+from tests.support.nodes.grpc_wire import FRONTENDS
+from tests.support.nodes.named_node import NamedNodes
 
 
 @pytest.fixture(scope="module", params=FRONTENDS)

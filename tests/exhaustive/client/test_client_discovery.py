@@ -7,13 +7,13 @@ import time
 
 import grpc
 import pytest
-from fake_members import FakeCluster
-from fake_node import NO_QUORUM
 
 from kvraft_client import AsyncClient, Client
 from kvraft_client._async.discovery import Discovery as AsyncDiscovery
-from kvraft_client.policy import discovery
+from kvraft_client._policy import discovery
 from tests.harness.waiting import until
+from tests.support.client.fake_members import FakeCluster
+from tests.support.client.fake_node import NO_QUORUM
 
 
 @pytest.fixture(autouse=True)

@@ -7,13 +7,13 @@ from contextlib import AsyncExitStack
 
 import grpc
 import pytest
-from fake_node import bare
 
 from kvraft_client import AsyncClient, Client, InvalidRequest, LeaseState, LockLost
-from kvraft_client._backends import late_loop
-from kvraft_client._backends.late_loop import LoopWatchdog
-from kvraft_client.policy.progress import Phase
+from kvraft_client._backends import loop_watchdog
+from kvraft_client._backends.loop_watchdog import LoopWatchdog
+from kvraft_client._policy.progress import Phase
 from tests.harness.waiting import until
+from tests.support.client.fake_node import bare
 
 TTL_S = 0.3
 
@@ -194,7 +194,7 @@ def test_a_loop_that_turns_does_its_work_alone(start, monkeypatch):
     """Also while the store is out of reach: another connection would not help."""
     node, clock, stood_in = start(), Clock(), []
     monkeypatch.setattr(LoopWatchdog, "_renew_while_blocked", lambda *_: stood_in.append(True))
-    monkeypatch.setattr(late_loop, "POLL_SHARE", 1.0)  # a busy machine may pause
+    monkeypatch.setattr(loop_watchdog, "POLL_SHARE", 1.0)  # a busy machine may pause
     node.script["KeepAlive"] = [bare(grpc.StatusCode.UNAVAILABLE)] * 1_000
 
     async def main():

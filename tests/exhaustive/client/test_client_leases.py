@@ -6,8 +6,6 @@ from unittest import mock
 
 import grpc
 import pytest
-from fake_node import bare, deny
-from moved_clock import Clock
 
 from kvraft_client import (
     AsyncClient,
@@ -24,10 +22,12 @@ from kvraft_client import (
     operations,
 )
 from kvraft_client._backends import threads
+from kvraft_client._process.environment import boot_time
 from kvraft_client._sync.leases import Lease
 from kvraft_client.conditions import exists
-from kvraft_client.environment import boot_time
 from tests.harness.waiting import eventually, own_time, until
+from tests.support.client.fake_node import bare, deny
+from tests.support.client.moved_clock import Clock
 
 GONE = deny(grpc.StatusCode.NOT_FOUND, "LEASE_NOT_FOUND")
 
@@ -268,7 +268,7 @@ def test_closing_the_client_ends_renewals(store):
 
 def test_leaving_a_long_lease_waits_no_longer_than_a_call(start, monkeypatch):
     """It does not wait for an unanswered renewal, which may take a sixth of the TTL."""
-    monkeypatch.setattr("kvraft_client.policy.progress.RENEWALS_PER_TTL", 100_000)
+    monkeypatch.setattr("kvraft_client._policy.progress.RENEWALS_PER_TTL", 100_000)
     node = start()
     node.script["KeepAlive"] = [node.hang] * 100
     with Client(node.endpoint, timeout=4.0) as kv:

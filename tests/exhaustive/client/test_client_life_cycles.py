@@ -14,16 +14,16 @@ from hashlib import sha256
 
 import grpc
 import pytest
-from access_node import TIMEOUT_S, closed_node, open_node  # noqa: F401 - fixtures
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft.core.format.access_commands import token_digest
 from kvraft.v1 import access_pb2, access_pb2_grpc
-from kvraft_chaos.call_proxy import CallFaults, CallProxy
+from kvraft_chaos.proxy.call_proxy import CallFaults, CallProxy
 from kvraft_client import AsyncClient, PermissionDenied, QuotaExceeded
 from kvraft_client.access import Grant, LeaseQuota
 from tests.harness.waiting import until
+from tests.support.nodes.access_node import TIMEOUT_S, closed_node, open_node  # noqa: F401 - fixtures
 
 TTL_S = 1_000
 LOGIN = {"user": "shop", "password": "pass word "}

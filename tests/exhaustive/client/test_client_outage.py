@@ -11,17 +11,17 @@ import grpc
 import grpc.aio
 import pytest
 import trustme
-from fake_node import NO_QUORUM, FakeNode
-from shared_address import SharedAddress
 
 from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Client, ClientClosed, KvraftError, NoQuorum, Unreachable
 from kvraft_client._backends import aio, threads
+from kvraft_client._policy import outage
+from kvraft_client._policy.progress import Phase
+from kvraft_client._policy.retry import Failure
 from kvraft_client._sync.caller import AttemptError
-from kvraft_client.policy import outage
-from kvraft_client.policy.progress import Phase
-from kvraft_client.policy.retry import Failure
 from tests.harness.waiting import until
+from tests.support.client.fake_node import NO_QUORUM, FakeNode
+from tests.support.net.shared_address import SharedAddress
 
 
 @pytest.fixture(autouse=True)
@@ -222,8 +222,8 @@ def test_a_lock_request_without_a_time_limit_outlasts_a_silent_endpoint(start, m
 
 
 def test_a_discovering_client_without_calls_stops_dialing(endpoint, seen, monkeypatch):
-    monkeypatch.setattr("kvraft_client.policy.discovery.REFRESH_S", 0.02)
-    monkeypatch.setattr("kvraft_client.policy.discovery.PAUSE_MIN_S", 0.01)
+    monkeypatch.setattr("kvraft_client._policy.discovery.REFRESH_S", 0.02)
+    monkeypatch.setattr("kvraft_client._policy.discovery.PAUSE_MIN_S", 0.01)
     with Client(endpoint, discover=True) as kv:
         kv.status()
         until(lambda: "port" in seen)

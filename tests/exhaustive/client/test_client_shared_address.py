@@ -8,14 +8,14 @@ from contextlib import suppress
 from itertools import pairwise
 
 import pytest
-from fake_members import FakeCluster
-from fake_node import NO_QUORUM
-from shared_address import SharedAddress
 
 from kvraft_client import AsyncClient, Client, KvraftError
-from kvraft_client.policy.redial import PAUSE_FIRST_S, PAUSE_MAX_S, QUICK_DIALS, Redials
-from kvraft_client.policy.retry import RetrySettings
+from kvraft_client._policy.redial import PAUSE_FIRST_S, PAUSE_MAX_S, QUICK_DIALS, Redials
+from kvraft_client._policy.retry import RetrySettings
 from tests.harness.waiting import until
+from tests.support.client.fake_members import FakeCluster
+from tests.support.client.fake_node import NO_QUORUM
+from tests.support.net.shared_address import SharedAddress
 
 
 @pytest.fixture

@@ -6,7 +6,6 @@ from dataclasses import replace
 from itertools import pairwise
 
 import pytest
-from core_states import apply, bootstrapped
 
 from kvraft.core.apply.writes import Changed, apply_actions
 from kvraft.core.format.commands import (
@@ -38,7 +37,8 @@ from kvraft.core.format.results import DeleteResult, Refused, TxnResult
 from kvraft.core.tables.etcd_reads import PageRead
 from kvraft.core.tables.history import Chunk
 from kvraft.core.tables.keyspace import Keyspace, Table
-from kvraft_chaos.simulation.past_reads import page_at
+from kvraft_chaos.simulation.checks.past_reads import page_at
+from tests.support.core.states import apply, bootstrapped
 
 LIMITS = ApplyLimits()
 OPERATIONS = RequestLimits().txn_operations

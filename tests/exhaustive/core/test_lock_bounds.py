@@ -3,13 +3,13 @@
 from collections import Counter
 
 import pytest
-from core_locks import SHARED, acquire, free, standings, tokens, with_lease
-from core_states import apply, bootstrapped
 
 from kvraft.core.format.commands import Confirm, LeaseGrant, LeaseRevoke, Reason
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.tables import keyspace
 from kvraft.core.tables.keyspace import Table
+from tests.support.core.locks import SHARED, acquire, free, standings, tokens, with_lease
+from tests.support.core.states import apply, bootstrapped
 
 LIMITS = ApplyLimits()
 

@@ -4,11 +4,11 @@ from dataclasses import replace
 from random import Random
 
 import pytest
-from core_states import encoding, loaded, upgraded
 
 from kvraft.core.format.commands import Entry
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
 from kvraft.core.format.limits import HISTORY_CHUNK_EVENTS
+from tests.support.core.states import encoding, loaded, upgraded
 
 REVISIONS = 600
 

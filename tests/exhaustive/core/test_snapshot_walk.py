@@ -1,6 +1,5 @@
 """A state reloaded at random points behaves like the original."""
 
-from core_states import apply, bootstrapped, digest, encoding, loaded
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -21,6 +20,7 @@ from kvraft.core.format.commands import (
     SetInvariant,
     Update,
 )
+from tests.support.core.states import apply, bootstrapped, digest, encoding, loaded
 
 TIGHT = {
     "history_revisions": 4,

@@ -8,8 +8,6 @@ from contextlib import contextmanager
 from itertools import pairwise
 
 import pytest
-import raw_http2 as h2
-from frontend_node import MEGABYTE, serving
 from google.protobuf.empty_pb2 import Empty
 
 from kvraft.api.common.buffers import SMALL_BYTES, BufferBudget
@@ -18,6 +16,8 @@ from kvraft.frontends.http.metrics import METRICS, NodeSample
 from kvraft.v1 import kv_pb2, lease_pb2, watch_pb2
 from kvraft_client import AsyncClient
 from tests.harness.waiting import eventually
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.frontend_node import MEGABYTE, serving
 
 pytestmark = pytest.mark.asyncio
 

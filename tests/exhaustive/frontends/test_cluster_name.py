@@ -3,8 +3,6 @@
 import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
-from grpc_wire import Wire, failing
-from scripted_node import ScriptedNode
 
 from kvraft.api.services import SERVICES
 from kvraft.v1 import (
@@ -17,6 +15,8 @@ from kvraft.v1 import (
     session_pb2,
     watch_pb2,
 )
+from tests.support.nodes.grpc_wire import Wire, failing
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

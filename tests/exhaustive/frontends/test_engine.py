@@ -1,12 +1,12 @@
 """Pitfalls of libnghttp2 and its binding. These tests must pass before the binding is upgraded."""
 
 import pytest
-import raw_http2 as h2
-from frontend_node import serving
 
 from kvraft.frontends.grpc.nghttp2 import engine
 from kvraft.v1 import kv_pb2, watch_pb2
 from tests.harness.waiting import eventually
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.frontend_node import serving
 
 pytestmark = pytest.mark.asyncio
 

@@ -14,9 +14,6 @@ from collections import Counter
 from itertools import count
 
 import pytest
-from frontend_fuzzer import Fuzzer
-from frontend_node import serving
-from raw_http2 import call
 
 from kvraft.frontends.grpc.nghttp2.connection import Connection
 from kvraft.frontends.grpc.nghttp2.flushing import LINGER_S
@@ -24,6 +21,9 @@ from kvraft.node.loop import NodeLoop
 from kvraft.node.memory import resident_bytes, return_gaps
 from kvraft.v1 import kv_pb2
 from tests.harness.waiting import eventually
+from tests.support.net.raw_http2 import call
+from tests.support.nodes.frontend_fuzzer import Fuzzer
+from tests.support.nodes.frontend_node import serving
 
 SECONDS = float(os.environ.get("KVRAFT_FUZZ_SECONDS", "0"))
 FIRST_SEED = int(os.environ.get("KVRAFT_FUZZ_SEED", time.time_ns() // 1_000 if SECONDS else 0))

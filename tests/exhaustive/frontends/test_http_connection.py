@@ -9,13 +9,13 @@ from dataclasses import replace
 import h11
 import pytest
 import pytest_asyncio
-from http_node import answer, close, serving
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kvraft.core.format.commands import Put
 from kvraft.frontends.http.connection import HttpLimits
 from tests.harness.waiting import eventually
+from tests.support.nodes.http_node import answer, close, serving
 
 pytestmark = pytest.mark.asyncio
 

@@ -17,9 +17,6 @@ from grpc import StatusCode
 from grpc_health.v1.health_pb2 import HealthCheckRequest
 from grpc_reflection.v1alpha.reflection import ReflectionServicer
 from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest, ServerReflectionResponse
-from grpc_wire import Wire
-from pipeline_stream import REQUESTS, put
-from scripted_node import ScriptedNode
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
@@ -30,6 +27,9 @@ from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.frontends.grpc.status import too_large_unpacked
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, watch_pb2
 from tests.harness.waiting import eventually
+from tests.support.nodes.grpc_wire import Wire
+from tests.support.nodes.pipeline_stream import REQUESTS, put
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

@@ -5,8 +5,6 @@ import socket
 from itertools import count
 
 import pytest
-import raw_http2 as h2
-from frontend_node import serving
 
 from kvraft.core.format.commands import LeaseGrant, Put
 from kvraft.etcd import kv_pb2 as etcd_pb2
@@ -14,6 +12,8 @@ from kvraft.frontends.grpc.nghttp2 import connection
 from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import kv_pb2, lease_pb2
 from tests.harness.waiting import eventually
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.frontend_node import serving
 
 pytestmark = pytest.mark.asyncio
 

@@ -6,8 +6,6 @@ from collections import Counter
 from contextlib import contextmanager
 
 import pytest
-import raw_http2 as h2
-from frontend_node import serving
 
 from kvraft.core.machine import StateMachine
 from kvraft.etcd import lease_pb2 as etcd_lease_pb2
@@ -15,6 +13,8 @@ from kvraft.etcd import watch_pb2 as etcd_watch_pb2
 from kvraft.node.garbage import GROWTH_BLOCKS, SurvivorFreezer
 from kvraft.v1 import kv_pb2, lease_pb2, watch_pb2
 from tests.harness.waiting import eventually
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.frontend_node import serving
 
 
 def test_survivors_are_frozen_whenever_the_heap_has_grown():

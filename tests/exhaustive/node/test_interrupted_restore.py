@@ -5,15 +5,15 @@ from functools import cache
 from itertools import count
 
 import pytest
-from backup_files import backup_of
-from core_states import full
 
 from kvraft.config import load
 from kvraft.datadir import open_disk
 from kvraft.storage.errors import StorageError, WrongDirectory
 from kvraft.storage.record import write_new
-from kvraft_chaos.simulation.chance import Chance
-from kvraft_chaos.simulation.disk import Crash, SimulatedDisk, crash_at
+from kvraft_chaos.simulation.runtime.disk import Crash, SimulatedDisk, crash_at
+from kvraft_chaos.simulation.runtime.randomness import Chance
+from tests.support.core.backup_files import backup_of
+from tests.support.core.states import full
 
 RESTORE = ("--restore", "/backup")
 KEYS = full().key_count

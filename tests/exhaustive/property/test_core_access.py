@@ -6,11 +6,11 @@ A longer run: `python -m core_campaign --access` (see there).
 from collections import Counter
 
 import pytest
-from core_campaign import SMALL_PIECES, AccessCampaign
 
 from kvraft.core.format.commands import Reason
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.mutants.access import COMMANDS, LOCKS
+from tests.support.core_campaign import SMALL_PIECES, AccessCampaign
 
 IN_THE_CORE = [
     name

@@ -6,16 +6,16 @@ A longer run: `python -m core_campaign --etcd` (see there).
 from collections import Counter
 
 import pytest
-from core_campaign import SMALL_PIECES, EtcdCampaign
-from core_etcd import EtcdPair
 
 from kvraft.core.format.commands import Reason
 from kvraft.core.format.conditions import Operator, Target
 from kvraft.core.format.etcd_commands import Compare, EtcdDelete, EtcdPut, EtcdRange, EtcdTxn
 from kvraft.core.format.limits import ApplyLimits
-from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.mutants.etcd import COMMANDS
+from kvraft_chaos.simulation.runtime.randomness import Chance
+from tests.support.core.etcd import EtcdPair
+from tests.support.core_campaign import SMALL_PIECES, EtcdCampaign
 
 
 @pytest.fixture(autouse=True)

@@ -4,15 +4,15 @@ from collections import Counter
 from dataclasses import replace
 
 import pytest
-from core_campaign import SMALL_PIECES, AccessCampaign, EtcdCampaign
-from core_states import knowing
-from core_traffic import KEYS, SMALL_LIMITS
 
 from kvraft.core.format.commands import Acquire, LeaseRevoke, Put, Release, Upgrade
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import Paused, StateMachine
 from kvraft.core.tables.history import Cause
+from tests.support.core.states import knowing
+from tests.support.core.traffic import KEYS, SMALL_LIMITS
+from tests.support.core_campaign import SMALL_PIECES, AccessCampaign, EtcdCampaign
 
 SEEDS = 4
 LARGE_AT_ONCE = {
@@ -97,7 +97,7 @@ def test_no_query_sees_half_of_a_large_command_and_the_result_is_the_models(
 ):
     for seed in range(SEEDS):
         limits = replace(SMALL_LIMITS, touched_entries=1 + seed % 2, keys_per_lease=2)
-        monkeypatch.setattr("core_traffic.SMALL_LIMITS", limits)
+        monkeypatch.setattr("tests.support.core.traffic.SMALL_LIMITS", limits)
         campaign = kind(seed)
         campaign.pair.apply([*knowing(NEWEST_VERSION), Upgrade(NEWEST_VERSION)])
         for _ in range(15):

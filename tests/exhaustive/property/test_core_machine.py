@@ -7,16 +7,16 @@ A longer one: `python -m core_campaign` (see there).
 from collections import Counter
 
 import pytest
-from core_campaign import PIECES, SMALL_PIECES, Campaign, name_of
-from core_pair import Pair
-from core_states import knowing
-from core_traffic import PASSED_MS, SMALL_LIMITS, Traffic
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from kvraft.core.format.commands import RaiseRevision, Reason, Upgrade
 from kvraft.core.format.versions import NEWEST_VERSION
+from tests.support.core.pair import Pair
+from tests.support.core.states import knowing
+from tests.support.core.traffic import PASSED_MS, SMALL_LIMITS, Traffic
+from tests.support.core_campaign import PIECES, SMALL_PIECES, Campaign, name_of
 
 
 class Machine(RuleBasedStateMachine):

@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from core_campaign import SMALL_PIECES, Campaign
 
 from kvraft.core import machine
 from kvraft.core.apply import lock_queues, writes
@@ -18,6 +17,7 @@ from kvraft.core.tables.deduplication import Deduplication
 from kvraft.core.tables.guards import Guards, Invariants
 from kvraft.core.tables.history import History
 from kvraft.core.tables.locks import EndedLockRequests
+from tests.support.core_campaign import SMALL_PIECES, Campaign
 
 OPERATIONS = 2_500
 SEEDS = range(1, 17)

@@ -11,10 +11,6 @@ from collections import Counter
 from random import Random
 
 import pytest
-from core_etcd import EtcdTraffic
-from core_pair import name_of
-from core_states import MEMBERS, encoding, knowing, loaded
-from core_traffic import KEYS, PASSED_MS
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -36,9 +32,13 @@ from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import StateMachine
 from kvraft.core.tables import etcd_reads
 from kvraft_chaos.model.store import Model
-from kvraft_chaos.simulation.applied_log import bare
+from kvraft_chaos.simulation.checks.past_reads import page_at
+from kvraft_chaos.simulation.cluster.applied_log import bare
 from kvraft_chaos.simulation.mutants import MUTANTS
-from kvraft_chaos.simulation.past_reads import page_at
+from tests.support.core.etcd import EtcdTraffic
+from tests.support.core.pair import name_of
+from tests.support.core.states import MEMBERS, encoding, knowing, loaded
+from tests.support.core.traffic import KEYS, PASSED_MS
 
 OPEN, READ_ONLY, WRITE_ONLY, HIDDEN = (Verb.READ, Verb.WRITE), (Verb.READ,), (Verb.WRITE,), ()
 KINDS = [OPEN, OPEN, OPEN, READ_ONLY, WRITE_ONLY, WRITE_ONLY, HIDDEN]

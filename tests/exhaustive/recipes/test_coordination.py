@@ -6,11 +6,18 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from recipe_races import each_of, has_duplicates, history, record, recorded, retried
 
 from kvraft_client import Client, InvalidRequest, LeaseLost, TransactionConflict, operations
 from kvraft_client.conditions import exists
 from kvraft_client.recipes import Abort, DailyJob, Effect, FencedRow, Partitions, Saga, Step
+from tests.support.client.recipe_races import (
+    each_of,
+    has_duplicates,
+    history,
+    record,
+    recorded,
+    retried,
+)
 
 # -- Saga
 

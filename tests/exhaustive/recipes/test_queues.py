@@ -4,11 +4,11 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
-from recipe_races import has_duplicates, record, recorded, retried, stored
 
 from kvraft_client import AsyncClient, operations
 from kvraft_client.conditions import exists
 from kvraft_client.recipes import AsyncQueue, Outbox, Queue, WorkQueue
+from tests.support.client.recipe_races import has_duplicates, record, recorded, retried, stored
 
 
 def fail(*_):

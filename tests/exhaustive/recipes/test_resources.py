@@ -6,7 +6,6 @@ from contextlib import suppress
 from functools import partial
 
 import pytest
-from recipe_races import DAY_S, each_of, history, retried, stored
 
 from kvraft_client import (
     KeyReused,
@@ -20,6 +19,7 @@ from kvraft_client.recipes import (
     Seats,
     TokenPool,
 )
+from tests.support.client.recipe_races import DAY_S, each_of, history, retried, stored
 
 
 def test_free_and_taken_seats_always_add_up(explore):

@@ -7,8 +7,8 @@ import pickle
 
 import pytest
 
-from kvraft_chaos.simulation import campaign
 from kvraft_chaos.simulation.runs import run_seed
+from kvraft_chaos.simulation.scenarios import campaign
 
 HORIZON = campaign.HORIZON
 SHORT_HORIZON = 8.0

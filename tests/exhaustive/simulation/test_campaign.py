@@ -75,7 +75,7 @@ def test_an_exception_in_the_simulator_is_a_violation(monkeypatch):
     def broken(_self):
         raise KeyError("C")
 
-    monkeypatch.setattr("kvraft_chaos.simulation.clients.Clients.judge", broken)
+    monkeypatch.setattr("kvraft_chaos.simulation.clients.lifecycle.Clients.judge", broken)
     (violation,) = run_seed(3).violations
     assert violation.kind == "exception"
     assert "KeyError('C')" in violation.detail

@@ -7,7 +7,6 @@ from unittest.mock import Mock
 
 import pytest
 from grpc import StatusCode
-from watched_log import WatchedLog
 
 from kvraft.core.format.commands import Action, ActionKind, LeaseGrant, Put, Txn, Update
 from kvraft.core.format.results import (
@@ -19,10 +18,13 @@ from kvraft.core.format.results import (
     Unmet,
 )
 from kvraft.replica.writes.forwarding import Forwarder
-from kvraft_chaos.simulation.applied_log import bare
-from kvraft_chaos.simulation.campaign import draw_settings
-from kvraft_chaos.simulation.chance import Chance
-from kvraft_chaos.simulation.client_process import (
+from kvraft_chaos.simulation.clients.lifecycle import Clients, check_sums
+from kvraft_chaos.simulation.clients.locks import COUNTER
+from kvraft_chaos.simulation.clients.mutations import Notebook, Sending
+from kvraft_chaos.simulation.clients.random_operations import ACCOUNTS, DEPOSIT
+from kvraft_chaos.simulation.clients.real_client import ShippedProcess
+from kvraft_chaos.simulation.cluster.applied_log import bare
+from kvraft_chaos.simulation.cluster.client_process import (
     DELAY,
     Answered,
     ClientProcess,
@@ -32,17 +34,15 @@ from kvraft_chaos.simulation.client_process import (
     mutate,
     view,
 )
-from kvraft_chaos.simulation.clients import Clients, check_sums
-from kvraft_chaos.simulation.locking import COUNTER
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.rpc import Grpc
-from kvraft_chaos.simulation.scheduler import Promise, Task
-from kvraft_chaos.simulation.sending import Notebook, Sending
-from kvraft_chaos.simulation.shipped import ShippedProcess
-from kvraft_chaos.simulation.workload import ACCOUNTS, DEPOSIT
-from kvraft_chaos.simulation.world import World
-from kvraft_client.policy.retry import Effect, Outcome
-from kvraft_client.rpc import PIPELINE
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.rpc import Grpc
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.scheduler import Promise, Task
+from kvraft_chaos.simulation.scenarios.campaign import draw_settings
+from kvraft_client._policy.retry import Effect, Outcome
+from kvraft_client._wire.rpc import PIPELINE
+from tests.support.chaos.watched_log import WatchedLog
 
 PUT = Put(b"k", b"1")
 
@@ -365,8 +365,8 @@ def test_a_slow_link_delays_and_heals(world):
 
 def test_a_duplicate_that_precedes_its_original_sets_the_send_time(world, client, monkeypatch):
     """A lease's TTL runs from the duplicate, so the client must not count from the original."""
-    monkeypatch.setattr("kvraft_chaos.simulation.sending.EXTRA_COPY", 1.0)
-    monkeypatch.setattr("kvraft_chaos.simulation.sending.EXTRA_COPY_DELAY_S", 0.0)
+    monkeypatch.setattr("kvraft_chaos.simulation.clients.mutations.EXTRA_COPY", 1.0)
+    monkeypatch.setattr("kvraft_chaos.simulation.clients.mutations.EXTRA_COPY_DELAY_S", 0.0)
     reach, reached = client.reach, []
 
     async def reach_slowly(attempts):

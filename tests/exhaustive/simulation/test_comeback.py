@@ -5,11 +5,11 @@ from collections import deque
 
 import pytest
 
-from kvraft_chaos.simulation.chance import Chance
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.rpc import Grpc
-from kvraft_chaos.simulation.shipped import ShippedProcess
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.clients.real_client import ShippedProcess
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.rpc import Grpc
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.randomness import Chance
 from kvraft_client import KvraftError
 
 CLIENTS = 50

@@ -6,8 +6,8 @@ import pytest
 
 from kvraft_chaos.simulation import __main__ as command
 from kvraft_chaos.simulation.__main__ import main, seeds_of
+from kvraft_chaos.simulation.cluster.nemesis import Fault
 from kvraft_chaos.simulation.mutants import MUTANTS, registry
-from kvraft_chaos.simulation.nemesis import Fault
 from kvraft_chaos.simulation.report import figures
 from kvraft_chaos.simulation.runs import run_seed
 

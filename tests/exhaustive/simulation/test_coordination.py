@@ -2,13 +2,13 @@
 
 import pytest
 
-from kvraft_chaos.simulation.coordination.workload import COORDINATION, COUNTED
-from kvraft_chaos.simulation.nemesis import Fault
+from kvraft_chaos.simulation.cluster.nemesis import Fault
 from kvraft_chaos.simulation.runs import run_seed
+from kvraft_chaos.simulation.scenarios.coordination.workload import COORDINATION, COUNTED
 from kvraft_client import AsyncOnce, AsyncTransaction
 from kvraft_client._async.modifying import Modification
+from kvraft_client._policy.progress import Acquisition
 from kvraft_client._reentry import BlockGuard
-from kvraft_client.policy.progress import Acquisition
 
 PLAN = [
     Fault(1.0, "kill", ("A",), 0.6),

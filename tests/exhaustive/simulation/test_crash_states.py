@@ -14,8 +14,9 @@ from kvraft.storage import directory, recovery, segment, small_file, snapshot_fi
 from kvraft.storage.errors import DamagedLog, DiskFailed, DiskFull
 from kvraft.storage.record import FRAME_BYTES, Frame, Record, encode
 from kvraft.storage.wal import WriteAheadLog
-from kvraft_chaos.simulation.chance import Chance
-from kvraft_chaos.simulation.crashes import (
+from kvraft_chaos.simulation.runtime.disk import Crash, SimulatedDisk, SimulatedFile
+from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.scenarios.crashes import (
     DATA,
     SEGMENT_BYTES,
     TERM,
@@ -26,7 +27,6 @@ from kvraft_chaos.simulation.crashes import (
     SnapshotSubject,
     Violation,
 )
-from kvraft_chaos.simulation.disk import Crash, SimulatedDisk, SimulatedFile
 
 SEED = 2
 STATES = 8_000

@@ -11,12 +11,12 @@ from kvraft.storage.directory import DataDirectory
 from kvraft.storage.errors import StorageError
 from kvraft.storage.record import replace_file
 from kvraft.storage.segment import frames, salt_of
-from kvraft_chaos.simulation.disk import Loss, SimulatedDisk
-from kvraft_chaos.simulation.nemesis import CURRENT, SNAPSHOTS, WAL
-from kvraft_chaos.simulation.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.nemesis import CURRENT, SNAPSHOTS, WAL
+from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.disk import Loss, SimulatedDisk
 from kvraft_chaos.simulation.schedules.damage import rot
-from kvraft_chaos.simulation.world import World
-from tests.support.engines import write
+from tests.support.consensus.engines import write
 
 FIRST_SEGMENT = f"{WAL}/{1:020d}.log"
 

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from kvraft_chaos.simulation.etcd.workload import ETCD, NATIVE_EVERY
-from kvraft_chaos.simulation.rolling_upgrade import OLD_VERSIONS
+from kvraft_chaos.simulation.clients.etcd.workload import ETCD, NATIVE_EVERY
+from kvraft_chaos.simulation.cluster.rolling_upgrade import OLD_VERSIONS
 from kvraft_chaos.simulation.runs import UPGRADE_EVERY, run_seed
 from tests.harness.releases import folder_of
 

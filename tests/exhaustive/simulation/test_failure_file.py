@@ -7,8 +7,9 @@ import sys
 
 import pytest
 
-from kvraft_chaos.simulation import campaign, failure_file
+from kvraft_chaos.simulation import failure_file
 from kvraft_chaos.simulation.__main__ import main
+from kvraft_chaos.simulation.scenarios import campaign
 
 MUTANT, SEED = "hold_acks_for_disk", 1
 

@@ -1,13 +1,12 @@
 """Failures of the past do not recur."""
 
-from pathlib import Path
-
 import pytest
 
 from kvraft_chaos.simulation import failure_file
 from kvraft_chaos.simulation.runs import run_seed
+from tests.harness.paths import DATA
 
-KEPT = sorted((Path(__file__).parent / "kept").glob("*.json"))
+KEPT = sorted((DATA / "failure_files").glob("*.json"))
 
 
 @pytest.fixture(params=KEPT, ids=[path.stem for path in KEPT])

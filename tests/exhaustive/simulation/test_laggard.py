@@ -12,9 +12,9 @@ from kvraft.core.format.limits import ApplyLimits
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
 from kvraft.replica.writes import catch_up
-from kvraft_chaos.simulation.application import Bounds
-from kvraft_chaos.simulation.node import DATA, ENTRY_BYTES, Settings
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.application import Bounds
+from kvraft_chaos.simulation.cluster.node import DATA, ENTRY_BYTES, Settings
+from kvraft_chaos.simulation.cluster.world import World
 
 MIB = 1 << 20
 WRITES_PER_S = 100

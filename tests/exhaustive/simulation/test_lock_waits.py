@@ -5,11 +5,11 @@ from functools import partial
 from itertools import count
 
 import pytest
-from shipped_cluster import shipped_cluster
 
 from kvraft_client import AlreadyHeld, LockWithdrawn, NoQuorum
-from kvraft_client.policy.progress import RELEASE_GIVE_UP_S
-from kvraft_client.policy.retry import RetrySettings
+from kvraft_client._policy.progress import RELEASE_GIVE_UP_S
+from kvraft_client._policy.retry import RetrySettings
+from tests.support.client.simulated_cluster import shipped_cluster
 
 POINTS = 45
 """More than the number of event loop callbacks in one campaign."""

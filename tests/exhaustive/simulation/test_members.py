@@ -7,15 +7,19 @@ import pytest
 
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.simulation.availability import LIMIT_S, SUSPEND_S, AvailabilityCheck
-from kvraft_chaos.simulation.campaign import draw_settings
-from kvraft_chaos.simulation.disk import SimulatedDisk
-from kvraft_chaos.simulation.members import MEMBERS, Cluster
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.old_machines import OldMachineNemesis
+from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients, with_history
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runs import run_seed, run_seeds
-from kvraft_chaos.simulation.workload_clients import WorkloadClients, with_history
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.runtime.disk import SimulatedDisk
+from kvraft_chaos.simulation.scenarios.campaign import draw_settings
+from kvraft_chaos.simulation.scenarios.members.availability import (
+    LIMIT_S,
+    SUSPEND_S,
+    AvailabilityCheck,
+)
+from kvraft_chaos.simulation.scenarios.members.old_machines import OldMachineNemesis
+from kvraft_chaos.simulation.scenarios.members.scenario import MEMBERS, Cluster
 from kvraft_chaos.workloads.keys import Register
 
 CALLERS = 16
@@ -34,7 +38,7 @@ def write_every_50_ms(world, written_at):
 
 def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(monkeypatch):
     monkeypatch.setattr(Register, "clients", CALLERS)
-    monkeypatch.setattr("kvraft_chaos.simulation.workload_clients.PAUSE", (0.0, 0.5))
+    monkeypatch.setattr("kvraft_chaos.simulation.clients.named_workloads.PAUSE", (0.0, 0.5))
     with World(10, 1, with_history(draw_settings(1, Switches()))) as world:
         cluster, written_at = Cluster(world, "A"), []
         clients = WorkloadClients(world, 1, 3_600.0, "register")

@@ -6,12 +6,9 @@ import pytest
 
 from kvraft.consensus.log.journal import RecordError
 from kvraft.consensus.settings import Flow
-from kvraft_chaos.simulation.chance import Chance
-from kvraft_chaos.simulation.client_process import DELAY
-from kvraft_chaos.simulation.clients import Clients
-from kvraft_chaos.simulation.disk import UNLIMITED_BYTES
-from kvraft_chaos.simulation.mutants import MUTANTS
-from kvraft_chaos.simulation.nemesis import (
+from kvraft_chaos.simulation.clients.lifecycle import Clients
+from kvraft_chaos.simulation.cluster.client_process import DELAY
+from kvraft_chaos.simulation.cluster.nemesis import (
     CLIENTS,
     WEIGHTS,
     Fault,
@@ -20,8 +17,11 @@ from kvraft_chaos.simulation.nemesis import (
     flip,
     guarded_spots,
 )
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.mutants import MUTANTS
+from kvraft_chaos.simulation.runtime.disk import UNLIMITED_BYTES
+from kvraft_chaos.simulation.runtime.randomness import Chance
 
 SETTINGS = Settings(
     replica=True,
@@ -145,7 +145,9 @@ def test_a_flipped_bit_in_checked_data_is_always_detected(world, nemesis, seed):
 
 
 def test_an_undetected_flipped_bit_is_a_violation(world, nemesis, monkeypatch):
-    monkeypatch.setattr("kvraft_chaos.simulation.nemesis.flip", lambda *_: "nothing was flipped")
+    monkeypatch.setattr(
+        "kvraft_chaos.simulation.cluster.nemesis.flip", lambda *_: "nothing was flipped"
+    )
     nemesis.schedule(fault("bit_flip", "C", "A"))
     world.run(0.5)
     assert world.violations == ["damage-accepted"]

@@ -4,10 +4,10 @@ import pytest
 
 from kvraft.core.tables.leases import Leases
 from kvraft.replica.streams.watches import WatchHub
-from kvraft_chaos.simulation import overload
-from kvraft_chaos.simulation.chance import Chance
-from kvraft_chaos.simulation.overload import SETTINGS, Crowd, Overload
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.scenarios import overload
+from kvraft_chaos.simulation.scenarios.overload import SETTINGS, Crowd, Overload
 
 pytestmark = pytest.mark.long
 

@@ -6,11 +6,11 @@ from random import Random
 import pytest
 
 from kvraft.consensus.settings import Switches
+from kvraft_chaos.cluster.topology import NODES
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, Step, write_plan
 from kvraft_chaos.simulation.__main__ import main
 from kvraft_chaos.simulation.mutants import MUTANTS
-from kvraft_chaos.simulation.planned import PlannedCampaign
-from kvraft_chaos.topology import NODES
+from kvraft_chaos.simulation.scenarios.stored_plan import PlannedCampaign
 
 EVERY_MS, FOR_MS = 500, 400
 PEERS = {"node": "leader", "where": "peers"}

@@ -2,11 +2,11 @@
 
 import pytest
 
-from kvraft_chaos.simulation.chance import Chance
-from kvraft_chaos.simulation.node import Settings
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runs import run_seed
-from kvraft_chaos.simulation.world import World
-from tests.support.engines import ask, status, without, write
+from kvraft_chaos.simulation.runtime.randomness import Chance
+from tests.support.consensus.engines import ask, status, without, write
 
 
 def lost_by_a_single_node(seed, switches):

@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft_chaos.simulation.runs import run_seed, run_seeds
-from kvraft_chaos.simulation.slowness import SLOW
+from kvraft_chaos.simulation.scenarios.slowness import SLOW
 
 
 def test_a_run_finds_no_violation():

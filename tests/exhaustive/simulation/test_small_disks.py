@@ -7,13 +7,18 @@ from kvraft.core.format.limits import ApplyLimits
 from kvraft.problems import Code
 from kvraft.replica.outcomes import Answer
 from kvraft.storage.errors import DiskFull
-from kvraft_chaos.simulation.application import Bounds
-from kvraft_chaos.simulation.disk import UNLIMITED_BYTES
-from kvraft_chaos.simulation.disk_faults import BULK_RANGE, DISKS, DiskNemesis, with_small_reserves
-from kvraft_chaos.simulation.nemesis import SNAPSHOTS, Fault
-from kvraft_chaos.simulation.node import Settings
+from kvraft_chaos.simulation.cluster.application import Bounds
+from kvraft_chaos.simulation.cluster.nemesis import SNAPSHOTS, Fault
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runs import run_seed
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.runtime.disk import UNLIMITED_BYTES
+from kvraft_chaos.simulation.scenarios.disk_faults import (
+    BULK_RANGE,
+    DISKS,
+    DiskNemesis,
+    with_small_reserves,
+)
 
 SMALL_BYTES, VALUE = 600_000, bytes(6_000)
 

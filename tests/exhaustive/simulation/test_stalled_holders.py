@@ -5,10 +5,10 @@ Together the holders cover every point up to the first renewal after `acquire` h
 """
 
 import pytest
-from shipped_cluster import shipped_cluster
 
 from kvraft_client import OutcomeUnknown, Unavailable
-from kvraft_client.policy.progress import ATTACH_S, Acquisition
+from kvraft_client._policy.progress import ATTACH_S, Acquisition
+from tests.support.client.simulated_cluster import shipped_cluster
 
 TTL_S = 18.0
 """Long enough that a stall at any point can outlast the deadline for confirming a grant."""

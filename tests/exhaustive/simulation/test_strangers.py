@@ -5,14 +5,14 @@ from collections import Counter
 import pytest
 
 from kvraft.core.format.commands import Put
-from kvraft_chaos.simulation import closing
+from kvraft_chaos.simulation.checks.serving import ADMIN
+from kvraft_chaos.simulation.checks.serving_reads import GET, KEY
+from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runs import run_seed
+from kvraft_chaos.simulation.scenarios import closed_cluster
+from kvraft_chaos.simulation.scenarios.strangers import COUNTED, ORIGINS, STRANGERS, Origin
 from kvraft_chaos.simulation.schedules.clients import REPLICA
 from kvraft_chaos.simulation.schedules.serving import Store
-from kvraft_chaos.simulation.serving_checks import ADMIN
-from kvraft_chaos.simulation.serving_reads import GET, KEY
-from kvraft_chaos.simulation.strangers import COUNTED, ORIGINS, STRANGERS, Origin
-from kvraft_chaos.simulation.world import World
 
 
 def test_runs_have_every_event_and_no_violation():
@@ -28,7 +28,7 @@ def test_a_follower_may_refuse_local_reads_while_its_disk_hangs():
         assert store.is_served(ADMIN, GET)
 
         follower.speed.is_frozen = True
-        closing.apply(world, store.checks, Put(KEY, b"new"))
+        closed_cluster.apply(world, store.checks, Put(KEY, b"new"))
         world.until(follower.ledger.hung_disk)
         assert not store.is_served(ADMIN, GET)
 

@@ -6,10 +6,11 @@ import pytest
 
 from kvraft_chaos.checkers.linearizability import KeyReport
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.simulation import failure_file, workload_clients
+from kvraft_chaos.simulation import failure_file
 from kvraft_chaos.simulation.__main__ import main
+from kvraft_chaos.simulation.clients import named_workloads
+from kvraft_chaos.simulation.cluster.nemesis import Fault
 from kvraft_chaos.simulation.mutants import MUTANTS
-from kvraft_chaos.simulation.nemesis import Fault
 from kvraft_chaos.simulation.runs import run_seed
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_chaos.workloads.locks import Lock
@@ -36,12 +37,12 @@ def seen(monkeypatch):
     """Every set of clients that the test plays."""
     kept = []
 
-    class Kept(workload_clients.WorkloadClients):
+    class Kept(named_workloads.WorkloadClients):
         def __init__(self, *arguments):
             super().__init__(*arguments)
             kept.append(self)
 
-    monkeypatch.setattr("kvraft_chaos.simulation.campaign.WorkloadClients", Kept)
+    monkeypatch.setattr("kvraft_chaos.simulation.scenarios.campaign.WorkloadClients", Kept)
     return kept
 
 

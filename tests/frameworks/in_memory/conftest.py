@@ -3,8 +3,9 @@
 import socket
 
 import pytest
-from few_tries import few_tries  # noqa: F401 - a fixture
-from shared_node import kv, node, nodes  # noqa: F401 - fixtures
+
+from tests.support.client.few_tries import few_tries  # noqa: F401 - a fixture
+from tests.support.nodes.shared_node import kv, node, nodes  # noqa: F401 - fixtures
 
 
 @pytest.fixture

@@ -12,7 +12,6 @@ from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from pathlib import Path
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -24,18 +23,19 @@ from apscheduler.triggers.combining import OrTrigger
 from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.date import DateTrigger
 from apscheduler.triggers.interval import IntervalTrigger
-from apscheduler_differential import difference
 
 from kvraft_client import Client, InvalidRequest
 from kvraft_client import operations as op
 from kvraft_client._scheduling.batch import Permit
 from kvraft_client._scheduling.dispatcher import Dispatcher
 from kvraft_client._scheduling.identity import describe
+from kvraft_client._scheduling.records import Schedule
 from kvraft_client._scheduling.timeline import Timeline
 from kvraft_client.apscheduler import AsyncIOOnceExecutor, OnceExecutor, name_of
 from kvraft_client.idempotency import Runs, this_run
-from kvraft_client.schedules import Schedule
+from tests.harness.paths import ROOT
 from tests.harness.waiting import eventually, until
+from tests.support.frameworks.apscheduler_differential import difference
 
 NEVER_LATE = {"misfire_grace_time": None}
 """However busy the machine is."""
@@ -638,7 +638,7 @@ async def test_an_outage_takes_no_thread_of_the_event_loop(kv, kvraft_store, cap
 
 
 def test_the_example_of_the_manual(kv):
-    page = (Path(__file__).parents[3] / "docs/schedulers.md").read_text()
+    page = (ROOT / "docs/schedulers.md").read_text()
     (example,) = re.findall(r"```python\n(from apscheduler.*?)```", page, re.DOTALL)
     ran = []
     names = {"send_report": lambda: ran.append(1)}

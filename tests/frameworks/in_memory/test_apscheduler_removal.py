@@ -9,8 +9,8 @@ from apscheduler.schedulers.asyncio import AsyncIOScheduler
 from apscheduler.schedulers.background import BackgroundScheduler
 
 from kvraft_client import Client
+from kvraft_client._scheduling.records import Schedule
 from kvraft_client.apscheduler import AsyncIOOnceExecutor, OnceExecutor
-from kvraft_client.schedules import Schedule
 from tests.harness.waiting import until
 
 STOPS = ["remove_job", "pause_job", "remove_all_jobs"]

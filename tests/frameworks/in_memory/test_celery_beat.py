@@ -2,20 +2,20 @@
 
 import re
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from uuid import uuid4
 from zoneinfo import ZoneInfo
 
 import pytest
-from beat_differential import difference
 from celery import Celery
 from celery.beat import Service
 from celery.schedules import BaseSchedule, crontab
 
 from kvraft_client import Client, InvalidRequest, NoSpace
+from kvraft_client._scheduling.records import Schedule
 from kvraft_client.celery import Scheduler
 from kvraft_client.idempotency import Runs
-from kvraft_client.schedules import Schedule
+from tests.harness.paths import ROOT
+from tests.support.frameworks.beat_differential import difference
 
 NOON = datetime(2026, 12, 22, 12, tzinfo=UTC)
 HOUR, DAY = 3_600, 86_400
@@ -257,7 +257,7 @@ def test_a_beat_without_endpoints_does_not_start(beats, monkeypatch):
 
 
 def test_the_example_of_the_manual(beats, kv):
-    page = (Path(__file__).parents[3] / "docs/schedulers.md").read_text()
+    page = (ROOT / "docs/schedulers.md").read_text()
     (example,) = re.findall(r"```python\n(app\.conf.*?)```", page, re.DOTALL)
     app = beats.app(beat_schedule={"poll": {"task": "poll", "schedule": 60.0}})
     exec(example, {"app": app})

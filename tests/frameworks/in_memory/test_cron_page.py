@@ -3,9 +3,7 @@
 import re
 import shlex
 from datetime import UTC, datetime
-from pathlib import Path
 
-import command_line
 import pytest
 import time_machine
 
@@ -13,9 +11,11 @@ from kvraft.cli.locks.lock import TTL_S
 from kvraft.cli.locks.once import WAIT_TTLS
 from kvraft.cli.locks.renewals import INTERVAL_MAX_S, INTERVAL_MIN_S, RENEWALS_PER_TTL
 from kvraft.cli.locks.supervision import GRACE_S
-from kvraft_client.policy.progress import LeaseClock
+from kvraft_client._policy.progress import LeaseClock
+from tests.harness.paths import ROOT
+from tests.support.processes import command_line
 
-DOCS = Path(__file__).parents[3] / "docs"
+DOCS = ROOT / "docs"
 PAGE = (DOCS / "cron.md").read_text()
 EXAMPLES = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL))
 COMMANDS = [shlex.split(each) for each in re.findall(r"\bkvraft (.+)", EXAMPLES)]

@@ -5,10 +5,10 @@ import sqlite3
 from contextlib import ExitStack, closing
 
 import pytest
-from fenced_rows import Database, FencedRowTests
 
 from kvraft_client import InvalidRequest, LockLost, StaleFence
 from kvraft_client.recipes import FencedRow
+from tests.support.client.fenced_rows import Database, FencedRowTests
 
 
 @pytest.fixture

@@ -2,12 +2,12 @@
 
 import asyncio
 import re
-from pathlib import Path
 
 from kvraft_client import shared
 from kvraft_client.settings import Settings
+from tests.harness.paths import ROOT
 
-PAGE = (Path(__file__).parents[3] / "docs/frameworks.md").read_text()
+PAGE = (ROOT / "docs/frameworks.md").read_text()
 
 
 def example(heading, number=0):

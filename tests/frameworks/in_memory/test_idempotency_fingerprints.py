@@ -13,13 +13,13 @@ from typing import NamedTuple
 from uuid import UUID
 
 import pytest
-import web_apps
 from pydantic import AnyUrl, BaseModel, PrivateAttr, SecretBytes, SecretStr
 from werkzeug.local import LocalProxy
 
 from kvraft_client import InvalidRequest, KeyReused, MisleadingUse
 from kvraft_client.idempotency import Runs, Unfinished, idempotent
 from kvraft_client.idempotency.fingerprints import fingerprint_of
+from tests.support.frameworks import web_apps
 
 
 class Named:

@@ -11,13 +11,13 @@ import pytest
 from django.db import models
 from fastapi import BackgroundTasks
 from pydantic import SecretStr
-from web_apps import FRAMEWORKS, route_django
 
 from kvraft.replica.outcomes import Outcome, Reason, RequestFailure
 from kvraft_client import InvalidRequest, NotApplied
 from kvraft_client import operations as op
 from kvraft_client.idempotency import Runs, this_run
 from tests.harness.waiting import eventually
+from tests.support.frameworks.web_apps import FRAMEWORKS, route_django
 
 
 class Shop:

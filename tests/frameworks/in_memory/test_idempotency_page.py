@@ -4,17 +4,17 @@ The examples with a database are in tests/frameworks/test_idempotency_transactio
 """
 
 import re
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from celery import Celery
-from command_line import kvraft
 from flask import Flask
 
 from kvraft_client.idempotency import Unfinished, idempotent
+from tests.harness.paths import ROOT
+from tests.support.processes.command_line import kvraft
 
-PAGE = (Path(__file__).parents[3] / "docs/idempotency.md").read_text()
+PAGE = (ROOT / "docs/idempotency.md").read_text()
 CHARGE, FEE, SHIP, LISTED, MAIL, _SQLALCHEMY, _DJANGO, RESERVE = re.findall(
     r"^```python\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL
 )

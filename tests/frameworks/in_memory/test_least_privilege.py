@@ -12,15 +12,15 @@ from hashlib import sha256
 from itertools import count
 
 import pytest
-from access_node import closed_node, open_node  # noqa: F401 - fixtures
-from command_line import kvraft
-from web_apps import Asgi, Wsgi
 
 from kvraft_client import NoSpace, PermissionDenied, operations, recipes, shared
 from kvraft_client.conditions import mod_revision
 from kvraft_client.idempotency import asgi, idempotent, requests, wsgi
 from kvraft_client.settings import Settings
 from tests.harness.waiting import until
+from tests.support.frameworks.web_apps import Asgi, Wsgi
+from tests.support.nodes.access_node import closed_node, open_node  # noqa: F401 - fixtures
+from tests.support.processes.command_line import kvraft
 
 KEYS = count()
 

@@ -5,23 +5,23 @@ import shlex
 import sys
 from contextlib import closing, suppress
 from inspect import signature
-from pathlib import Path
 from types import ModuleType
 
 import pytest
-from access_node import closed_node, open_node  # noqa: F401 - fixtures
-from command_line import kvraft
 from django.test import override_settings
 from fastapi import Depends, FastAPI
-from web_apps import Asgi, Wsgi, route_django
 
 from kvraft.replica.outcomes import Outcome, Reason, RequestFailure
 from kvraft_client import Client, OutcomeUnknown
 from kvraft_client import operations as op
 from kvraft_client.idempotency import asgi, this_run, wsgi
+from tests.harness.paths import ROOT
 from tests.harness.waiting import until
+from tests.support.frameworks.web_apps import Asgi, Wsgi, route_django
+from tests.support.nodes.access_node import closed_node, open_node  # noqa: F401 - fixtures
+from tests.support.processes.command_line import kvraft
 
-PAGE = (Path(__file__).parents[3] / "docs/middleware.md").read_text()
+PAGE = (ROOT / "docs/middleware.md").read_text()
 EXAMPLES = re.findall(r"^```python\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL)
 FASTAPI, FLASK, DJANGO_WSGI, CORS, COMMIT, FASTAPI_503, FLASK_503, DJANGO_503 = EXAMPLES
 

@@ -8,13 +8,13 @@ from io import BytesIO
 import pytest
 from fastapi import FastAPI
 from fastapi.responses import StreamingResponse
-from web_apps import FRAMEWORKS, Asgi, Wsgi, scope_of
 
 from kvraft_client import NotApplied
 from kvraft_client import operations as op
 from kvraft_client.idempotency import Runs, asgi, this_run, wsgi
 from kvraft_client.idempotency.requests import IncompleteResponse
 from tests.harness.waiting import eventually
+from tests.support.frameworks.web_apps import FRAMEWORKS, Asgi, Wsgi, scope_of
 
 KEY = {"Idempotency_Key": "k"}
 START = {"type": "http.response.start", "status": 200, "headers": []}

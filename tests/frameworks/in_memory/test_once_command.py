@@ -8,13 +8,13 @@ from datetime import UTC, datetime, timedelta
 from subprocess import Popen
 from zoneinfo import ZoneInfo
 
-import command_line
 import pytest
 import time_machine
 
 from kvraft_client.idempotency import idempotent
 from kvraft_client.marks import new_record
 from tests.harness.waiting import until
+from tests.support.processes import command_line
 
 
 def kvraft(*words):

@@ -8,7 +8,6 @@ from datetime import UTC, datetime
 
 import pytest
 from typer.testing import CliRunner
-from web_apps import Wsgi
 
 from kvraft.cli.app import app
 from kvraft.cli.data.watch import event_json, event_line
@@ -16,6 +15,7 @@ from kvraft_client.answers import dated_event
 from kvraft_client.idempotency import wsgi
 from kvraft_client.idempotency.callers import shown_caller
 from kvraft_client.recipes import Queue
+from tests.support.frameworks.web_apps import Wsgi
 
 
 def run(*arguments, status=0):

@@ -8,11 +8,11 @@ from threading import enumerate as enumerate_threads
 
 import grpc
 import pytest
-from fake_node import FakeNode, bare
 
 from kvraft_client import AccessDenied, Client, InvalidRequest, Unavailable, operations, shared
 from kvraft_client.settings import InvalidSetting, Settings
 from tests.harness.waiting import until
+from tests.support.client.fake_node import FakeNode, bare
 
 
 @pytest.fixture

@@ -98,7 +98,7 @@ import os
 from unittest.mock import patch
 
 with patch("os.register_at_fork"):
-    import kvraft_client.forks
+    import kvraft_client._process.forks
 from kvraft_client import Client, KvraftError, shared
 from kvraft_client.settings import Settings
 

@@ -1,13 +1,13 @@
 """The conformance suite runs against the embedded Toxiproxy, and the real one where it is."""
 
 import os
-from pathlib import Path
 
 import pytest
 
-from kvraft_chaos.proxies import embedded_server, find_binary, real_server
+from kvraft_chaos.proxy.toxiproxy_client import embedded_server, find_binary, real_server
+from tests.harness.paths import ROOT
 
-TOOLS = Path(__file__).resolve().parents[3] / ".tools"
+TOOLS = ROOT / ".tools"
 
 
 @pytest.fixture(scope="module", params=["embedded", "real"])

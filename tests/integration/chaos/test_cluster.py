@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from kvraft import config
-from kvraft_chaos.cluster import ChaosCluster
+from kvraft_chaos.cluster.local import ChaosCluster
+from kvraft_chaos.cluster.observer import ClusterError
+from kvraft_chaos.cluster.topology import NODES, around, client_link, peer_link, peer_links
 from kvraft_chaos.machine import EPHEMERAL, free_ports
-from kvraft_chaos.observer import ClusterError
-from kvraft_chaos.proxies import ProxySpec, ToxiproxyError, embedded_server
-from kvraft_chaos.topology import NODES, around, client_link, peer_link, peer_links
+from kvraft_chaos.proxy.toxiproxy_client import ProxySpec, ToxiproxyError, embedded_server
 from tests.harness.waiting import until
 
 SLEEPER = (sys.executable, "-c", "import time; print('up', flush=True); time.sleep(600)")
@@ -100,7 +100,7 @@ def test_kill_restart_pause_and_resume_act_on_the_process(sleepers):
 
 def test_stopping_also_ends_paused_and_unresponsive_nodes(tmp_path, proxies, monkeypatch):
     monkeypatch.setattr(ChaosCluster, "wait_ready", lambda _self: 0.0)
-    monkeypatch.setattr("kvraft_chaos.cluster.STOP_SECONDS", 0.5)
+    monkeypatch.setattr("kvraft_chaos.cluster.local.STOP_SECONDS", 0.5)
     stubborn = (
         "import signal,time; signal.signal(15, signal.SIG_IGN); print(flush=True); time.sleep(60)"
     )

@@ -7,7 +7,13 @@ import sys
 
 import pytest
 
-from kvraft_chaos.proxies import Proxies, ToxiproxyError, embedded_server, find_binary, found_server
+from kvraft_chaos.proxy.toxiproxy_client import (
+    Proxies,
+    ToxiproxyError,
+    embedded_server,
+    find_binary,
+    found_server,
+)
 from kvraft_chaos.toxiproxy.server import EmbeddedToxiproxy
 from tests.harness.waiting import until
 
@@ -54,7 +60,7 @@ def test_the_server_ends_when_the_run_is_killed(tmp_path):
     text = f'#!/bin/sh\nexec "{sys.executable}" -m kvraft_chaos.toxiproxy --port "$4"\n'
     binary = program(tmp_path, "toxiproxy-server", text)
     run = (
-        "import sys, time; from kvraft_chaos.proxies import real_server\n"
+        "import sys, time; from kvraft_chaos.proxy.toxiproxy_client import real_server\n"
         "with real_server(sys.argv[1]) as proxies: print(proxies.url, flush=True); time.sleep(600)"
     )
     command = [sys.executable, "-c", run, str(binary)]

@@ -9,9 +9,15 @@ from unittest import mock
 
 import pytest
 
-from kvraft_chaos import slow_disk, wall_clock
-from kvraft_chaos.cluster import KVRAFT, ChaosCluster, Instrumentation, disk_file, replace_file
-from kvraft_chaos.proxies import embedded_server
+from kvraft_chaos.cluster import slow_disk, wall_clock
+from kvraft_chaos.cluster.local import (
+    KVRAFT,
+    ChaosCluster,
+    Instrumentation,
+    disk_file,
+    replace_file,
+)
+from kvraft_chaos.proxy.toxiproxy_client import embedded_server
 from tests.harness.waiting import until
 
 SHOWN = """
@@ -55,7 +61,7 @@ def test_nodes_start_with_the_shipped_command_unless_a_fault_needs_more():
     assert Instrumentation().environment(Path("n1")) == {}
     assert Instrumentation(disks=True).command(KVRAFT)[1:] == (
         "-m",
-        "kvraft_chaos.slow_disk",
+        "kvraft_chaos.cluster.slow_disk",
         "serve",
     )
     assert Instrumentation(disks=True).command(("other", "server")) == ("other", "server")

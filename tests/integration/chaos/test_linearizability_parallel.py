@@ -8,7 +8,7 @@ import pytest
 from kvraft_chaos.checkers.linearizability import check
 from kvraft_chaos.checkers.parallel import spread
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import HistoryError, Recorder
+from kvraft_chaos.history.events import HistoryError, Recorder
 
 
 def history(keys, stale=()):

@@ -8,21 +8,21 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from fake_target import FakeProxies
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
-from kvraft_chaos.access import PLAIN
+from kvraft_chaos.cluster.access import PLAIN
+from kvraft_chaos.cluster.observer import ClusterError
+from kvraft_chaos.cluster.target import Unsupported
+from kvraft_chaos.cluster.topology import NODES, client_link
+from kvraft_chaos.history.run_directory import RunError
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, Step, write_plan
-from kvraft_chaos.nemesis.target import Unsupported
-from kvraft_chaos.observer import ClusterError
-from kvraft_chaos.operated import Commands, ExternalCluster, names_of, possible
-from kvraft_chaos.run.directory import RunError
-from kvraft_chaos.run.request import Request
-from kvraft_chaos.topology import NODES, client_link
+from kvraft_chaos.run.external_cluster import Commands, ExternalCluster, names_of, possible
+from kvraft_chaos.run_options import Request
 from kvraft_chaos.workloads.scope import Scope, Scoped
 from kvraft_chaos.workloads.script import Answer, Call
 from kvraft_client import NodeStatus, PeerStatus
+from tests.support.chaos.fake_target import FakeProxies
 
 PYTHON = shlex.quote(sys.executable)
 WRITE = "import sys; open(sys.argv[1], 'a').write(' '.join(sys.argv[2:]) + chr(10))"

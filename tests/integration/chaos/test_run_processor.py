@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvraft_chaos.run.processors import ProcessorShare
+from kvraft_chaos.cluster.cpu_wait import ProcessorShare
 from tests.harness.waiting import until
 
 BUSY = "import os, sys\nos.sched_setaffinity(0, {int(sys.argv[1])})\nwhile True: pass"

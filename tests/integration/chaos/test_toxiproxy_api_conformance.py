@@ -2,9 +2,9 @@
 
 import pytest
 import requests
-from upstream import connect, echo, ended, proxied, running
 
-from kvraft_chaos.proxies import ProxySpec, ToxiproxyError
+from kvraft_chaos.proxy.toxiproxy_client import ProxySpec, ToxiproxyError
+from tests.support.chaos.upstream import connect, echo, ended, proxied, running
 
 
 @pytest.fixture

@@ -5,10 +5,10 @@ import socket
 import time
 
 import pytest
-from upstream import connect, echo, ended, proxied, read_exactly, running
 
-from kvraft_chaos.proxies import ToxiproxyError
+from kvraft_chaos.proxy.toxiproxy_client import ToxiproxyError
 from tests.harness.waiting import own_time
+from tests.support.chaos.upstream import connect, echo, ended, proxied, read_exactly, running
 
 BULK = bytes(range(256)) * 400
 

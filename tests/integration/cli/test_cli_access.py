@@ -7,12 +7,12 @@ import subprocess
 import sys
 
 import pytest
-from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft.cli.ui import credentials
 from tests.harness.waiting import until
+from tests.support.nodes.access_node import closed_node, open_node  # noqa: F401 - fixtures
 
 
 @pytest.fixture

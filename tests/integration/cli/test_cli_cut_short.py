@@ -11,11 +11,11 @@ from pathlib import Path
 
 import grpc
 import pytest
-from fake_node import deny
 
 from kvraft.cli.ui.exit_status import printing_result
 from kvraft_client import Client
 from tests.harness.waiting import until
+from tests.support.client.fake_node import deny
 
 LOST = deny(grpc.StatusCode.UNAVAILABLE, "UNKNOWN_RESULT", "UNKNOWN", message="lost")
 CHANGES = {

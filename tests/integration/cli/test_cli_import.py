@@ -8,17 +8,17 @@ import signal
 import subprocess
 import sys
 from base64 import b64encode
-from pathlib import Path
 
 import grpc
 import pytest
-from fake_node import deny
 
 from kvraft.cli.data import importing
 from kvraft.cli.data.exports import ExportError, read
+from tests.harness.paths import ROOT
 from tests.harness.waiting import be_patient, until
+from tests.support.client.fake_node import deny
 
-MANUAL = Path(__file__).parents[3] / "docs/shell.md"
+MANUAL = ROOT / "docs/shell.md"
 DATA = {"app/": b"", "app/bin": b"\0\xff", "app/name": "Käse\n".encode(), "ключ": b"{}"}
 
 

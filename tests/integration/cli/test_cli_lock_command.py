@@ -8,9 +8,9 @@ import threading
 from pathlib import Path
 
 import pytest
-from fake_node import NO_QUORUM
 
 from kvraft.cli.locks.supervision import grace_period
+from tests.support.client.fake_node import NO_QUORUM
 
 TERMINAL = [sys.executable, "-c", "import pty, sys; sys.exit(pty.spawn(sys.argv[1:]) >> 8)"]
 INNER = """

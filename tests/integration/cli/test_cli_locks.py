@@ -10,11 +10,11 @@ from pathlib import Path
 
 import grpc
 import pytest
-from fake_node import NO_QUORUM, deny
 
 from kvraft.v1 import lock_pb2
 from kvraft_client import Lock
 from tests.harness.waiting import until
+from tests.support.client.fake_node import NO_QUORUM, deny
 
 SHOW = 'import os; print(os.environ["KVRAFT_LOCK"], os.environ["KVRAFT_FENCE"])'
 HIDE_CURSOR, SHOW_CURSOR = b"\x1b[?25l", b"\x1b[?25h"

@@ -9,9 +9,9 @@ import sys
 from contextlib import contextmanager
 
 import grpc
-from fake_answers import deny
 
 from kvraft.v1 import watch_pb2
+from tests.support.client.fake_answers import deny
 
 
 def nothing(request, context):

@@ -10,7 +10,7 @@ import pytest
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
-from kvraft_chaos.history import Recorder
+from kvraft_chaos.history.events import Recorder
 
 
 def verify(*arguments):

@@ -82,7 +82,7 @@ def test_an_error_inside_the_package_is_shown_as_itself(monkeypatch):
 
 def test_text_needs_its_parser_and_the_message_says_how_to_get_it():
     code = (
-        "import sys; sys.modules['lark'] = None; import kvraft_client.requests as e\n"
+        "import sys; sys.modules['lark'] = None; import kvraft_client._wire.requests as e\n"
         "for make in (lambda: e.condition_proto('exists', b'k'), lambda: e.action_protos(['x'])):\n"
         "    try: make()\n"
         "    except ValueError as error: print(error)\n"

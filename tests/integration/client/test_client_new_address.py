@@ -9,7 +9,7 @@ import pytest
 SCRIPT = """
 import asyncio, sys, time
 from pathlib import Path
-from fake_node import FakeNode
+from tests.support.client.fake_node import FakeNode
 from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Client, KvraftError
 
@@ -54,7 +54,7 @@ asyncio.run(main())
 SEVERAL_ADDRESSES = """
 import asyncio, sys
 from pathlib import Path
-from fake_node import NO_QUORUM, FakeNode, FakeStore
+from tests.support.client.fake_node import NO_QUORUM, FakeNode, FakeStore
 from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Client
 

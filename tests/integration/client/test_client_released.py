@@ -7,10 +7,10 @@ from importlib import import_module
 
 import griffe
 import pytest
-import signatures
 
 from scripts.reference.python_api import PAGES
 from tests.harness.releases import RELEASES, environment_of, folder_of
+from tests.support.client import signatures
 
 INNER = {".operations.attach", ".operations.id_of", ".operations.Held.check"}
 """They wrote messages for the client, and had no underscore."""

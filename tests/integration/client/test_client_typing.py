@@ -2,9 +2,8 @@
 
 import subprocess
 import sys
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[3]
+from tests.harness.paths import ROOT
 
 
 def test_mypy_accepts_the_api_and_refuses_the_mistakes():

@@ -6,9 +6,9 @@ import subprocess
 import sys
 
 import pytest
-from fake_node import FakeNode
 
 from kvraft_client import Client, Exhausted
+from tests.support.client.fake_node import FakeNode
 
 FIRST = """
 import sys

@@ -6,9 +6,10 @@ import subprocess
 
 import pytest
 import yaml
-from argo_cd import hook_phases
 
-from tests.harness.releases import ROOT, text_of
+from tests.harness.paths import ROOT
+from tests.harness.releases import text_of
+from tests.support.containers.argo_cd import hook_phases
 
 pytestmark = pytest.mark.skipif(not shutil.which("helm"), reason="helm is not installed")
 

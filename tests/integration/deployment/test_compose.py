@@ -15,16 +15,16 @@ from threading import Thread
 
 import pytest
 import yaml
-from certificate_files import certificates
-from docker_sandbox import has_compose
 
 from kvraft import config
-from kvraft_chaos import compose
-from kvraft_chaos.topology import NODES, client_link, peer_link, peer_links
+from kvraft_chaos.cluster.topology import NODES, client_link, peer_link, peer_links
+from scripts import compose_proxies
 from tests.harness.cluster import Cluster
+from tests.harness.paths import ROOT
 from tests.harness.waiting import until
+from tests.support.containers.docker_sandbox import has_compose
+from tests.support.net.certificate_files import certificates
 
-ROOT = Path(__file__).resolve().parents[3]
 COMPOSE = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
 SERVICES = COMPOSE["services"]
 DOCKERFILE = (ROOT / "Dockerfile").read_text(encoding="utf-8")
@@ -61,19 +61,19 @@ def loaded(node, profiles):
 
 
 def http_port(node):
-    return compose.client_port(node) + config.HTTP_PORT - config.CLIENT_PORT
+    return compose_proxies.client_port(node) + config.HTTP_PORT - config.CLIENT_PORT
 
 
 def test_the_services_are_the_nodes_and_toxiproxy():
-    assert set(SERVICES) == {*NODES, compose.TOXIPROXY_HOST}
+    assert set(SERVICES) == {*NODES, compose_proxies.TOXIPROXY_HOST}
     assert set(COMPOSE["volumes"]) == set(NODES)
     assert [name for name in SERVICES if "profiles" in SERVICES[name]] == ["toxiproxy"]
     assert SERVICES["toxiproxy"]["profiles"] == ["chaos"]
 
 
 def test_the_ports_are_those_of_the_design():
-    assert [compose.client_port(node) for node in NODES] == [4379, 4389, 4399]
-    assert [compose.peer_port(node) for node in NODES] == [4380, 4390, 4400]
+    assert [compose_proxies.client_port(node) for node in NODES] == [4379, 4389, 4399]
+    assert [compose_proxies.peer_port(node) for node in NODES] == [4380, 4390, 4400]
 
 
 @pytest.mark.parametrize("node", NODES)
@@ -81,16 +81,16 @@ def test_the_ports_are_those_of_the_design():
 def test_only_the_profile_chaos_puts_the_proxies_in_between(node, profiles):
     settings, chaos = loaded(node, profiles), profiles == "chaos"
     assert settings.name == node
-    assert settings.listen.port == compose.client_port(node)
-    assert settings.peer_listen.port == compose.peer_port(node)
+    assert settings.listen.port == compose_proxies.client_port(node)
+    assert settings.peer_listen.port == compose_proxies.peer_port(node)
     assert settings.http_listen == ("0.0.0.0", http_port(node))
     assert node in settings.http_hosts
-    client = compose.client_link_port(node) if chaos else compose.client_port(node)
+    client = compose_proxies.client_link_port(node) if chaos else compose_proxies.client_port(node)
     assert settings.advertise == f"127.0.0.1:{client}"
     peers = {name: (address.host, address.port) for name, address in settings.peers.items()}
-    assert peers == {name: (name, compose.peer_port(name)) for name in NODES}
+    assert peers == {name: (name, compose_proxies.peer_port(name)) for name in NODES}
     dialled = ",".join(f"{peer}={address}" for peer, address in settings.dial.items())
-    assert dialled == (compose.dial(node) if chaos else "")
+    assert dialled == (compose_proxies.dial(node) if chaos else "")
     volume, place = SERVICES[node]["volumes"][0].split(":")
     assert (volume, place) == (node, str(settings.data_dir))
 
@@ -109,29 +109,36 @@ def test_nodes_and_commands_are_told_the_name_of_the_project():
 
 
 def test_commands_in_a_container_ask_all_nodes():
-    everywhere = ",".join(f"{node}:{compose.client_port(node)}" for node in NODES)
+    everywhere = ",".join(f"{node}:{compose_proxies.client_port(node)}" for node in NODES)
     assert {environment(node, "")["KVRAFT_ENDPOINTS"] for node in NODES} == {everywhere}
 
 
 def test_the_list_of_proxies_is_the_generated_one():
-    command = [sys.executable, "-m", "kvraft_chaos.compose", "--check"]
+    command = [sys.executable, "-m", "scripts.compose_proxies", "--check"]
     done = subprocess.run(command, check=False, capture_output=True, text=True, cwd=ROOT)
     assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_a_list_of_proxies_that_differs_is_reported(tmp_path):
     changed = tmp_path / "proxies.json"
-    changed.write_text(compose.proxies_text().replace("20012", "20099"), encoding="utf-8")
-    command = [sys.executable, "-m", "kvraft_chaos.compose", "--check", "--file", str(changed)]
+    changed.write_text(compose_proxies.proxies_text().replace("20012", "20099"), encoding="utf-8")
+    command = [
+        sys.executable,
+        "-m",
+        "scripts.compose_proxies",
+        "--check",
+        "--file",
+        str(changed),
+    ]
     done = subprocess.run(command, check=False, capture_output=True, text=True, cwd=ROOT)
     assert done.returncode == 1
     assert "is out of date" in done.stderr
 
 
 def test_every_directed_link_and_every_client_link_has_a_proxy_of_its_own():
-    given = {proxy["name"]: proxy for proxy in json.loads(compose.PROXIES_FILE.read_text())}
-    links = {peer_link(a, b): f"{b}:{compose.peer_port(b)}" for a, b in peer_links()}
-    links |= {client_link(n): f"{n}:{compose.client_port(n)}" for n in NODES}
+    given = {proxy["name"]: proxy for proxy in json.loads(compose_proxies.PROXIES_FILE.read_text())}
+    links = {peer_link(a, b): f"{b}:{compose_proxies.peer_port(b)}" for a, b in peer_links()}
+    links |= {client_link(n): f"{n}:{compose_proxies.client_port(n)}" for n in NODES}
     assert {name: proxy["upstream"] for name, proxy in given.items()} == links
     assert len({proxy["listen"] for proxy in given.values()}) == 9
     assert all(proxy["listen"].startswith("0.0.0.0:") for proxy in given.values())
@@ -139,9 +146,9 @@ def test_every_directed_link_and_every_client_link_has_a_proxy_of_its_own():
 
 def test_ports_for_clients_are_published_on_this_machine_only():
     for node in NODES:
-        ports = [compose.client_port(node), http_port(node)]
+        ports = [compose_proxies.client_port(node), http_port(node)]
         assert SERVICES[node]["ports"] == [f"127.0.0.1:{port}:{port}" for port in ports]
-    ports = [8474, *(compose.client_link_port(node) for node in NODES)]
+    ports = [8474, *(compose_proxies.client_link_port(node) for node in NODES)]
     assert SERVICES["toxiproxy"]["ports"] == [f"127.0.0.1:{port}:{port}" for port in ports]
 
 
@@ -150,7 +157,7 @@ def test_toxiproxy_is_pinned_and_reads_the_list():
     assert toxiproxy["image"] == "ghcr.io/shopify/toxiproxy:2.12.0"
     assert "-config=/etc/toxiproxy/proxies.json" in toxiproxy["command"]
     source, target, mode = toxiproxy["volumes"][0].split(":")
-    assert (ROOT / source).resolve() == compose.PROXIES_FILE
+    assert (ROOT / source).resolve() == compose_proxies.PROXIES_FILE
     assert (target, mode) == ("/etc/toxiproxy/proxies.json", "ro")
 
 

@@ -4,13 +4,11 @@ import copy
 import io
 from contextlib import nullcontext
 from dataclasses import replace
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 import trustme
 import yaml
-from revocation_lists import crl
 
 from kvraft.cli.admin.voters import voter_problem
 from kvraft.cli.deploy import certificates, chart_checks
@@ -22,9 +20,11 @@ from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft_client.errors import KvraftError
 from kvraft_client.values import NodeStatus, PeerStatus
+from tests.harness.paths import ROOT
 from tests.harness.releases import text_of
+from tests.support.net.revocation_lists import crl
 
-DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
+DEPLOY = ROOT / "deploy"
 VALUES = yaml.safe_load((DEPLOY / "chart/values.yaml").read_text())
 *_, OPEN_SET = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
 OPEN_SET["spec"]["replicas"] = 3

@@ -13,9 +13,9 @@ from kubernetes_validate.utils import ValidationError, latest_version, validate
 from kvraft.cli.deploy.restore import STAGED
 from kvraft.config import load, misspelt
 from kvraft.node.server import REMOVED_STATUS
+from tests.harness.paths import ROOT
 from tests.harness.releases import text_of
 
-ROOT = Path(__file__).resolve().parents[3]
 MANIFEST = "deploy/kubernetes.yaml"
 OBJECTS = list(yaml.safe_load_all((ROOT / MANIFEST).read_text()))
 BUDGET, PEERS, CLIENTS, SET = OBJECTS

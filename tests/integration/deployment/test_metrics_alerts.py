@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-ROOT = Path(__file__).resolve().parents[3]
+from tests.harness.paths import ROOT
+
 RULES = ROOT / "monitoring/alerts.yml"
 FIRING = 'count by (alertname) (ALERTS{alertstate="firing"})'
 DAY = 86_400

@@ -12,8 +12,8 @@ import yaml
 
 from kvraft.config import load
 from kvraft.frontends.http.metrics import METRICS, PREFIX, Kind
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 MANUAL = (ROOT / "docs/monitoring.md").read_text()
 OPERATIONS = (ROOT / "docs/operations.md").read_text()
 RULES = [

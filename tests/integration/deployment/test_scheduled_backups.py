@@ -2,16 +2,14 @@
 
 import json
 import subprocess
-from pathlib import Path
 
 import pytest
 import yaml
 
 from kvraft.cli.deploy import backup_claim
 from kvraft.cli.deploy.site import DeployError
+from tests.harness.paths import ROOT
 from tests.harness.tools import require
-
-ROOT = Path(__file__).resolve().parents[3]
 
 
 class ClaimApi:

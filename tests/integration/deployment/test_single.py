@@ -15,8 +15,8 @@ from kvraft.datadir.open_disk import open_disk
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import WrongDirectory
 from kvraft.storage.node_metadata import NodeMetadata
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).parents[3]
 THREE = ["--name", "n1", "--peers", "n1=127.0.0.1:1,n2=127.0.0.1:2,n3=127.0.0.1:3"]
 
 

@@ -10,11 +10,11 @@ from contextlib import ExitStack, suppress
 from functools import partial
 
 import pytest
-from listeners import PROBE, Site, context_of, dial, ports
 
 from kvraft.node.server import allow_open_files
 from kvraft_client import Client
 from tests.harness.waiting import LIMIT_S, until
+from tests.support.net.listeners import PROBE, Site, context_of, dial, ports
 
 BURST = 1_000
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])

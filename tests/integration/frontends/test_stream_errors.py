@@ -10,9 +10,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from grpc_wire import Wire, failing
-from named_node import NamedNodes
-from pipeline_stream import Pipe, put
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.frontends.grpc.nghttp2 import pending_error
@@ -21,6 +18,9 @@ from kvraft.v1 import kv_pb2
 from kvraft_client import AsyncClient
 from kvraft_client._backends.aio import Connection, PipelineStream
 from tests.harness.releases import environment_of
+from tests.support.nodes.grpc_wire import Wire, failing
+from tests.support.nodes.named_node import NamedNodes
+from tests.support.nodes.pipeline_stream import Pipe, put
 
 pytestmark = pytest.mark.asyncio
 

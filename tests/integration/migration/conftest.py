@@ -3,12 +3,12 @@
 from dataclasses import replace
 
 import pytest
-from command_line import kvraft
-from migration_stores import PATIENT, running_store
 
 from kvraft.cli.data.migration import from_etcd
 from kvraft.cli.data.migration.access import etcd_access
 from kvraft.etcd.permission_pb2 import Permission
+from tests.support.nodes.migration_stores import PATIENT, running_store
+from tests.support.processes.command_line import kvraft
 
 
 @pytest.fixture

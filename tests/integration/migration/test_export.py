@@ -4,12 +4,12 @@ import json
 from itertools import count
 
 import pytest
-from command_line import kvraft
-from migration_stores import PATIENT, killed_after, running_store
 
 from kvraft.cli.data.migration import copying
 from kvraft.cli.data.migration.journal import JOURNALS
 from kvraft.cli.data.migration.reading import count_of
+from tests.support.nodes.migration_stores import PATIENT, killed_after, running_store
+from tests.support.processes.command_line import kvraft
 
 ABC = {b"a": b"1", b"b": b"2", b"c": b"3"}
 

@@ -10,8 +10,6 @@ from itertools import count
 from unittest.mock import Mock
 
 import pytest
-from command_line import kvraft
-from migration_stores import PATIENT, killed_after, running_store, visible
 
 from kvraft.cli.data.migration import (
     connection,
@@ -27,6 +25,8 @@ from kvraft.cli.data.migration.options import EtcdOptions
 from kvraft.core.format.limits import REVISION_LEAP, RequestLimits
 from kvraft_client import Client
 from kvraft_client.errors import UpgradePending
+from tests.support.nodes.migration_stores import PATIENT, killed_after, running_store, visible
+from tests.support.processes.command_line import kvraft
 
 LEASE = 0x694D77AA9E38260F
 

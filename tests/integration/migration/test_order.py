@@ -4,12 +4,12 @@ import json
 from itertools import islice
 
 import pytest
-from command_line import kvraft
-from migration_stores import PATIENT, ranks, visible
 
 from kvraft.cli.data.migration import batching, copying, leases, revision_map, to_etcd
 from kvraft.cli.data.migration.connection import Connection
 from kvraft.etcd import kv_pb2
+from tests.support.nodes.migration_stores import PATIENT, ranks, visible
+from tests.support.processes.command_line import kvraft
 
 JOBS = dict.fromkeys((b"j/reserve", b"j/charge", b"j/ship", b"j/bill"), b"")
 ORDERS = ["creation_order", "modification_order"]

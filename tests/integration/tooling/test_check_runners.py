@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from tests.harness.releases import ROOT
+from tests.harness.paths import ROOT
 
 RECORDER = """#!/bin/sh
 call="${0##*/} $*"

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[3]
+from tests.harness.paths import ROOT
+
 SCRIPT = ROOT / "scripts" / "generate_protos.py"
 MODULES = [
     f"kvraft.{path.parent.name}.{path.stem}{suffix}"

@@ -6,7 +6,6 @@ import re
 import sys
 import typing
 from importlib import import_module
-from pathlib import Path
 
 import pytest
 import typer
@@ -26,8 +25,8 @@ from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_client.values import ClientWarningCode
 from scripts.reference.pages import FOLDER, pages
 from scripts.reference.python_api import PAGES
+from tests.harness.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 EXPORTING = {
     "kvraft_client": "python.md",
     "kvraft_client.apscheduler": "python-integrations.md",

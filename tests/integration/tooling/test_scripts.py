@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
-SCRIPTS = Path(__file__).parents[3] / "scripts"
+from tests.harness.paths import ROOT
+
+SCRIPTS = ROOT / "scripts"
 PRETENDER = """#!/bin/sh
 case "$1 $2" in
 --version*) echo Python 3.99 ;;

@@ -5,11 +5,11 @@ from contextlib import AsyncExitStack
 from unittest.mock import Mock
 
 import pytest
-from scheduling import ManualLoop
 
 from kvraft.api.common.buffers import STALL_S, BufferBudget
 from kvraft.api.common.response_gate import REVIEW_S, SLOW_REVIEWS, ResponseGate
 from kvraft.scheduling.scheduler import Origin
+from tests.support.frameworks.scheduling import ManualLoop
 
 MIB = 1 << 20
 

@@ -3,12 +3,12 @@
 from dataclasses import replace
 
 import pytest
-from sequential_store import history_of
 
 from kvraft_chaos.checkers.effects import check_bank, check_log
 from kvraft_chaos.checkers.store_log import Change
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.workloads.keys import Bank
+from tests.support.chaos.sequential_store import history_of
 
 OPENING = {"bank/account/0": 10, "bank/account/1": 10}
 MOVED = [

@@ -1,10 +1,10 @@
 """The checker of counters: lost, doubled and invented increments are invalid."""
 
 import pytest
-from history_builder import HistoryBuilder
 
 from kvraft_chaos.checkers.effects import check_counters
 from kvraft_chaos.checkers.verdict import Verdict
+from tests.support.chaos.history_builder import HistoryBuilder
 
 KEY = "counter/0"
 HONEST = [(2, KEY, "1 a"), (3, KEY, "2 b"), (5, KEY, "3 c")]

@@ -1,10 +1,10 @@
 """The checker of fences: an accepted stale token and a refused valid one are invalid."""
 
 import pytest
-from history_builder import HistoryBuilder
 
 from kvraft_chaos.checkers.locks import check_fences
 from kvraft_chaos.checkers.verdict import Verdict
+from tests.support.chaos.history_builder import HistoryBuilder
 
 NAME, KEY = "lock/a", "guarded/lock/a"
 STALE = "StaleFence: token 1 is not valid [STALE_FENCE, endpoint n1]"

@@ -1,10 +1,10 @@
 """The checker of leases: early ends, and keys deleted separately or not at all, are invalid."""
 
 import pytest
-from history_builder import HistoryBuilder
 
 from kvraft_chaos.checkers.leases import LATE_MS, check_lease_keys, check_lease_times
 from kvraft_chaos.checkers.verdict import Verdict
+from tests.support.chaos.history_builder import HistoryBuilder
 
 PREFIX, HEALED = "lease/", "lease/healed/"
 KEYS = ("lease/0-0/0", "lease/0-0/1")

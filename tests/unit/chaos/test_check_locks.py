@@ -1,10 +1,10 @@
 """The checker of locks: two holders at a time, repeated and decreasing tokens are invalid."""
 
 import pytest
-from history_builder import HistoryBuilder
 
 from kvraft_chaos.checkers.locks import check_exclusion, check_tokens
 from kvraft_chaos.checkers.verdict import Verdict
+from tests.support.chaos.history_builder import HistoryBuilder
 
 NAME = "lock/a"
 TTL_MS = 1_000

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvraft_chaos.checkers.models import judge
+from kvraft_chaos.checkers.user_histories import judge
 from kvraft_chaos.checkers.verdict import Verdict, worst
-from kvraft_chaos.history import Event, HistoryError
+from kvraft_chaos.history.events import Event, HistoryError
 from kvraft_client import StaleFence
 from kvraft_client.testing import History, assert_linearizable
 

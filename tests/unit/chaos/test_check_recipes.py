@@ -1,10 +1,10 @@
 """The checkers of recipes: a seat sold twice, a wrong total, or a job done twice is invalid."""
 
 import pytest
-from history_builder import HistoryBuilder
 
 from kvraft_chaos.checkers.recipes import check_queue, check_quota, check_seats
 from kvraft_chaos.checkers.verdict import Verdict
+from tests.support.chaos.history_builder import HistoryBuilder
 
 # -- seats
 

@@ -1,11 +1,11 @@
 """The checker of watches: gaps, repeats, wrong order and wrong values are invalid."""
 
 import pytest
-from history_builder import HistoryBuilder
 
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.checkers.watches import check_watches
-from kvraft_chaos.history import HistoryError
+from kvraft_chaos.history.events import HistoryError
+from tests.support.chaos.history_builder import HistoryBuilder
 
 A, B = "watch/0", "watch/1"
 LOG = [(2, A, "a"), (3, B, "b"), (5, A, "c"), (5, B, "d"), (6, A, None)]

@@ -4,13 +4,13 @@ import json
 from dataclasses import replace
 
 import pytest
-from run_samples import write_run
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft_chaos.checkers.verdict import Finding, Verdict
-from kvraft_chaos.history import HistoryError, decode_events
-from kvraft_chaos.run.judge import judge, summary
+from kvraft_chaos.history.events import HistoryError, decode_events
+from kvraft_chaos.verdict.judge import judge, summary
+from tests.support.chaos.run_samples import write_run
 
 CONTROLS = "x\x1b[2J\x9b\u202e\nforged"
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft_chaos import edn
+from kvraft_chaos.history import edn
 
 
 @pytest.mark.parametrize(

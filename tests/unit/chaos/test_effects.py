@@ -4,7 +4,7 @@ import pytest
 
 from kvraft_chaos.checkers.effects import check_appends, check_set
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import HistoryError, Recorder
+from kvraft_chaos.history.events import HistoryError, Recorder
 
 
 class HistoryBuilder:

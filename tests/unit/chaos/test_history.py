@@ -4,7 +4,14 @@ import json
 
 import pytest
 
-from kvraft_chaos.history import Event, HistoryError, Recorder, decode_events, load, operations
+from kvraft_chaos.history.events import (
+    Event,
+    HistoryError,
+    Recorder,
+    decode_events,
+    load,
+    operations,
+)
 
 
 def line(index, **changes):

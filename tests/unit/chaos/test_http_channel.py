@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 import pytest_asyncio
-from http_node import serving
 
-from kvraft_chaos import http_channel
-from kvraft_chaos.access import Access
+from kvraft_chaos.cluster import http_channel
+from kvraft_chaos.cluster.access import Access
 from kvraft_client import operations
+from tests.support.nodes.http_node import serving
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,8 +7,8 @@ import pytest
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
-from kvraft_chaos import jepsen
-from kvraft_chaos.history import load
+from kvraft_chaos.history import jepsen
+from kvraft_chaos.history.events import load
 
 STEPS = [  # process, type, f, value; the nemesis has a name for a number
     ("0", "invoke", "write", "3"),

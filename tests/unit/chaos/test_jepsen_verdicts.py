@@ -8,7 +8,7 @@ import pytest
 
 from kvraft_chaos.checkers.linearizability import check
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import load
+from kvraft_chaos.history.events import load
 
 
 def test_verdicts_agree_with_the_published_ones():

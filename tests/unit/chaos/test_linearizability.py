@@ -5,9 +5,9 @@ import re
 import pytest
 
 from kvraft_chaos.checkers.linearizability import check
-from kvraft_chaos.checkers.model import Model
+from kvraft_chaos.checkers.specification import Model
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import HistoryError, Recorder
+from kvraft_chaos.history.events import HistoryError, Recorder
 
 VALID, INVALID, UNKNOWN = Verdict.VALID, Verdict.INVALID, Verdict.UNKNOWN
 

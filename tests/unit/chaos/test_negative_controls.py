@@ -8,10 +8,10 @@ from dataclasses import asdict
 
 import pytest
 
-from kvraft_chaos.cluster import KVRAFT
+from kvraft_chaos.cluster.local import KVRAFT
 from kvraft_chaos.negatives.catalogue import NEGATIVES, BlindRetries, CheckThenSet, ordinary
 from kvraft_chaos.nemesis.plan import parse_plan
-from kvraft_chaos.run.request import Request
+from kvraft_chaos.run_options import Request
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_chaos.workloads.perform import Performer
 from kvraft_chaos.workloads.script import Answer, Call

@@ -5,16 +5,16 @@ import threading
 from random import Random
 
 import pytest
-from fake_target import FakeTarget
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from kvraft_chaos.cluster.observer import ClusterError
+from kvraft_chaos.cluster.target import Unsupported
+from kvraft_chaos.cluster.topology import NODES, around, client_link
 from kvraft_chaos.nemesis.plan import FAULTS, instrumentation_for, unsupported
 from kvraft_chaos.nemesis.processes import PAUSE_MS, LoopClient
-from kvraft_chaos.nemesis.target import Unsupported
-from kvraft_chaos.observer import ClusterError
-from kvraft_chaos.topology import NODES, around, client_link
 from tests.harness.waiting import until
+from tests.support.chaos.fake_target import FakeTarget
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 ANYWHERE = sorted(set(FAULTS) - {"slow-disk", "full-disk", "clock-jump", "rejoin"})
@@ -298,7 +298,7 @@ def test_every_fault_has_a_description_and_valid_random_arguments():
 
 
 def test_nodes_are_instrumented_only_for_supported_faults(monkeypatch):
-    monkeypatch.setattr("kvraft_chaos.wall_clock.library", lambda: None)
+    monkeypatch.setattr("kvraft_chaos.cluster.wall_clock.library", lambda: None)
     assert unsupported(FAULTS).keys() == {"clock-jump"}
     assert not instrumentation_for(["clock-jump", "kill"]).clocks
     assert instrumentation_for(["slow-disk"]).disks

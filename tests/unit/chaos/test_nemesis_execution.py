@@ -3,12 +3,12 @@
 import threading
 
 import pytest
-from fake_target import FakeTarget
 
+from kvraft_chaos.cluster.target import Unsupported
+from kvraft_chaos.cluster.topology import NODES
 from kvraft_chaos.nemesis.fault import Fault
 from kvraft_chaos.nemesis.plan import HealError, Plan, Step, execute_plan
-from kvraft_chaos.nemesis.target import Unsupported
-from kvraft_chaos.topology import NODES
+from tests.support.chaos.fake_target import FakeTarget
 
 
 class Clock(threading.Event):

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft_chaos.nemesis.drawing import LEADER_CUT_MS, QUIET_MS, SETTLE_MS, make_plan
+from kvraft_chaos.cluster.topology import NODES
 from kvraft_chaos.nemesis.fault import LONGEST_MS, Cost
 from kvraft_chaos.nemesis.plan import (
     FAULTS,
@@ -19,8 +19,8 @@ from kvraft_chaos.nemesis.plan import (
     read_plan,
     write_plan,
 )
-from kvraft_chaos.run.request import DEFAULT_FAULTS
-from kvraft_chaos.topology import NODES
+from kvraft_chaos.nemesis.random_plans import LEADER_CUT_MS, QUIET_MS, SETTLE_MS, make_plan
+from kvraft_chaos.run_options import DEFAULT_FAULTS
 
 ALL = tuple(FAULTS)
 FIVE = ("n1", "n2", "n3", "n4", "n5")

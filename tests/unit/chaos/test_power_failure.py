@@ -6,18 +6,18 @@ from functools import partial
 from unittest.mock import MagicMock
 
 import pytest
-from run_samples import NODES, PLAN
 
 from kvraft import platforms
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.record import replace_file
 from kvraft.storage.snapshots import SnapshotStore
 from kvraft.storage.wal import WriteAheadLog
-from kvraft_chaos.cluster import ChaosCluster
+from kvraft_chaos.cluster.local import ChaosCluster
+from kvraft_chaos.cluster.power_failure import SyncRecords
+from kvraft_chaos.history.run_directory import Injection
 from kvraft_chaos.nemesis.plan import Step, execute_plan
-from kvraft_chaos.operated import ExternalCluster
-from kvraft_chaos.power_failure import SyncRecords
-from kvraft_chaos.run.directory import Injection
+from kvraft_chaos.run.external_cluster import ExternalCluster
+from tests.support.chaos.run_samples import NODES, PLAN
 
 
 @pytest.fixture

@@ -4,12 +4,12 @@ from dataclasses import replace
 from functools import cache
 
 import pytest
-from sequential_store import history_of
 
 from kvraft_chaos.checkers.replay import check_replay
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import HistoryError, Recorder
+from kvraft_chaos.history.events import HistoryError, Recorder
 from kvraft_chaos.workloads.keys import Append, Bank, Mix, UniqueSet
+from tests.support.chaos.sequential_store import history_of
 
 PREFIXES = {Mix: "mix/", Bank: "bank/", Append: "append/", UniqueSet: "set/"}
 

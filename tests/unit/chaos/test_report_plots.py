@@ -4,13 +4,13 @@ import json
 from xml.etree import ElementTree as ET
 
 import pytest
-from report_samples import BEGIN, MS, Sample
-from unit.chaos.test_report_timeline import recorded
 
 from kvraft_chaos.nemesis.plan import FAULTS
 from kvraft_chaos.report import write_plots
 from kvraft_chaos.report.evidence import OTHER, FaultPeriod, family_of
 from kvraft_chaos.report.plots import nice_step, stacked
+from tests.support.chaos.report_samples import BEGIN, MS, Sample
+from tests.unit.chaos.test_report_timeline import recorded
 
 SVG = "{http://www.w3.org/2000/svg}"
 BYTES_MAX = 300_000

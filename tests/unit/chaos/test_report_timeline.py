@@ -5,13 +5,13 @@ import re
 from html.parser import HTMLParser
 
 import pytest
-from report_samples import BEGIN, MS, Clock, Sample
 
 from kvraft_chaos.checkers.linearizability import check
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import HistoryError, Recorder, load
+from kvraft_chaos.history.events import HistoryError, Recorder, load
+from kvraft_chaos.history.run_directory import RunDirectory
 from kvraft_chaos.report import timeline, write_timeline
-from kvraft_chaos.run.directory import RunDirectory
+from tests.support.chaos.report_samples import BEGIN, MS, Clock, Sample
 
 PAGE_BYTES_PER_OPERATION = 140
 """Of 50,000 operations the page is below 7 MB, which a browser opens at once."""

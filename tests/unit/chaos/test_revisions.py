@@ -2,7 +2,7 @@
 
 from kvraft_chaos.checkers.linearizability import check_revisions
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import Recorder
+from kvraft_chaos.history.events import Recorder
 
 
 class HistoryBuilder:

@@ -5,8 +5,8 @@ import threading
 
 import pytest
 
-from kvraft_chaos.history import Recorder, operations
-from kvraft_chaos.run.directory import RunError
+from kvraft_chaos.history.events import Recorder, operations
+from kvraft_chaos.history.run_directory import RunError
 from kvraft_chaos.run.runner import Client, loops
 from kvraft_chaos.workloads.script import Answer, Call
 from tests.harness.waiting import until

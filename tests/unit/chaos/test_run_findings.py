@@ -3,9 +3,9 @@
 import pytest
 
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import Event
-from kvraft_chaos.run import judge
-from kvraft_chaos.run.directory import Mark
+from kvraft_chaos.history.events import Event
+from kvraft_chaos.history.run_directory import Mark
+from kvraft_chaos.verdict import judge
 
 NODES = ("n1", "n2", "n3")
 QUIET = ["2026-11-21 08:00:00,000 n1 INFO serving clients on 127.0.0.1:1, peers on 127.0.0.1:2"]

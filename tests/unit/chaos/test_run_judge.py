@@ -5,12 +5,12 @@ import shutil
 from dataclasses import replace
 
 import pytest
-from run_samples import PLAN, write_run
 
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import HistoryError
-from kvraft_chaos.run.directory import RunDirectory, RunError
-from kvraft_chaos.run.judge import concluded, judge, summary
+from kvraft_chaos.history.events import HistoryError
+from kvraft_chaos.history.run_directory import RunDirectory, RunError
+from kvraft_chaos.verdict.judge import concluded, judge, summary
+from tests.support.chaos.run_samples import PLAN, write_run
 
 
 @pytest.fixture

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from kvraft_chaos.history import HistoryError
-from kvraft_chaos.run.directory import Mark, Marks, load_marks
+from kvraft_chaos.history.events import HistoryError
+from kvraft_chaos.history.run_directory import Mark, Marks, load_marks
 
 
 def test_marks_can_be_read_again_and_reach_the_listener(tmp_path):

@@ -3,9 +3,9 @@
 import pytest
 
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import Event
-from kvraft_chaos.run.directory import Mark
-from kvraft_chaos.run.judge import LEADER_MS, OPERATIONS_MS, recovered, recovery
+from kvraft_chaos.history.events import Event
+from kvraft_chaos.history.run_directory import Mark
+from kvraft_chaos.verdict.judge import LEADER_MS, OPERATIONS_MS, recovered, recovery
 
 MS = 1_000_000
 HEALED_MS, FINALS_MS = 10_000, 18_000

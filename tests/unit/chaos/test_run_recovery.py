@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvraft_chaos.observer import NodeError, NodeStatus
+from kvraft_chaos.cluster.observer import NodeError, NodeStatus
 from kvraft_chaos.run import runner
 from kvraft_chaos.run.runner import Recovery
-from kvraft_client.policy.retry import Effect, Failure
+from kvraft_client._policy.retry import Effect, Failure
 
 NAMES = ("n1", "n2", "n3")
 

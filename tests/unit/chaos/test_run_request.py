@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from kvraft_chaos.history.run_directory import RunError
 from kvraft_chaos.negatives.catalogue import NEGATIVES
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, Step, unsupported, write_plan
-from kvraft_chaos.run.directory import RunError
-from kvraft_chaos.run.request import DEFAULT_FAULTS, Request, catalogue
+from kvraft_chaos.run_options import DEFAULT_FAULTS, Request, catalogue
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")

@@ -5,10 +5,10 @@ from io import StringIO
 import pytest
 from rich.console import Console
 
-from kvraft_chaos.history import Recorder
+from kvraft_chaos.history.events import Recorder
+from kvraft_chaos.history.run_directory import Mark
 from kvraft_chaos.nemesis.plan import Plan
-from kvraft_chaos.run.directory import Mark
-from kvraft_chaos.run.view import RATE_SECONDS, Scoreboard, Watching, words
+from kvraft_chaos.run.progress import RATE_SECONDS, Scoreboard, Watching, words
 
 S = 1_000_000_000
 PLAN = Plan("register", 7, 20_000, ("n1", "n2", "n3"), ())

@@ -3,19 +3,19 @@
 from dataclasses import replace
 
 import pytest
-from run_samples import NODES
 
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import Event
+from kvraft_chaos.history.events import Event
+from kvraft_chaos.history.run_directory import Mark
 from kvraft_chaos.nemesis.plan import Plan, Step
-from kvraft_chaos.run.directory import Mark
-from kvraft_chaos.run.served import (
+from kvraft_chaos.verdict.availability import (
     SILENT_MS,
     longest_outage_ms,
     longest_silence,
     served,
     worst_silence,
 )
+from tests.support.chaos.run_samples import NODES
 
 MS = 1_000_000
 END_MS = 20_000

@@ -8,11 +8,11 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from kvraft_chaos.access import PLAIN
-from kvraft_chaos.history import Recorder
+from kvraft_chaos.cluster.access import PLAIN
+from kvraft_chaos.history.events import Recorder
+from kvraft_chaos.history.run_directory import Marks, RunError, load_marks
 from kvraft_chaos.nemesis.plan import Plan, Step
 from kvraft_chaos.run import runner
-from kvraft_chaos.run.directory import Marks, RunError, load_marks
 from kvraft_chaos.run.runner import Runner, loops, pauses_clients
 from kvraft_chaos.workloads.script import Answer, Call, Workload
 from tests.harness.waiting import until

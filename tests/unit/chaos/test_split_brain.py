@@ -5,17 +5,17 @@ from itertools import count
 from unittest.mock import MagicMock
 
 import pytest
-from run_samples import NODES, PLAN, write_run
 
-from kvraft_chaos.checkers import models
+from kvraft_chaos.checkers import user_histories
 from kvraft_chaos.checkers.probes import check_probes
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history import Event, HistoryError, encode_event, load
+from kvraft_chaos.cluster.topology import around
+from kvraft_chaos.history.events import Event, HistoryError, encode_event, load
+from kvraft_chaos.history.run_directory import Mark, Marks, load_marks
 from kvraft_chaos.nemesis.plan import Step, execute_plan
-from kvraft_chaos.run.directory import Mark, Marks, load_marks
-from kvraft_chaos.run.judge import judge, summary
-from kvraft_chaos.run.split_brain import minorities, partitions, split_brain
-from kvraft_chaos.topology import around
+from kvraft_chaos.verdict.judge import judge, summary
+from kvraft_chaos.verdict.split_brain import minorities, partitions, split_brain
+from tests.support.chaos.run_samples import NODES, PLAN, write_run
 
 S = 1_000_000_000
 FIVE = (*NODES, "n4", "n5")
@@ -230,9 +230,9 @@ def test_probes_do_not_make_a_history_fit_the_wrong_model():
     workload = [replace(each, key="k") for each in probe("n1", "get", 1, 2)]
     events = indexed(workload + probe("n1", "acquire"))
 
-    assert {each.verdict for each in models.judge(events, "register")} == {Verdict.VALID}
+    assert {each.verdict for each in user_histories.judge(events, "register")} == {Verdict.VALID}
     with pytest.raises(HistoryError):
-        models.judge(events, "lock")
+        user_histories.judge(events, "lock")
 
 
 def judged_with(path, events, *marks):

@@ -5,12 +5,12 @@ from fnmatch import fnmatchcase
 
 import grpc
 import pytest
-from http_node import serving
 
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.execution.methods import path_of
 from kvraft_chaos.run.quorum_calls import Fixture, quorum_calls
 from kvraft_chaos.run.sweeps import Sweep
+from tests.support.nodes.http_node import serving
 
 pytestmark = pytest.mark.asyncio
 

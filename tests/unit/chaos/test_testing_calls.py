@@ -8,9 +8,9 @@ import threading
 
 import pytest
 
-from kvraft_chaos.checkers.model import Model
-from kvraft_chaos.history import HistoryError, load
-from kvraft_chaos.observer import ClusterError
+from kvraft_chaos.checkers.specification import Model
+from kvraft_chaos.cluster.observer import ClusterError
+from kvraft_chaos.history.events import HistoryError, load
 from kvraft_client import ConditionFailed, OutcomeUnknown, Unavailable, Unmet
 from kvraft_client.testing import History, LocalCluster, assert_linearizable
 

@@ -5,13 +5,13 @@ import subprocess
 import sys
 
 import pytest
-from fake_node import FakeNode
-from few_tries import few_tries  # noqa: F401 - a fixture
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft.cli.ui import reachability
 from tests.harness.waiting import be_patient
+from tests.support.client.fake_node import FakeNode
+from tests.support.client.few_tries import few_tries  # noqa: F401 - a fixture
 
 
 @pytest.fixture

@@ -7,17 +7,16 @@ import sys
 import threading
 
 import pytest
-from run_samples import write_run
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
-from kvraft_chaos import front
+from kvraft_chaos.history.run_directory import Mark, RunDirectory
 from kvraft_chaos.negatives.catalogue import NEGATIVES
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, write_plan
-from kvraft_chaos.run import session
-from kvraft_chaos.run.directory import Mark, RunDirectory
-from kvraft_chaos.run.view import Scoreboard
+from kvraft_chaos.run import fault_proxy, session
+from kvraft_chaos.run.progress import Scoreboard
 from kvraft_chaos.workloads.catalogue import WORKLOADS
+from tests.support.chaos.run_samples import write_run
 
 NOBODY = "http://127.0.0.1:1"
 
@@ -40,7 +39,7 @@ def test_commands_for_the_proxy_may_come_from_any_file():
     os.write(target, b"\xef\xbb\xbfhelp\r\nhelp")
     os.close(target)
     said = []
-    front.execute_lines(None, threading.Event(), said.append, source)
+    fault_proxy.execute_lines(None, threading.Event(), said.append, source)
     os.close(source)
 
     assert [line[:13] for line in said] == ["FAULT [NODE] "] * 3

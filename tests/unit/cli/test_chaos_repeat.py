@@ -11,14 +11,13 @@ from types import SimpleNamespace
 
 import pytest
 import typer
-from run_samples import write_run
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
-from kvraft_chaos import operated
+from kvraft_chaos.history.run_directory import RunDirectory
 from kvraft_chaos.nemesis.plan import Plan, write_plan
-from kvraft_chaos.run import session
-from kvraft_chaos.run.directory import RunDirectory
+from kvraft_chaos.run import external_cluster, session
+from tests.support.chaos.run_samples import write_run
 
 SECRET = "s3cret"
 DRAWN = "--workload register --faults kill,delay --duration 9 --seed 7"
@@ -44,7 +43,7 @@ def played(monkeypatch, tmp_path):
     @contextmanager
     def opened(endpoints, commands, access):
         reached.append((endpoints, vars(commands), access))
-        possible = operated.possible(commands)
+        possible = external_cluster.possible(commands)
         yield SimpleNamespace(names=("a", "b", "c"), possible=lambda: possible, scope=nullcontext)
 
     def play(plan: Plan, directory, *_given, **_named):

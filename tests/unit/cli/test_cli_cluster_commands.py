@@ -4,14 +4,11 @@ import json
 import re
 import socket
 import sys
-from pathlib import Path
 from unittest.mock import Mock
 
 import grpc
 import pytest
 import typer
-from fake_answers import NO_QUORUM, deny
-from fake_node import FakeNode
 
 from kvraft.cli.admin.snapshots import backup_target
 from kvraft.cli.admin.status import named_problems, print_nodes
@@ -19,7 +16,10 @@ from kvraft.cli.ui.arguments import names_in
 from kvraft.problems import Code
 from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_client.values import NodeStatus, NodeWarning, PeerStatus
+from tests.harness.paths import ROOT
 from tests.harness.waiting import be_patient
+from tests.support.client.fake_answers import NO_QUORUM, deny
+from tests.support.client.fake_node import FakeNode
 
 
 def test_leases_as_json(kvraft, node):
@@ -131,7 +131,7 @@ def test_status_shows_room_and_certificates(kvraft, node):
 
 
 def test_status_as_json_has_the_warning_that_the_manual_shows(kvraft, node):
-    manual = (Path(__file__).parents[3] / "docs/monitoring.md").read_text()
+    manual = (ROOT / "docs/monitoring.md").read_text()
     fields = {"address": "10.0.0.4:4380", "node": "n4"}
     problem = Code.NOT_ADDED.of(**fields)
     shown = {"code": "NOT_ADDED", "fact": problem.fact, "advice": problem.advice, "fields": fields}
@@ -275,7 +275,7 @@ def test_transfer(kvraft):
 def test_a_backup_without_a_majority_is_refused_as_soon_as_any_read(
     kvraft, node, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("kvraft_client.config.DEFAULT_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("kvraft_client._config.connection.DEFAULT_TIMEOUT_S", 0.5)
     node.script["Limits"] = [NO_QUORUM] * 1_000
     refused = kvraft("snapshot", "save", str(tmp_path / "backup"))
 
@@ -288,7 +288,7 @@ def test_a_backup_without_a_majority_is_refused_as_soon_as_any_read(
 def test_a_refused_rescue_backup_ends_with_the_timeout_of_a_read(
     kvraft, node, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("kvraft_client.config.DEFAULT_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("kvraft_client._config.connection.DEFAULT_TIMEOUT_S", 0.5)
     node.script["Snapshot"] = [NO_QUORUM] * 100  # a command that kept retrying would succeed
     refused = kvraft("snapshot", "save", str(tmp_path / "backup"), "--serializable")
 

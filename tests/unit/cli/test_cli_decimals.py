@@ -3,10 +3,10 @@
 import re
 
 import pytest
-from access_node import open_node  # noqa: F401 - a fixture
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
+from tests.support.nodes.access_node import open_node  # noqa: F401 - a fixture
 
 
 @pytest.fixture

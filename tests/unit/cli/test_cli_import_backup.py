@@ -4,12 +4,12 @@ import json
 import os
 
 import pytest
-from backup_files import backup_of
-from core_states import apply, bootstrapped, encoding
 
 from kvraft.core.format.commands import LeaseGrant, Put
 from kvraft.problems import INCOMPLETE_BACKUP
 from kvraft.storage.snapshot_file import INCOMPLETE, SnapshotEncoder
+from tests.support.core.backup_files import backup_of
+from tests.support.core.states import apply, bootstrapped, encoding
 
 PERMANENT = {b"app/a": b"old", b"app/empty": b"", b"app/\xff": b"\0\xff"}
 

@@ -4,7 +4,8 @@ import json
 
 import grpc
 import pytest
-from fake_node import deny
+
+from tests.support.client.fake_node import deny
 
 
 def listed(kvraft):

@@ -4,11 +4,11 @@ import json
 
 import grpc
 import pytest
-from fake_members import FakeCluster
-from fake_node import NO_QUORUM, bare, deny, lost
 
 from kvraft.cli.admin import members
 from kvraft_client import Client, NodeStatus
+from tests.support.client.fake_members import FakeCluster
+from tests.support.client.fake_node import NO_QUORUM, bare, deny, lost
 
 N4, N5 = "n4=n4.test:4380", "n5=n5.test:4380"
 SILENT = deny(grpc.StatusCode.UNAVAILABLE, "MEMBER_SILENT", message="n2 is silent")

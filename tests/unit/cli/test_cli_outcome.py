@@ -5,9 +5,9 @@ import shlex
 
 import grpc
 import pytest
-from fake_node import bare, deny, lost
 
 from kvraft.v1 import session_pb2
+from tests.support.client.fake_node import bare, deny, lost
 
 LOST = deny(grpc.StatusCode.UNAVAILABLE, "UNKNOWN_RESULT", "UNKNOWN", message="leader\nlost")
 """Nobody knows what became of it."""

@@ -9,11 +9,11 @@ import lzma
 import os
 
 import pytest
-from core_states import encoding, full
 
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.formats.etcd_snapshot import ADVICE, UNREADABLE, padding
 from kvraft.storage.snapshot_file import SnapshotEncoder
+from tests.support.core.states import encoding, full
 
 
 @pytest.fixture

@@ -3,11 +3,11 @@
 import json
 
 import pytest
-from fake_members import FakeCluster
 
 from kvraft.cli.admin.status import members_told, print_nodes
 from kvraft.v1 import cluster_pb2
 from kvraft_client.values import NodeStatus
+from tests.support.client.fake_members import FakeCluster
 
 THREE = ("n1", "n2", "n3")
 

@@ -4,9 +4,9 @@ import json
 
 import grpc
 import pytest
-from fake_answers import NO_QUORUM, deny
 
 from kvraft.v1 import cluster_pb2
+from tests.support.client.fake_answers import NO_QUORUM, deny
 
 PENDING = deny(
     grpc.StatusCode.FAILED_PRECONDITION,

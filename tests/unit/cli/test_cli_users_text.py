@@ -10,7 +10,7 @@ import trustme
 from typer.testing import CliRunner
 
 from kvraft.cli.app import app
-from kvraft_chaos.history import HistoryError, Recorder, load
+from kvraft_chaos.history.events import HistoryError, Recorder, load
 
 BAD = "a\x1b[31m\r\nvalid [/x] :key: \u202eb"
 

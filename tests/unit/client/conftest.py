@@ -6,12 +6,12 @@ import socket
 import threading
 
 import pytest
-from fake_node import FakeNode, FakeStore
-from few_tries import few_tries  # noqa: F401 - a fixture
 
 from kvraft_client import AsyncClient, Client
 from kvraft_client.testing import MemoryStore
 from tests.harness.waiting import be_patient
+from tests.support.client.fake_node import FakeNode, FakeStore
+from tests.support.client.few_tries import few_tries  # noqa: F401 - a fixture
 
 
 class SyncDriver:
@@ -115,7 +115,7 @@ def patient(monkeypatch):
 @pytest.fixture
 def frequent_renewals(monkeypatch):
     """Renew a 60 s lease every 0.1 s. A lease with a short TTL would expire during a pause."""
-    monkeypatch.setattr("kvraft_client.policy.progress.RENEWALS_PER_TTL", 600)
+    monkeypatch.setattr("kvraft_client._policy.progress.RENEWALS_PER_TTL", 600)
 
 
 @pytest.fixture

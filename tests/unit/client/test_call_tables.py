@@ -4,7 +4,6 @@ import re
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
@@ -21,8 +20,9 @@ from kvraft_client import (
 )
 from kvraft_client.answers import Applied, ModifyResult, TxnResult, UpdateResult
 from kvraft_client.values import CasResult
+from tests.harness.paths import ROOT
 
-DOCS = Path(__file__).parents[3] / "docs"
+DOCS = ROOT / "docs"
 COMING_FROM = (DOCS / "coming-from.md").read_text()
 PAGES = (DOCS / "client.md").read_text() + COMING_FROM
 FIRST, ELSEWHERE = re.findall(r"^```python\n(.*?)^```", COMING_FROM, flags=re.MULTILINE | re.DOTALL)

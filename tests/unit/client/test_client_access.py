@@ -4,7 +4,6 @@ import re
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from access_node import closed_node, open_node  # noqa: F401 - fixtures
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -19,10 +18,11 @@ from kvraft_client import (
     PermissionDenied,
     QuotaExceeded,
     Unauthenticated,
-    rpc,
 )
+from kvraft_client._wire import rpc
 from kvraft_client.access import Grant
 from tests.harness.waiting import until
+from tests.support.nodes.access_node import closed_node, open_node  # noqa: F401 - fixtures
 
 
 @pytest.fixture

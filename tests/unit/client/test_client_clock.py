@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from kvraft_client import _platforms
+from kvraft_client._process import platforms
 
 
 @pytest.mark.parametrize("boot_time", [8, None])
@@ -17,4 +17,4 @@ def test_the_clock_counts_time_while_the_machine_was_suspended(monkeypatch, boot
     monkeypatch.setattr(time, "clock_gettime", {asked: 9.0}.__getitem__)
     monkeypatch.setattr(time, "monotonic", lambda: 1.0)
 
-    assert runpy.run_path(_platforms.__file__)["boot_time"]() == 9.0
+    assert runpy.run_path(platforms.__file__)["boot_time"]() == 9.0

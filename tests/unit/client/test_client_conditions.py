@@ -4,6 +4,7 @@ import pytest
 
 from kvraft.v1 import kv_pb2
 from kvraft_client import Client, ConditionFailed, InvalidRequest, actions, operations
+from kvraft_client._wire.requests import action_protos, condition_proto
 from kvraft_client.conditions import (
     All,
     AnyOf,
@@ -18,7 +19,6 @@ from kvraft_client.conditions import (
     value,
     version,
 )
-from kvraft_client.requests import action_protos, condition_proto
 
 
 def clause(condition):

@@ -17,7 +17,8 @@ from kvraft.v1 import (
     session_pb2,
     watch_pb2,
 )
-from kvraft_client import errors, rpc
+from kvraft_client import errors
+from kvraft_client._wire import rpc
 
 METHODS = [each for each in vars(rpc).values() if isinstance(each, rpc.Method)]
 

@@ -6,9 +6,8 @@ import pickle
 import traceback
 
 import pytest
-from access_node import TIMEOUT_S, closed_node, open_node  # noqa: F401 - fixtures
 
-from kvraft_chaos.call_proxy import CallFaults, CallProxy
+from kvraft_chaos.proxy.call_proxy import CallFaults, CallProxy
 from kvraft_client import (
     AsyncClient,
     Client,
@@ -17,10 +16,11 @@ from kvraft_client import (
     PermissionDenied,
     Unauthenticated,
 )
-from kvraft_client.config import configure
-from kvraft_client.credential import credential_of
-from kvraft_client.naming import metadata_of
+from kvraft_client._config.connection import configure
+from kvraft_client._config.credential import credential_of
+from kvraft_client._config.metadata import metadata_of
 from tests.harness.waiting import until
+from tests.support.nodes.access_node import TIMEOUT_S, closed_node, open_node  # noqa: F401 - fixtures
 
 SECRET = "kvr_" + "5ec2e7" * 10
 ELSEWHERE = "db1.invalid:4379"

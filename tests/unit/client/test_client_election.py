@@ -6,7 +6,6 @@ import threading
 
 import grpc
 import pytest
-from fake_node import deny
 
 from kvraft_client import (
     AlreadyHeld,
@@ -19,6 +18,7 @@ from kvraft_client import (
     OutcomeUnknown,
     StaleFence,
 )
+from tests.support.client.fake_node import deny
 
 STALE = deny(grpc.StatusCode.FAILED_PRECONDITION, "STALE_FENCE")
 SCHEDULER = b"kvraft/leader/scheduler"

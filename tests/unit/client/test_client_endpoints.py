@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft_client import InvalidRequest, MisleadingUse
-from kvraft_client.config import is_endpoint, parse_endpoints
+from kvraft_client._config.connection import is_endpoint, parse_endpoints
 
 
 @pytest.mark.parametrize(

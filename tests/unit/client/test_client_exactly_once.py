@@ -5,7 +5,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
-from fake_node import NO_QUORUM, FakeNode, FakeStore, bare, deny, lost
 
 from kvraft_client import (
     Abandoned,
@@ -28,9 +27,10 @@ from kvraft_client import (
     actions,
     operations,
 )
+from kvraft_client._wire.rpc import GET
 from kvraft_client.conditions import value
-from kvraft_client.rpc import GET
 from tests.harness.waiting import eventually
+from tests.support.client.fake_node import NO_QUORUM, FakeNode, FakeStore, bare, deny, lost
 
 Code = grpc.StatusCode
 LOST = bare(Code.UNAVAILABLE)

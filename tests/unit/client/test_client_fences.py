@@ -2,7 +2,6 @@
 
 import grpc
 import pytest
-from fake_node import deny
 
 from kvraft_client import (
     Client,
@@ -18,6 +17,7 @@ from kvraft_client import (
 )
 from kvraft_client.fences import fences_of
 from kvraft_client.text import format_condition, parse_condition
+from tests.support.client.fake_node import deny
 
 STALE = deny(grpc.StatusCode.FAILED_PRECONDITION, "STALE_FENCE")
 

@@ -5,10 +5,10 @@ from inspect import signature
 
 import pytest
 import trustme
-from shared_node import nodes  # noqa: F401 - a fixture
 
 from kvraft_client import AsyncClient, Client, InvalidRequest, KvraftError
-from kvraft_client.variables import VARIABLES, ClientOptions
+from kvraft_client._config.variables import VARIABLES, ClientOptions
+from tests.support.nodes.shared_node import nodes  # noqa: F401 - a fixture
 
 
 @pytest.fixture(autouse=True)

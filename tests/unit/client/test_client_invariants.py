@@ -2,10 +2,10 @@
 
 import grpc
 import pytest
-from fake_node import deny
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client import InvalidRequest, Invariant, InvariantViolated, WrongType
+from tests.support.client.fake_node import deny
 
 
 def test_an_invariant_is_sent_completely_and_read_back(start, connect):

@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 
 from kvraft_client import Client, Compacted, operations
-from kvraft_client.rpc import LIST
+from kvraft_client._wire.rpc import LIST
 
 KEYS = 10_250
 

@@ -5,8 +5,6 @@ import time
 
 import grpc
 import pytest
-from fake_node import NO_QUORUM, bare, deny, lost
-from moved_clock import Clock
 
 from kvraft.v1 import lock_pb2
 from kvraft_client import (
@@ -23,8 +21,10 @@ from kvraft_client import (
     Unavailable,
     Unreachable,
 )
-from kvraft_client.policy.progress import Phase
+from kvraft_client._policy.progress import Phase
 from tests.harness.waiting import own_time, until
+from tests.support.client.fake_node import NO_QUORUM, bare, deny, lost
+from tests.support.client.moved_clock import Clock
 
 
 def in_thread(function):

@@ -6,8 +6,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
-from fake_node import NO_QUORUM, bare, deny
-from moved_clock import Clock
 
 from kvraft.v1 import lock_pb2
 from kvraft_client import (
@@ -20,8 +18,10 @@ from kvraft_client import (
     LockLost,
     Unavailable,
 )
-from kvraft_client.policy.progress import Phase
+from kvraft_client._policy.progress import Phase
 from tests.harness.waiting import own_time, until
+from tests.support.client.fake_node import NO_QUORUM, bare, deny
+from tests.support.client.moved_clock import Clock
 
 BROKEN = bare(grpc.StatusCode.UNAVAILABLE)
 

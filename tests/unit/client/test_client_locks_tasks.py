@@ -5,11 +5,11 @@ import threading
 from contextvars import Context
 
 import pytest
-from fake_node import NO_QUORUM
 
 from kvraft_client import AlreadyHeld, AsyncClient, Client, Deadlock, LockLost, LockTimeout
-from kvraft_client.policy.progress import Phase
+from kvraft_client._policy.progress import Phase
 from tests.harness.waiting import eventually
+from tests.support.client.fake_node import NO_QUORUM
 
 
 @pytest.mark.usefixtures("frequent_renewals")

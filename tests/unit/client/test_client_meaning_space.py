@@ -4,7 +4,6 @@ from unittest.mock import Mock
 
 import grpc
 import pytest
-from fake_node import deny
 
 from kvraft.api.common.errors import failure_error, status_of
 from kvraft.core.format.commands import Put
@@ -14,6 +13,7 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.writes.space import SpaceGuard
 from kvraft.v1 import error_pb2
 from kvraft_client import NoSpace
+from tests.support.client.fake_node import deny
 
 
 def hint(state_bytes, free_bytes):

@@ -4,11 +4,11 @@ import pickle
 
 import grpc
 import pytest
-from fake_members import FakeCluster
-from fake_node import bare, deny, lost
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client import Client, InvalidRequest, Member, NodeStatus, NoQuorum, OutcomeUnknown
+from tests.support.client.fake_members import FakeCluster
+from tests.support.client.fake_node import bare, deny, lost
 
 LOST = lost(bare(grpc.StatusCode.UNAVAILABLE))
 INVALID = deny(grpc.StatusCode.INVALID_ARGUMENT, "INVALID")

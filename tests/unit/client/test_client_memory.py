@@ -17,7 +17,7 @@ from kvraft_client import (
     Unavailable,
     actions,
 )
-from kvraft_client.policy.retry import RetrySettings
+from kvraft_client._policy.retry import RetrySettings
 from kvraft_client.testing import MemoryStore
 from tests.harness.waiting import until
 

@@ -9,7 +9,6 @@ from unittest.mock import Mock
 
 import grpc
 import pytest
-from fake_node import bare, deny
 
 from kvraft_client import (
     AsyncClient,
@@ -22,7 +21,8 @@ from kvraft_client import (
     OutcomeUnknown,
     StaleFence,
 )
-from kvraft_client.policy.progress import KeyQueue, KeyQueues, Waiter
+from kvraft_client._policy.progress import KeyQueue, KeyQueues, Waiter
+from tests.support.client.fake_node import bare, deny
 
 
 def increment(value):

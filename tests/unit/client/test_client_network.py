@@ -1,7 +1,6 @@
 """Network, clock and chance are arguments."""
 
 import re
-from pathlib import Path
 from random import Random
 
 import grpc
@@ -9,8 +8,9 @@ import grpc.aio
 import trustme
 
 from kvraft_client import Client
+from tests.harness.paths import ROOT
 
-MANUAL = Path(__file__).resolve().parents[3] / "docs/client.md"
+MANUAL = ROOT / "docs/client.md"
 
 
 def test_an_endpoint_is_reached_as_the_program_says(start, connect):

@@ -7,12 +7,12 @@ import signal
 from unittest.mock import DEFAULT, Mock
 
 import pytest
-from command_line import kvraft
 
 from kvraft.cli.locks.supervision import SupervisedCommand
 from kvraft.cli.ui.options import Settings
 from kvraft_client import AsyncClient, Client, LockLost, NoSpace, OutcomeUnknown, Unavailable
 from kvraft_client.recipes import DailyJob
+from tests.support.processes.command_line import kvraft
 
 RECORD = "kvraft/once/pay/may"
 

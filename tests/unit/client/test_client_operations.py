@@ -4,7 +4,6 @@ import os
 
 import grpc
 import pytest
-from fake_node import deny
 
 from kvraft.v1 import kv_pb2
 from kvraft_client import (
@@ -20,6 +19,7 @@ from kvraft_client import (
     conditions,
     operations,
 )
+from tests.support.client.fake_node import deny
 
 
 def test_a_value_is_written_read_and_absent_after_its_delete(store, connect):

@@ -2,7 +2,6 @@
 
 import grpc
 import pytest
-from fake_node import bare, lost
 
 from kvraft_client import (
     Client,
@@ -14,6 +13,7 @@ from kvraft_client import (
     operations,
 )
 from kvraft_client.conditions import value
+from tests.support.client.fake_node import bare, lost
 
 LOST = lost(bare(grpc.StatusCode.UNAVAILABLE))
 

@@ -3,14 +3,14 @@
 import base64
 import json
 import pickle
-from pathlib import Path
 
 import pytest
 
+from tests.harness.paths import DATA
 from tests.harness.releases import RELEASES
 
 WITH_ATTRIBUTES = list(RELEASES)[list(RELEASES).index("0.6") :]
-"""The releases whose pickles come from `tests/support/release_pickles.py`."""
+"""The releases whose pickles come from `tests/support/client/release_pickles.py`."""
 
 
 def pickles_of(*releases):
@@ -18,7 +18,7 @@ def pickles_of(*releases):
         pytest.param(base64.b64decode(text), id=f"{name}-{release}")
         for release in releases
         for name, text in json.loads(
-            Path(__file__).with_name(f"pickles_of_{release}.0.json").read_text()
+            (DATA / f"pickles/pickles_of_{release}.0.json").read_text()
         ).items()
     ]
 

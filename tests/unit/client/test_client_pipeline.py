@@ -6,14 +6,15 @@ import threading
 
 import grpc
 import pytest
-from fake_node import NO_QUORUM, bare, deny, lost
 
 from kvraft.v1 import kv_pb2
-from kvraft_client import AsyncClient, Client, NotApplied, OutcomeUnknown, actions, rpc
+from kvraft_client import AsyncClient, Client, NotApplied, OutcomeUnknown, actions
 from kvraft_client._backends import aio, threads
-from kvraft_client.config import ClientConfig
-from kvraft_client.rpc import GET
+from kvraft_client._config.connection import ClientConfig
+from kvraft_client._wire import rpc
+from kvraft_client._wire.rpc import GET
 from tests.harness.waiting import eventually, own_time, until
+from tests.support.client.fake_node import NO_QUORUM, bare, deny, lost
 
 Code = grpc.StatusCode
 

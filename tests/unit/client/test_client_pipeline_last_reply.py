@@ -4,8 +4,8 @@ import asyncio
 
 from kvraft.v1 import kv_pb2, lock_pb2
 from kvraft_client._backends import aio, threads
-from kvraft_client.contact import ChannelHealth
-from kvraft_client.environment import boot_time
+from kvraft_client._backends.channel_health import ChannelHealth
+from kvraft_client._process.environment import boot_time
 from tests.harness.waiting import until
 
 MESSAGES = [

@@ -3,13 +3,20 @@
 import threading
 
 import pytest
-from fake_node import NO_QUORUM
 
 from kvraft.v1 import kv_pb2, lock_pb2
 from kvraft_client import Client, LockTimeout
-from kvraft_client.policy.progress import Phase
-from kvraft_client.rpc import CALLS_MAX, PipelinedCall, Window, ended, settle_all, settle_broken
+from kvraft_client._policy.progress import Phase
+from kvraft_client._wire.rpc import (
+    CALLS_MAX,
+    PipelinedCall,
+    Window,
+    ended,
+    settle_all,
+    settle_broken,
+)
 from tests.harness.waiting import until
+from tests.support.client.fake_node import NO_QUORUM
 
 QUEUED = lock_pb2.AcquireResponse(queued=lock_pb2.Queued(place=1))
 GRANTED = lock_pb2.AcquireResponse(granted=lock_pb2.Granted(place=1))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft_client.policy.discovery import (
+from kvraft_client._policy.discovery import (
     REFRESH_S,
     MemberReport,
     is_hint,
@@ -10,7 +10,7 @@ from kvraft_client.policy.discovery import (
     to_check,
     to_use,
 )
-from kvraft_client.policy.retry import Endpoints, Failure
+from kvraft_client._policy.retry import Endpoints, Failure
 
 GIVEN = ("a", "b")
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft_client.policy.progress import (
+from kvraft_client._policy.progress import (
     ATTACH_S,
     RELEASE_GIVE_UP_S,
     Acquisition,

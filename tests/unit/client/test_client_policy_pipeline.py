@@ -4,8 +4,8 @@ import grpc
 import pytest
 
 from kvraft.v1 import error_pb2, kv_pb2
-from kvraft_client import rpc
-from kvraft_client.rpc import (
+from kvraft_client._wire import rpc
+from kvraft_client._wire.rpc import (
     CallFailed,
     NoPipeline,
     PipelinedCall,

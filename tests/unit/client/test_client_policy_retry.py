@@ -4,7 +4,7 @@ from itertools import cycle
 
 import pytest
 
-from kvraft_client.policy.retry import (
+from kvraft_client._policy.retry import (
     Attempts,
     Effect,
     Endpoints,

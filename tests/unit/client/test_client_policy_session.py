@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvraft_client.policy.identity import SessionIdentity, Sessions, SessionWindow
-from kvraft_client.policy.retry import (
+from kvraft_client._policy.identity import SessionIdentity, Sessions, SessionWindow
+from kvraft_client._policy.retry import (
     OWN_TRIES,
     Attempts,
     Effect,

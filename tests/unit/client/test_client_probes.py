@@ -3,13 +3,13 @@
 import asyncio
 
 import pytest
-from moved_clock import Clock
 
 from kvraft_client import AsyncClient, Client, Unreachable
 from kvraft_client._async.caller import AttemptError, Probes
 from kvraft_client._backends import aio
-from kvraft_client.policy.retry import Attempts, Failure, RetrySettings
+from kvraft_client._policy.retry import Attempts, Failure, RetrySettings
 from tests.harness.waiting import until
+from tests.support.client.moved_clock import Clock
 
 DOWN = AttemptError(Failure("UNAVAILABLE", "refused", "a:1", sent=False))
 

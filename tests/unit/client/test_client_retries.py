@@ -5,8 +5,6 @@ from types import SimpleNamespace
 
 import grpc
 import pytest
-from fake_node import NO_QUORUM, bare, deny
-from moved_clock import Clock
 
 from kvraft_client import (
     Compacted,
@@ -23,9 +21,11 @@ from kvraft_client import (
     Unreachable,
 )
 from kvraft_client._backends.threads import QUIET_S
-from kvraft_client.policy.retry import Attempts, RetrySettings
-from kvraft_client.rpc import transmittable
+from kvraft_client._policy.retry import Attempts, RetrySettings
+from kvraft_client._wire.rpc import transmittable
 from tests.harness.waiting import own_time
+from tests.support.client.fake_node import NO_QUORUM, bare, deny
+from tests.support.client.moved_clock import Clock
 
 Code = grpc.StatusCode
 

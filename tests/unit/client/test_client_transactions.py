@@ -25,8 +25,8 @@ from kvraft_client import (
     actions,
     operations,
 )
+from kvraft_client._policy.progress import ReadSet
 from kvraft_client.conditions import exists, value
-from kvraft_client.policy.progress import ReadSet
 from kvraft_client.values import Entry
 
 

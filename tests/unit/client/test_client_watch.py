@@ -5,9 +5,6 @@ import threading
 
 import grpc
 import pytest
-from fake_answers import deny
-from fake_node import NO_QUORUM, bare
-from moved_clock import Clock
 
 from kvraft_client import (
     AsyncClient,
@@ -17,8 +14,11 @@ from kvraft_client import (
     InvalidRequest,
     NoQuorum,
 )
-from kvraft_client.policy.progress import WatchPosition
+from kvraft_client._policy.progress import WatchPosition
 from tests.harness.waiting import eventually, own_time, until
+from tests.support.client.fake_answers import deny
+from tests.support.client.fake_node import NO_QUORUM, bare
+from tests.support.client.moved_clock import Clock
 
 Code = grpc.StatusCode
 

@@ -6,11 +6,11 @@ import threading
 import time
 
 import pytest
-from fake_node import FakeNode
 
 from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Client, InvalidRequest, Unavailable
 from tests.harness.waiting import own_time, until
+from tests.support.client.fake_node import FakeNode
 
 
 def test_waiting_for_the_next_change_has_a_timeout(store):

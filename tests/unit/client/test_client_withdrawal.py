@@ -7,12 +7,9 @@ import re
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import grpc
 import pytest
-from access_node import closed_node, open_node  # noqa: F401 - fixtures
-from fake_node import bare
 
 from kvraft_client import (
     Client,
@@ -22,8 +19,11 @@ from kvraft_client import (
     PermissionDenied,
     Unauthenticated,
 )
-from kvraft_client.policy.progress import Phase
+from kvraft_client._policy.progress import Phase
+from tests.harness.paths import ROOT
 from tests.harness.waiting import until
+from tests.support.client.fake_node import bare
+from tests.support.nodes.access_node import closed_node, open_node  # noqa: F401 - fixtures
 
 LIMIT_S = 30.0
 
@@ -137,7 +137,7 @@ def test_a_campaign_in_the_wrong_cluster_fails(start, background):
 
 
 def test_the_example_of_the_manual(store, capsys):
-    page = (Path(__file__).parents[3] / "docs" / "locks.md").read_text()
+    page = (ROOT / "docs" / "locks.md").read_text()
     section = page.split("## Withdrawing a request")[1]
     for code in re.findall(r"```python\n(.*?)```", section, re.DOTALL):
         exec(re.sub(r'"127[^"]*"', repr(store.endpoints), code), {})

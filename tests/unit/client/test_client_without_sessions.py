@@ -2,9 +2,9 @@
 
 import grpc
 import pytest
-from fake_node import bare, deny, lost
 
 from kvraft_client import NeverApplied, OutcomeUnknown, actions
+from tests.support.client.fake_node import bare, deny, lost
 
 LOST = bare(grpc.StatusCode.UNAVAILABLE)
 

@@ -1,9 +1,9 @@
 """Simulated clusters, and SyncObj by itself."""
 
 import pytest
-from raw_syncobj import Raw
 
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.world import World
+from tests.support.consensus.raw_syncobj import Raw
 
 
 @pytest.fixture

@@ -2,11 +2,10 @@
 
 from dataclasses import replace
 
-from engines import ask, status, write
-
 from kvraft.storage.directory import DataDirectory
-from kvraft_chaos.simulation.node import DATA
-from kvraft_chaos.simulation.schedule import ledger, process
+from kvraft_chaos.simulation.cluster.node import DATA
+from kvraft_chaos.simulation.schedules.scripting import ledger, process
+from tests.support.consensus.engines import ask, status, write
 
 
 def problems(world, name):

@@ -3,13 +3,13 @@
 from dataclasses import replace
 
 import pytest
-from engines import ask, hear, status, write
 
 from kvraft.consensus.interface import Failure
 from kvraft.consensus.messages import Append
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.schedule import process
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.schedules.scripting import process
+from tests.support.consensus.engines import ask, hear, status, write
 
 
 @pytest.fixture

@@ -3,13 +3,13 @@
 from contextlib import contextmanager
 
 import pytest
-from engines import ask, engine_of, status, tell, write
 
 from kvraft.consensus.interface import Failure
 from kvraft.consensus.messages import Heartbeat
 from kvraft.scheduling.window import MIN_SPACING_S
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
+from tests.support.consensus.engines import ask, engine_of, status, tell, write
 
 ONE_WAY_S = 0.025
 ROUND_TRIP_S = 2 * ONE_WAY_S

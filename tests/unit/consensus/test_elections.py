@@ -3,9 +3,8 @@
 import gc
 import weakref
 
-from engines import engine_of, tell, write
-
 from kvraft.consensus.messages import PreVoteAnswer, VoteRequest
+from tests.support.consensus.engines import engine_of, tell, write
 
 
 def test_who_votes_for_another_does_not_stand_itself(cluster):

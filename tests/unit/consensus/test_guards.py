@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from engines import ask, hear, restart, status, stopped, tell, write
 
 from kvraft.consensus import messages
 from kvraft.consensus.interface import ProtocolError, Role
@@ -22,8 +21,9 @@ from kvraft.consensus.messages import (
 )
 from kvraft.consensus.settings import Flow
 from kvraft.problems import Code
-from kvraft_chaos.simulation.schedule import inject, ledger, process
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.schedules.scripting import inject, ledger, process
+from tests.support.consensus.engines import ask, hear, restart, status, stopped, tell, write
 
 
 @pytest.fixture

@@ -4,11 +4,11 @@ from collections import defaultdict
 from dataclasses import replace
 
 import pytest
-from engines import ask
 
 from kvraft.consensus.transport.framing import HelloReader, encode_refused
 from kvraft.consensus.transport.legacy_refusals import legacy_text, read_refusal
 from kvraft.problems import Code, Problem
+from tests.support.consensus.engines import ask
 
 RELEASED = {
     Code.REMOVED: "n2 was removed from this cluster",

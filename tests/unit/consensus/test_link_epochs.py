@@ -4,14 +4,14 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
-from engines import write
 
 from kvraft.consensus import messages
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.schedule import inject
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.schedules import SCHEDULES
 from kvraft_chaos.simulation.schedules.rejoin import rejoin
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.schedules.scripting import inject
+from tests.support.consensus.engines import write
 
 
 @pytest.mark.parametrize("off", ["link_epochs", "ask_again"])

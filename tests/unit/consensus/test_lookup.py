@@ -5,12 +5,12 @@ import contextlib
 import socket
 
 import pytest
-from peer_plane import free_addresses, make, running
 
 from kvraft.consensus.settings import Timing
 from kvraft.consensus.transport import rebind
 from kvraft.consensus.transport.framing import Address
 from kvraft.problems import DNS_CACHE, Code
+from tests.support.consensus.peer_plane import free_addresses, make, running
 
 pytestmark = pytest.mark.asyncio
 

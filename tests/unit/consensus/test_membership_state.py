@@ -3,13 +3,13 @@
 from itertools import product
 
 import pytest
-from engines import ask
 
 from kvraft.consensus.membership.state import PERMISSIONS, TRANSITIONS, Event, Facts, State
 from kvraft.problems import Code
-from kvraft_chaos.simulation.node import FatalError
-from kvraft_chaos.simulation.schedule import process
+from kvraft_chaos.simulation.cluster.node import FatalError
 from kvraft_chaos.simulation.schedules.rejoin import rejoin
+from kvraft_chaos.simulation.schedules.scripting import process
+from tests.support.consensus.engines import ask
 
 CHANGES = {
     Event.BOOTSTRAPPED: {"is_uninitialized": [False], "must_join": [False]},

@@ -10,7 +10,6 @@ from types import SimpleNamespace
 
 import pysyncobj.syncobj as library
 import pytest
-from raw_syncobj import Raw, entries
 
 from kvraft.consensus.log import journal
 from kvraft.consensus.log.journal import NO_OP
@@ -26,6 +25,7 @@ from kvraft.consensus.log.syncobj import (
     check_version,
 )
 from kvraft.consensus.settings import Flow, Timing
+from tests.support.consensus.raw_syncobj import Raw, entries
 
 # -- which library
 

@@ -2,7 +2,6 @@
 
 import pysyncobj.syncobj as library
 from pysyncobj import SyncObjConf
-from raw_syncobj import Raw, entries
 
 from kvraft.consensus.log import syncobj
 from kvraft.consensus.log.journal import NO_OP
@@ -11,6 +10,7 @@ from kvraft.consensus.log.syncobj import (
     _configuration,
 )
 from kvraft.consensus.settings import Timing
+from tests.support.consensus.raw_syncobj import Raw, entries
 
 # -- replication
 

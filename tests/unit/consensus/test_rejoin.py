@@ -3,11 +3,11 @@
 from dataclasses import replace
 
 import pytest
-from engines import ask, status
 
 from kvraft.consensus.interface import Role
-from kvraft_chaos.simulation.schedule import ledger, process
 from kvraft_chaos.simulation.schedules.rejoin import rejoin
+from kvraft_chaos.simulation.schedules.scripting import ledger, process
+from tests.support.consensus.engines import ask, status
 
 
 @pytest.fixture

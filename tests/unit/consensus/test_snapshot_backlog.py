@@ -1,12 +1,12 @@
 """A follower acknowledges snapshot chunks until its disk is too far behind."""
 
 import pytest
-from engines import hear, restart, tell, write
 
 from kvraft.consensus.messages import SnapshotAck, SnapshotChunk
 from kvraft.consensus.settings import Flow
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
+from tests.support.consensus.engines import hear, restart, tell, write
 
 CHUNK_BYTES, CHUNKS = 100, 20
 

@@ -2,11 +2,11 @@
 
 import pysyncobj.syncobj as library
 import pytest
-from raw_syncobj import Raw, entries
 
 from kvraft.consensus.log.journal import wrap
 from kvraft.consensus.log.syncobj import NoPoller, UntestedLibraryError
 from kvraft.consensus.settings import Timing
+from tests.support.consensus.raw_syncobj import Raw, entries
 
 PAUSE = Timing().tick_ms / 1000
 HEARTBEAT = Timing().heartbeat_ms / 1000

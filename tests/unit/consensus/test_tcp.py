@@ -6,13 +6,13 @@ import socket
 from unittest.mock import Mock
 
 import pytest
-from peer_plane import Recorder, Relay, free_addresses, make, pair, running
 
 from kvraft.consensus.interface import ANY_MEMBER, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.consensus.transport.framing import Address, PeerListenError, cause
 from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.problems import Code
+from tests.support.consensus.peer_plane import Recorder, Relay, free_addresses, make, pair, running
 
 pytestmark = pytest.mark.asyncio
 

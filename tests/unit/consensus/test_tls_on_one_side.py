@@ -5,10 +5,10 @@ import re
 
 import pytest
 import trustme
-from peer_plane import free_addresses, make, running
 
 from kvraft.consensus.settings import Timing
 from kvraft.net.tls import Certificates, TlsFiles
+from tests.support.consensus.peer_plane import free_addresses, make, running
 
 
 @pytest.fixture

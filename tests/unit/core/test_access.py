@@ -6,8 +6,6 @@ from itertools import product
 from random import Random
 
 import pytest
-from core_access import ADA, ALICE, BOB, access_log, by, on_prefix, with_users
-from core_states import apply, digest, encoding, loaded, upgraded
 
 from kvraft.core.access_snapshot import ACCESS_HEAD
 from kvraft.core.checks.rights import Rights, compile_grants, described
@@ -51,6 +49,8 @@ from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import AccessResult, decode_result, encode_result
 from kvraft.core.frozen import Section, section
 from kvraft.core.machine import StateMachine
+from tests.support.core.access import ADA, ALICE, BOB, access_log, by, on_prefix, with_users
+from tests.support.core.states import apply, digest, encoding, loaded, upgraded
 
 READ, WRITE = Verb.READ, Verb.WRITE
 DIGEST = token_digest(b"token")

@@ -1,8 +1,6 @@
 """A crash in `apply` names its cause, and a rescue backup can leave that cause out."""
 
 import pytest
-from core_access import ADA, ALICE, BOB, by, with_users
-from core_states import apply, encoding, loaded, upgraded, with_locks
 
 from kvraft.core.apply.crash_notes import NAMED_COMMANDS
 from kvraft.core.apply.lock_queues import LockQueues
@@ -25,6 +23,8 @@ from kvraft.core.tables.deduplication import Outcomes
 from kvraft.core.tables.history import History
 from kvraft.core.tables.leases import Leases
 from kvraft.core.tables.locks import EndedLockRequests
+from tests.support.core.access import ADA, ALICE, BOB, by, with_users
+from tests.support.core.states import apply, encoding, loaded, upgraded, with_locks
 
 LATE_MS = 1 << 41
 EXPIRY = Entry(LATE_MS, (), LATE_MS)

@@ -4,8 +4,6 @@ from itertools import product
 from typing import get_args
 
 import pytest
-from core_access import ADA, ALICE, BOB, SHARED, by, on_prefix, with_users
-from core_states import MEMBERS, apply, digest, encoding, loaded
 
 from kvraft.core.apply.authorization import PROPOSED_BY_NODES, RULES
 from kvraft.core.format.access_commands import (
@@ -90,6 +88,8 @@ from kvraft.core.format.results import (
 )
 from kvraft.core.snapshot import restored
 from kvraft.replica.writes.traits import EntryCosts
+from tests.support.core.access import ADA, ALICE, BOB, SHARED, by, on_prefix, with_users
+from tests.support.core.states import MEMBERS, apply, digest, encoding, loaded
 
 DENIED, UNKNOWN = Reason.PERMISSION_DENIED, Reason.UNAUTHENTICATED
 ADD = (Action(ActionKind.ADD, 1),)

@@ -3,10 +3,10 @@
 from dataclasses import replace
 
 import pytest
-from core_states import apply, bootstrapped, encoding, loaded
 
 from kvraft.core.format.commands import Delete, Put
 from kvraft.core.snapshot import restored
+from tests.support.core.states import apply, bootstrapped, encoding, loaded
 
 KEYS = [b"key%d" % number for number in range(8)]
 VALUE = bytes(10_000)

@@ -1,7 +1,6 @@
 """Large answers do not make an entry slow."""
 
 import pytest
-from core_states import apply, bootstrapped
 
 from kvraft.core.format import results
 from kvraft.core.format.commands import (
@@ -22,6 +21,7 @@ from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import encode_result
 from kvraft.core.tables import deduplication
+from tests.support.core.states import apply, bootstrapped
 
 LIMITS = ApplyLimits()
 LARGE = b"v" * 1_000_000

@@ -3,7 +3,6 @@
 from random import Random
 
 import pytest
-from core_states import apply, encoding, loaded, upgraded
 
 from kvraft.core.format.conditions import Operator, Target
 from kvraft.core.format.etcd_commands import (
@@ -17,6 +16,7 @@ from kvraft.core.format.etcd_commands import (
 from kvraft.core.tables import etcd_reads, history
 from kvraft.core.tables.etcd_reads import RangeRead, steps
 from kvraft.core.tables.history import HistoryPoint
+from tests.support.core.states import apply, encoding, loaded, upgraded
 
 KEYS = [bytes([letter]) for letter in b"abcdefghijkl"]
 

@@ -1,7 +1,6 @@
 """Puts, deletes, transactions, leases and compaction with the meaning that etcd gives them."""
 
 import pytest
-from core_states import apply, digest, encoding, loaded, upgraded
 
 from kvraft.core.format.commands import (
     Acquire,
@@ -33,7 +32,8 @@ from kvraft.core.format.limits import ETCD_LEASE_IDS, ETCD_TTL_MAX_MS
 from kvraft.core.format.results import EtcdResult, KeyValue, LeaseResult, Replayed, RevokeResult
 from kvraft.core.frozen import HISTORY_WITH_FLOOR, Section, section
 from kvraft.core.snapshot import restored
-from kvraft_chaos.simulation.past_reads import get_at
+from kvraft_chaos.simulation.checks.past_reads import get_at
+from tests.support.core.states import apply, digest, encoding, loaded, upgraded
 
 EQ, NE, LT, GT = Operator.EQ, Operator.NE, Operator.LT, Operator.GT
 VERSION, VALUE, MOD = Target.VERSION, Target.VALUE, Target.MOD_REVISION

@@ -4,14 +4,23 @@ from collections import Counter
 from random import Random
 
 import pytest
-from core_locks import COUNTED, EXCLUSIVE, LEASE, SHARED, acquire, free, standings, with_lease
-from core_states import apply, bootstrapped, encoding, loaded
 
 from kvraft.core.apply import lock_queues
 from kvraft.core.format.commands import Reason
 from kvraft.core.format.results import LockRequestState, Refused
 from kvraft.core.tables import locks
 from kvraft.core.tables.locks import LockRequests
+from tests.support.core.locks import (
+    COUNTED,
+    EXCLUSIVE,
+    LEASE,
+    SHARED,
+    acquire,
+    free,
+    standings,
+    with_lease,
+)
+from tests.support.core.states import apply, bootstrapped, encoding, loaded
 
 OWN_LEASE = {"ttl_ms": 60_000}
 

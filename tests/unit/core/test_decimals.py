@@ -6,7 +6,6 @@ import sys
 import tracemalloc
 
 import pytest
-from core_states import apply, knowing, upgraded
 
 from kvraft.core.format.commands import (
     Action,
@@ -20,6 +19,7 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.core.format.results import Refused, Unmet
+from tests.support.core.states import apply, knowing, upgraded
 
 TINY = "1e-" + "9" * 5_000
 ZEROS = "0" * 36

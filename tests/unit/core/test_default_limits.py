@@ -1,10 +1,10 @@
 """The defaults of limits, which depend on the cluster version and on `SetDefaults`."""
 
 import pytest
-from core_states import apply, encoding, loaded, upgraded
 
 from kvraft.core.format.commands import SetDefaults
 from kvraft.core.format.limits import default_limits
+from tests.support.core.states import apply, encoding, loaded, upgraded
 
 
 @pytest.mark.parametrize("version", [5, 6, 7])

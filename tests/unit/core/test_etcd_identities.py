@@ -1,8 +1,6 @@
 """Users and roles that are made through etcd's API, and the verb for backups."""
 
 import pytest
-from core_access import ADA, ALICE, by, on_prefix, with_users
-from core_states import encoding, loaded
 
 from kvraft.core.checks.validation import validate
 from kvraft.core.format.access_commands import (
@@ -20,6 +18,8 @@ from kvraft.core.format.access_commands import (
 from kvraft.core.format.commands import As, Reason, Request, version_of
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.tables.access import CommonName, role_for_etcd, role_of_etcd
+from tests.support.core.access import ADA, ALICE, by, on_prefix, with_users
+from tests.support.core.states import encoding, loaded
 
 APP = on_prefix(b"/app/", Verb.READ)
 

@@ -1,7 +1,6 @@
 """Requests with an identity: one effect, whatever is sent again, also in one entry."""
 
 import pytest
-from core_states import apply, bootstrapped, digest, encoding, loaded
 
 from kvraft.core.format.commands import (
     Action,
@@ -37,6 +36,7 @@ from kvraft.core.format.results import (
     Unmet,
     UpdateResult,
 )
+from tests.support.core.states import apply, bootstrapped, digest, encoding, loaded
 
 ADD = Update(b"n", (Action(ActionKind.ADD, 1),))
 KEYED = Request(ADD, identity=KeyRequestId(b"once"))

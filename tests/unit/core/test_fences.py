@@ -1,8 +1,6 @@
 """Fences: a mutation that carries one is applied only while its lock is held with that token."""
 
 import pytest
-from core_locks import EXCLUSIVE, SHARED, acquire, fence, free, with_lease
-from core_states import apply, bootstrapped
 
 from kvraft.core.format.commands import (
     Action,
@@ -26,6 +24,8 @@ from kvraft.core.format.conditions import All, Clause, Operator, Target
 from kvraft.core.format.results import GuardResult, PutResult, Refused, Replayed, TxnResult, Unmet
 from kvraft.core.tables.guards import Guards
 from kvraft.core.tables.history import Cause
+from tests.support.core.locks import EXCLUSIVE, SHARED, acquire, fence, free, with_lease
+from tests.support.core.states import apply, bootstrapped
 
 
 @pytest.fixture

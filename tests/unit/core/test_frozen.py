@@ -6,7 +6,6 @@ from dataclasses import replace
 from hashlib import blake2b
 
 import pytest
-from core_states import apply, asked, bootstrapped, encoding, full, loaded
 
 from kvraft.core.format.commands import (
     Delete,
@@ -26,6 +25,7 @@ from kvraft.core.frozen import EVENT, KEY
 from kvraft.core.snapshot import state_hash
 from kvraft.core.tables.history import Cause, Event, History, Revision
 from kvraft.core.tables.keyspace import Table
+from tests.support.core.states import apply, asked, bootstrapped, encoding, full, loaded
 
 WHOLE = {"limit": 999, "max_bytes": 1 << 30}
 

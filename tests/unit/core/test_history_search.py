@@ -1,11 +1,11 @@
 """Stepwise scans and searches of the history find the same events as a plain filter."""
 
 import pytest
-from core_states import apply, upgraded
 
 from kvraft.core.format.commands import Delete, Entry, Put, Txn
 from kvraft.core.format.etcd_commands import EtcdDelete
 from kvraft.core.tables.etcd_reads import PageRead
+from tests.support.core.states import apply, upgraded
 
 KEYS = [b"%02d" % number for number in range(12)]
 RANGES = [(b"", b"z"), (b"03", b"10"), (b"05", b"06"), (b"x", b"z")]

@@ -4,8 +4,6 @@ from dataclasses import replace
 from random import Random
 
 import pytest
-from core_pair import Pair
-from core_states import knowing
 
 from kvraft.core.checks.validation import validate
 from kvraft.core.format.access_commands import SetQuota
@@ -23,6 +21,8 @@ from kvraft.core.format.etcd_commands import EtcdLeaseGrant
 from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.limits import IMPORTED_KEYS, RAISED_REVISION_MAX, ApplyLimits, RequestLimits
 from kvraft.core.format.results import EtcdResult
+from tests.support.core.pair import Pair
+from tests.support.core.states import knowing
 
 A = ImportedKey(b"a", b"1", 9, create_revision=3, mod_revision=8, version=50)
 B = replace(A, key=b"b")

@@ -1,7 +1,6 @@
 """Invariants: what later values of a key, or of all keys under a prefix, must satisfy."""
 
 import pytest
-from core_states import apply, bootstrapped, digest, encoding, loaded
 
 from kvraft.core.format.commands import (
     Action,
@@ -26,6 +25,7 @@ from kvraft.core.format.results import (
     Refused,
     UpdateResult,
 )
+from tests.support.core.states import apply, bootstrapped, digest, encoding, loaded
 
 KEY = b"acct/1"
 BALANCE = SetInvariant(b"acct/", True, minimum=0, maximum=100)

@@ -1,7 +1,6 @@
 """Stored answers of requests about locks and guards."""
 
 import pytest
-from core_states import apply, asked, bootstrapped, encoding, loaded
 
 from kvraft.core.format.commands import (
     Acquire,
@@ -27,6 +26,7 @@ from kvraft.core.format.results import (
     restored,
     truncate,
 )
+from tests.support.core.states import apply, asked, bootstrapped, encoding, loaded
 
 ID = KeyRequestId(b"id")
 PUT = Put(b"k", b"v")

@@ -3,8 +3,6 @@
 import tracemalloc
 
 import pytest
-from core_access import ADA, ALICE, by, with_users
-from core_states import apply, upgraded
 
 from kvraft.core.apply.removal import EarlierKeys
 from kvraft.core.format.access_commands import SetLeaseQuota, SetQuota
@@ -16,6 +14,8 @@ from kvraft.core.machine import Paused
 from kvraft.core.tables.history import Cause, HistoryPoint
 from kvraft.core.tables.keyspace import Keyspace
 from kvraft.core.tables.large_events import Deleted
+from tests.support.core.access import ADA, ALICE, by, with_users
+from tests.support.core.states import apply, upgraded
 
 ALL = EtcdDelete(b"\0", b"\0")
 

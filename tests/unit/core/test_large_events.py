@@ -3,10 +3,10 @@
 from itertools import combinations
 
 import pytest
-from core_states import apply, upgraded
 
 from kvraft.core.format.commands import Put
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
+from tests.support.core.states import apply, upgraded
 
 
 def events_of(**limits):

@@ -1,8 +1,6 @@
 """The users of leases: their names, their quotas, and their right to renew."""
 
 import pytest
-from core_access import ADA, ALICE, ALL, BOB, SHARED, by, on_prefix, upgrade, with_users
-from core_states import apply, encoding, loaded
 
 from kvraft.core.format.access_commands import (
     RECOVERY,
@@ -26,6 +24,18 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.etcd_commands import EtcdLeaseGrant
 from kvraft.core.format.limits import NAMED_LEASES
 from kvraft.core.format.results import AccessResult, LeaseResult, Refused
+from tests.support.core.access import (
+    ADA,
+    ALICE,
+    ALL,
+    BOB,
+    SHARED,
+    by,
+    on_prefix,
+    upgrade,
+    with_users,
+)
+from tests.support.core.states import apply, encoding, loaded
 
 TTL_MS, LEASE = 60_000, 9
 KINDS = {

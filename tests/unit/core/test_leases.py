@@ -1,7 +1,6 @@
 """Leases: ids, deadlines in cluster time, what is attached to what, and the ends of both."""
 
 import pytest
-from core_states import apply, bootstrapped, encoding, loaded
 
 from kvraft.core.format.commands import (
     Action,
@@ -27,6 +26,7 @@ from kvraft.core.format.results import (
     UpdateResult,
 )
 from kvraft.core.tables.leases import Leases
+from tests.support.core.states import apply, bootstrapped, encoding, loaded
 
 
 def lease_of(machine, key):

@@ -1,9 +1,6 @@
 """How places of locks end, and who gets the locks then."""
 
 import pytest
-from core_locks import ATTACH_MS, LEASE, SHARED, acquire, changed, fence, free, standings, tokens
-from core_locks import with_lease as with_long_lease
-from core_states import apply, bootstrapped, encoding, loaded
 
 from kvraft.core.format.commands import (
     Attach,
@@ -22,6 +19,19 @@ from kvraft.core.format.results import (
     RevokeResult,
 )
 from kvraft.core.tables.history import Cause
+from tests.support.core.locks import (
+    ATTACH_MS,
+    LEASE,
+    SHARED,
+    acquire,
+    changed,
+    fence,
+    free,
+    standings,
+    tokens,
+)
+from tests.support.core.locks import with_lease as with_long_lease
+from tests.support.core.states import apply, bootstrapped, encoding, loaded
 
 
 @pytest.fixture

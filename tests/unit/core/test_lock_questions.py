@@ -1,11 +1,11 @@
 """What a node reads from the state about locks."""
 
 import pytest
-from core_locks import LEASE, acquire, free, standings, with_lease
-from core_states import apply, bootstrapped
 
 from kvraft.core.format.commands import Confirm, Fence, LeaseGrant, LeaseRevoke, Put, Release
 from kvraft.core.format.results import ReleaseResult
+from tests.support.core.locks import LEASE, acquire, free, standings, with_lease
+from tests.support.core.states import apply, bootstrapped
 
 
 @pytest.fixture

@@ -1,19 +1,6 @@
 """Locks: who holds, who waits, in which order, and how an acquisition begins and ends."""
 
 import pytest
-from core_locks import (
-    COUNTED,
-    LEASE,
-    SHARED,
-    acquire,
-    changed,
-    fence,
-    free,
-    standings,
-    tokens,
-    with_lease,
-)
-from core_states import apply, bootstrapped
 
 from kvraft.core.format.commands import (
     Confirm,
@@ -35,6 +22,19 @@ from kvraft.core.format.results import (
     ReleaseResult,
     Replayed,
 )
+from tests.support.core.locks import (
+    COUNTED,
+    LEASE,
+    SHARED,
+    acquire,
+    changed,
+    fence,
+    free,
+    standings,
+    tokens,
+    with_lease,
+)
+from tests.support.core.states import apply, bootstrapped
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """Revisions, compare-and-set, ranges, members: what one entry does."""
 
 import pytest
-from core_states import MEMBERS, apply, bootstrapped
 
 from kvraft.core.format.commands import (
     Bootstrap,
@@ -31,6 +30,7 @@ from kvraft.core.format.results import (
     Refused,
 )
 from kvraft.core.machine import StateMachine
+from tests.support.core.states import MEMBERS, apply, bootstrapped
 
 ABSENT = Expect(absent=True)
 

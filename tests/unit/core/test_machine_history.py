@@ -1,7 +1,5 @@
 """What an entry tells of its changes, and reads at the revisions before them."""
 
-from core_states import apply, bootstrapped
-
 from kvraft.core.format.commands import (
     Action,
     ActionKind,
@@ -22,7 +20,8 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.core.format.results import Refused
 from kvraft.core.tables.history import Cause, Event
-from kvraft_chaos.simulation.past_reads import get_at, page_at
+from kvraft_chaos.simulation.checks.past_reads import get_at, page_at
+from tests.support.core.states import apply, bootstrapped
 
 WHOLE = {"limit": 9, "max_bytes": 999}
 

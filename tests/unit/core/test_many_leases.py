@@ -3,8 +3,6 @@
 from math import inf
 
 import pytest
-from core_access import ADA, ALICE, BOB, SETUP
-from core_states import apply, upgraded
 
 from kvraft.core.apply import authorization
 from kvraft.core.checks.validation import validate
@@ -22,6 +20,8 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.limits import LEASES_MAX, RENEWED_LEASES, RequestLimits
 from kvraft.core.format.results import SKIPPED, LimitsResult, RenewalResult
+from tests.support.core.access import ADA, ALICE, BOB, SETUP
+from tests.support.core.states import apply, upgraded
 
 
 def remaining(machine):

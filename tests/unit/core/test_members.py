@@ -1,7 +1,6 @@
 """The list of members: what operators' requests make of it, and how the state keeps it."""
 
 import pytest
-from core_states import MEMBERS, apply, bootstrapped, digest, encoding, loaded
 
 from kvraft.core.checks.members import successor, with_learners, without
 from kvraft.core.checks.validation import validate
@@ -9,6 +8,7 @@ from kvraft.core.format.commands import EMPTY_SLOT, Configure, Member, Peer, Rea
 from kvraft.core.format.layouts import CodecError
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.snapshot import restored
+from tests.support.core.states import MEMBERS, apply, bootstrapped, digest, encoding, loaded
 
 THREE = Configure(4, tuple(Peer(f"n{number}", f"h:{number}") for number in (1, 2, 3)))
 LEARNER = Peer("n0", "h:0", is_learner=True)

@@ -3,7 +3,6 @@
 from random import Random
 
 import pytest
-from core_states import apply, digest, encoding, loaded, upgraded
 
 from kvraft.core.format.access_commands import SetQuota
 from kvraft.core.format.commands import (
@@ -18,6 +17,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut
 from kvraft.core.format.results import Refused
 from kvraft.core.snapshot import restored
+from tests.support.core.states import apply, digest, encoding, loaded, upgraded
 
 
 def allowed(machine, *commands):

@@ -1,7 +1,6 @@
 """`RaiseRevision`, and the history and snapshots of a store whose revisions have a gap."""
 
 import pytest
-from core_states import MEMBERS, digest, encoding, knowing, loaded
 
 from kvraft.core.checks.validation import validate
 from kvraft.core.format.commands import (
@@ -16,7 +15,8 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.limits import RAISED_REVISION_MAX, ApplyLimits, RequestLimits
 from kvraft.core.format.results import RevisionResult
 from kvraft.core.machine import StateMachine
-from kvraft_chaos.simulation.past_reads import get_at
+from kvraft_chaos.simulation.checks.past_reads import get_at
+from tests.support.core.states import MEMBERS, digest, encoding, knowing, loaded
 
 HIGH = 1 << 40
 

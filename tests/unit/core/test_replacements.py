@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from core_states import apply, bootstrapped, digest, encoding, loaded
 
 from kvraft.core.checks.members import (
     REMOVALS_KEPT,
@@ -29,6 +28,7 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.layouts import U32, CodecError
 from kvraft.core.format.versions import records_replacements
+from tests.support.core.states import apply, bootstrapped, digest, encoding, loaded
 
 THREE = Configure(4, tuple(Peer(f"n{number}", f"h:{number}") for number in (1, 2, 3)))
 STARTED = replacing(THREE, "n3", "n4", "h:4")

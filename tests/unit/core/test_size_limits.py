@@ -1,9 +1,8 @@
 """Limits on sizes, at small values. `tests/exhaustive/core` tests them at their defaults."""
 
-from core_states import apply, bootstrapped
-
 from kvraft.core.format.commands import Action, ActionKind, Reason, SetInvariant, Txn, Update
 from kvraft.core.format.results import CasResult, KeyValue, Unmet, encode_result, truncate
+from tests.support.core.states import apply, bootstrapped
 
 
 def test_invariants_have_a_limited_number_of_prefix_lengths():

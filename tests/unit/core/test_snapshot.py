@@ -4,32 +4,6 @@ import weakref
 from dataclasses import replace
 
 import pytest
-from core_sections import (
-    DONE,
-    HASH,
-    counters,
-    event,
-    history,
-    invariants,
-    key,
-    keyed,
-    keys,
-    leases,
-    sequences,
-    sessions,
-    state,
-)
-from core_states import (
-    MEMBERS,
-    apply,
-    asked,
-    bootstrapped,
-    digest,
-    encoding,
-    full,
-    loaded,
-    with_locks,
-)
 
 from kvraft.core.format.access_commands import RECOVERY, AddUser, SetQuota
 from kvraft.core.format.commands import (
@@ -55,7 +29,33 @@ from kvraft.core.tables.deduplication import ABANDONED
 from kvraft.core.tables.history import Cause, Event, Revision
 from kvraft.core.tables.logins import Login
 from kvraft.core.tables.state import State
-from kvraft_chaos.simulation.past_reads import get_at
+from kvraft_chaos.simulation.checks.past_reads import get_at
+from tests.support.core.sections import (
+    DONE,
+    HASH,
+    counters,
+    event,
+    history,
+    invariants,
+    key,
+    keyed,
+    keys,
+    leases,
+    sequences,
+    sessions,
+    state,
+)
+from tests.support.core.states import (
+    MEMBERS,
+    apply,
+    asked,
+    bootstrapped,
+    digest,
+    encoding,
+    full,
+    loaded,
+    with_locks,
+)
 
 FIRST = SetInvariant(b"a", False, minimum=-5, maximum=5)
 SECOND = SetInvariant(b"a", True, immutable=True)

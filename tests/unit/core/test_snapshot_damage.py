@@ -3,7 +3,20 @@
 import struct
 
 import pytest
-from core_sections import (
+
+from kvraft.core.format.commands import (
+    KeyRequestId,
+    Put,
+    SessionOpen,
+    SessionRequestId,
+    SetInvariant,
+)
+from kvraft.core.format.layouts import CodecError
+from kvraft.core.frozen import BEFORE, EVENT, KEY, MAGIC, Section
+from kvraft.core.snapshot import StateLoader
+from kvraft.core.tables.history import History
+from kvraft.core.tables.keyspace import Keyspace, Table
+from tests.support.core.sections import (
     DONE,
     HASH,
     LIMITS,
@@ -21,20 +34,7 @@ from core_sections import (
     sessions,
     state,
 )
-from core_states import apply, asked, bootstrapped, encoding, full, loaded
-
-from kvraft.core.format.commands import (
-    KeyRequestId,
-    Put,
-    SessionOpen,
-    SessionRequestId,
-    SetInvariant,
-)
-from kvraft.core.format.layouts import CodecError
-from kvraft.core.frozen import BEFORE, EVENT, KEY, MAGIC, Section
-from kvraft.core.snapshot import StateLoader
-from kvraft.core.tables.history import History
-from kvraft.core.tables.keyspace import Keyspace, Table
+from tests.support.core.states import apply, asked, bootstrapped, encoding, full, loaded
 
 
 @pytest.mark.parametrize(

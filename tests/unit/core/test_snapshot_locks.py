@@ -5,8 +5,6 @@ from dataclasses import replace
 from itertools import pairwise
 
 import pytest
-from core_sections import counters, ended, guards, key, keys, leases, place, places, section, state
-from core_states import apply, bootstrapped, digest, encoding, loaded, with_locks
 
 from kvraft.core import frozen
 from kvraft.core.format.commands import Acquire, Fence, GuardPrefix, LockMode, Release
@@ -15,6 +13,19 @@ from kvraft.core.format.limits import REVISION_LEAP
 from kvraft.core.format.results import AcquireResult, Ending, LockRequestState
 from kvraft.core.frozen import Section
 from kvraft.core.snapshot import restored
+from tests.support.core.sections import (
+    counters,
+    ended,
+    guards,
+    key,
+    keys,
+    leases,
+    place,
+    places,
+    section,
+    state,
+)
+from tests.support.core.states import apply, bootstrapped, digest, encoding, loaded, with_locks
 
 SHARED, COUNTED = int(LockMode.SHARED), int(LockMode.COUNTED)
 LEASES = leases((4, 9, 90, 1), (5, 9, 200, 0), (6, 9, 200, 0))

@@ -5,8 +5,6 @@ from contextlib import suppress
 from struct import pack
 
 import pytest
-from core_access import ADA, ALICE, BOB, by, life_cycle_log, upgrade, with_users
-from core_states import MEMBERS, apply, asked, encoding, loaded, upgraded
 
 from kvraft.core.checks.validation import validate
 from kvraft.core.format.access_commands import (
@@ -36,6 +34,8 @@ from kvraft.core.format.results import AccessResult, TokenResult
 from kvraft.core.frozen import Section, section
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import restored
+from tests.support.core.access import ADA, ALICE, BOB, by, life_cycle_log, upgrade, with_users
+from tests.support.core.states import MEMBERS, apply, asked, encoding, loaded, upgraded
 
 NOW, HOUR_MS = 1_800_000_000_000, 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS

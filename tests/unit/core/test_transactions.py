@@ -1,7 +1,6 @@
 """Transactions: one revision for all or nothing at all, and each operation sees those before it."""
 
 import pytest
-from core_states import apply, bootstrapped, digest
 
 from kvraft.core.format.commands import (
     Action,
@@ -33,6 +32,7 @@ from kvraft.core.format.results import (
     UpdateResult,
 )
 from kvraft.core.tables.history import Cause, Event
+from tests.support.core.states import apply, bootstrapped, digest
 
 LEASE = 5
 

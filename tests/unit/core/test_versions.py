@@ -3,17 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from core_states import (
-    MEMBERS,
-    apply,
-    bootstrapped,
-    digest,
-    encoding,
-    knowing,
-    loaded,
-    upgraded,
-    with_locks,
-)
 
 from kvraft.core.format import commands
 from kvraft.core.format.commands import (
@@ -53,6 +42,17 @@ from kvraft.core.format.results import (
 from kvraft.core.format.versions import FIRST_VERSION, HELD, NEWEST_VERSION, RELEASES, known_version
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import restored
+from tests.support.core.states import (
+    MEMBERS,
+    apply,
+    bootstrapped,
+    digest,
+    encoding,
+    knowing,
+    loaded,
+    upgraded,
+    with_locks,
+)
 
 
 def test_every_version_has_a_release():

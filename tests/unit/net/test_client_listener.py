@@ -9,7 +9,6 @@ from random import Random
 
 import pytest
 import trustme
-from scheduling import ManualLoop, loop_scheduler
 
 from kvraft.net import client_listener, handshake_queue
 from kvraft.net.client_listener import ClientListener
@@ -19,6 +18,7 @@ from kvraft.net.tls import Certificates, ClientAuth, TlsFiles
 from kvraft.net.tls_transport import RECEIVE_BYTES, RECORD_BYTES
 from kvraft.scheduling.scheduler import Priority
 from tests.harness.waiting import eventually, use_own_time
+from tests.support.frameworks.scheduling import ManualLoop, loop_scheduler
 
 pytestmark = pytest.mark.asyncio
 AUTHORITY = trustme.CA()

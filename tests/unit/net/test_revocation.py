@@ -12,9 +12,6 @@ import pytest
 import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
-from peer_plane import free_addresses, make, running
-from revocation_lists import crl, name_of
-from scheduling import loop_scheduler
 
 from kvraft.config import ConfigError, load
 from kvraft.net import cert_reload, tls
@@ -23,6 +20,9 @@ from kvraft.net.revocation import RevocationError
 from kvraft.net.tls import Certificates, ClientAuth, TlsError, TlsFiles
 from kvraft.problems import Code
 from tests.harness.waiting import eventually
+from tests.support.consensus.peer_plane import free_addresses, make, running
+from tests.support.frameworks.scheduling import loop_scheduler
+from tests.support.net.revocation_lists import crl, name_of
 
 CA, OTHER_CA = trustme.CA(), trustme.CA()
 

@@ -3,13 +3,13 @@
 import asyncio
 
 import pytest
-from engines import write_at_once
 
-from kvraft_chaos.simulation.chance import Chance
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.rpc import Grpc
-from kvraft_chaos.simulation.shipped import ShippedProcess
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.clients.real_client import ShippedProcess
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.rpc import Grpc
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.randomness import Chance
+from tests.support.consensus.engines import write_at_once
 
 REQUESTS = 30
 SETTLED = 5

@@ -1,9 +1,8 @@
 """The backup of a stopped node has no history."""
 
-from core_states import apply, bootstrapped
-
 from kvraft.core.format.commands import Delete, Put
 from kvraft.datadir.offline import StoredState, as_backup
+from tests.support.core.states import apply, bootstrapped
 
 
 def test_an_offline_backup_lacks_deleted_values():

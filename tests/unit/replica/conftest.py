@@ -3,8 +3,6 @@
 from collections.abc import Callable
 
 import pytest
-from lock_hub_harness import LockHubHarness, acquire
-from scheduling import ManualLoop
 
 from kvraft.consensus.interface import (
     Applied,
@@ -28,6 +26,8 @@ from kvraft.core.format.limits import ApplyLimits, RequestLimits
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.replica import Replica
 from kvraft.storage.gauge import DiskUsage
+from tests.support.frameworks.scheduling import ManualLoop
+from tests.support.nodes.lock_hub_harness import LockHubHarness, acquire
 
 
 class FakeSink:

@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from lock_hub_harness import acquire
 
 from kvraft.core.format.commands import (
     Acquire,
@@ -16,6 +15,7 @@ from kvraft.core.format.commands import (
     Release,
 )
 from kvraft.replica.limits import ReplicaLimits
+from tests.support.nodes.lock_hub_harness import acquire
 
 GATHER_S = ReplicaLimits().gather_ms / 1000
 HOLDER = acquire(b"holder", owner=b"me")

@@ -2,7 +2,6 @@
 
 import re
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -25,6 +24,7 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.peer_messages import Report, decode, encode
 from kvraft.storage.directory import BALLAST_BYTES
 from kvraft.storage.gauge import DiskUsage
+from tests.harness.paths import ROOT
 
 MIB = 1 << 20
 LOW, FULL = (code.of(free_mib=1, needed_mib=2) for code in (Code.DISK_LOW, Code.DISK_FULL))
@@ -85,7 +85,7 @@ def test_the_estimate_covers_the_snapshot_with_its_history(rig, size):
 
 
 def test_the_manuals_sizes_follow_from_the_estimate():
-    manual = (Path(__file__).parents[3] / "docs/sizing.md").read_text().replace(",", "")
+    manual = (ROOT / "docs/sizing.md").read_text().replace(",", "")
     rows = re.findall(r"\| (\d+) MiB \| (\d+) \| (\d+) MiB \| (\d+) MiB \| (\d+) MiB \|", manual)
     assert rows
     for data, keys, history, advised, least in (map(int, row) for row in rows):

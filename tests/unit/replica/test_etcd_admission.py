@@ -1,7 +1,6 @@
 """How the leader admits the commands of etcd's API and the larger values of cluster version 5."""
 
 import pytest
-from core_states import apply, knowing, upgraded
 
 from kvraft.consensus.interface import Role
 from kvraft.core.format.commands import KeyRequestId, Outcome, Put, Reason, Request, Txn, Upgrade
@@ -18,6 +17,7 @@ from kvraft.core.format.etcd_commands import (
 from kvraft.replica.stats.contention import Contention
 from kvraft.replica.writes.catch_up import is_slowed
 from kvraft.replica.writes.traits import EntryCosts, takes_space
+from tests.support.core.states import apply, knowing, upgraded
 
 MIB = 1 << 20
 PUT, READ = EtcdPut(b"k", b"v"), EtcdRange(b"k")

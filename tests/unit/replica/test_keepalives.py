@@ -3,8 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from core_access import ADA, ALICE, BOB, SETUP
-from core_states import knowing
 
 from kvraft.core.format.access_commands import Mode, SetAccess
 from kvraft.core.format.commands import (
@@ -28,6 +26,8 @@ from kvraft.replica.cluster.leadership import PAUSE_SHARE, ClusterClock
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
 from kvraft.replica.peer_messages import ForwardReply, decode, encode
+from tests.support.core.access import ADA, ALICE, BOB, SETUP
+from tests.support.core.states import knowing
 
 TTL_MS = 2_000
 GATHER_S = ReplicaLimits().gather_ms / 1000 + 0.001

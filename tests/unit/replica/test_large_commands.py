@@ -3,14 +3,14 @@
 from math import inf
 
 import pytest
-from core_states import digest, loaded, upgraded
-from watch_hub_harness import ALL, WatchHubHarness, delete, drain, keys
 
 from kvraft.consensus.interface import Applying
 from kvraft.core.format.commands import Entry, Put, Reason, encode_entry
 from kvraft.core.format.etcd_commands import EtcdDelete
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.streams.watches import EVENT_OVERHEAD_BYTES, EventsDroppedError, Kind, WatchSpec
+from tests.support.core.states import digest, loaded, upgraded
+from tests.support.nodes.watch_hub_harness import ALL, WatchHubHarness, delete, drain, keys
 
 KEYS = [b"k%02d" % number for number in range(20)]
 DELETE = EtcdDelete(b"k", b"l")

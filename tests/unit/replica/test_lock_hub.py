@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from lock_hub_harness import LOST, REFUSED, SMALL, LockHubHarness, acquire, shown
 
 from kvraft.core.format.commands import (
     Attach,
@@ -21,6 +20,14 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.streams import locks
 from kvraft.scheduling.scheduler import Origin
+from tests.support.nodes.lock_hub_harness import (
+    LOST,
+    REFUSED,
+    SMALL,
+    LockHubHarness,
+    acquire,
+    shown,
+)
 
 GRANTED = ("granted", [(b"l", 1)])
 

@@ -1,8 +1,7 @@
 """Closed streams that were still to be notified are removed."""
 
-from lock_hub_harness import SMALL, LockHubHarness, acquire
-
 from kvraft.core.format.commands import Release
+from tests.support.nodes.lock_hub_harness import SMALL, LockHubHarness, acquire
 
 
 def due(harness: LockHubHarness, count: int) -> list:

@@ -1,8 +1,5 @@
 """The replica passes changes of locks to streams and statistics."""
 
-from lock_hub_harness import acquire, shown
-from unit.replica.test_watch_wiring import load
-
 from kvraft.core.format.commands import (
     Attach,
     Confirm,
@@ -17,6 +14,8 @@ from kvraft.problems import Code
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.peer_messages import Forward, ForwardReply, decode, encode
 from kvraft.replica.streams.locks import Waiter
+from tests.support.nodes.lock_hub_harness import acquire, shown
+from tests.unit.replica.test_watch_wiring import load
 
 
 def opened(rig, command) -> Waiter:

@@ -3,9 +3,9 @@
 from dataclasses import replace
 
 import pytest
-from lock_hub_harness import LOST, REFUSED, LockHubHarness, acquire, shown
 
 from kvraft.core.format.commands import Confirm, Release
+from tests.support.nodes.lock_hub_harness import LOST, REFUSED, LockHubHarness, acquire, shown
 
 RELEASE = Release(key=b"a", end_lease=True, unless_confirmed=True)
 GRANTED = ("granted", [(b"l", 1)])

@@ -3,8 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from core_locks import SHARED, acquire, with_lease
-from core_states import apply
 
 from kvraft.core.format.commands import (
     GuardPrefix,
@@ -18,6 +16,8 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.limits import CHANGEABLE
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Code
+from tests.support.core.locks import SHARED, acquire, with_lease
+from tests.support.core.states import apply
 
 MIB = 1 << 20
 KEYS = (b"a", b"b", b"c")

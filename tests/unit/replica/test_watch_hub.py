@@ -5,7 +5,6 @@ from functools import partial
 from unittest.mock import Mock
 
 import pytest
-from watch_hub_harness import ALL, SMALL, FakePast, WatchHubHarness, delete, drain, keys, put
 
 from kvraft.core.format.access_commands import Mode
 from kvraft.core.format.commands import Reason
@@ -16,6 +15,16 @@ from kvraft.replica.limits import LEAST_WATCHES, WATCH_BYTES, ReplicaLimits
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.streams.watches import AT_ONCE, Kind, Message, WatchEnd, Watcher, WatchSpec
 from kvraft.scheduling.scheduler import Origin
+from tests.support.nodes.watch_hub_harness import (
+    ALL,
+    SMALL,
+    FakePast,
+    WatchHubHarness,
+    delete,
+    drain,
+    keys,
+    put,
+)
 
 
 @pytest.fixture

@@ -4,10 +4,10 @@ import random
 from dataclasses import replace
 
 import pytest
-from watch_hub_harness import ALL, SMALL, FakePast, WatchHubHarness, delete, put
 
 from kvraft.core.format.commands import Reason
 from kvraft.replica.streams.watches import Kind, WatchSpec
+from tests.support.nodes.watch_hub_harness import ALL, SMALL, FakePast, WatchHubHarness, delete, put
 
 
 class Owner:

@@ -1,6 +1,5 @@
 """The registry of all scripted simulator tests (schedules), by name."""
 
-from kvraft_chaos.simulation.schedule import SCHEDULES
 from kvraft_chaos.simulation.schedules import (
     absent,
     access,
@@ -26,6 +25,7 @@ from kvraft_chaos.simulation.schedules import (
     serving,
     slow,
 )
+from kvraft_chaos.simulation.schedules.scripting import SCHEDULES
 
 __all__ = [
     "SCHEDULES",

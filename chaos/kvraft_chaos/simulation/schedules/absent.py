@@ -7,13 +7,13 @@ from kvraft.core.format.commands import Reason
 from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.problems import Code
 from kvraft.storage.set_aside import is_set_aside
-from kvraft_chaos.simulation.members import Cluster
-from kvraft_chaos.simulation.nemesis import WAL
-from kvraft_chaos.simulation.node import DATA, Settings
-from kvraft_chaos.simulation.schedule import Findings, findings, process, schedule
+from kvraft_chaos.simulation.cluster.nemesis import WAL
+from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.scenarios.members.scenario import Cluster
 from kvraft_chaos.simulation.schedules.clients import machine
 from kvraft_chaos.simulation.schedules.damage import rot
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, process, schedule
 
 REAL = Settings(replica=True)
 SETTLE_S = 3.0

@@ -23,13 +23,13 @@ from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.streams.watches import Kind, WatchSpec
 from kvraft.v1 import kv_pb2
-from kvraft_chaos.simulation.access_checks import Secret
-from kvraft_chaos.simulation.access_frontend import AccessFrontend
-from kvraft_chaos.simulation.access_traffic import ADMIN
-from kvraft_chaos.simulation.model_watch import ModelWatch
-from kvraft_chaos.simulation.schedule import Findings, findings, schedule
+from kvraft_chaos.simulation.checks.access import Secret
+from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.clients.access_frontend import AccessFrontend
+from kvraft_chaos.simulation.clients.access_traffic import ADMIN
+from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.schedules.clients import REPLICA, machine, restarted
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 
 ANN, BOB = "ann", "bob"
 READ, WRITE, LOCK = (Grant(verb, b"a", b"c") for verb in (Verb.READ, Verb.WRITE, Verb.LOCK))

@@ -6,12 +6,12 @@ from kvraft.consensus.interface import Hello
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.membership.join_search import FALLBACK_S
 from kvraft.problems import Code, Problem
-from kvraft_chaos.simulation.disk import SimulatedDisk
-from kvraft_chaos.simulation.members import Cluster
-from kvraft_chaos.simulation.node import SimulatedNode
-from kvraft_chaos.simulation.schedule import Findings, findings, process, schedule
+from kvraft_chaos.simulation.cluster.node import SimulatedNode
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.disk import SimulatedDisk
+from kvraft_chaos.simulation.scenarios.members.scenario import Cluster
 from kvraft_chaos.simulation.schedules.members import REAL, SETTLE_S, bootstrapped, serves
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, process, schedule
 
 _SEARCH_S = FALLBACK_S + 3 * SETTLE_S
 """Seconds within which a node with a dead `--join` address must find its cluster."""

@@ -51,16 +51,16 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.replica import Replica
 from kvraft.replica.streams.watches import Kind, Message, Watcher, WatchSpec
-from kvraft_chaos.simulation.application import Bounds
-from kvraft_chaos.simulation.chance import Chance
-from kvraft_chaos.simulation.client_process import ClientProcess
-from kvraft_chaos.simulation.model_watch import ModelWatch
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.schedule import Findings, findings, leader, schedule
-from kvraft_chaos.simulation.watching import Bookmark, ClientWatch
-from kvraft_chaos.simulation.workload import read_at
-from kvraft_chaos.simulation.world import TOLD_S, World
-from kvraft_client.policy.progress import WatchPosition
+from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.clients.random_operations import read_at
+from kvraft_chaos.simulation.clients.watches import Bookmark, ClientWatch
+from kvraft_chaos.simulation.cluster.application import Bounds
+from kvraft_chaos.simulation.cluster.client_process import ClientProcess
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import TOLD_S, World
+from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, leader, schedule
+from kvraft_client._policy.progress import WatchPosition
 
 # -- Leases, time, revisions and hashes
 

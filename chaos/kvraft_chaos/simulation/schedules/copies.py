@@ -4,11 +4,17 @@ from collections.abc import Sequence
 
 from kvraft.consensus.settings import Switches
 from kvraft.problems import Code
-from kvraft_chaos.simulation.node import SimulatedNode
-from kvraft_chaos.simulation.operators import SPARES, Operators, history_on
-from kvraft_chaos.simulation.schedule import Findings, findings, lose_unsynced, process, schedule
+from kvraft_chaos.simulation.cluster.node import SimulatedNode
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.scenarios.operators import SPARES, Operators, history_on
 from kvraft_chaos.simulation.schedules.rejoin import rejoin, run_mistakes, write_without_the_third
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.schedules.scripting import (
+    Findings,
+    findings,
+    lose_unsynced,
+    process,
+    schedule,
+)
 
 
 @schedule(guards={"keep_holder": "violation", "renew_disks": "violation"})

@@ -5,10 +5,12 @@ moves them to a quarantine directory.
 from kvraft.consensus.messages import VoteAnswer, VoteRequest, encode
 from kvraft.consensus.raft.repair import REPAIRED
 from kvraft.storage.set_aside import is_set_aside
-from kvraft_chaos.simulation.damage import TIMING, damaged_files
-from kvraft_chaos.simulation.nemesis import SNAPSHOT, SNAPSHOTS, WAL
-from kvraft_chaos.simulation.node import DATA, Settings
-from kvraft_chaos.simulation.schedule import (
+from kvraft_chaos.simulation.cluster.nemesis import SNAPSHOT, SNAPSHOTS, WAL
+from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.scenarios.damage import TIMING, damaged_files
+from kvraft_chaos.simulation.schedules.log import write_all
+from kvraft_chaos.simulation.schedules.scripting import (
     Findings,
     arrivals,
     decoded,
@@ -18,8 +20,6 @@ from kvraft_chaos.simulation.schedule import (
     process,
     schedule,
 )
-from kvraft_chaos.simulation.schedules.log import write_all
-from kvraft_chaos.simulation.world import World
 
 SCRUBBED = Settings(timing=TIMING)
 

@@ -8,8 +8,9 @@ from statistics import median
 from kvraft.consensus.interface import Failure
 from kvraft.consensus.messages import AppendAck, Message, SnapshotAck, VoteAnswer
 from kvraft.consensus.settings import Timing
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.schedule import (
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.schedules.scripting import (
     Findings,
     decoded,
     findings,
@@ -19,7 +20,6 @@ from kvraft_chaos.simulation.schedule import (
     process,
     schedule,
 )
-from kvraft_chaos.simulation.world import World
 
 # -- Leaders: elections, leadership transfers and reads
 

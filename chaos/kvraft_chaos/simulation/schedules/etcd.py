@@ -20,23 +20,23 @@ from kvraft.core.format.etcd_commands import (
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.etcd.watch_pb2 import WatchCreateRequest
 from kvraft.replica.limits import ReplicaLimits
-from kvraft_chaos.simulation.application import Bounds
-from kvraft_chaos.simulation.chance import Chance
-from kvraft_chaos.simulation.etcd.calls import MAYBE_APPLIED, EtcdClient, Failed, Route
-from kvraft_chaos.simulation.etcd.checks import EtcdChecks
-from kvraft_chaos.simulation.etcd.messages import request_of
-from kvraft_chaos.simulation.etcd.queues import Queue
-from kvraft_chaos.simulation.etcd.sessions import Session
-from kvraft_chaos.simulation.etcd.traffic import YEAR_MS
-from kvraft_chaos.simulation.etcd.watches import WatchClient
-from kvraft_chaos.simulation.etcd.workload import LIMITS
-from kvraft_chaos.simulation.model_watch import ModelWatch
-from kvraft_chaos.simulation.rolling_upgrade import ETCD_SINCE
-from kvraft_chaos.simulation.rpc import Grpc
-from kvraft_chaos.simulation.schedule import Findings, findings, schedule
+from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.clients.etcd.calls import MAYBE_APPLIED, EtcdClient, Failed, Route
+from kvraft_chaos.simulation.clients.etcd.checks import EtcdChecks
+from kvraft_chaos.simulation.clients.etcd.messages import request_of
+from kvraft_chaos.simulation.clients.etcd.queues import Queue
+from kvraft_chaos.simulation.clients.etcd.sessions import Session
+from kvraft_chaos.simulation.clients.etcd.traffic import YEAR_MS
+from kvraft_chaos.simulation.clients.etcd.watches import WatchClient
+from kvraft_chaos.simulation.clients.etcd.workload import LIMITS
+from kvraft_chaos.simulation.clients.random_operations import KEYS
+from kvraft_chaos.simulation.cluster.application import Bounds
+from kvraft_chaos.simulation.cluster.rolling_upgrade import ETCD_SINCE
+from kvraft_chaos.simulation.cluster.rpc import Grpc
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.randomness import Chance
 from kvraft_chaos.simulation.schedules.clients import DEADLINE, REPLICA, machine, restarted
-from kvraft_chaos.simulation.workload import KEYS
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 
 T = TypeVar("T")
 

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 from kvraft.core.format.commands import Reason
 from kvraft.problems import Code
-from kvraft_chaos.simulation.members import Cluster
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.schedule import Findings, findings, schedule
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.scenarios.members.scenario import Cluster
 from kvraft_chaos.simulation.schedules.members import serves
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 
 HEEDING = Settings(replica=True, heeds_rejoin=True)
 SETTLE_S = 4.0

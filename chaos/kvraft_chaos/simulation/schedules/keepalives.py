@@ -3,7 +3,7 @@
 from kvraft.core.format.commands import LeaseGrant, LeaseKeepAlive
 from kvraft.core.format.results import LeaseResult
 from kvraft.replica.outcomes import Answer
-from kvraft_chaos.simulation.schedule import Findings, findings, schedule
+from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.schedules.clients import (
     REPLICA,
     TTL_MS,
@@ -12,7 +12,7 @@ from kvraft_chaos.simulation.schedules.clients import (
     machine,
     replica,
 )
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 
 LEASE = 7
 

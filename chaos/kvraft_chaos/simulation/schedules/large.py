@@ -9,15 +9,15 @@ from kvraft.core.format.commands import LeaseRevoke, Mutation
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.etcd.watch_pb2 import WatchCreateRequest
-from kvraft_chaos.simulation.application import Bounds
-from kvraft_chaos.simulation.application import Store as Application
-from kvraft_chaos.simulation.etcd.calls import Failed, Route
-from kvraft_chaos.simulation.etcd.messages import request_of
-from kvraft_chaos.simulation.etcd.watches import WatchClient
-from kvraft_chaos.simulation.schedule import Findings, findings, schedule
+from kvraft_chaos.simulation.clients.etcd.calls import Failed, Route
+from kvraft_chaos.simulation.clients.etcd.messages import request_of
+from kvraft_chaos.simulation.clients.etcd.watches import WatchClient
+from kvraft_chaos.simulation.cluster.application import Bounds
+from kvraft_chaos.simulation.cluster.application import Store as Application
+from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.schedules.clients import REPLICA, SNAPSHOTS, machine
 from kvraft_chaos.simulation.schedules.etcd import EVERYTHING, PUT, Store
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 
 KEYS = [b"large/%02d" % number for number in range(40)]
 LEASE = 7

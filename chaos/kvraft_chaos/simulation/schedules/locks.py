@@ -26,8 +26,8 @@ from kvraft.core.format.results import (
     Result,
 )
 from kvraft.core.tables.locks import LockChange
-from kvraft_chaos.simulation.application import Bounds
-from kvraft_chaos.simulation.schedule import Findings, findings, schedule
+from kvraft_chaos.simulation.cluster.application import Bounds
+from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.schedules.clients import (
     REPLICA,
     SNAPSHOTS,
@@ -38,7 +38,7 @@ from kvraft_chaos.simulation.schedules.clients import (
     machine,
     restarted,
 )
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 
 # -- Locks: holders, order, time limits and deadlocks
 

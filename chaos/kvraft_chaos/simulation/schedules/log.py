@@ -4,7 +4,10 @@ from dataclasses import replace
 
 from kvraft.consensus.messages import Append, AppendAck, SnapshotChunk
 from kvraft.storage.errors import DiskFailed
-from kvraft_chaos.simulation.crashes import (
+from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.world import Outcome, World
+from kvraft_chaos.simulation.runtime.disk import Loss, Step
+from kvraft_chaos.simulation.scenarios.crashes import (
     Explorer,
     IdentitySubject,
     LogSubject,
@@ -12,9 +15,7 @@ from kvraft_chaos.simulation.crashes import (
     Subject,
     Violation,
 )
-from kvraft_chaos.simulation.disk import Loss, Step
-from kvraft_chaos.simulation.node import DATA, Settings
-from kvraft_chaos.simulation.schedule import (
+from kvraft_chaos.simulation.schedules.scripting import (
     Findings,
     arrivals,
     decoded,
@@ -25,7 +26,6 @@ from kvraft_chaos.simulation.schedule import (
     process,
     schedule,
 )
-from kvraft_chaos.simulation.world import Outcome, World
 
 # -- The log
 

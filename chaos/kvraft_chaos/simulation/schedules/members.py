@@ -11,12 +11,18 @@ from kvraft.core.checks.members import replacing, without
 from kvraft.core.format.commands import Reason
 from kvraft.problems import Code
 from kvraft.storage.errors import DiskFailed
-from kvraft_chaos.simulation.client_process import application
-from kvraft_chaos.simulation.disk import Step
-from kvraft_chaos.simulation.members import Cluster
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.schedule import Findings, findings, lose_unsynced, process, schedule
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.disk import Step
+from kvraft_chaos.simulation.scenarios.members.scenario import Cluster
+from kvraft_chaos.simulation.schedules.scripting import (
+    Findings,
+    findings,
+    lose_unsynced,
+    process,
+    schedule,
+)
 
 REAL = Settings(replica=True, flow=Flow(log_tail_bytes=0))
 """Settings that use the real state machine, and discard all log entries that a snapshot covers."""

@@ -3,10 +3,10 @@
 from collections.abc import Mapping, Sequence
 
 from kvraft.consensus.settings import Switches
-from kvraft_chaos.simulation.node import SimulatedNode
-from kvraft_chaos.simulation.operators import SPARES, Operators
-from kvraft_chaos.simulation.schedule import Findings, findings, schedule
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.node import SimulatedNode
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.scenarios.operators import SPARES, Operators
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 
 SEEDS = range(1, 7)
 PATIENCE_S = 60.0

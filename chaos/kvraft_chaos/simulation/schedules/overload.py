@@ -1,9 +1,9 @@
 """Scripted tests in which work takes time, and the nodes have more of it than they can do."""
 
 from kvraft.replica.writes.admission import Cause
-from kvraft_chaos.simulation.overload import SETTINGS, Crowd, Overload
-from kvraft_chaos.simulation.schedule import Findings, schedule
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.scenarios.overload import SETTINGS, Crowd, Overload
+from kvraft_chaos.simulation.schedules.scripting import Findings, schedule
 
 WRITES = Crowd(writers=300, holders=10, eager_holders=0, watches=1, write_timeout_s=2.0)
 KEEPALIVES = Crowd(writers=4, holders=10, eager_holders=120, watches=1)

@@ -17,9 +17,12 @@ from kvraft.consensus.messages import (
 from kvraft.core.format.commands import Action, ActionKind, Update
 from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.problems import Code, Problem
-from kvraft_chaos.simulation.application import Command
-from kvraft_chaos.simulation.operators import OLD_COPIES, Operators
-from kvraft_chaos.simulation.schedule import (
+from kvraft_chaos.simulation.cluster.application import Command
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.scenarios.operators import OLD_COPIES, Operators
+from kvraft_chaos.simulation.schedules.clients import REPLICA, answered, digests, machine, replica
+from kvraft_chaos.simulation.schedules.log import SNAPSHOTS
+from kvraft_chaos.simulation.schedules.scripting import (
     Findings,
     arrivals,
     decoded,
@@ -31,9 +34,6 @@ from kvraft_chaos.simulation.schedule import (
     process,
     schedule,
 )
-from kvraft_chaos.simulation.schedules.clients import REPLICA, answered, digests, machine, replica
-from kvraft_chaos.simulation.schedules.log import SNAPSHOTS
-from kvraft_chaos.simulation.world import World
 
 # -- Lost disks: a rejoining node must not count towards a quorum until it has caught up
 

@@ -6,10 +6,10 @@ from functools import partial
 from kvraft.core.checks.members import replacing, voters, without
 from kvraft.core.format.commands import Configure, Reason
 from kvraft.problems import Code
-from kvraft_chaos.simulation.applied_log import AppliedEntry
-from kvraft_chaos.simulation.client_process import application
-from kvraft_chaos.simulation.members import Cluster
-from kvraft_chaos.simulation.schedule import Findings, findings, lose_unsynced, schedule
+from kvraft_chaos.simulation.cluster.applied_log import AppliedEntry
+from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.scenarios.members.scenario import Cluster
 from kvraft_chaos.simulation.schedules.members import (
     REAL,
     SETTLE_S,
@@ -19,7 +19,7 @@ from kvraft_chaos.simulation.schedules.members import (
     bootstrapped,
     serves,
 )
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, lose_unsynced, schedule
 
 DEAD_S = 0.5
 """Time after which the leader has noticed that a member is down."""

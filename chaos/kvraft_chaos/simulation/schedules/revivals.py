@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
-from kvraft_chaos.simulation.member_cluster import Cluster, disk_ids
-from kvraft_chaos.simulation.node import SimulatedNode
-from kvraft_chaos.simulation.schedule import Findings, findings, schedule
+from kvraft_chaos.simulation.cluster.node import SimulatedNode
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.scenarios.members.cluster import Cluster, disk_ids
 from kvraft_chaos.simulation.schedules.members import REAL, SETTLE_S, bootstrapped, serves
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 
 
 def _copy(cluster: Cluster, name: str) -> SimulatedNode:

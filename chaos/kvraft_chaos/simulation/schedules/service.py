@@ -4,9 +4,11 @@ from dataclasses import replace
 
 from kvraft.consensus.messages import SnapshotChunk
 from kvraft.storage.disk import TEMPORARY
-from kvraft_chaos.simulation.disk import Step
-from kvraft_chaos.simulation.nemesis import CURRENT, SNAPSHOTS
-from kvraft_chaos.simulation.schedule import (
+from kvraft_chaos.simulation.cluster.nemesis import CURRENT, SNAPSHOTS
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.disk import Step
+from kvraft_chaos.simulation.schedules.log import FEW_CHUNKS, fall_behind
+from kvraft_chaos.simulation.schedules.scripting import (
     Findings,
     arrivals,
     decoded,
@@ -14,8 +16,6 @@ from kvraft_chaos.simulation.schedule import (
     process,
     schedule,
 )
-from kvraft_chaos.simulation.schedules.log import FEW_CHUNKS, fall_behind
-from kvraft_chaos.simulation.world import World
 
 LIMIT = 3.0
 """Seconds allowed for an election with one split vote, followed by a write."""

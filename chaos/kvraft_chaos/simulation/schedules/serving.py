@@ -5,11 +5,8 @@ from dataclasses import replace
 from kvraft.core.format.access_commands import Mode
 from kvraft.core.format.commands import Put
 from kvraft.replica.access.credentials import ABSENT, Credential
-from kvraft_chaos.simulation import closing
-from kvraft_chaos.simulation.schedule import Findings, findings, lose_unsynced, schedule
-from kvraft_chaos.simulation.schedules.clients import REPLICA, machine
-from kvraft_chaos.simulation.serving_checks import ADMIN, RECOVERY, Reply, ServingChecks
-from kvraft_chaos.simulation.serving_reads import (
+from kvraft_chaos.simulation.checks.serving import ADMIN, RECOVERY, Reply, ServingChecks
+from kvraft_chaos.simulation.checks.serving_reads import (
     BACKUP,
     ETCD_RANGE,
     ETCD_WATCH,
@@ -19,7 +16,10 @@ from kvraft_chaos.simulation.serving_reads import (
     STATUS,
     Read,
 )
-from kvraft_chaos.simulation.world import World
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.scenarios import closed_cluster
+from kvraft_chaos.simulation.schedules.clients import REPLICA, machine
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, lose_unsynced, schedule
 
 SMALL_APPENDS = replace(REPLICA, flow=replace(REPLICA.flow, append_bytes=1_000, window_appends=1))
 """With these settings, a node needs many round trips to catch up."""
@@ -34,7 +34,7 @@ class Store:
     def __init__(self, world: World) -> None:
         self._world, self.checks = world, ServingChecks(world)
         world.boot("A")
-        closing.fill(world, self.checks)
+        closed_cluster.fill(world, self.checks)
         world.run(SAVED_S)
 
     def close(self) -> None:
@@ -44,7 +44,7 @@ class Store:
         self.checks.is_closed = True
 
     def begin_closing(self) -> None:
-        closing.apply(self._world, self.checks, closing.CLOSE)
+        closed_cluster.apply(self._world, self.checks, closed_cluster.CLOSE)
 
     def ask(self, by: Credential, *reads: Read) -> list[Reply]:
         """Send reads (by default, every kind) to C, and wait until they are over."""
@@ -78,7 +78,7 @@ class Store:
     def miss_a_write(self) -> None:
         """Restart C alone, after the others have applied a write without it."""
         self._world.crash("C")
-        closing.apply(self._world, self.checks, Put(KEY, b"new"))
+        closed_cluster.apply(self._world, self.checks, Put(KEY, b"new"))
         self.restart_alone()
 
     def judge(self, **bad: object) -> Findings:
@@ -192,7 +192,10 @@ def a_member_that_is_cut_off_is_not_confirmed(world: World) -> Findings:
 @schedule(settings=REPLICA)
 def an_open_backup_is_restored_without_an_open_moment(world: World) -> Findings:
     """The nodes require access control, and the backup is from before `access on`."""
-    checks, backup = ServingChecks(world), closing.backup_of_a_former_cluster(is_closed=False)
+    checks, backup = (
+        ServingChecks(world),
+        closed_cluster.backup_of_a_former_cluster(is_closed=False),
+    )
     checks.is_closed = True
     for node in world.nodes.values():
         node.requires_access = True
@@ -200,7 +203,7 @@ def an_open_backup_is_restored_without_an_open_moment(world: World) -> Findings:
     world.boot("A")
     replies = [checks.ask(world["C"], read, ABSENT) for read in READS]
     world.until(lambda: all(each.is_over for each in replies))
-    closing.apply(world, checks, closing.CLOSE)
+    closed_cluster.apply(world, checks, closed_cluster.CLOSE)
     reply = checks.ask(world["A"], GET, ADMIN)
     world.until(lambda: reply.is_over)
     checks.close()

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 from kvraft.consensus.interface import NotHandedOver
 from kvraft.problems import Code
-from kvraft_chaos.simulation.node import Settings
-from kvraft_chaos.simulation.processor import Costs
-from kvraft_chaos.simulation.schedule import Findings, findings, process, schedule
-from kvraft_chaos.simulation.slowness import BULK_VALUE, check_queues, with_small_queues
-from kvraft_chaos.simulation.world import Outcome, World
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import Outcome, World
+from kvraft_chaos.simulation.runtime.processor import Costs
+from kvraft_chaos.simulation.scenarios.slowness import BULK_VALUE, check_queues, with_small_queues
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, process, schedule
 
 PLAIN = Settings()
 SMALL_QUEUES = with_small_queues(PLAIN)

@@ -5,8 +5,8 @@ from collections import deque
 from kvraft_client import operations, runtime
 from kvraft_client._async.client import AsyncClient
 from kvraft_client._backends import aio as backend
+from kvraft_client._config.connection import check_timeout
 from kvraft_client.conditions import count
-from kvraft_client.config import check_timeout
 from kvraft_client.errors import InvalidRequest
 
 from .clock import now

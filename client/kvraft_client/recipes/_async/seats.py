@@ -2,8 +2,8 @@
 
 from kvraft_client import actions, operations
 from kvraft_client._async.client import AsyncClient
+from kvraft_client._wire.requests import as_counter
 from kvraft_client.conditions import exists, number
-from kvraft_client.requests import as_counter
 
 
 class AsyncSeats:

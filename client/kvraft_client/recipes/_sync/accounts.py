@@ -3,9 +3,9 @@
 
 from kvraft_client import actions, operations
 from kvraft_client._sync.client import Client
+from kvraft_client._wire.requests import as_counter
 from kvraft_client.conditions import exists, number
 from kvraft_client.errors import InvalidRequest, KeyReused
-from kvraft_client.requests import as_counter
 from kvraft_client.values import Entry
 
 

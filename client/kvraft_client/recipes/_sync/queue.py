@@ -7,9 +7,9 @@ from typing import Any, Literal, overload
 
 from kvraft_client import operations, runtime
 from kvraft_client._sync.client import Client
+from kvraft_client._config.connection import DEFAULT_TIMEOUT_S, check_timeout
 from kvraft_client.arguments import as_switch
 from kvraft_client.conditions import count, exists, mod_revision
-from kvraft_client.config import DEFAULT_TIMEOUT_S, check_timeout
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.operations import Operation
 from kvraft_client.recipes.dead_item import DeadItem

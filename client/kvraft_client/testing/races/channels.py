@@ -5,11 +5,11 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Generic, NoReturn, TypeVar
 
+from kvraft_client._config.connection import ClientConfig
+from kvraft_client._config.metadata import metadata_of
 from kvraft_client._telemetry import is_background
-from kvraft_client.config import ClientConfig
+from kvraft_client._wire.rpc import Method
 from kvraft_client.errors import ClientClosed
-from kvraft_client.naming import metadata_of
-from kvraft_client.rpc import Method
 from kvraft_client.testing.races.errors import RunOver
 from kvraft_client.testing.races.loop import is_on_loop
 from kvraft_client.testing.races.scheduler import FOREIGN_THREAD, Scheduler

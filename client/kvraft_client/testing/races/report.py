@@ -9,8 +9,9 @@ from typing import Any
 from google.protobuf.message import Message
 
 from kvraft.v1 import kv_pb2, lock_pb2, watch_pb2
-from kvraft_client import conditions, rpc
-from kvraft_client.replies import failure_from, shown
+from kvraft_client import conditions
+from kvraft_client._wire import rpc
+from kvraft_client._wire.responses import failure_from, shown
 from kvraft_client.testing.races.source import Line
 from kvraft_client.text import format_condition
 

@@ -10,11 +10,12 @@ from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any, Never, TypeVar
 
-from kvraft_client import credential, runtime, shared
+from kvraft_client import runtime, shared
+from kvraft_client._config import credential
+from kvraft_client._config.connection import MEMORY, ClientConfig
+from kvraft_client._config.redirection import redirecting
 from kvraft_client._sync.client import Client
-from kvraft_client.config import MEMORY, ClientConfig
 from kvraft_client.errors import KvraftError
-from kvraft_client.redirection import redirecting
 from kvraft_client.testing.memory import RETRY, stand_ins
 from kvraft_client.testing.races.channels import Link
 from kvraft_client.testing.races.errors import SearchError

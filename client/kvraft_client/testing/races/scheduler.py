@@ -8,9 +8,10 @@ from math import inf
 from queue import Empty, SimpleQueue
 from random import Random
 
-from kvraft_client import config, runtime
+from kvraft_client import runtime
+from kvraft_client._config import connection
+from kvraft_client._process.environment import boot_time
 from kvraft_client._telemetry import is_background
-from kvraft_client.environment import boot_time
 from kvraft_client.testing.races.errors import RunOver, SearchError
 from kvraft_client.testing.races.source import Line, line_of_thread
 
@@ -166,7 +167,7 @@ class Actor:
 
     def __init__(self, scheduler: Scheduler, name: str, seed: int = 0) -> None:
         self.scheduler, self.name, self.id_clock = scheduler, name, scheduler.id_clock
-        self.random: config.Random = Random(f"{name} {seed}")
+        self.random: connection.Random = Random(f"{name} {seed}")
         self.timers: dict[object, float] = {}
         """The ends of the function's sleeps and timeouts, without the client's periodic work."""
         self.has_crashed = False

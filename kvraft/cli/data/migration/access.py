@@ -12,8 +12,8 @@ import typer
 from kvraft.cli.data.migration.options import EtcdOptions
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.options import Settings, endpoints_of
-from kvraft_client.config import SEPARATOR, configure
-from kvraft_client.credential import read_secret
+from kvraft_client._config.connection import SEPARATOR, configure
+from kvraft_client._config.credential import read_secret
 from kvraft_client.errors import InvalidRequest
 
 SAFE_WAYS = "--etcd-password-file or $ETCDCTL_PASSWORD"

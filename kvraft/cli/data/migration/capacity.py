@@ -10,7 +10,7 @@ from kvraft.cli.ui.output import count_of_keys
 from kvraft.core.format.limits import Amounts, RequestLimits
 from kvraft.replica.disk_estimate import disk_size, planned_snapshot_bytes
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes
-from kvraft_client.config import DEFAULT_TIMEOUT_S
+from kvraft_client._config.connection import DEFAULT_TIMEOUT_S
 from kvraft_client.values import NodeStatus
 
 if TYPE_CHECKING:

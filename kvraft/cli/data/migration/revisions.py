@@ -14,8 +14,8 @@ from kvraft.cli.data.migration.plan import Plan
 from kvraft.cli.data.migration.reading import range_of
 from kvraft.core.format.limits import REVISION_LEAP
 from kvraft.etcd import migration_pb2
+from kvraft_client._policy.retry import OLDER_NODE
 from kvraft_client.errors import KvraftError
-from kvraft_client.policy.retry import OLDER_NODE
 
 if TYPE_CHECKING:
     from kvraft_client import Client

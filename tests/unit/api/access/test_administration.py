@@ -4,12 +4,12 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from closed_node import closed_node, token
 
 from kvraft.api.access.audit import Audit
 from kvraft.api.native import access_messages
 from kvraft.core.format.access_commands import AddToken, AddUser, SetRole, token_digest
 from kvraft.core.format.limits import GRANTS_PER_ROLE
+from tests.support.nodes.closed_node import closed_node, token
 
 pytestmark = pytest.mark.asyncio
 

@@ -3,10 +3,10 @@
 import asyncio
 
 import pytest
-from closed_node import closed_node
 
 from kvraft.api.access.audit import Audit
 from kvraft.core.machine import StateMachine
+from tests.support.nodes.closed_node import closed_node
 
 pytestmark = pytest.mark.asyncio
 

@@ -9,11 +9,9 @@ from math import inf
 import grpc
 import pytest
 import trustme
-from closed_node import RECOVERY_TOKEN, bearer, closed_node, grants, token
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
-from http_node import close
 
 from kvraft.api.access import refusals
 from kvraft.api.access.controller import CATCH_UP_S
@@ -41,6 +39,8 @@ from kvraft.net.tls import Certificates, ClientAuth, TlsFiles
 from kvraft.node.in_memory import MemoryNode
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import access_pb2, access_pb2_grpc
+from tests.support.nodes.closed_node import RECOVERY_TOKEN, bearer, closed_node, grants, token
+from tests.support.nodes.http_node import close
 
 pytestmark = pytest.mark.asyncio
 

@@ -3,9 +3,8 @@
 
 import gc
 
-from access_node import closed_node, open_node  # noqa: F401 - fixtures
-
 from kvraft.api.access.controller import Submission
+from tests.support.nodes.access_node import closed_node, open_node  # noqa: F401 - fixtures
 
 PUTS = 20
 

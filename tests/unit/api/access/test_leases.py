@@ -4,11 +4,11 @@
 import json
 from dataclasses import replace
 
-import command_line
 import pytest
-from access_node import closed_node, open_node  # noqa: F401 - fixtures
 
 from kvraft_client import InvalidRequest
+from tests.support.nodes.access_node import closed_node, open_node  # noqa: F401 - fixtures
+from tests.support.processes import command_line
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
-from closed_node import PIPELINE, closed_node, next_of, token
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.format.access_commands import ChangeUser, DeleteUser, SetRole, token_digest
@@ -13,6 +12,7 @@ from kvraft.etcd import lease_pb2 as etcd_lease_pb2
 from kvraft.etcd import watch_pb2 as etcd_watch_pb2
 from kvraft.replica.access.credentials import Permits
 from kvraft.v1 import kv_pb2, lease_pb2, lock_pb2, watch_pb2
+from tests.support.nodes.closed_node import PIPELINE, closed_node, next_of, token
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(120)]
 

@@ -6,7 +6,6 @@ import time
 
 import pytest
 import pytest_asyncio
-from cheap_passwords import CHEAP
 
 from kvraft.api.access import passwords
 from kvraft.api.access.passwords import Passwords, source_of
@@ -15,6 +14,7 @@ from kvraft.core.format.access_commands import token_digest
 from kvraft.core.format.commands import Reason
 from kvraft.node.plain_passwords import PlainPasswords
 from tests.harness.waiting import eventually
+from tests.support.nodes.cheap_passwords import CHEAP
 
 pytestmark = pytest.mark.asyncio
 

@@ -3,7 +3,6 @@
 import asyncio
 
 import pytest
-from closed_node import PIPELINE, bearer, closed_node, grants, next_of, token
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
@@ -30,6 +29,7 @@ from kvraft.core.format.commands import (
 )
 from kvraft.etcd import watch_pb2 as etcd_watch_pb2
 from kvraft.v1 import cluster_pb2, kv_pb2, lock_pb2, watch_pb2
+from tests.support.nodes.closed_node import PIPELINE, bearer, closed_node, grants, next_of, token
 
 pytestmark = pytest.mark.asyncio
 

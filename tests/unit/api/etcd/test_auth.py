@@ -7,10 +7,7 @@ from base64 import b64encode
 import grpc.aio
 import pytest
 import pytest_asyncio
-from cheap_passwords import use_cheap_passwords
-from etcd_calls import apply, failure
 from google.protobuf.json_format import MessageToDict, ParseDict
-from http_node import serving
 
 from kvraft.api.access.audit import Audit
 from kvraft.api.etcd import leases
@@ -29,6 +26,9 @@ from kvraft.etcd import auth_pb2, watch_pb2, watch_pb2_grpc
 from kvraft.node.in_memory import MemoryNode
 from kvraft.replica.outcomes import RequestFailure
 from tests.harness.waiting import eventually
+from tests.support.nodes.cheap_passwords import use_cheap_passwords
+from tests.support.nodes.etcd_calls import apply, failure
+from tests.support.nodes.http_node import serving
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(120)]
 

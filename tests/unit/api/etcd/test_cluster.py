@@ -9,8 +9,6 @@ from functools import partial
 import grpc.aio
 import pytest
 import pytest_asyncio
-from http_node import serving
-from scripted_node import BytesBackup, ScriptedNode
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import StatusCode
@@ -27,6 +25,8 @@ from kvraft.problems import Code
 from kvraft.replica.cluster.reports import PeerReport
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.peer_messages import Report
+from tests.support.nodes.http_node import serving
+from tests.support.nodes.scripted_node import BytesBackup, ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

@@ -4,8 +4,6 @@ import asyncio
 
 import grpc
 import pytest
-from grpc_wire import FRONTENDS
-from scripted_node import ScriptedNode
 
 from kvraft.api.access.controller import AccessController
 from kvraft.api.common.limits import ServiceLimits
@@ -16,6 +14,8 @@ from kvraft.core.format.results import LeaseResult
 from kvraft.etcd import auth_pb2, auth_pb2_grpc, kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc
 from kvraft.replica.outcomes import Answer
 from tests.harness.waiting import eventually
+from tests.support.nodes.grpc_wire import FRONTENDS
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 PUT, RANGE = kv_pb2.PutRequest(key=b"k", value=b"v"), kv_pb2.RangeRequest(key=b"k")

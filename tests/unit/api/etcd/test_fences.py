@@ -5,8 +5,6 @@ import json
 
 import grpc
 import pytest
-from grpc_wire import FRONTENDS
-from http_node import serving
 
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.execution.gateway import future_of
@@ -17,6 +15,8 @@ from kvraft.node.in_memory import MemoryNode
 from kvraft.v1 import error_pb2
 from kvraft.v1 import kv_pb2 as own_pb2
 from kvraft.v1 import kv_pb2_grpc as own_pb2_grpc
+from tests.support.nodes.grpc_wire import FRONTENDS
+from tests.support.nodes.http_node import serving
 
 pytestmark = pytest.mark.asyncio
 both_frontends = pytest.mark.parametrize("frontend", FRONTENDS)

@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 import pytest_asyncio
-from http_node import close, serving
 
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.node.in_memory import MemoryNode
 from kvraft.scheduling.scheduler import Priority
 from tests.harness.waiting import eventually
+from tests.support.nodes.http_node import close, serving
 
 pytestmark = pytest.mark.asyncio
 

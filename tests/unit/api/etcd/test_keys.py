@@ -1,8 +1,6 @@
 """etcd's KV service gives the answers and the errors that etcd 3.7 gives."""
 
 import pytest
-from etcd_requests import ALL, failure, operations, send, then
-from grpc_wire import FRONTENDS, failing
 
 from kvraft.etcd.kv_pb2 import (
     CompactionRequest,
@@ -14,6 +12,8 @@ from kvraft.etcd.kv_pb2 import (
     TxnRequest,
 )
 from kvraft.etcd.kv_pb2_grpc import KVStub
+from tests.support.nodes.etcd_requests import ALL, failure, operations, send, then
+from tests.support.nodes.grpc_wire import FRONTENDS, failing
 
 pytestmark = pytest.mark.asyncio
 

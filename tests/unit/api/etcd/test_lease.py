@@ -1,14 +1,14 @@
 """etcd's Lease service, and how the two APIs see each other's leases."""
 
 import pytest
-from etcd_calls import apply, failure
-from grpc_wire import FRONTENDS
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.format.commands import LeaseGrant, Put
 from kvraft.core.format.etcd_commands import EtcdPut
 from kvraft.etcd import lease_pb2, lease_pb2_grpc
 from kvraft_client import AsyncClient
+from tests.support.nodes.etcd_calls import apply, failure
+from tests.support.nodes.grpc_wire import FRONTENDS
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 

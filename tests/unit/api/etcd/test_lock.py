@@ -3,13 +3,13 @@
 import asyncio
 
 import pytest
-from etcd_calls import apply, failure
-from grpc_wire import FRONTENDS
 
 from kvraft.core.format.commands import LeaseRevoke
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut
 from kvraft.etcd import election_pb2, election_pb2_grpc, lock_pb2, lock_pb2_grpc
 from tests.harness.waiting import eventually
+from tests.support.nodes.etcd_calls import apply, failure
+from tests.support.nodes.grpc_wire import FRONTENDS
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 import pytest_asyncio
-from http_node import serving
 
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.monitoring.health import Health
 from kvraft.frontends.http.etcd import CHECK_PATHS
 from kvraft.node.in_memory import MemoryNode
+from tests.support.nodes.http_node import serving
 
 pytestmark = pytest.mark.asyncio
 

@@ -2,9 +2,9 @@
 
 import grpc
 import pytest
-from grpc_wire import FRONTENDS
 
 from kvraft.etcd import maintenance_pb2, maintenance_pb2_grpc
+from tests.support.nodes.grpc_wire import FRONTENDS
 
 
 @pytest.mark.asyncio

@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from etcd_calls import apply, failure
 
 from kvraft.core.format.etcd_commands import Compact, EtcdPut
 from kvraft.etcd import kv_pb2, kv_pb2_grpc, watch_pb2, watch_pb2_grpc
@@ -11,6 +10,7 @@ from kvraft.v1 import kv_messages_pb2
 from kvraft.v1 import kv_pb2_grpc as own_kv
 from kvraft.v1 import watch_pb2 as own_watch
 from kvraft.v1 import watch_pb2_grpc as own_watches
+from tests.support.nodes.etcd_calls import apply, failure
 
 pytestmark = pytest.mark.asyncio
 

@@ -5,8 +5,6 @@ from dataclasses import replace
 
 import grpc
 import pytest
-from etcd_calls import apply, failure
-from grpc_wire import FRONTENDS
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.watch_events import creation_of, fill_key_value
@@ -16,6 +14,8 @@ from kvraft.etcd.watch_pb2 import WatchCreateRequest, WatchRequest, WatchRespons
 from kvraft.frontends.grpc.nghttp2.stream import Stream as Http2Stream
 from kvraft.replica.streams.watches import Kind
 from tests.harness.waiting import eventually
+from tests.support.nodes.etcd_calls import apply, failure
+from tests.support.nodes.grpc_wire import FRONTENDS
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 

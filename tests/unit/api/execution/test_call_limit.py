@@ -6,12 +6,12 @@ from collections import Counter
 
 import grpc
 import pytest
-from grpc_wire import Wire
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.v1 import kv_pb2
 from tests.harness.waiting import eventually
+from tests.support.nodes.grpc_wire import Wire
 
 PUT = kv_pb2.PutRequest(key=b"k", value=b"v")
 CALLERS = 64

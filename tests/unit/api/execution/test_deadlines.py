@@ -5,7 +5,6 @@ import logging
 
 import grpc
 import pytest
-from grpc_wire import Wire, failing
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
@@ -13,6 +12,7 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.format.commands import Outcome, Put, Reason
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import cluster_pb2, kv_pb2
+from tests.support.nodes.grpc_wire import Wire, failing
 
 PUT = kv_pb2.PutRequest(key=b"k", value=b"v")
 

@@ -8,7 +8,6 @@ from dataclasses import replace
 import grpc
 import pytest
 from grpc import StatusCode
-from grpc_wire import Wire, failing
 
 from kvraft.api.common.errors import STATUS, CallError
 from kvraft.api.services import Services
@@ -16,6 +15,7 @@ from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.format.results import Refused
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
+from tests.support.nodes.grpc_wire import Wire, failing
 
 pytestmark = pytest.mark.asyncio
 

@@ -4,7 +4,6 @@ import asyncio
 from collections import Counter
 
 import pytest
-from scripted_node import ScriptedNode
 
 from kvraft.api.common.errors import CallError, invalid
 from kvraft.api.common.requests import LINEARIZABLE
@@ -15,6 +14,7 @@ from kvraft.api.services import Services
 from kvraft.core.format.commands import Outcome, Put, Reason
 from kvraft.v1 import error_pb2, kv_pb2, lease_pb2
 from tests.harness.waiting import eventually
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

@@ -4,9 +4,7 @@ from dataclasses import FrozenInstanceError, replace
 
 import pytest
 import pytest_asyncio
-from closed_node import closed_node
 from google.protobuf.descriptor_pool import Default
-from method_samples import sample
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.requirements import ADMIN
@@ -14,6 +12,8 @@ from kvraft.api.etcd.errors import NO_CONNECTION
 from kvraft.api.execution.methods import STREAM, TASK, MethodSpec, path_of
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.writes.traits import TRAITS, traits_of
+from tests.support.nodes.closed_node import closed_node
+from tests.support.nodes.method_samples import sample
 
 pytestmark = pytest.mark.asyncio
 PUT = "/kvraft.v1.KVService/Put"

@@ -5,14 +5,14 @@ import asyncio
 import grpc
 import pytest
 import pytest_asyncio
-from grpc_wire import Wire, failing
-from http_node import serving
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.services import Services
 from kvraft.frontends.in_process import InProcessCall
 from kvraft.replica.streams.watches import Kind, WatchSpec
 from kvraft.v1 import kv_pb2, lock_pb2, watch_pb2
+from tests.support.nodes.grpc_wire import Wire, failing
+from tests.support.nodes.http_node import serving
 
 pytestmark = pytest.mark.asyncio
 

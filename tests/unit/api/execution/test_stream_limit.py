@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import grpc
 import pytest
-from grpc_wire import Wire
 
 from kvraft.api.common.limits import service_limits
 from kvraft.v1 import kv_messages_pb2, watch_pb2, watch_pb2_grpc
+from tests.support.nodes.grpc_wire import Wire
 
 
 @pytest.fixture

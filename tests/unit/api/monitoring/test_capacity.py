@@ -1,22 +1,22 @@
 """A warning and a metric show each limit that is nearly reached."""
 
 import re
-from pathlib import Path
 
 import pytest
-from closed_node import bearer, closed_node
-from raw_http2 import RawClient, headers
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.monitoring.capacity import RESOURCES
 from kvraft.core.format.access_commands import AddUser, SetRole
 from kvraft.core.format.commands import LeaseGrant, Limit, SetLimits
 from kvraft.core.format.limits import ROLES, USERS
+from tests.harness.paths import ROOT
 from tests.harness.waiting import eventually
+from tests.support.net.raw_http2 import RawClient, headers
+from tests.support.nodes.closed_node import bearer, closed_node
 
 pytestmark = pytest.mark.asyncio
 
-MANUAL = Path(__file__).resolve().parents[4] / "docs/monitoring.md"
+MANUAL = ROOT / "docs/monitoring.md"
 
 
 def warnings(node):

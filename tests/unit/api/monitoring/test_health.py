@@ -6,7 +6,6 @@ import grpc
 import pytest
 from google.protobuf.struct_pb2 import Struct
 from grpc_health.v1 import health_pb2, health_pb2_grpc
-from grpc_wire import Wire, failure_of
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.limits import ServiceLimits
@@ -14,6 +13,7 @@ from kvraft.api.services import SERVICES, Services
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.frontends.grpc.standard import LIVENESS, HealthService
 from kvraft.replica.outcomes import BarrierDone, RequestFailure
+from tests.support.nodes.grpc_wire import Wire, failure_of
 
 pytestmark = pytest.mark.asyncio
 

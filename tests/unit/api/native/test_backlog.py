@@ -3,8 +3,6 @@
 import json
 
 import pytest
-from http_node import serving
-from scheduling import loop_scheduler
 
 from kvraft.api.native import backlog_index
 from kvraft.api.native.backlog_index import RUNS, BacklogIndex
@@ -13,6 +11,8 @@ from kvraft.core.format.commands import Acquire, Delete, Put, Release
 from kvraft.v1 import backlog_pb2, kv_pb2
 from kvraft_client.marks import MARKER_PREFIX, RunRecord, marker_of
 from kvraft_client.recipes.queue_layout import Layout
+from tests.support.frameworks.scheduling import loop_scheduler
+from tests.support.nodes.http_node import serving
 
 pytestmark = pytest.mark.asyncio
 

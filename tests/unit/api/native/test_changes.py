@@ -3,9 +3,6 @@
 from unittest.mock import patch
 
 import pytest
-from grpc_wire import failing
-from http_node import serving
-from scripted_node import ScriptedNode
 
 from kvraft.api.services import Services
 from kvraft.core.format.commands import Delete, Entry, Put, Txn
@@ -13,6 +10,9 @@ from kvraft.core.format.versions import ACCESS_SINCE
 from kvraft.core.tables import history_search
 from kvraft.core.tables.history import Cause, Chunk, Event, History, Revision
 from kvraft.v1 import kv_pb2, watch_pb2
+from tests.support.nodes.grpc_wire import failing
+from tests.support.nodes.http_node import serving
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 EVERYTHING = (kv_pb2.KeyRange(),)

@@ -6,8 +6,6 @@ from datetime import UTC, datetime
 
 import grpc
 import pytest
-from grpc_wire import Frontend, Wire, failing, failure_of
-from scripted_node import DISK_LOW, BytesBackup, ScriptedNode
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution.gateway import future_of
@@ -22,6 +20,8 @@ from kvraft.replica.interface import StateHash
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2
 from tests.harness.waiting import eventually
+from tests.support.nodes.grpc_wire import Frontend, Wire, failing, failure_of
+from tests.support.nodes.scripted_node import DISK_LOW, BytesBackup, ScriptedNode
 
 OWN_STATE = cluster_pb2.SnapshotRequest(consistency=kv_pb2.CONSISTENCY_SERIALIZABLE)
 

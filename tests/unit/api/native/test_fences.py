@@ -2,7 +2,6 @@
 
 import pytest
 from grpc import StatusCode
-from grpc_wire import Wire, failing
 
 from kvraft.core.format.commands import (
     Acquire,
@@ -15,6 +14,7 @@ from kvraft.core.format.commands import (
 )
 from kvraft.replica.stats.contention import RECENT_MS, TRACKED
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
+from tests.support.nodes.grpc_wire import Wire, failing
 
 pytestmark = pytest.mark.asyncio
 

@@ -5,12 +5,12 @@ import asyncio
 import pytest
 from grpc import StatusCode
 from grpc.aio import AioRpcError
-from grpc_wire import Wire, failing
 
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.machine import StateMachine
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2
+from tests.support.nodes.grpc_wire import Wire, failing
 
 pytestmark = pytest.mark.asyncio
 

@@ -2,7 +2,6 @@
 
 import pytest
 from grpc import StatusCode
-from grpc_wire import Wire, failing
 
 from kvraft.consensus.interface import ServingFloor
 from kvraft.core.format.commands import (
@@ -16,6 +15,7 @@ from kvraft.core.format.commands import (
 )
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2
+from tests.support.nodes.grpc_wire import Wire, failing
 
 pytestmark = pytest.mark.asyncio
 

@@ -5,12 +5,12 @@ import gc
 
 import grpc
 import pytest
-from grpc_wire import Wire, failing, failure_of
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.format.commands import LeaseKeepAlive, LeaseRevoke, Outcome, Reason
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2
+from tests.support.nodes.grpc_wire import Wire, failing, failure_of
 
 pytestmark = pytest.mark.asyncio
 

@@ -6,8 +6,6 @@ from collections.abc import Awaitable
 import grpc.aio
 import pytest
 from grpc import StatusCode
-from grpc_wire import Failed, Wire, failing, failure_of
-from scripted_node import ScriptedNode
 
 from kvraft.core.format.commands import (
     Acquire,
@@ -21,6 +19,8 @@ from kvraft.core.format.commands import (
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2, lock_pb2
 from tests.harness.waiting import eventually
+from tests.support.nodes.grpc_wire import Failed, Wire, failing, failure_of
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 

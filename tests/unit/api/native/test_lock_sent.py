@@ -3,14 +3,14 @@
 import asyncio
 
 import pytest
-from grpc_wire import Wire
-from scripted_node import ScriptedNode
 
 from kvraft.api.services import Services
 from kvraft.core.format.commands import Fence
 from kvraft.core.format.results import AcquireResult, LockRequestState
 from kvraft.replica.outcomes import Answer
 from kvraft.v1 import lock_pb2
+from tests.support.nodes.grpc_wire import Wire
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 

@@ -4,14 +4,14 @@ import asyncio
 from itertools import count
 
 import pytest
-from scheduling import loop_scheduler
-from scripted_node import ScriptedNode
 
 from kvraft.api.native.keys import SHORT_PAGE
 from kvraft.api.services import Services
 from kvraft.core.format.commands import Put
 from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import kv_pb2
+from tests.support.frameworks.scheduling import loop_scheduler
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

@@ -4,14 +4,14 @@ import asyncio
 
 import grpc.aio
 import pytest
-from grpc_wire import Wire
-from scripted_node import ScriptedNode
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.native.member_watches import LINGER_S
 from kvraft.api.services import Services
 from kvraft.v1 import cluster_pb2
+from tests.support.nodes.grpc_wire import Wire
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

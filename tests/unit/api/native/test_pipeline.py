@@ -6,9 +6,6 @@ from typing import Any
 import grpc
 import grpc.aio
 import pytest
-from grpc_wire import Frontend, Wire, failing
-from pipeline_stream import REQUESTS, Call, Pipe, get, put
-from scripted_node import ScriptedNode
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.services import Services
@@ -16,6 +13,9 @@ from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.outcomes import BarrierDone, RequestFailure
 from kvraft.v1 import error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 from tests.harness.waiting import eventually
+from tests.support.nodes.grpc_wire import Frontend, Wire, failing
+from tests.support.nodes.pipeline_stream import REQUESTS, Call, Pipe, get, put
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

@@ -5,12 +5,12 @@ import asyncio
 import grpc
 import grpc.aio
 import pytest
-from grpc_wire import Wire, failing
-from pipeline_stream import Pipe, get, put
-from scripted_node import ScriptedNode
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.v1 import kv_pb2
+from tests.support.nodes.grpc_wire import Wire, failing
+from tests.support.nodes.pipeline_stream import Pipe, get, put
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

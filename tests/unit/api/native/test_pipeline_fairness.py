@@ -7,10 +7,10 @@ from typing import Any
 
 import grpc.aio
 import pytest
-from grpc_wire import Wire
-from scripted_node import ScriptedNode
 
 from kvraft.v1 import kv_pb2
+from tests.support.nodes.grpc_wire import Wire
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

@@ -3,15 +3,15 @@
 import asyncio
 
 import pytest
-from grpc_wire import Wire
-from pipeline_stream import Call, Pipe, put
-from scripted_node import ScriptedNode
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.format.commands import Outcome, Reason, Release
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import error_pb2, kv_pb2, lock_pb2
 from tests.harness.waiting import eventually
+from tests.support.nodes.grpc_wire import Wire
+from tests.support.nodes.pipeline_stream import Call, Pipe, put
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

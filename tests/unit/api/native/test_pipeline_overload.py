@@ -4,9 +4,6 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from grpc_wire import Wire
-from pipeline_stream import REQUESTS, Call, Pipe, get, put
-from scripted_node import ScriptedNode
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
@@ -17,6 +14,9 @@ from kvraft.core.format.commands import Command, Outcome, Reason
 from kvraft.replica.outcomes import Done, RequestFailure
 from kvraft.replica.writes.traits import may_pass
 from kvraft.v1 import error_pb2, kv_pb2, lock_pb2
+from tests.support.nodes.grpc_wire import Wire
+from tests.support.nodes.pipeline_stream import REQUESTS, Call, Pipe, get, put
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

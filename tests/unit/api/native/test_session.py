@@ -2,10 +2,10 @@
 
 import pytest
 from grpc import StatusCode
-from grpc_wire import Wire, failing
 
 from kvraft.core.format.commands import KeyRequestId, Request, SessionRequestId
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
+from tests.support.nodes.grpc_wire import Wire, failing
 
 pytestmark = pytest.mark.asyncio
 

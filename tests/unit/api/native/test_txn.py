@@ -2,11 +2,11 @@
 
 import pytest
 from grpc import StatusCode
-from grpc_wire import Wire, failing
 
 from kvraft.core.format.commands import Delete, DeleteRange, Get, GetRange, Put, Txn
 from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.v1 import kv_pb2
+from tests.support.nodes.grpc_wire import Wire, failing
 
 pytestmark = pytest.mark.asyncio
 

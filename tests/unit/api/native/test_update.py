@@ -4,7 +4,6 @@ from collections.abc import Iterator
 
 import pytest
 from grpc import StatusCode
-from grpc_wire import Wire, failing
 
 from kvraft.core.format.commands import (
     Action,
@@ -18,6 +17,7 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target
 from kvraft.v1 import cluster_pb2, kv_pb2
+from tests.support.nodes.grpc_wire import Wire, failing
 
 pytestmark = pytest.mark.asyncio
 

@@ -8,8 +8,6 @@ import grpc.aio
 import pytest
 import pytest_asyncio
 from grpc import StatusCode
-from grpc_wire import Failed, Frontend, Wire, failure_of
-from scripted_node import ScriptedNode
 
 from kvraft.api.services import Services
 from kvraft.core.format.commands import LeaseGrant, Outcome, Reason
@@ -18,6 +16,8 @@ from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.streams.watches import WatchHub
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, watch_pb2
 from tests.harness.waiting import eventually
+from tests.support.nodes.grpc_wire import Failed, Frontend, Wire, failure_of
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 

@@ -13,9 +13,6 @@ import trustme
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
-from grpc_wire import Frontend, Wire, failing
-from pipeline_stream import Pipe, get
-from scripted_node import ScriptedNode
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.services import Services
@@ -25,10 +22,13 @@ from kvraft.net.tls import Certificates, TlsError, TlsFiles
 from kvraft.v1 import error_pb2, kv_pb2, kv_pb2_grpc
 from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Exhausted
-from kvraft_client.config import CHANNEL_OPTIONS
-from kvraft_client.policy.retry import Effect, RetrySettings
-from kvraft_client.replies import failure_from
-from kvraft_client.rpc import CallFailed
+from kvraft_client._config.connection import CHANNEL_OPTIONS
+from kvraft_client._policy.retry import Effect, RetrySettings
+from kvraft_client._wire.responses import failure_from
+from kvraft_client._wire.rpc import CallFailed
+from tests.support.nodes.grpc_wire import Frontend, Wire, failing
+from tests.support.nodes.pipeline_stream import Pipe, get
+from tests.support.nodes.scripted_node import ScriptedNode
 
 PUT = kv_pb2.PutRequest(key=b"k", value=b"v")
 

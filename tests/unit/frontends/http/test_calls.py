@@ -8,7 +8,6 @@ import grpc.aio
 import pytest
 import pytest_asyncio
 from google.protobuf import descriptor_pool, json_format, message_factory
-from http_node import serving
 
 from kvraft.api.common.errors import STATUS
 from kvraft.core.format.commands import Outcome, Put, Reason
@@ -17,7 +16,8 @@ from kvraft.frontends.metadata import DETAILS_KEY
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import error_pb2
-from kvraft_client import rpc
+from kvraft_client._wire import rpc
+from tests.support.nodes.http_node import serving
 
 pytestmark = pytest.mark.asyncio
 

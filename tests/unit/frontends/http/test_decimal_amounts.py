@@ -3,9 +3,10 @@
 from base64 import b64encode
 
 import pytest
-from core_states import upgraded
-from http_node import serving
-from scripted_node import ScriptedNode
+
+from tests.support.core.states import upgraded
+from tests.support.nodes.http_node import serving
+from tests.support.nodes.scripted_node import ScriptedNode
 
 
 @pytest.mark.asyncio

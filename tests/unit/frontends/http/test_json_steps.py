@@ -6,12 +6,12 @@ from collections.abc import MutableMapping, MutableSequence
 
 import pytest
 from google.protobuf import json_format
-from scheduling import loop_scheduler
-from scripted_node import ScriptedNode
 
 from kvraft.api.services import Services
 from kvraft.frontends.http import json_steps
 from kvraft.frontends.http.json_steps import BLOCK_BYTES, blocks_of, protobuf_pieces
+from tests.support.frameworks.scheduling import loop_scheduler
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,12 +7,12 @@ from urllib.parse import quote
 
 import pytest
 import pytest_asyncio
-from http_node import close, serving
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kvraft.core.format.commands import Put
 from tests.harness.waiting import eventually
+from tests.support.nodes.http_node import close, serving
 
 pytestmark = pytest.mark.asyncio
 

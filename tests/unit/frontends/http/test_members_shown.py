@@ -6,12 +6,12 @@ import grpc.aio
 import pytest
 import pytest_asyncio
 from grpc_health.v1 import health_pb2, health_pb2_grpc
-from http_node import HttpNode, serving
-from scripted_node import ScriptedNode
 
 from kvraft.consensus.interface import PeerStatus
 from kvraft.frontends.http import metrics
 from kvraft.replica.interface import NodeStatus
+from tests.support.nodes.http_node import HttpNode, serving
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 Health = health_pb2.HealthCheckResponse

@@ -11,10 +11,6 @@ from unittest.mock import Mock
 import grpc.aio
 import pytest
 import pytest_asyncio
-from grpc_wire import Wire
-from http_node import HttpNode, serving
-from lock_hub_harness import acquire
-from pipeline_stream import REQUESTS, Call, Pipe
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvraft.api.execution.traffic import KEPT, UNREAD
@@ -29,6 +25,10 @@ from kvraft.replica.streams.watches import Kind as Watched
 from kvraft.replica.streams.watches import WatchSpec
 from kvraft.v1 import kv_pb2
 from tests.harness.waiting import eventually
+from tests.support.nodes.grpc_wire import Wire
+from tests.support.nodes.http_node import HttpNode, serving
+from tests.support.nodes.lock_hub_harness import acquire
+from tests.support.nodes.pipeline_stream import REQUESTS, Call, Pipe
 
 pytestmark = pytest.mark.asyncio
 OPENMETRICS = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5"

@@ -2,10 +2,10 @@
 
 import pytest
 import pytest_asyncio
-from http_node import serving
 
 from kvraft.core.format.commands import Put
 from kvraft.frontends.http import server
+from tests.support.nodes.http_node import serving
 
 pytestmark = pytest.mark.asyncio
 

@@ -8,12 +8,12 @@ from unittest.mock import Mock
 
 import pytest
 import trustme
-from http_node import HttpNode, close, serving
 
 from kvraft.frontends.http.connection import HttpLimits
 from kvraft.net import client_listener, tls
 from kvraft.net.tls import Certificates, TlsFiles
 from tests.harness.waiting import eventually
+from tests.support.nodes.http_node import HttpNode, close, serving
 
 pytestmark = pytest.mark.asyncio
 

@@ -5,10 +5,10 @@ import json
 
 import pytest
 import pytest_asyncio
-from http_node import close, serving
 
 from kvraft.core.format.commands import Delete, Put, Txn
 from kvraft.scheduling.scheduler import Priority
+from tests.support.nodes.http_node import close, serving
 
 pytestmark = pytest.mark.asyncio
 

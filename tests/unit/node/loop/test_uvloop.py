@@ -7,14 +7,14 @@ import threading
 import time
 
 import pytest
-from http_node import serving
-from peer_plane import free_addresses, make, running
 
 from kvraft.consensus.settings import Timing
 from kvraft.consensus.transport.tcp import OutboundConnection
 from kvraft.net.client_listener import EVICTED
 from kvraft.node.loop import NodeLoop
 from tests.harness.waiting import LIMIT_S, eventually
+from tests.support.consensus.peer_plane import free_addresses, make, running
+from tests.support.nodes.http_node import serving
 from tests.unit.net.test_client_listener import (  # noqa: F401 - tests that run on both loops
     files,
     listening,

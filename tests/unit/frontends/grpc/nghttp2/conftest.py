@@ -1,7 +1,8 @@
 """The transports on which the frontend's tests run."""
 
 import pytest
-from frontend_node import credentials
+
+from tests.support.nodes.frontend_node import credentials
 
 
 @pytest.fixture(scope="session")

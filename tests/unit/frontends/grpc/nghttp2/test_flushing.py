@@ -3,11 +3,11 @@
 import asyncio
 
 import pytest
-from scheduling import ManualLoop
 
 from kvraft.frontends.grpc.nghttp2.flushing import FLUSH_BATCH, LINGER_S, Flusher
 from kvraft.scheduling.fair_steps import Account, FairSteps
 from kvraft.scheduling.scheduler import BUDGET_S
+from tests.support.frameworks.scheduling import ManualLoop
 
 
 def flusher_of(loop):

@@ -4,12 +4,12 @@ import asyncio
 from struct import pack
 
 import pytest
-import raw_http2 as h2
-from frontend_node import serving
 
 from kvraft.api.common.errors import StatusCode
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.v1 import kv_pb2, lease_pb2
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.frontend_node import serving
 
 pytestmark = pytest.mark.asyncio
 

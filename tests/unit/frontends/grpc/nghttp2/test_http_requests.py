@@ -3,15 +3,15 @@
 import json
 
 import pytest
-import raw_http2 as h2
-from closed_node import bearer, closed_node
-from frontend_node import MEGABYTE, serving
 
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2
 from tests.harness.waiting import eventually
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.closed_node import bearer, closed_node
+from tests.support.nodes.frontend_node import MEGABYTE, serving
 
 pytestmark = pytest.mark.asyncio
 NO_QUORUM = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no majority")

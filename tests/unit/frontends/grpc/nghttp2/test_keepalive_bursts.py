@@ -1,8 +1,6 @@
 """Keepalives that arrive together share one call, and still get a response each."""
 
 import pytest
-import raw_http2 as h2
-from closed_node import bearer, closed_node
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.core.format.access_commands import Mode
@@ -10,6 +8,8 @@ from kvraft.core.format.commands import LeaseGrant, LeaseKeepAlive, Outcome, Rea
 from kvraft.etcd import lease_pb2 as etcd_pb2
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import lease_pb2
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.closed_node import bearer, closed_node
 
 pytestmark = pytest.mark.asyncio
 

@@ -3,14 +3,14 @@
 import asyncio
 
 import pytest
-import raw_http2 as h2
-from frontend_node import serving
 
 from kvraft.api.common.errors import StatusCode
 from kvraft.frontends.grpc.nghttp2 import frontend, lifetime
 from kvraft.frontends.grpc.status import TOO_MANY_CALLS
 from kvraft.v1 import kv_pb2, watch_pb2
 from tests.harness.waiting import eventually
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.frontend_node import serving
 
 pytestmark = pytest.mark.asyncio
 

@@ -4,9 +4,6 @@ import asyncio
 import socket
 
 import pytest
-import raw_http2 as h2
-from closed_node import closed_node
-from frontend_node import MEGABYTE, serving
 
 from kvraft.core.format.access_commands import Mode
 from kvraft.core.format.commands import Put
@@ -14,6 +11,9 @@ from kvraft.etcd import kv_pb2, watch_pb2
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.v1 import kv_pb2 as own_pb2
 from tests.harness.waiting import eventually
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.closed_node import closed_node
+from tests.support.nodes.frontend_node import MEGABYTE, serving
 
 pytestmark = pytest.mark.asyncio
 

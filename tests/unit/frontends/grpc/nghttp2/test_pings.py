@@ -1,12 +1,12 @@
 """A node acknowledges a quiet connection's ping late, so that the client sends fewer pings."""
 
 import pytest
-import raw_http2 as h2
-from frontend_node import serving
 
 from kvraft.frontends.grpc.nghttp2 import flushing
 from kvraft.frontends.grpc.nghttp2.output import QUIET_BYTES
 from kvraft.v1 import kv_pb2
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.frontend_node import serving
 
 pytestmark = pytest.mark.asyncio
 

@@ -3,13 +3,13 @@
 import asyncio
 
 import pytest
-import raw_http2 as h2
-from frontend_node import serving
-from scheduling import loop_scheduler
 
 from kvraft.api.common.errors import StatusCode
 from kvraft.frontends.grpc.nghttp2.starter import BATCH_BYTES, BATCH_CALLS, Starter
 from kvraft.v1 import cluster_pb2, kv_pb2
+from tests.support.frameworks.scheduling import loop_scheduler
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.frontend_node import serving
 
 pytestmark = pytest.mark.asyncio
 

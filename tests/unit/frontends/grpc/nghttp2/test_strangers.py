@@ -6,9 +6,6 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
-import raw_http2
-from closed_node import PIPELINE, RECOVERY_TOKEN, bearer, closed_node, token
-from raw_http2 import RawClient, data, message
 
 from kvraft.api.access.audit import Audit
 from kvraft.api.common.limits import ServiceLimits
@@ -17,6 +14,9 @@ from kvraft.core.format.access_commands import AddToken, ChangeUser, Mode, SetAc
 from kvraft.replica.access.credentials import ABSENT, Credential
 from kvraft.v1 import kv_pb2
 from tests.harness.waiting import eventually
+from tests.support.net import raw_http2
+from tests.support.net.raw_http2 import RawClient, data, message
+from tests.support.nodes.closed_node import PIPELINE, RECOVERY_TOKEN, bearer, closed_node, token
 
 pytestmark = pytest.mark.asyncio
 

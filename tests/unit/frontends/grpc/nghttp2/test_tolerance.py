@@ -7,12 +7,12 @@ from struct import pack
 import grpc
 import ngh2
 import pytest
-import raw_http2 as h2
-from frontend_node import serving
 
 from kvraft.api.common.errors import StatusCode
 from kvraft.frontends.grpc.nghttp2.header_repair import HeaderRepair
 from kvraft.v1 import kv_pb2, kv_pb2_grpc, lease_pb2
+from tests.support.net import raw_http2 as h2
+from tests.support.nodes.frontend_node import serving
 
 pytestmark = pytest.mark.asyncio
 

@@ -1,0 +1,1 @@
+"""The proxies that inject faults into TCP connections and into gRPC calls."""

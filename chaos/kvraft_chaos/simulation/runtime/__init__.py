@@ -1,0 +1,1 @@
+"""Simulated time, randomness, disks, networks and processors."""

@@ -1,0 +1,1 @@
+"""Random simulations, each of which combines a cluster, clients and faults from a seed."""

@@ -1,0 +1,164 @@
+"""The scenario's clients: several processes, whose tasks each make random calls."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+
+from kvraft.consensus.settings import Switches
+from kvraft.core.format.limits import ApplyLimits
+from kvraft_chaos.simulation.clients.lifecycle import Clients
+from kvraft_chaos.simulation.clients.named_workloads import with_history
+from kvraft_chaos.simulation.cluster.nemesis import Fault
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.rpc import Grpc
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.scenarios.campaign import Campaign
+from kvraft_chaos.simulation.scenarios.coordination import balances, holders, jobs
+from kvraft_chaos.simulation.scenarios.coordination.process import Process, Records
+from kvraft_client import KvraftError
+
+COORDINATION = "coordination"
+STEPS: dict[str, Callable[[Process], Awaitable[None]]] = {
+    "locks_held": holders.lock,
+    "leases_held": holders.lease,
+    "elections_won": holders.election,
+    "announcements": holders.announce,
+    "jobs_entered": jobs.once,
+    "modify_bursts": balances.modify,
+    "transfers": balances.transfer,
+    "repeated_blocks": balances.deposit_twice,
+}
+"""The steps of a task, by the name under which the report counts those that have completed."""
+WEIGHTS = dict.fromkeys(STEPS, 1) | {"locks_held": 3, "jobs_entered": 3, "modify_bursts": 3}
+COUNTED = (*STEPS, "jobs_started", "client_pauses", "client_outages")
+TASKS = 3
+"""Number of tasks that share a client."""
+SETTLE_S = 20.0
+"""Seconds within which the clients of a healed cluster must end their calls and clean up."""
+
+
+class _Program:
+    """A process that announces itself for its whole life, and runs random steps."""
+
+    def __init__(self, process: Process, life: int, steps: tuple[str, ...]) -> None:
+        self.process, self._steps = process, steps
+        self._key = f"processes/{life}".encode()
+        self._running = {f"{process.name}/{life}/{number}" for number in range(TASKS)}
+        self._owners = {each.encode() for each in self._running}
+        for name in sorted(self._running):
+            task = process.begin(self._run)
+            task.set_name(name)
+            task.add_done_callback(self._ended)
+        process.begin(self._announce).add_done_callback(self._ended)
+
+    async def _run(self) -> None:
+        process = self.process
+        while not process.is_stopped:
+            step = process.chance.pick(self._steps)
+            with suppress(KvraftError):
+                await STEPS[step](process)
+                process.world.shared.count(step)
+            await asyncio.sleep(process.chance.between(0.0, 0.3))
+
+    async def _announce(self) -> None:
+        while True:
+            announcement = self.process.kv.announce(self._key, "up", ttl=holders.ANNOUNCED_TTL_S)
+            with suppress(KvraftError):
+                await announcement.__aenter__()
+                return
+            await asyncio.sleep(0.3)
+
+    def _ended(self, task: "asyncio.Task[None]") -> None:
+        self._running.discard(task.get_name())
+        self.process.require(task.exception() is None, "exception", repr(task.exception()))
+
+    def unsettled(self) -> dict[str, object]:
+        """Return the evidence for each violation that ending the run now would show."""
+        timeline = self.process.timeline
+        return {
+            "never-answered": sorted(self._running),
+            "lock-leaked": sorted(self._owners.intersection(timeline.holders.values())),
+            "not-announced": timeline.value(self._key) is None and self._key,
+        }
+
+
+class CoordinationClients(Clients):
+    """The processes that run the real client."""
+
+    def __init__(self, world: World, seed: int, horizon: float) -> None:
+        super().__init__(world, seed, horizon)
+        self._network = Grpc(world.scheduler, world.front, world.nodes)
+        self._shared = Records()
+        world.shared.applied_log.listeners.append(self._shared.timeline.on_applied)
+        self._steps = (*STEPS, *Chance(seed, COORDINATION).mix(WEIGHTS))
+        self._programs: dict[str, _Program] = {}
+
+    @property
+    def done(self) -> int:
+        return sum(self._world.shared.counters.get(step, 0) for step in STEPS)
+
+    def _start(self, name: str) -> None:
+        self._lives += 1
+        chance = Chance(self._seed, f"{COORDINATION} {name} {self._lives}")
+        process = Process(name, self._world, self._network, chance, self._shared)
+        self._programs[name] = _Program(process, self._lives, self._steps)
+
+    def crash(self, name: str, seconds: float) -> None:
+        """Kill a process, and start a new one after `seconds`."""
+        if (program := self._programs.pop(name, None)) is not None:
+            self.crashes += 1
+            program.process.kill()
+            self._world.scheduler.after(seconds, lambda: self._return(name))
+
+    def _stop(self) -> None:
+        super()._stop()
+        for program in self._programs.values():
+            program.process.is_stopped = True
+
+    def judge(self) -> None:
+        """Check that the processes finish and leave nothing behind, and run the common checks."""
+        world = self._world
+        end = world.now + SETTLE_S
+        while self._unsettled() and world.now < end:
+            world.run(0.2)
+        for kind, evidence in self._unsettled():
+            world.invariants.report(kind, f"{evidence}, {SETTLE_S:g} s after the cluster recovered")
+        for program in self._programs.values():
+            program.process.kill()
+        super().judge()
+
+    def _unsettled(self) -> list[tuple[str, object]]:
+        timeline = self._shared.timeline
+        keys = [key for key in timeline.versions if key.startswith(holders.EPHEMERAL)]
+        found = [each for it in self._programs.values() for each in it.unsettled().items()]
+        found.append(("still-announced", [key for key in keys if timeline.value(key)]))
+        return [(kind, evidence) for kind, evidence in found if evidence]
+
+    def _check_mutations(self) -> None:
+        for check in self._shared.final_checks:
+            check()
+
+
+class CoordinationCampaign(Campaign):
+    def __init__(
+        self, seed: int, size: int, switches: Switches, plan: list[Fault] | None = None
+    ) -> None:
+        super().__init__(seed, size, switches, plan, COORDINATION)
+
+    def _settings(self, drawn: Settings) -> Settings:
+        """Keep request IDs as long as the real client assumes. The deadline to confirm a grant
+        stays short, because the client learns it from the store.
+        """
+        settings, default = with_history(drawn), ApplyLimits()
+        limits = replace(
+            settings.bounds.apply,
+            attach_ms=drawn.bounds.apply.attach_ms,
+            key_retention_ms=default.key_retention_ms,
+            session_idle_ms=default.session_idle_ms,
+        )
+        return replace(settings, bounds=replace(settings.bounds, apply=limits))
+
+    def _clients(self) -> Clients:
+        return CoordinationClients(self._world, self._seed, self._horizon)

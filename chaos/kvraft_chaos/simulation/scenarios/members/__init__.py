@@ -1,0 +1,1 @@
+"""The `members` scenario: membership changes during faults."""

@@ -1,0 +1,1 @@
+"""A client's settings: endpoints, timeouts, TLS and credentials."""

@@ -1,0 +1,369 @@
+"""How a client reaches the cluster: endpoints, timeouts, TLS and gRPC channel options."""
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from random import random as uniform
+from secrets import token_bytes
+from typing import Any, NamedTuple, Protocol
+
+import grpc
+
+from kvraft_client._config.credential import ANONYMOUS, Credential
+from kvraft_client._config.endpoint_syntax import endpoint_problem, has_host_and_port
+from kvraft_client._policy.retry import RetrySettings
+from kvraft_client._process.environment import boot_time
+from kvraft_client.arguments import (
+    as_switch,
+    plain_seconds,
+    shown,
+    warn,
+    warn_of_ms,
+    way_to_duration,
+)
+from kvraft_client.errors import InvalidRequest
+
+DEFAULT_TIMEOUT_S = 5.0
+"""Default timeout of a call, long enough for several leader elections."""
+TIMEOUT_MAX_S = 1e9
+"""Largest accepted timeout: about 30 years, which Python, gRPC and the server can all represent."""
+CLOSE_TIMEOUT_S = 0.5
+"""Timeout for closing a session when the client is closed. The store expires unclosed sessions
+later.
+"""
+SNAPSHOT_TIMEOUT_S = 300.0
+"""Default timeout of a backup, enough for 512 MiB at 2 MiB/s."""
+MAX_BLOCK_S = 60.0
+"""Default number of seconds for which a background thread keeps renewing leases and locks while the
+event loop is blocked.
+"""
+STATUS_TIMEOUT_S = 1.0
+"""Timeout for a status request. Short, because a node responds without contacting its peers."""
+MESSAGE_MAX_BYTES = 4 << 20
+"""Maximum message size in either direction, which is gRPC's default. The client rejects larger
+requests before sending them, because gRPC's own error would not say whether the request was
+applied.
+"""
+MEMORY = "memory:"
+"""Endpoint prefix that selects an in-process store, for tests (`kvraft_client.testing`)."""
+SEPARATOR = re.compile(r"[,\s]+")
+
+CHANNEL_OPTIONS: tuple[tuple[str, int], ...] = (
+    # gRPC's default reconnect backoff grows from 1 s to 120 s, which would leave a recovered node
+    # unused for minutes.
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 1_000),
+    # gRPC also uses the minimum reconnect backoff as the timeout of a connection attempt. 100 ms
+    # would be too short for a TLS handshake over a slow link.
+    ("grpc.min_reconnect_backoff_ms", 1_000),
+    # A channel that has failed to connect keeps reconnecting, even if no call needs it. Stop that
+    # after a second without calls. The pipeline's stream is a call, so its connection stays open.
+    # gRPC applies this timeout only once to each channel, so an outage also closes such channels.
+    ("grpc.client_idle_timeout_ms", 1_000),
+    # Ping an idle connection after 4 s. keepalive_timeout detects a host that is unreachable.
+    # ping_timeout detects a node that is frozen, or dead behind a proxy. Keep ping_timeout at 7 s
+    # or more, because on a slow link the ping's response can be queued behind a 1 MiB message.
+    ("grpc.keepalive_time_ms", 4_000),
+    ("grpc.keepalive_timeout_ms", 3_000),
+    ("grpc.http2.ping_timeout_ms", 7_000),
+    ("grpc.keepalive_permit_without_calls", 1),
+    ("grpc.http2.max_pings_without_data", 0),
+    # Two clients in one process must not share a connection.
+    ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.max_send_message_length", MESSAGE_MAX_BYTES),
+    ("grpc.max_receive_message_length", MESSAGE_MAX_BYTES),
+    # Ignore the http_proxy variable, which is meant for web traffic, and ignore service
+    # configuration from DNS.
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.service_config_disable_resolution", 1),
+)
+
+SHUFFLED_OPTIONS: tuple[tuple[str, int | str], ...] = (
+    *CHANNEL_OPTIONS,
+    ("grpc.service_config", '{"loadBalancingConfig":[{"pick_first":{"shuffleAddressList":true}}]}'),
+)
+"""The gRPC options of an extra channel, with which the client tries to reach a different node at
+the same endpoint. They shuffle the addresses of a host name, because gRPC would otherwise always
+use the first address that accepts the connection.
+"""
+
+Network = Callable[[str, grpc.ChannelCredentials | None, Sequence[tuple[str, int]]], Any]
+"""A function that opens a gRPC channel, given an endpoint, the TLS credentials (None without TLS)
+and the channel options. It must return a `grpc.Channel` for `Client`, and a `grpc.aio.Channel` for
+`AsyncClient`.
+"""
+
+
+class MemoryNetwork(NamedTuple):
+    """Functions that open a channel to an in-memory store, given the store's address."""
+
+    channel: Callable[[str], grpc.Channel]
+    aio_channel: Callable[[str], "grpc.aio.Channel"]
+
+
+class SimulatedNetwork(Protocol):
+    """Opens the race finder's replacements for the `Channel` classes of the two backends."""
+
+    def channel(self, address: str, config: "ClientConfig") -> object:
+        """Return a channel for the synchronous client."""
+
+    def aio_channel(self, address: str, config: "ClientConfig") -> object:
+        """Return a channel for the asyncio client."""
+
+
+class Random(Protocol):
+    """A client's source of randomness. `random.Random` implements this interface."""
+
+    def random(self) -> float:
+        """Return a number in [0, 1)."""
+
+    def randbytes(self, n: int, /) -> bytes:
+        """Return random bytes."""
+
+
+class _Chance:
+    """The default source of randomness. Random bytes come from the operating system rather than
+    from a seeded generator, so that two clients never generate the same request ID.
+    """
+
+    random, randbytes = staticmethod(uniform), staticmethod(token_bytes)
+
+
+SYSTEM_RANDOM = _Chance()
+
+Pem = str | Path | bytes
+"""A path to a PEM file, or its content."""
+_PEM_BEGINS = "-----BEGIN "
+"""The marker that distinguishes PEM content from a file path. PEM content may be a private key, so
+error messages must never include the content.
+"""
+_ENCODED_BEGINS = "LS0tLS1CRUdJTi"
+"""The start of a PEM file in base64, as found in Kubernetes secrets."""
+_NAME_CHARACTERS = 255
+"""Maximum length of a path shown in an error message. A longer string is probably a secret rather
+than a path.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class ClientConfig:
+    """All settings of a client."""
+
+    endpoints: tuple[str, ...]
+    timeout_s: float = DEFAULT_TIMEOUT_S
+    credentials: grpc.ChannelCredentials | None = None
+    retry: RetrySettings = field(default_factory=RetrySettings)
+    exactly_once: bool = True
+    sessions: bool = True
+    """If False, each mutation gets a random idempotency key instead of a request ID from a
+    session.
+    """
+    cluster: str = ""
+    """The name of the only cluster that the client may use. If empty, any cluster is accepted."""
+    network: Network | None = None
+    """The function that opens channels. If None, the client uses gRPC directly."""
+    clock: Callable[[], float] = boot_time
+    random: Random = SYSTEM_RANDOM
+    max_block_s: float = MAX_BLOCK_S
+    """Maximum seconds for which a background thread keeps renewing leases while the event loop is
+    blocked. 0 disables the thread.
+    """
+    discover: bool = False
+    """Whether to poll the member list and use the endpoints that the members advertise."""
+    is_redirected: bool = False
+    """Whether a test fixture has replaced `endpoints` with those of its store or cluster."""
+    memory: MemoryNetwork | None = None
+    """The functions that connect to an in-memory test store. None if the client uses a real
+    cluster.
+    """
+    simulated: SimulatedNetwork | None = None
+    """The client's connection to the race finder. None outside a search for races."""
+    credential: Credential = ANONYMOUS
+    """The client's token, or its user name and password. TLS certificates are in the separate field
+    `credentials`.
+    """
+
+    def target(self, address: str) -> str:
+        """Return the address to dial for an endpoint. A redirected client dials only the test's
+        endpoints, even for a call that chose its endpoint before the test began.
+        """
+        is_replaced = self.is_redirected and address not in self.endpoints
+        return self.endpoints[0] if is_replaced else address
+
+    def cleartext_problem(self, endpoint: str, secret: str = "") -> str | None:
+        """Return an error message if the client's credential would reach `endpoint` in clear text
+        and that is not allowed. Otherwise return None.
+
+        To check a secret other than the credential, pass a word that describes it as `secret`.
+        """
+        if self.credentials is not None or self.is_redirected or endpoint.startswith(MEMORY):
+            return None
+        return self.credential.cleartext_problem(endpoint, secret)
+
+
+def configure(
+    endpoints: str | Sequence[str],
+    *,
+    timeout: float = DEFAULT_TIMEOUT_S,
+    ca: Pem | None = None,
+    cert: Pem | None = None,
+    key: Pem | None = None,
+    exactly_once: bool = True,
+    sessions: bool = True,
+    cluster: str | None = None,
+    discover: bool = False,
+    network: Network | None = None,
+    clock: Callable[[], float] = boot_time,
+    random: Random = SYSTEM_RANDOM,
+    max_block_s: float = MAX_BLOCK_S,
+    credential: Credential = ANONYMOUS,
+) -> ClientConfig:
+    """Validate the client's arguments. TLS is enabled if `ca`, `cert` or `key` is given."""
+    timeout_s = check_timeout(timeout)
+    credentials = _credentials(ca, cert, key)
+    config = ClientConfig(
+        parse_endpoints(endpoints),
+        timeout_s,
+        credentials,
+        exactly_once=as_switch("exactly_once", exactly_once, usual=True),
+        sessions=as_switch("sessions", sessions, usual=True),
+        cluster=_cluster(cluster),
+        network=network,
+        clock=clock,
+        random=random,
+        max_block_s=max_block_s,
+        discover=as_switch("discover", discover),
+        credential=credential,
+    )
+    for each in config.endpoints:
+        if problem := config.cleartext_problem(each):
+            raise InvalidRequest(problem)
+    return config
+
+
+def _cluster(name: str | None) -> str:
+    """Validate the `cluster` argument, and return "" for None. An empty name is rejected, because
+    it would silently disable the cluster check.
+    """
+    if name is None:
+        return ""
+    if not isinstance(name, str):
+        raise TypeError(f"cluster must be a str with the cluster's name, not {type(name).__name__}")
+    from kvraft.formats.cluster_name import RULE, abbreviated, is_name  # noqa: PLC0415 - rare
+
+    if not is_name(name):
+        from kvraft.formats.pem import without_keys  # noqa: PLC0415 - loads ssl
+
+        raise InvalidRequest(without_keys(f"cluster: {RULE}; not {shown(name)}"))
+    return abbreviated(name)
+
+
+def check_timeout(timeout: float, what: str = "timeout") -> float:
+    """Return a timeout as a float in seconds. Raises InvalidRequest or TypeError if it is
+    invalid.
+    """
+    plain = plain_seconds(timeout)
+    if plain is None:
+        raise TypeError(f"{what} must be a number of seconds, not {type(timeout).__name__}")
+    if not 0 < plain <= TIMEOUT_MAX_S:
+        bound = f"a positive number of seconds, at most {TIMEOUT_MAX_S:g}"
+        raise InvalidRequest(
+            f"{what} must be {bound}, not {shown(timeout)}{way_to_duration(plain)}"
+        )
+    warn_of_ms(what, plain)
+    return plain
+
+
+def parse_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
+    """Parse and validate endpoints, given as a sequence or as a string separated by commas or
+    spaces.
+
+    An endpoint with a mistyped host is skipped with a warning if another endpoint is valid, because
+    programs written for release 0.5 work with such a list.
+    """
+    if not isinstance(endpoints, Iterable):
+        raise TypeError(f"endpoints must be 'HOST:PORT,...', not {type(endpoints).__name__}")
+    given = [endpoints] if isinstance(endpoints, str) else list(endpoints)
+    for each in given:
+        if not isinstance(each, str):
+            raise TypeError(
+                f"an endpoint must be a str of the form 'HOST:PORT', not {type(each).__name__}"
+            )
+    found = [part for each in given for part in SEPARATOR.split(each) if part]
+    if not found:
+        raise InvalidRequest(f"no endpoint in {endpoints!r}: expected HOST:PORT[,HOST:PORT...]")
+    if len(found) == 1 and found[0].startswith(MEMORY):
+        return (found[0],)
+    problems = {each: endpoint_problem(each) for each in found}
+    valid = tuple(each for each, problem in problems.items() if problem is None)
+    for each, problem in problems.items():
+        if problem is not None:
+            from kvraft.formats.pem import without_keys  # noqa: PLC0415 - loads ssl
+
+            text = without_keys(f"endpoint {each!r} is not HOST:PORT: {problem}")
+            if not (valid and has_host_and_port(each)):
+                raise InvalidRequest(text)
+            warn(f"{text}. The client uses only the valid endpoints")
+    return valid
+
+
+def is_endpoint(text: str) -> bool:
+    """Return whether a string is exactly one `host:port` network address."""
+    return not (SEPARATOR.search(text) or text.startswith(MEMORY) or endpoint_problem(text))
+
+
+def _credentials(
+    ca: Pem | None, cert: Pem | None, key: Pem | None
+) -> grpc.ChannelCredentials | None:
+    if ca is None and cert is None and key is None:
+        return None
+    if (cert is None) != (key is None):
+        raise InvalidRequest("a TLS client certificate needs both cert and key")
+    import ssl  # noqa: PLC0415 - only with TLS
+
+    from kvraft.formats import pem  # noqa: PLC0415
+
+    roots = _pem("ca", ca, pem.authorities)
+    own, secret = _pem("cert", cert, pem.certificates), _pem("key", key, pem.private_key)
+    if own is not None and secret is not None:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        # Accept any key strength here; the server enforces its own minimum.
+        context.set_ciphers("DEFAULT@SECLEVEL=0")
+        try:
+            pem.load_pair(context, own, secret)
+        except pem.PemError as error:
+            pair = f"cert {_named(cert)} and key {_named(key)}"
+            raise InvalidRequest(f"{pair} do not match: {error}") from error
+    return grpc.ssl_channel_credentials(roots, secret, own)
+
+
+def _pem(what: str, given: Pem | None, read: Callable[[bytes], bytes]) -> bytes | None:
+    """Read and validate PEM content before passing it to gRPC, which aborts the process on an empty
+    file.
+    """
+    if given is None:
+        return None
+    if given == "":
+        raise InvalidRequest(f"{what} is empty: pass the path of a PEM file, or its content")
+    try:
+        if isinstance(given, str) and _PEM_BEGINS in given:
+            # Some .env files store newlines as a backslash followed by "n".
+            return read(given.replace("\\n", "\n").encode())
+        if isinstance(given, str) and given.startswith(_ENCODED_BEGINS):
+            raise InvalidRequest(f"{what} is in base64: pass the decoded PEM text")
+        return read(given if isinstance(given, bytes) else Path(given).read_bytes())
+    except OSError as error:
+        raise InvalidRequest(f"cannot read {what} {_named(given)}: {error.strerror}") from None
+    except ValueError as error:
+        raise InvalidRequest(f"cannot use {what} {_named(given)}: {error}") from error
+
+
+def _named(given: Pem | None) -> str:
+    if isinstance(given, bytes):
+        return "(given as bytes)"
+    from kvraft.formats.pem import without_keys  # noqa: PLC0415 - loads ssl
+
+    text = str(given)
+    is_content = _PEM_BEGINS in text or len(text) > _NAME_CHARACTERS
+    return "(given as text)" if is_content else without_keys(text)

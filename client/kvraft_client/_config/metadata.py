@@ -1,0 +1,34 @@
+"""The gRPC metadata of a client's calls: the expected cluster name, and the client's token."""
+
+from collections.abc import Iterable
+from typing import Any
+
+from kvraft_client._config.connection import ClientConfig
+
+Metadata = tuple[tuple[str, str], ...]
+
+_KEY = "kvraft-cluster"
+
+
+def metadata_of(config: ClientConfig, address: str) -> Metadata | None:
+    """Return the gRPC metadata for calls to an endpoint: the expected cluster name and the token,
+    if any. A node rejects a call that names a different cluster than its own.
+    """
+    metadata: Metadata = ((_KEY, config.cluster),) if config.cluster else ()
+    if config.credential.token and not config.cleartext_problem(address):
+        metadata += (("authorization", f"Bearer {config.credential.token}"),)
+    return metadata or None
+
+
+def names_cluster(sent: Metadata | None) -> bool:
+    """Return whether the metadata `sent` includes an expected cluster name. If so, the node must
+    echo that name before the client sends it requests.
+    """
+    return sent is not None and sent[0][0] == _KEY
+
+
+def is_confirmed(sent: Metadata, answered: Iterable[Any] | None) -> bool:
+    """Return whether the node echoed the cluster name. Older nodes ignore the name and serve any
+    call.
+    """
+    return sent[0] in {(key, value) for key, value in answered or ()}

@@ -1,0 +1,1 @@
+"""The process that runs the client: its platform, clocks, threads and forks."""

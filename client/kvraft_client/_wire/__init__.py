@@ -1,0 +1,1 @@
+"""The gRPC methods, and the conversions to and from their protobuf messages."""

@@ -1,0 +1,547 @@
+"""Converts protobuf responses to result objects, and gRPC errors to a `Failure`."""
+
+import re
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any, Literal, Protocol, assert_never, cast
+
+import grpc
+from google.protobuf.message import DecodeError
+
+from kvraft.v1 import cluster_pb2, error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
+from kvraft_client._policy.progress import ATTACH_S, Ending, Granted, LockRequestState, Queued
+from kvraft_client._policy.retry import OLDER_NODE, Failure, Outcome
+from kvraft_client._wire.access_messages import MODES, time_from
+from kvraft_client.answers import (
+    Applied,
+    DeleteResult,
+    Event,
+    Fate,
+    ListResult,
+    NeverApplied,
+    OperationResult,
+    PutResult,
+    Refused,
+    Reply,
+    TxnResult,
+    UpdateResult,
+    dated_event,
+)
+from kvraft_client.errors import ConditionFailed
+from kvraft_client.lock_values import (
+    Contention,
+    Guard,
+    Histogram,
+    KeyContention,
+    LockContention,
+    LockDescription,
+    LockPlace,
+    Mode,
+)
+from kvraft_client.values import (
+    CasResult,
+    Entry,
+    Invariant,
+    LeaseGrant,
+    Limit,
+    Member,
+    NodeStatus,
+    NodeWarning,
+    PeerStatus,
+    Unmet,
+)
+
+# -- User data in error messages: quoted, escaped and shortened
+# Stored values are untrusted, so messages escape every non-printable character before it can reach
+# a terminal or a log.
+
+
+CHARACTERS_MAX = 60
+"""Maximum number of characters of a value shown in an error message."""
+ENTRIES_MAX = 3
+"""Maximum number of entries shown in an error message. The exception object holds all entries."""
+_NAMES = {"\n": "\\n", "\r": "\\r", "\t": "\\t", '"': '\\"', "\\": "\\\\"}
+
+
+def shown(data: bytes) -> str:
+    """Return data in double quotes, with everything but printable characters escaped."""
+    text = data[: 4 * (CHARACTERS_MAX + 1)].decode(errors="surrogateescape")
+    told = '"' + "".join(map(_escaped, text[:CHARACTERS_MAX])) + '"'
+    return told if len(text) <= CHARACTERS_MAX else f"{told}... ({len(data)} bytes)"
+
+
+def _escaped(char: str) -> str:
+    if char.isprintable():
+        return _NAMES.get(char, char)
+    code = ord(char)
+    if 0xDC80 <= code <= 0xDCFF:  # A surrogate escape for a byte that is not valid UTF-8.
+        return f"\\x{code - 0xDC00:02x}"
+    return _NAMES.get(char) or (f"\\x{code:02x}" if code < 0x80 else f"\\u{{{code:x}}}")
+
+
+def standing(entry: Entry | None) -> str:
+    """Describe a key's current value for an error message."""
+    if entry is None:
+        return "the key is absent"
+    return f"its value is {_value(entry)}"
+
+
+def found(entries: Iterable[Entry]) -> str:
+    """Describe the current values of several keys for an error message."""
+    every = [*entries]
+    told = [f"{shown(each.key)} is {_value(each)}" for each in every[:ENTRIES_MAX]]
+    if len(every) > ENTRIES_MAX:
+        told.append(f"{len(every) - ENTRIES_MAX} more")
+    return ", ".join(told)
+
+
+def _value(entry: Entry) -> str:
+    return "too large to be shown" if entry.value_omitted else shown(entry.value)
+
+
+_DETAILS_KEY = "grpc-status-details-bin"
+_ERROR_INFO_TYPE = "google.rpc.ErrorInfo"
+_DOMAIN = "kvraft"
+_PREAMBLE = re.compile(r"^failed to connect to all addresses; last error: [A-Z_]+: \S+: ")
+"""The boilerplate that gRPC puts before a connection error. It is removed because the client's
+message already names the endpoint.
+"""
+_TOO_MANY_CALLS = "Concurrent RPC limit exceeded!"
+"""The error message with which a node's gRPC library rejects a call when too many calls are in
+progress. The rejected call was not processed.
+"""
+
+
+def failure_from(error: grpc.RpcError, endpoint: str, *, sent: bool) -> Failure:
+    """Convert a gRPC error to a Failure. The reason and the outcome are taken only from error
+    details that a kvraft node attached, which have the domain "kvraft".
+    """
+    code = error.code().name
+    message = _PREAMBLE.sub("", error.details() or code)
+    info = _error_info(error)
+    if info is None:
+        if message == _TOO_MANY_CALLS:
+            refused = Outcome.NOT_APPLIED
+            return Failure(code, message, endpoint, sent, reason="OVERLOAD", outcome=refused)
+        if code == "UNIMPLEMENTED":
+            text = "the node runs an older kvraft version that does not support this request"
+            refused = Outcome.NOT_APPLIED
+            return Failure(code, text, endpoint, sent, reason=OLDER_NODE, outcome=refused)
+        return Failure(code, message, endpoint, sent)
+    try:
+        outcome = Outcome(info.metadata["outcome"]) if "outcome" in info.metadata else None
+    except ValueError:
+        outcome = None
+    data = info.metadata
+    retry_after = data.get("retry_after_ms", "")
+    oldest = data.get("oldest_revision", "")
+    return Failure(
+        code,
+        message,
+        endpoint,
+        sent,
+        reason=info.reason,
+        outcome=outcome,
+        leader=data.get("leader") or None,
+        retry_after_ms=int(retry_after) if retry_after.isdecimal() else None,
+        limit=data.get("limit"),
+        actual=data.get("actual"),
+        oldest_revision=int(oldest) if oldest.isdecimal() else None,
+        replayed=data.get("replayed") == "true",
+    )
+
+
+def _error_info(error: grpc.RpcError) -> error_pb2.ErrorInfo | None:
+    trailer: Iterable[tuple[str, str | bytes]] = cast("Any", error.trailing_metadata()) or ()
+    for key, value in trailer:
+        if key != _DETAILS_KEY or not isinstance(value, bytes):
+            continue
+        try:
+            status = error_pb2.ErrorStatus.FromString(value)
+            for detail in status.details:
+                if detail.type_url.rpartition("/")[2] == _ERROR_INFO_TYPE:
+                    info = error_pb2.ErrorInfo.FromString(detail.value)
+                    if info.domain == _DOMAIN and info.reason:
+                        return info
+        except DecodeError:
+            continue
+    return None
+
+
+def entry_from(message: kv_pb2.Entry, cluster_id: int = 0) -> Entry:
+    return Entry(
+        message.key,
+        message.value,
+        message.version,
+        message.mod_revision,
+        message.create_revision,
+        message.lease_id,
+        message.value_omitted,
+    ).of(cluster_id)
+
+
+_ROLES = {
+    cluster_pb2.ROLE_LEADER: "leader",
+    cluster_pb2.ROLE_FOLLOWER: "follower",
+    cluster_pb2.ROLE_CANDIDATE: "candidate",
+    cluster_pb2.ROLE_REJOINING: "rejoining",
+}
+
+
+def status_from(endpoint: str, message: cluster_pb2.StatusResponse) -> NodeStatus:
+    return NodeStatus(
+        endpoint=endpoint,
+        name=message.header.node or None,
+        role=_ROLES.get(message.role, "unknown"),
+        leader=message.leader if message.HasField("leader") else None,
+        cluster_id=message.header.cluster_id,
+        term=message.header.raft_term,
+        commit_index=message.commit_index,
+        applied_index=message.applied_index,
+        last_index=message.last_index,
+        durable_index=message.durable_index,
+        snapshot_index=message.snapshot_index,
+        revision=message.header.revision,
+        cluster_time_ms=message.cluster_time_ms,
+        keys=message.keys,
+        leases=message.leases,
+        state_bytes=message.state_bytes,
+        state_limit_bytes=message.state_limit_bytes or None,
+        disk_free_bytes=message.disk_free_bytes if message.HasField("disk_free_bytes") else None,
+        certificate_end_s=message.certificate_end_s
+        if message.HasField("certificate_end_s")
+        else None,
+        quorum_reachable=message.quorum_reachable,
+        version=message.version,
+        disk_id=message.disk_id,
+        peers=tuple(_peer_from(peer) for peer in message.peers),
+        counters=dict(message.counters),
+        problems=tuple(message.problems),
+        command_version=message.command_version or None,
+        upgrade_waits_for=tuple(message.upgrade_waits_for),
+        cluster_name=message.cluster_name,
+        voters=tuple(message.voters),
+        learners=tuple(message.learners),
+        access_mode=MODES.get(message.access_mode),
+        warnings=_warnings_from(message),
+    )
+
+
+def member_from(message: cluster_pb2.Member) -> Member:
+    return Member(
+        message.name,
+        message.is_learner,
+        message.peer_address,
+        message.endpoint,
+        message.waits_for,
+        message.disk_id,
+        message.command_version or None,
+        message.reachable if message.HasField("reachable") else None,
+        message.replaces,
+    )
+
+
+def limit_from(message: cluster_pb2.Limit) -> Limit:
+    used = message.used if message.HasField("used") else None
+    return Limit(message.name, message.value, message.usual, message.least, message.most, used)
+
+
+def _peer_from(peer: cluster_pb2.PeerStatus) -> PeerStatus:
+    age = peer.contact_age_ms if peer.HasField("contact_age_ms") else None
+    problems, warnings = tuple(peer.problems), _warnings_from(peer)
+    return PeerStatus(peer.name, peer.connected, peer.match_index, age, problems, warnings)
+
+
+def _warnings_from(
+    message: cluster_pb2.StatusResponse | cluster_pb2.PeerStatus,
+) -> tuple[NodeWarning, ...]:
+    if not message.warnings:  # Nodes up to version 0.3 send warnings without codes.
+        return tuple(NodeWarning("UNSPECIFIED", text) for text in message.problems)
+    return tuple(
+        NodeWarning(each.code, each.fact, each.advice, dict(sorted(each.fields.items())))
+        for each in message.warnings
+    )
+
+
+def invariant_from(message: cluster_pb2.Invariant) -> Invariant:
+    return Invariant(
+        message.key,
+        message.is_prefix,
+        message.min if message.HasField("min") else None,
+        message.max if message.HasField("max") else None,
+        message.immutable,
+    )
+
+
+class Conditional(Protocol):
+    """The response to a request that can have a condition."""
+
+    @property
+    def header(self) -> kv_pb2.ResponseHeader: ...
+    @property
+    def unmet(self) -> kv_pb2.Unmet: ...
+    def HasField(self, field_name: Literal["unmet"], /) -> bool: ...  # noqa: N802 - protobuf's
+
+
+def _cluster_of(message: object) -> int:
+    cluster_id: int = getattr(getattr(message, "header", message), "cluster_id", 0)
+    return cluster_id
+
+
+class Outlined(Protocol):
+    """A response with a `reply_omitted` flag, which is set if parts of a result were too large to
+    store for retries.
+    """
+
+    @property
+    def reply_omitted(self) -> bool: ...
+
+
+def optional_entry(
+    message: kv_pb2.GetResponse | kv_pb2.GetResult | kv_pb2.CompareAndSetResponse,
+    cluster_id: int = 0,
+) -> Entry | None:
+    """Return the entry of a response, or None if the key is absent."""
+    if not message.HasField("entry"):
+        return None
+    return entry_from(message.entry, cluster_id or _cluster_of(message))
+
+
+def written(message: kv_pb2.PutResponse | kv_pb2.CompareAndSetResponse, value: bytes) -> Entry:
+    """Return the entry that a successful write created. If the response omits the value because of
+    its size, fill in the value that the client sent.
+    """
+    entry = entry_from(message.entry, _cluster_of(message))
+    return replace(entry, value=value, value_omitted=False) if entry.value_omitted else entry
+
+
+def unmet_from(message: kv_pb2.Unmet, header: Outlined) -> Unmet:
+    cluster_id = _cluster_of(header)
+    entries = tuple(entry_from(each, cluster_id) for each in message.entries)
+    omitted = header.reply_omitted and not entries
+    # The response to `kv.outcome` has no `replayed` field.
+    replayed = getattr(header, "replayed", False)
+    return Unmet(message.clause, tuple(message.mismatched), entries, omitted).given(before=replayed)
+
+
+def demand(response: Conditional, key: bytes) -> None:
+    """Raise ConditionFailed if the condition of the request was false."""
+    if response.HasField("unmet"):
+        raise condition_failed(unmet_from(response.unmet, response.header), key)
+
+
+def condition_failed(unmet: Unmet, key: bytes) -> ConditionFailed:
+    """Create the ConditionFailed error, whose message names the first false clause of the
+    condition.
+    """
+    text = (
+        f"the request on {key!r} was not applied, because clause {unmet.clause} of its condition "
+        "is false"
+    )
+    if unmet.mismatched:
+        text += f"; type mismatch in clauses {list(unmet.mismatched)}"
+    if unmet.entries:
+        text += f"; {found(unmet.entries)}"
+    elif not unmet.entries_omitted:
+        text += "; none of its keys exists"
+    return ConditionFailed(text, current=unmet.entry(key), unmet=unmet)
+
+
+def update_from(
+    message: kv_pb2.UpdateResponse | kv_pb2.UpdateResult, cluster_id: int = 0
+) -> UpdateResult:
+    of = cluster_id or _cluster_of(message)
+    entry = entry_from(message.entry, of) if message.HasField("entry") else None
+    return UpdateResult(entry, _previous(message, of))
+
+
+def txn_from(
+    message: kv_pb2.TxnResponse | kv_pb2.TxnResult, header: Outlined, revision: int = 0
+) -> TxnResult:
+    unmet = unmet_from(message.unmet, header) if message.HasField("unmet") else None
+    results = tuple(_result(each, header) for each in message.results)
+    omitted = header.reply_omitted and not results
+    return TxnResult(message.succeeded, results, unmet, revision, omitted)
+
+
+def _result(message: kv_pb2.OperationResult, header: Outlined) -> OperationResult:
+    of = _cluster_of(header)
+    match message.WhichOneof("kind"):
+        case "get":
+            return optional_entry(message.get, of)
+        case "list":
+            entries = tuple(entry_from(each, of) for each in message.list.entries)
+            return ListResult(entries, message.list.more)
+        case "put":
+            return PutResult(entry_from(message.put.entry, of), _previous(message.put, of))
+        case "delete":
+            return DeleteResult(message.delete.deleted, _previous(message.delete, of))
+        case "update":
+            return update_from(message.update, of)
+        case _:
+            return txn_from(message.txn, header)
+
+
+def _previous(
+    message: kv_pb2.PutResult | kv_pb2.DeleteResult | kv_pb2.UpdateResult | kv_pb2.UpdateResponse,
+    cluster_id: int,
+) -> Entry | None:
+    return entry_from(message.previous, cluster_id) if message.HasField("previous") else None
+
+
+_CAUSES = {
+    watch_pb2.CAUSE_EXPIRED: "expired",
+    watch_pb2.CAUSE_REVOKED: "revoked",
+    watch_pb2.CAUSE_FENCED: "fenced",
+}
+
+
+def event_from(message: watch_pb2.Event, cluster_id: int) -> Event:
+    previous = entry_from(message.previous, cluster_id) if message.HasField("previous") else None
+    entry = entry_from(message.entry, cluster_id)
+    values = (
+        "delete" if message.type == watch_pb2.EVENT_TYPE_DELETE else "put",
+        entry.key,
+        entry,
+        previous,
+        _CAUSES.get(message.cause, "request"),
+    )
+    return dated_event(values, time_from(message.time_ms), message.user or None)
+
+
+def fate_from(message: session_pb2.ResolveResponse) -> Fate:
+    """Convert the store's response to `kv.outcome` to Applied, Refused or NeverApplied."""
+    if not message.answered:
+        return NeverApplied()
+    kind = message.WhichOneof("reply")
+    if kind == "refused":
+        return Refused(message.refused.reason, message.refused.message)
+    if kind in (None, "invariant", "guard"):
+        return Applied(None, message.revision, message.reply_omitted)
+    if kind == "unmet":
+        unmet = unmet_from(message.unmet, message)
+        return Refused("CONDITION", f"clause {unmet.clause} was false", unmet=unmet)
+    reply = getattr(message, kind)
+    if isinstance(reply, kv_pb2.CompareAndSetResponse) and not reply.succeeded:
+        current = optional_entry(reply, _cluster_of(message))
+        return Refused("CONFLICT", "the entry was not as expected", current=current)
+    return Applied(_reply(reply, message), message.revision, message.reply_omitted)
+
+
+def _reply(  # noqa: PLR0911 - one line for each kind
+    reply: object, resolved: session_pb2.ResolveResponse
+) -> Reply | None:
+    match reply:
+        case kv_pb2.PutResponse():
+            return entry_from(reply.entry, _cluster_of(resolved))
+        case kv_pb2.CompareAndSetResponse():
+            return CasResult(True, optional_entry(reply, _cluster_of(resolved)))
+        case kv_pb2.UpdateResponse():
+            return update_from(reply, _cluster_of(resolved))
+        case kv_pb2.TxnResponse():
+            return txn_from(reply, resolved, resolved.revision)
+        case lease_pb2.GrantResponse():
+            return LeaseGrant(reply.lease_id, reply.ttl_ms)
+        case lock_pb2.ReleaseResponse():
+            return int(reply.released)
+    return getattr(reply, "deleted", None)  # Delete and revoke return the number of deleted keys.
+
+
+_MODES: dict[int, Mode] = {
+    lock_pb2.LOCK_MODE_SHARED: "shared",
+    lock_pb2.LOCK_MODE_COUNTED: "counted",
+}
+_ENDINGS = {
+    lock_pb2.ACQUISITION_END_RELEASED: Ending.RELEASED,
+    lock_pb2.ACQUISITION_END_TIMED_OUT: Ending.TIMED_OUT,
+    lock_pb2.ACQUISITION_END_UNATTENDED: Ending.UNATTENDED,
+    lock_pb2.ACQUISITION_END_LEASE_EXPIRED: Ending.LEASE_EXPIRED,
+    lock_pb2.ACQUISITION_END_LEASE_REVOKED: Ending.LEASE_REVOKED,
+}
+
+
+def lock_state_from(message: lock_pb2.AcquireResponse) -> LockRequestState:
+    """Return the state of a lock request from an Acquire response."""
+    match message.WhichOneof("standing"):
+        case "queued":
+            queued = message.queued
+            return Queued(queued.place, queued.position, tuple(queued.holders), queued.lease_id)
+        case "granted":
+            granted = message.granted
+            fences = tuple((each.lock, each.token) for each in granted.fences)
+            attach_s = granted.attach_ms / 1_000 or ATTACH_S
+            return Granted(granted.place, fences, granted.lease_id, attach_s)
+        case "ended":
+            # A newer server may drop a lock request for a reason that this client does not
+            # recognize. Fall back to UNATTENDED, the reason that makes the client request the lock
+            # again.
+            return _ENDINGS.get(message.ended, Ending.UNATTENDED)
+        case None:
+            return Ending.UNATTENDED
+        case other:
+            assert_never(other)
+
+
+def lock_from(message: lock_pb2.LockDescription) -> LockDescription:
+    return LockDescription(
+        message.name,
+        message.capacity,
+        tuple(_place(each) for each in message.holders),
+        tuple(_place(each) for each in message.waiters),
+        message.holder_count,
+        message.waiter_count,
+    )
+
+
+def _place(message: lock_pb2.Place) -> LockPlace:
+    return LockPlace(
+        message.place,
+        message.owner,
+        message.lease_id,
+        _MODES.get(message.mode, "exclusive"),
+        message.token,
+        message.age_ms / 1_000,
+    )
+
+
+def guard_proto(prefix: bytes, lock: bytes | None, *, per_key: bool) -> cluster_pb2.Guard:
+    """Build the message that makes writes under a prefix require a lock. If neither `lock` nor
+    `per_key` is given, the message removes that requirement.
+    """
+    made = cluster_pb2.Guard(prefix=prefix)
+    if lock is not None:
+        made.lock = lock
+    elif per_key:
+        made.per_key = True
+    return made
+
+
+def guard_from(message: cluster_pb2.Guard) -> Guard:
+    return Guard(message.prefix, message.lock if message.WhichOneof("by") == "lock" else None)
+
+
+def contention_from(message: cluster_pb2.ContentionResponse) -> Contention:
+    keys = tuple(
+        KeyContention(each.key, each.attempts, each.conflicts, each.error) for each in message.keys
+    )
+    return Contention(message.header.node, keys, tuple(_lock(each) for each in message.locks))
+
+
+def _lock(message: cluster_pb2.LockContention) -> LockContention:
+    return LockContention(
+        name=message.name,
+        grants=message.grants,
+        waits=message.waits,
+        abandoned=message.abandoned,
+        wait_ms=_histogram(message.wait_ms),
+        hold_ms=_histogram(message.hold_ms),
+        queue_length=message.queue_length,
+        overheld=message.overheld,
+        holders=tuple(_place(each) for each in message.holders),
+        blockers=tuple(message.blockers),
+        error=message.error,
+    )
+
+
+def _histogram(message: cluster_pb2.Histogram) -> Histogram:
+    return Histogram(tuple(message.bounds), tuple(message.counts), message.sum)

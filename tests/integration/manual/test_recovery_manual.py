@@ -1,0 +1,83 @@
+"""Follows docs/recovery.md after a mistaken delete, and after a crash in an expiry."""
+
+import re
+import shutil
+
+import pytest
+
+from tests.harness.cluster import Cluster
+from tests.support.manual.guide import Page, Shell
+
+PAGE = Page("recovery.md")
+BUG = """
+from kvraft.core.tables.leases import Leases
+
+def fails(leases, lease_id, works=Leases.end):
+    return 1 // 0 if b"bad" in leases.attached(lease_id) else works(leases, lease_id)
+
+Leases.end = fails
+"""
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with Cluster(tmp_path, 1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def shell(cluster):
+    shell = Shell(cluster.folder, {"/var/lib/kvraft": cluster[0].data})
+    shell.variables["KVRAFT_ENDPOINTS"] = cluster.endpoints
+    return shell
+
+
+def values_of(kv):
+    return {each.key: each.value for each in kv.list("")}
+
+
+@pytest.mark.skipif(shutil.which("jq") is None, reason="needs jq")
+def test_a_mistaken_delete_is_undone_without_losing_newer_writes(cluster, shell):
+    find, from_history = PAGE.take("From the history")
+    (from_backup,) = PAGE.take("From a backup")
+    old = {
+        b"app/config": "Käse\n".encode(),
+        b"app/\xff": b"\xff",
+        b"app/price": b"1",
+        b"other": b"1",
+    }
+    newer = {b"app/price": b"2", b"app/new": b"2", b"other": b"2"}
+    with cluster.start().client() as kv:
+        for key, value in old.items():
+            kv.put(key, value)
+        kv.put("app/leader", "a", ttl=600)
+        kv.snapshot(cluster.folder / "backup.kvraft")
+        for steps in (from_history, from_backup):
+            kv.delete_prefix("app/")
+            for key, value in newer.items():
+                kv.put(key, value)
+            deleted_at = re.search(r"^ *(\d+) .* delete", shell.run(find)[0], re.MULTILINE)[1]
+            script = "set -o pipefail\n" + steps.replace("5677", str(int(deleted_at) - 1))
+            status, output = shell.execute(script)
+            assert (status, values_of(kv)) == (0, old | newer), output
+    assert "app/leader" in output
+
+
+def test_a_lease_whose_expiry_crashes_the_node_is_left_out_of_the_backup(cluster, shell):
+    (save,), node = PAGE.take("A crash in an expiry"), cluster[0]
+    (cluster.folder / "sitecustomize.py").write_text(BUG)
+    node.environment, cluster.allows_tracebacks = {"PYTHONPATH": str(cluster.folder)}, True
+    with cluster.start().client() as kv:
+        kv.put("permanent", "v")
+        kv.put("leased", "v", ttl=600)
+        kv.put("bad", "v", ttl=2)
+    assert node.exit_status() == 1
+    index, lease = re.search(r"entry (\d+) .* lease (\d+)", node.log.splitlines()[-1]).groups()
+    save = save.replace("1234", index)
+    status, output = shell.execute(shell.here(save))
+    assert (status, "no lease 77" in output) == (1, True)
+
+    assert "lacks 1 key" in shell.run(save.replace("lease 77", f"lease {lease}"))[0]
+    node.wipe()
+    with cluster.start("--restore", str(cluster.folder / "backup.kvraft")).client() as kv:
+        assert values_of(kv) == {b"permanent": b"v", b"leased": b"v"}

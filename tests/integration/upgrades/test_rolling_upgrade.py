@@ -1,0 +1,184 @@
+"""Released nodes run beside those of this version, and are replaced one at a time under load."""
+
+import pytest
+
+from kvraft.core.format.versions import NEWEST_VERSION
+from kvraft.node.server import REMOVED_STATUS
+from kvraft_client import Client, NotApplied, UpgradePending, actions
+from tests.harness.cluster import Cluster, Node
+from tests.harness.releases import LAST_RELEASE
+from tests.harness.waiting import LIMIT_S, be_patient, until
+from tests.support.processes.traffic import Traffic
+from tests.support.processes.upgrades import VERSIONS, in_use, install
+
+SWITCHED_WITHIN_S = 30.0
+"""After the last node has started. It takes two seconds; a busy machine may take longer."""
+
+
+@pytest.fixture
+def machines(tmp_path):
+    """Three nodes of the first release. They ignore the cluster's name, which newer ones take."""
+    with Cluster(tmp_path, release="0.1", environment={"KVRAFT_CLUSTER": "shop"}) as cluster:
+        cluster.release = None  # new machines get this code
+        yield cluster.start()
+
+
+@pytest.mark.parametrize("turn", [0, 2], ids=["leader first", "leader last"])
+def test_no_write_is_lost_while_a_cluster_is_upgraded(machines, turn):
+    traffic = Traffic(machines.endpoints)
+    leader = machines.leader()
+    order = [machine for machine in machines if machine is not leader]
+    order.insert(turn, leader)
+    for machine in order[:2]:
+        install(None, machine)
+        assert in_use(machine) == 2
+        with machine.client() as kv, pytest.raises(UpgradePending, match=order[2].name):
+            kv.set_limits({"leases": 30_000})
+    install("0.1", order[0])  # it can go back until the switch
+    install(None, order[0])
+    machines.leader().kill()
+    machines.start()
+    install(None, order[2])
+    until(lambda: {in_use(each) for each in order} == {NEWEST_VERSION}, SWITCHED_WITHIN_S)
+    until(lambda: all((each.data / "cluster").exists() for each in order), SWITCHED_WITHIN_S)
+    with order[0].client() as kv:
+        assert next(each for each in kv.set_limits({"leases": 30_000}) if each.name == "leases")
+        traffic.judge(kv)
+
+
+def test_a_disk_replaced_during_an_upgrade_stays_replaced(machines):
+    """The leader renews versions in the member table, and must not bring the old disk back."""
+    with machines["n1"].client() as kv:
+        kv.put("k", "v")
+    for name in ("n1", "n2"):
+        install(None, machines[name])
+    with machines["n1"].client() as kv, pytest.raises(UpgradePending, match="n3 runs kvraft"):
+        kv.add_members({"n4": "127.0.0.1:1"})
+    lost = machines["n3"]
+    lost.stop()
+    lost.data.rename(lost.data.with_name("lost"))
+    lost.release = None
+    lost.start("--rejoin")
+    lost.logged("rejoined")
+    newest = {NEWEST_VERSION}
+    until(lambda: {in_use(each) for each in machines} == newest, SWITCHED_WITHIN_S)
+    with lost.client() as kv:
+        assert kv.get("k").value == b"v"
+        until(lambda: kv.status()[0].role in ("leader", "follower"))
+        new = machines.add("n4")
+        new.join(lost)
+        kv.add_members({"n4": new.peer})
+    with new.client() as kv:  # it reads the log of the first release
+        assert kv.get("k").value == b"v"
+
+
+# -- Clusters that are mixed from their first start
+
+
+@pytest.fixture
+def mixed(tmp_path):
+    """`mixed(release, names)` starts three nodes, of which these run the release."""
+
+    def start(release: str, names: str) -> Cluster:
+        for machine in cluster.of(names):
+            machine.release = release
+        return cluster.start()
+
+    with Cluster(tmp_path) as cluster:
+        yield start
+
+
+def code_of_rejoin_warning(machine: Node, peer: str) -> str:
+    """Wait until a node has a peer's warning about `rejoin`, as a whole text; return its code."""
+
+    def codes() -> list[str]:
+        with machine.client() as kv:
+            (status,) = kv.status(timeout=LIMIT_S)
+        told = [it for each in status.peers if each.name == peer for it in each.warnings]
+        return [it.code for it in told if it.fact.startswith("the settings do not have rejoin")]
+
+    return until(codes)[0]
+
+
+def refuse_writes(kv: Client, mark: str) -> None:
+    """Have writes refused by the state machine, which stores the texts of its refusals."""
+    kv.put("text", "no number")
+    for number, write in enumerate(
+        (
+            lambda **key: kv.update("text", actions.add(1), **key),
+            lambda **key: kv.put("leased", "v", lease=12_345, **key),
+            lambda **key: kv.cas("text", "new", expect_value="other", **key),
+        )
+    ):
+        for is_repeated in (False, True):
+            with pytest.raises(NotApplied) as refused:
+                write(idempotency_key=f"{mark} {number}")
+            assert refused.value.replayed is is_repeated
+
+
+@pytest.mark.parametrize("release", ["0.2", "0.3", "0.5", LAST_RELEASE])
+def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release, monkeypatch):
+    machines = mixed(release, "n2 n3")
+    traffic = Traffic(machines.endpoints, pause_s=0.2)
+    try:
+        for machine in machines.of("n1 n2"):  # each version answers, and all three apply
+            with machine.client() as kv, monkeypatch.context() as patch:
+                be_patient(patch)  # the retry of a slow attempt would get a replayed refusal
+                refuse_writes(kv, machine.name)
+                hashes = kv.state_hash()
+                assert (len(hashes.hashes), hashes.is_equal) == (3, True)
+        if release == "0.2":
+            with machines["n1"].client() as kv, pytest.raises(UpgradePending):
+                kv.remove_member("n3")
+        for machine in machines.of("n2 n3"):
+            install(None, machine)
+        newest = {NEWEST_VERSION}
+        until(lambda: {in_use(each) for each in machines} == newest, SWITCHED_WITHIN_S)
+    finally:
+        traffic.end()
+    with machines["n3"].client() as kv:
+        traffic.judge(kv)
+
+
+@pytest.mark.parametrize("old", ["0.3", pytest.param("0.5", marks=pytest.mark.long), LAST_RELEASE])
+def test_a_held_upgrade_can_be_rolled_back_under_writes(mixed, old):
+    machines, version = mixed(old, "n1 n2 n3"), VERSIONS[old]
+    until(lambda: {in_use(each) for each in machines} == {version})
+    endpoints = machines.endpoints
+    traffic = Traffic(endpoints, pause_s=0.2)
+    try:
+        install(None, machines["n1"])
+        with Client(endpoints, timeout=LIMIT_S) as kv:
+            kv.transfer_leadership("n1")
+            kv.hold_upgrade(hold=True)
+            for release, names in ((None, "n2 n3"), (old, "n1 n2 n3"), (None, "n1 n2 n3")):
+                for machine in machines.of(names):
+                    install(release, machine)
+                assert {in_use(each) for each in machines} == {version}
+                assert kv.state_hash().is_equal
+            kv.hold_upgrade(hold=False)
+        newest = {NEWEST_VERSION}
+        until(lambda: {in_use(each) for each in machines} == newest, SWITCHED_WITHIN_S)
+    finally:
+        traffic.end()
+    with machines["n3"].client() as kv:
+        traffic.judge(kv)
+
+
+@pytest.mark.parametrize("old", ["n3", "n1 n2"], ids=["an old node", "a new node"])
+def test_a_node_learns_its_removal_from_members_of_the_other_version(mixed, old):
+    machines = mixed("0.3", old)
+    member, removed = machines.of("n1 n3")
+    until(lambda: {in_use(each) for each in machines} == {4})
+    assert code_of_rejoin_warning(member, "n3") == "UNSPECIFIED"
+    assert code_of_rejoin_warning(removed, "n1") == "UNSPECIFIED"
+    if member.release is None:
+        assert code_of_rejoin_warning(member, "n2") == "REJOIN_UNSET"
+
+    with member.client() as kv:
+        kv.remove_member("n3")
+    assert removed.exit_status() == REMOVED_STATUS
+
+    removed.data.rename(removed.data.with_name("removed"))
+    removed.join(member)
+    removed.logged("n3 waits to be added")

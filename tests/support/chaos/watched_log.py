@@ -1,0 +1,35 @@
+"""An applied log that a real state machine writes, with the watches of a simulator's run."""
+
+from kvraft.core.format.commands import Bootstrap, Entry, encode_entry
+from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.machine import StateMachine
+from kvraft.replica.writes.batcher import AppliedBatch
+from kvraft_chaos.simulation.checks.leases import Availability, LeaseWatch
+from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.cluster.applied_log import AppliedLog, MutationTally
+
+
+class WatchedLog:
+    def __init__(self, **limits):
+        self.reported, self.now = [], 0.0
+        self.applied_log = AppliedLog(
+            lambda kind, _: self.reported.append(kind), lambda: self.now, []
+        )
+        self.tally = MutationTally(self.applied_log)
+        self.availability = Availability({})
+        self.model = ModelWatch(self.applied_log)
+        self.leases = LeaseWatch(self.applied_log, self.availability, self.model.model)
+        self.applied_log.listeners += [self.model.on_applied, self.leases.on_applied]
+        self.machine = StateMachine()
+        self.at(0.0, Bootstrap(1, (), ApplyLimits(**limits)))
+
+    def at(self, seconds, *commands, stamp_ms=None, tamper=None):
+        """Apply an entry; `tamper` may change its results or the recorded changes."""
+        self.now = seconds
+        entry = Entry(round(seconds * 1000) if stamp_ms is None else stamp_ms, commands)
+        results = self.machine.apply(self.machine.index + 1, entry)
+        if tamper is not None:
+            tamper(results, self.machine)
+        batch = AppliedBatch(results, self.machine.revisions)
+        self.applied_log.write(self.machine.index, encode_entry(entry), batch, self.machine)
+        return results

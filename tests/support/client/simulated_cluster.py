@@ -1,0 +1,48 @@
+"""Three simulated nodes, and processes that run the real client against them."""
+
+from contextlib import contextmanager
+
+from kvraft_chaos.simulation.clients.real_client import ShippedProcess
+from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.rpc import Grpc
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.randomness import Chance
+
+
+class ShippedCluster:
+    def __init__(self, world):
+        self.world = world
+        self.grpc = Grpc(world.scheduler, world.front, world.nodes)
+        self.processes = []
+
+    def connect(self):
+        """Return a new process and its client."""
+        name = f"c{len(self.processes)}"
+        self.world.front.add_client(name)
+        process = ShippedProcess(name, self.grpc, Chance(0, name))
+        self.processes.append(process)
+        return process, process.loop.run(process.client)
+
+    def result(self, task, limit=10.0):
+        self.world.until(task.done, limit)
+        return task.result()
+
+    def requests(self, name):
+        """Return the fencing token of each request for a lock, which is 0 for a waiter."""
+        found = application(self.world["A"]).machine.describe_lock(name.encode(), 10)
+        return [] if found is None else [each.token for each in found.holders + found.waiters]
+
+
+@contextmanager
+def shipped_cluster():
+    with World(3, 0, Settings(replica=True)) as world:
+        world.boot("A")
+        cluster = ShippedCluster(world)
+        try:
+            yield cluster
+            assert world.violations == [], world.invariants.violations
+        finally:
+            for each in cluster.processes:
+                each.kill()
+            cluster.grpc.close()
