@@ -21,7 +21,9 @@ from kvraft.problems import Problem
 
 
 _WAITING_MESSAGES = 256
-"""Maximum number of messages buffered per peer while our outbound connection to it is not up."""
+"""Maximum number of messages buffered per peer while our outbound connection to it is not up.
+Above this number, or above `Flow.backlog_bytes`, the oldest messages are dropped.
+"""
 _HELD_MESSAGES = 4_096
 """Maximum number of messages that wait for the disk. Only a hung disk reaches it. The oldest
 messages are then dropped, as their requests have long been repeated.
@@ -198,6 +200,8 @@ class Links:
         link = self._of[peer]
         if link.is_reached or not self._shared.switches.one_process:
             return True
+        while sum(map(len, link.waiting)) >= self._shared.flow.backlog_bytes:
+            link.waiting.popleft()
         link.waiting.append(message)
         self._shared.counters["messages_of_old_boots"] += 1
         return False

@@ -182,6 +182,14 @@ def test_messages_of_an_older_boot_are_dropped(world):
     assert status(world, "A").role is Role.LEADER
 
 
+def test_messages_that_await_a_connection_are_bounded_in_bytes(world):
+    links, size = world["A"].engine()._links, world.settings.flow.backlog_bytes // 2
+    links.forget("B")
+
+    assert not any(links.may_read("B", bytes([number]) * size) for number in range(5))
+    assert [message[0] for message in links.peek("B").waiting] == [3, 4]
+
+
 # -- who leads with another disk than the one known here
 
 
