@@ -492,18 +492,9 @@ class Replica:
             keepalives.flush(now)
         if self._forwarder.unsent:
             self._forwarder.flush()
-        # Cluster time stands still during a large command and on a full or hung disk, as no
-        # keepalive can be applied either.
+        # Cluster time stands still during a large command, as no keepalive can be applied either.
         if self.leader_state and not self._large.is_applying:
-            no_room, hung = self.disk.stops_log, self._availability.hung_disk
-            if no_room is None and (not hung or self.quorum_reachable()):
-                self.leader_state.propose(self._batcher, self.machine, now, keepalives.expiry_ms)
-            elif self._batcher.queued:
-                self._batcher.refuse_queued(
-                    denied_by(no_room, Reason.NO_QUORUM)
-                    if no_room
-                    else self._availability.no_quorum(hung)
-                )
+            self._propose(self.leader_state, now)
         if self._readers.waiting:
             self._readers.flush()
         # A follower with a hung or full disk gets no entries, so its streams must move elsewhere.
@@ -515,6 +506,20 @@ class Replica:
             self._snapshotting.wake()
         if self._hashes.hashing:
             self._hashing.wake()
+
+    def _propose(self, leader: LeaderState, now: float) -> None:
+        """Propose the queued commands. Cluster time stands still on a full or hung disk."""
+        no_room, hung = self.disk.stops_log, self._availability.hung_disk
+        if hung and self._batcher.is_stalled(now):  # even if the disks may be merely slow
+            leader.clock.skip(now)
+        if no_room is None and (not hung or self.quorum_reachable()):
+            leader.propose(self._batcher, self.machine, now, self._keepalives.expiry_ms)
+        elif self._batcher.queued:
+            self._batcher.refuse_queued(
+                denied_by(no_room, Reason.NO_QUORUM)
+                if no_room
+                else self._availability.no_quorum(hung)
+            )
 
     def expire(self) -> None:
         """Fail the requests whose deadline has passed. Called at each timer tick."""

@@ -48,6 +48,10 @@ class ClusterClock:
         self._seconds = cluster_time_ms / 1000.0
         self._last = now
 
+    def skip(self, now: float) -> None:
+        """Let cluster time stand still until `now`."""
+        self._last = now
+
     def advance(self, now: float, until_ms: float = inf) -> int:
         """Advance and return cluster time in ms. Must be called in every loop iteration.
 

@@ -67,6 +67,9 @@ def will_queue(command: Command, machine: StateMachine) -> bool:
 # Each caller gets exactly one response: a result, NOT_APPLIED if its command was never proposed, or
 # UNKNOWN if the command was proposed and its outcome is not known.
 
+STALL_S = 2.0
+"""Time without a commit after which a leader with a hung disk stops cluster time."""
+
 
 class _Waiting(Caller[Answer | RequestFailure]):
     __slots__ = ("command", "connection", "encoded", "size")
@@ -152,6 +155,7 @@ class Batcher:
         self.deadlines: Deadlines[_Waiting] = Deadlines()
         self.queue_bytes = 0
         self._in_flight: list[InFlightEntry] = []
+        self._applied_at = -inf
         self._may_gather = True
         """Whether all queued commands may be delayed to form a larger batch."""
         self._gather_until = 0.0
@@ -306,6 +310,11 @@ class Batcher:
                 return flight
         return None
 
+    def is_stalled(self, now: float) -> bool:
+        """Return whether entries have been in flight for `STALL_S` without any being applied."""
+        flights = self._in_flight
+        return bool(flights) and now - max(flights[0].proposed_at, self._applied_at) > STALL_S
+
     @property
     def queued(self) -> int:
         """The number of commands that wait to be proposed."""
@@ -394,7 +403,8 @@ class Batcher:
         def done(outcome: Applied | Failure) -> None:
             self._in_flight = [other for other in self._in_flight if other is not flight]
             if isinstance(outcome, Applied):
-                self._window.on_finished(self._now() - now, self._consensus.round_trip_s)
+                self._applied_at = self._now()
+                self._window.on_finished(self._applied_at - now, self._consensus.round_trip_s)
             elif nonce is not None and outcome is Failure.NO_QUORUM:  # the entry was not appended
                 self._nonce = nonce
             if self._first or self._queue:  # more commands are queued, and may be ready to propose

@@ -6,6 +6,7 @@ from kvraft.consensus.raft.elections import Elections
 from kvraft.consensus.raft.replication import Proposals
 from kvraft.consensus.raft.succession import Succession
 from kvraft.consensus.raft.transfer import Transfer
+from kvraft.replica.writes.batcher import Batcher
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 
@@ -49,3 +50,9 @@ def follower_accepts_every_append() -> Patch:
 def unapplied_entries_are_not_counted() -> Patch:
     """Bug: a follower accepts entries however many of them wait for `apply`."""
     return replaced(Journal, "memory_between", lambda *_: 0)
+
+
+@mutant("cluster_time_stands_still_in_repeated_stalls", "leases-aged")
+def cluster_time_runs_in_a_stall() -> Patch:
+    """Bug: leases age while all disks stall for a second time."""
+    return replaced(Batcher, "is_stalled", lambda *_: False)

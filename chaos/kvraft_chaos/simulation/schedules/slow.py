@@ -8,6 +8,7 @@ from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import Outcome, World
 from kvraft_chaos.simulation.runtime.processor import Costs
 from kvraft_chaos.simulation.scenarios.slowness import BULK_VALUE, check_queues, with_small_queues
+from kvraft_chaos.simulation.schedules.clients import REPLICA, machine
 from kvraft_chaos.simulation.schedules.scripting import Findings, findings, process, schedule
 
 PLAIN = Settings()
@@ -104,3 +105,15 @@ def a_slow_apply_fills_no_followers_memory(world: World) -> Findings:
     world["C"].processor.costs = Costs()
     world.until(lambda: world["C"].applied == world["A"].applied)
     return findings(not_reported=(Code.FOLLOWER_LAGGING, "C") not in warnings)
+
+
+@schedule(settings=REPLICA)
+def cluster_time_stands_still_in_repeated_stalls(world: World) -> Findings:
+    """After the first stall, the leader accepts writes, but still acknowledges no keepalive."""
+    world.boot("A")
+    before_ms = machine(world, "A").cluster_time_ms
+    slow_down(world, "ABC", 8.0)
+    keep_writing(world, 14.0, 1.0)
+    slow_down(world, "ABC", 0.001)
+    keep_writing(world, 4.0, 1.0)
+    return findings(leases_aged=machine(world, "A").cluster_time_ms - before_ms > 9_000)
