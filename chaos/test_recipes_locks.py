@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from kvraft_client import LeaseLost, LockLost, OutcomeUnknown, Unavailable, actions, operations
-from kvraft_client._process.environment import boot_time
+from kvraft_client._process.clocks import boot_time
 from kvraft_client.conditions import exists
 from kvraft_client.recipes import AsyncDailyJob, AsyncPartitions, AsyncWorkQueue
 from tests.support.chaos.leader_faults import until_answered, values

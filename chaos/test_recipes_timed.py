@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from kvraft_client import OutcomeUnknown, Unavailable
-from kvraft_client._process.environment import boot_time
+from kvraft_client._process.clocks import boot_time
 from kvraft_client.recipes import AsyncRateLimiter, AsyncReservations
 from tests.support.chaos.leader_faults import until_answered, values
 

@@ -19,9 +19,9 @@ pytest.importorskip("celery")
 from apscheduler.schedulers.blocking import BlockingScheduler
 from celery import Celery
 
+from kvraft_client._records.run_records import MARKER_PREFIX, names_of
 from kvraft_client.apscheduler import OnceExecutor
 from kvraft_client.idempotency import AsyncRuns, this_run
-from kvraft_client.marks import MARKER_PREFIX, names_of
 from tests.support.chaos.leader_faults import endpoints_of, under_faults
 
 pytestmark = pytest.mark.long

@@ -36,7 +36,8 @@ RULES: tuple[tuple[str, str], ...] = (
     (r"\bAsync(?=[A-Z])", ""),  # class names of the recipes
     (r"\b__aenter__\b", "__enter__"),
     (r"\b__aexit__\b", "__exit__"),
-    (r"\bkvraft_client\._async\b", "kvraft_client._sync"),
+    (r"\._async\b", "._sync"),
+    (r"\bfrom asyncio import sleep\b", "from kvraft_client.recipes.toolkit import sleep"),
     (r"\bkvraft_client\._backends import aio as backend\b",
      "kvraft_client._backends import threads as backend"),
     (r"it may be shared by all tasks of one event loop", "it may be shared by all threads"),

@@ -19,9 +19,9 @@ from kvraft.replica.writes.space import MemoryMonitor
 from kvraft_client._async.modifying import ATTEMPTS_MAX
 from kvraft_client._async.transactions import RUNS_MAX
 from kvraft_client._config.connection import DEFAULT_TIMEOUT_S
-from kvraft_client._policy.progress import WATCH_RETRY
 from kvraft_client._policy.retry import BURST, PER_SECOND, RetrySettings
-from kvraft_client.values import ClientWarningCode
+from kvraft_client._policy.watches import WATCH_RETRY
+from kvraft_client._results.cluster import ClientWarningCode
 from scripts.generate_state_diagram import diagram
 from scripts.stage_site import site_paths
 from tests.harness.paths import ROOT

@@ -14,8 +14,8 @@ from kvraft.core.format.results import PutResult, Refused, Unmet
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.v1 import kv_pb2
 from kvraft_client import MisleadingUse, actions, conditions
+from kvraft_client._text.syntax import parse_action, parse_condition
 from kvraft_client._wire.requests import action_protos, condition_proto
-from kvraft_client.text import parse_action, parse_condition
 from tests.harness.paths import ROOT
 from tests.support.core.states import apply, upgraded
 
@@ -136,7 +136,7 @@ def test_a_mismatch_is_reported_as_documented(machine):
 
 
 def test_the_grammar_of_the_page_has_the_words_of_the_real_one():
-    whole = (Path(conditions.__file__).parent / "text/grammar.lark").read_text()
+    whole = (Path(conditions.__file__).parent / "_text/grammar.lark").read_text()
     grammar = "\n".join(line for line in whole.splitlines() if ": /" not in line)
     page = PAGE[PAGE.index("## Grammar") : PAGE.index("Keywords are case-insensitive")]
     real = set(re.findall(r'"([^"]+)"', grammar)) - {"[", "]", "{", "}", ":"}

@@ -23,7 +23,7 @@ from benchmarks.loads.programs import started
 from benchmarks.part import Figure, Part, Trial
 from benchmarks.process import CPU
 from kvraft_client import AsyncClient, LeaseState
-from kvraft_client._policy.progress import RENEWALS_PER_TTL
+from kvraft_client._policy.leases import RENEWALS_PER_TTL
 from tests.harness.cluster import Cluster
 
 KILLS = 2

@@ -1,32 +1,63 @@
-"""Keeps the former paths of internal modules, which released recipes and pickles name."""
+"""Keeps the former paths of internal modules, which released recipes and pickles name.
+
+Workers of an earlier release also load the pickles of this release. Every class that can be pickled
+therefore sets `__module__` to a path that release 0.6 has: its public path, or one of these.
+"""
 
 import sys
+from contextlib import suppress
 from importlib import import_module
+from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
 MOVED = {
-    "config": "_config.connection",
-    "environment": "_process.environment",
-    "policy": "_policy",
-    "policy.failure": "_policy.retry",
-    "policy.identity": "_policy.identity",
-    "policy.lease_state": "_policy.progress",
-    "policy.progress": "_policy.progress",
-    "policy.retry": "_policy.retry",
-    "requests": "_wire.requests",
+    "_async.lock": ["_async.locks"],
+    "_sync.lock": ["_sync.locks"],
+    "answers": ["_results.keys", "_results.events", "_results.outcomes", "_results.metrics"],
+    "arguments": ["_arguments.conversions", "_arguments.misuse"],
+    "clock": ["_process.clocks"],
+    "config": ["_config.connection"],
+    "environment": ["_process.clocks"],
+    "fences": ["_wire.fences"],
+    "lock_values": ["_results.locks"],
+    "marks": ["_records.run_records"],
+    "policy": [],
+    "policy.failure": ["_policy.retry"],
+    "policy.identity": ["_policy.identity"],
+    "policy.lease_state": ["_policy.leases"],
+    "policy.progress": ["_policy.leases"],
+    "policy.retry": ["_policy.retry"],
+    "recipes._async.clock": ["recipes.toolkit"],
+    "recipes._sync.clock": ["recipes.toolkit"],
+    "requests": ["_wire.requests"],
+    "text": ["_text.syntax"],
+    "text.parsing": ["_text.syntax"],
+    "values": ["_results.keys", "_results.leases", "_results.cluster"],
 }
+"""For each former module, the modules that have its released names now."""
+_ROOT = "kvraft_client."
 
 
 class _Alias(ModuleType):
     def __getattr__(self, name: str) -> Any:
-        if name.startswith("__"):  # tools that scan `sys.modules` must not cause imports
-            raise AttributeError(name)
-        package, _, path = self.__name__.partition(".")
-        return getattr(import_module(f"{package}.{MOVED[path]}"), name)
+        # Tools that scan `sys.modules` should cause no import, and expect only an AttributeError.
+        if not name.startswith("_"):
+            for path in MOVED[self.__name__.removeprefix(_ROOT)]:
+                with suppress(AttributeError, ImportError):
+                    return getattr(import_module(_ROOT + path), name)
+        raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
 
 
-def register() -> None:
-    """Make the former paths importable. Each loads its module on first use."""
-    for path in MOVED:
-        sys.modules[f"kvraft_client.{path}"] = _Alias(f"kvraft_client.{path}")
+def register(package: str) -> None:
+    """Make the former modules of a package importable. Each loads its code on first use.
+
+    An import hook would not suffice, because Celery looks up exception classes in `sys.modules`.
+    """
+    for path in (_ROOT + each for each in MOVED):
+        parent, _, name = path.rpartition(".")
+        if parent == package:
+            alias = sys.modules[path] = _Alias(path)
+            alias.__spec__ = ModuleSpec(path, None)
+            setattr(sys.modules[package], name, alias)
+            register(path)

@@ -6,6 +6,7 @@ from datetime import datetime
 from typing import Literal, Self
 
 from kvraft.formats.printable import printable
+from kvraft_client._results.base import keep_state
 from kvraft_client.errors import InvalidRequest
 
 __all__ = [
@@ -396,3 +397,6 @@ class LeaseQuota:
     user: str
     max_leases: int
     used_leases: int
+
+
+keep_state(AccessStatus)

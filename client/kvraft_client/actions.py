@@ -14,7 +14,7 @@ from decimal import Decimal
 from enum import IntEnum
 from typing import Any
 
-from kvraft_client.arguments import (
+from kvraft_client._arguments.conversions import (
     number_operand,
     plain_bytes,
     plain_int,

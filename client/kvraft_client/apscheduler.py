@@ -27,6 +27,7 @@ from apscheduler.executors.base import BaseExecutor
 from apscheduler.schedulers.base import STATE_RUNNING
 from apscheduler.util import iscoroutinefunction_partial
 
+from kvraft_client._process.telemetry import mark_as_background
 from kvraft_client._scheduling.background import WAIT_S, in_background
 from kvraft_client._scheduling.batch import Batch, Permit
 from kvraft_client._scheduling.dispatcher import Dispatcher
@@ -34,7 +35,6 @@ from kvraft_client._scheduling.identity import name_of
 from kvraft_client._scheduling.records import Schedule
 from kvraft_client._scheduling.timeline import NEVER
 from kvraft_client._scheduling.timelines import Change, Notice
-from kvraft_client._telemetry import mark_as_background
 from kvraft_client.errors import InvalidRequest
 
 __all__ = ["AsyncIOOnceExecutor", "OnceExecutor", "name_of"]

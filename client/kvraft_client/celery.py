@@ -18,10 +18,10 @@ from typing import Any
 from celery import beat
 from celery.schedules import crontab
 
+from kvraft_client._process.telemetry import recording
 from kvraft_client._scheduling.background import WAIT_S, in_background
 from kvraft_client._scheduling.records import CLOCKS_S, RETRY_S, Record, Schedule, end
 from kvraft_client._scheduling.roster import RENEW_S, Roster
-from kvraft_client._telemetry import recording
 from kvraft_client.errors import InvalidRequest, KvraftError
 
 _LOG = logging.getLogger("kvraft_client")

@@ -14,15 +14,14 @@ from decimal import Decimal
 from enum import IntEnum
 from typing import Any, Generic, TypeVar
 
-from kvraft_client.arguments import (
+from kvraft_client._arguments.conversions import (
     number_operand,
     plain_bytes,
     plain_int,
     plain_number,
     shown,
-    warn,
-    warn_of_pattern,
 )
+from kvraft_client._arguments.misuse import warn, warn_of_pattern
 from kvraft_client.errors import InvalidRequest
 
 Scalar = bytes | int | float | str | bool | None

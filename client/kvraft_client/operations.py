@@ -8,6 +8,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from kvraft.v1 import kv_pb2
+from kvraft_client._arguments.conversions import as_switch
+from kvraft_client._text.named_values import Values
 from kvraft_client._wire.requests import (
     Data,
     HeldLease,
@@ -23,10 +25,8 @@ from kvraft_client._wire.requests import (
     when_proto,
 )
 from kvraft_client.actions import Action
-from kvraft_client.arguments import as_switch
 from kvraft_client.conditions import Condition
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.named_values import Values
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,17 +10,18 @@ from types import MappingProxyType
 from typing import Any, TypeVar, overload
 from weakref import WeakValueDictionary
 
-from kvraft_client import runtime, shared
+from kvraft_client import shared
+from kvraft_client._arguments.conversions import SWITCH_WORDS
+from kvraft_client._backends import runtime
 from kvraft_client._config.connection import DEFAULT_TIMEOUT_S
-from kvraft_client._process.environment import boot_time
+from kvraft_client._process.clocks import boot_time
 from kvraft_client._process.forks import detect_fork, reset_in_child
+from kvraft_client._process.telemetry import mark_as_background
 from kvraft_client._process.uwsgi import is_uwsgi_master
+from kvraft_client._results.events import Event
 from kvraft_client._sync.client import Client
 from kvraft_client._sync.watching import Watch
-from kvraft_client._telemetry import mark_as_background
 from kvraft_client._wire.requests import Data, as_prefix
-from kvraft_client.answers import Event
-from kvraft_client.arguments import SWITCH_WORDS
 from kvraft_client.errors import (
     AccessDenied,
     ClientClosed,

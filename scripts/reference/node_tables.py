@@ -18,8 +18,8 @@ from kvraft.problems import Code
 from kvraft.replica.limits import ReplicaLimits
 from kvraft_client._config import credential
 from kvraft_client._config.variables import VARIABLES
+from kvraft_client._results.cluster import ClientWarningCode
 from kvraft_client.errors import Failure, Outcome, error_for
-from kvraft_client.values import ClientWarningCode
 from scripts.reference.grpc_api import error_info
 from scripts.reference.markdown import code, line, prose, table
 from scripts.reference.source import definition, member_docstring

@@ -37,7 +37,10 @@ PAGES = {
             "kvraft_client.celery",
         ],
     ),
-    "python-recipes.md": ("Python API: recipes", ["kvraft_client.recipes"]),
+    "python-recipes.md": (
+        "Python API: recipes",
+        ["kvraft_client.recipes", "kvraft_client.recipes.toolkit"],
+    ),
     "python-chaos.md": ("Python API: testing tools", ["kvraft_client.testing"]),
 }
 """The title and the modules of each page."""

@@ -12,8 +12,8 @@ from http.client import HTTPConnection
 import pytest
 
 from kvraft_client import Client, Unauthenticated
+from kvraft_client._records.run_records import answer_of
 from kvraft_client.idempotency import Runs
-from kvraft_client.marks import answer_of
 from kvraft_client.recipes import Queue
 from tests.harness.cluster import Cluster
 from tests.support.console.console_page import NEEDS_BROWSER, console, tab  # noqa: F401 - fixtures

@@ -46,6 +46,11 @@ def text_of(release: str, path: str) -> str:
     return _git("show", f"{commit_of(release)}:{path}")
 
 
+def lines_of(release: str, *paths: str) -> str:
+    """Return the joined text of a release's files under the given paths."""
+    return _git("grep", "-hI", "", commit_of(release), "--", *paths)
+
+
 def folder_of(release: str) -> Path:
     """Return the folder with a release's sources. All runs share it, so do not change it."""
     folder = UNPACKED / commit_of(release)

@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.core.format.commands import Acquire, LeaseGrant, LeaseKeepAlive
 from kvraft_chaos.simulation.checks.leases import COMMIT, SAMPLE, SLACK, Availability, Holder
-from kvraft_client._policy.progress import LeaseClock
+from kvraft_client._policy.leases import LeaseClock
 from tests.support.chaos.watched_log import WatchedLog
 
 TTL_MS = 1000

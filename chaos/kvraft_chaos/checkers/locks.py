@@ -15,7 +15,8 @@ from kvraft_chaos.checkers.store_log import (
 )
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history.events import Event
-from kvraft_client._policy.progress import ATTACH_S, LeaseClock
+from kvraft_client._policy.leases import LeaseClock
+from kvraft_client._policy.locks import ATTACH_S
 
 # -- Exclusion and tokens, as clients observed them
 # The mutual exclusion check uses only the periods in which a client certainly held a lock. Such a

@@ -18,7 +18,8 @@ from google.protobuf import descriptor_pool, json_format, message_factory
 from google.protobuf.message import Message
 
 from kvraft.v1 import error_pb2, kv_pb2, session_pb2, watch_pb2
-from kvraft_client._wire.rpc import DETAILS_KEY, RESOLVE, CallFailed
+from kvraft_client._wire.pipeline import DETAILS_KEY, CallFailed
+from kvraft_client._wire.rpc import RESOLVE
 from kvraft_client.testing.aio_call import AioCall, Codec
 
 Headers = Sequence[tuple[str, str]]

@@ -20,7 +20,7 @@ from kvraft_client import (
     Unavailable,
     actions,
 )
-from kvraft_client.answers import Fate
+from kvraft_client._results.outcomes import Fate
 
 QUESTION = "A payment of 30 timed out. Was the account charged? Should it be sent again?"
 OPENING, PRICE = 100, 30

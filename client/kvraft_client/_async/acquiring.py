@@ -16,22 +16,23 @@ from kvraft_client._async.leases import AsyncLease, LeaseKeeper
 from kvraft_client._async.lock_wait import LockWait
 from kvraft_client._backends import aio as backend
 from kvraft_client._config.connection import CLOSE_TIMEOUT_S
-from kvraft_client._policy.progress import (
+from kvraft_client._policy.leases import LeaseState
+from kvraft_client._policy.locks import (
     LOCK_WAIT_RETRY,
-    OUTAGE_S,
-    OUTAGE_WARNING_S,
     Acquisition,
     Granted,
-    LeaseState,
     LockRequestState,
     Queued,
     ReleaseBackoff,
     Step,
 )
 from kvraft_client._policy.retry import Attempts, Effect, Failure, Outcome, conflict_pause
+from kvraft_client._policy.watches import OUTAGE_S, OUTAGE_WARNING_S
+from kvraft_client._wire.fences import label_of
+from kvraft_client._wire.pipeline import CallFailed, NoPipeline
 from kvraft_client._wire.requests import as_int64, id_of
 from kvraft_client._wire.responses import failure_from, lock_state_from
-from kvraft_client._wire.rpc import ACQUIRE, CONFIRM, RELEASE, CallFailed, NoPipeline
+from kvraft_client._wire.rpc import ACQUIRE, CONFIRM, RELEASE
 from kvraft_client.errors import (
     AccessDenied,
     AlreadyHeld,
@@ -48,7 +49,6 @@ from kvraft_client.errors import (
     is_outage,
     not_had,
 )
-from kvraft_client.fences import label_of
 
 # -- Lock releases: attempted immediately, then retried in the background
 
@@ -163,7 +163,7 @@ class PendingReleases:
         await self.settled(CLOSE_TIMEOUT_S)
 
 
-# -- The I/O of one lock acquisition. `_policy.progress` makes the decisions.
+# -- The I/O of one lock acquisition. `_policy.locks` makes the decisions.
 
 
 KEY_BYTES = 16

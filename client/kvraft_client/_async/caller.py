@@ -13,7 +13,6 @@ from typing import Any, Generic, TypeVar, cast
 import grpc
 
 from kvraft.v1 import access_pb2, cluster_pb2, kv_pb2
-from kvraft_client import _telemetry as telemetry
 from kvraft_client._async.discovery import Discovery
 from kvraft_client._async.recovery import Recovery
 from kvraft_client._async.redial import NodeSearch
@@ -33,13 +32,15 @@ from kvraft_client._policy.retry import (
     RetrySettings,
     may_retry,
 )
-from kvraft_client._process.environment import check_python
+from kvraft_client._process import telemetry
 from kvraft_client._process.forks import belongs_here, check_grpc, detect_fork
+from kvraft_client._process.thread_checks import check_python
 from kvraft_client._process.uwsgi import is_uwsgi_master
+from kvraft_client._results.metrics import Metrics
+from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client._wire.requests import check_size
 from kvraft_client._wire.responses import failure_from
-from kvraft_client._wire.rpc import LOGIN, STATUS, CallFailed, Method, Request, Response
-from kvraft_client.answers import Metrics
+from kvraft_client._wire.rpc import LOGIN, STATUS, Method, Request, Response
 from kvraft_client.errors import ClientClosed, KvraftError, error_for
 
 # -- Probes: calls that need the same endpoint's status share one request.

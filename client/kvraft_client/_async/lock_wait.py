@@ -7,8 +7,8 @@ from types import TracebackType
 
 from kvraft_client._async.caller import Caller
 from kvraft_client._backends import aio as backend
+from kvraft_client._wire.fences import label_of
 from kvraft_client.errors import KvraftError, LockWithdrawn, OutcomeUnknown, not_had
-from kvraft_client.fences import label_of
 
 _LOG = logging.getLogger("kvraft_client")
 RETRY_S = 0.25

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from kvraft.v1 import lease_pb2
 from kvraft_client._config.connection import ClientConfig
-from kvraft_client._policy.progress import RENEWALS_PER_TTL, RENEWED_TOGETHER
+from kvraft_client._policy.leases import RENEWALS_PER_TTL, RENEWED_TOGETHER
 from kvraft_client._process.forks import reset_in_child
 from kvraft_client._wire.rpc import KEEP_ALIVE
 from kvraft_client.errors import PermissionDenied

@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 
 from kvraft_client._config.connection import ClientConfig
 from kvraft_client._policy.outage import Outage, Turns
-from kvraft_client._process.environment import boot_time
+from kvraft_client._process.clocks import boot_time
 from kvraft_client._process.forks import reset_in_child
 
 

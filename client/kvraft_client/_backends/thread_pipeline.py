@@ -14,17 +14,12 @@ from kvraft.v1 import kv_pb2
 from kvraft_client._backends.channel_health import ChannelHealth
 from kvraft_client._backends.nesting import Nesting, Serving
 from kvraft_client._config.metadata import Metadata, is_confirmed, names_cluster
-from kvraft_client._process.environment import (
-    NO_THREAD,
-    boot_time,
-)
-from kvraft_client._telemetry import start_rpc
-from kvraft_client._wire.rpc import (
-    PIPELINE,
+from kvraft_client._process.clocks import boot_time
+from kvraft_client._process.telemetry import start_rpc
+from kvraft_client._process.thread_checks import NO_THREAD
+from kvraft_client._wire.pipeline import (
     CallFailed,
-    Method,
     PipelinedCall,
-    Response,
     Window,
     ended,
     late,
@@ -32,6 +27,7 @@ from kvraft_client._wire.rpc import (
     settle_all,
     settle_broken,
 )
+from kvraft_client._wire.rpc import PIPELINE, Method, Response
 from kvraft_client.errors import Exhausted, KvraftError
 
 WAKE_UP_S = 0.5

@@ -10,18 +10,12 @@ from typing import Any, NamedTuple, Protocol
 
 import grpc
 
+from kvraft_client._arguments.conversions import as_switch, plain_seconds, shown, way_to_duration
+from kvraft_client._arguments.misuse import warn, warn_of_ms
 from kvraft_client._config.credential import ANONYMOUS, Credential
 from kvraft_client._config.endpoint_syntax import endpoint_problem, has_host_and_port
 from kvraft_client._policy.retry import RetrySettings
-from kvraft_client._process.environment import boot_time
-from kvraft_client.arguments import (
-    as_switch,
-    plain_seconds,
-    shown,
-    warn,
-    warn_of_ms,
-    way_to_duration,
-)
+from kvraft_client._process.clocks import boot_time
 from kvraft_client.errors import InvalidRequest
 
 DEFAULT_TIMEOUT_S = 5.0

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from kvraft.formats.tokens import bare_token
+from kvraft_client._arguments.conversions import SWITCH_WORDS
 from kvraft_client._config.port_check import host_and_port
-from kvraft_client.arguments import SWITCH_WORDS
 from kvraft_client.errors import InvalidRequest
 
 File = str | os.PathLike[str]

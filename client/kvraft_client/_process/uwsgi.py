@@ -7,7 +7,7 @@ import time
 from functools import cache
 from typing import Any
 
-from kvraft_client._process.environment import boot_time
+from kvraft_client._process.clocks import boot_time
 
 _LOG = logging.getLogger("kvraft_client")
 STARTUP_S = 10.0

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from kvraft_client import shared
 from kvraft_client._process.forks import reset_in_child
-from kvraft_client._telemetry import mark_as_background
+from kvraft_client._process.telemetry import mark_as_background
 
 WAIT_S = 3.0
 """Maximum time to wait for a background call to the store, after a job or during shutdown."""

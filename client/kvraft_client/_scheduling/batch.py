@@ -21,12 +21,12 @@ from apscheduler.events import (
 )
 from apscheduler.executors.base import run_coroutine_job, run_job
 
-from kvraft_client import _telemetry as telemetry
+from kvraft_client._process import telemetry
+from kvraft_client._records.run_records import running
 from kvraft_client._scheduling.background import WAIT_S, in_background
 from kvraft_client._scheduling.records import Claim, Schedule, end
 from kvraft_client._sync.runs import Run
 from kvraft_client.errors import KvraftError
-from kvraft_client.marks import running
 
 
 def is_missed(job: Any, at: datetime, now: datetime) -> bool:

@@ -22,16 +22,16 @@ from urllib.parse import quote
 
 from kvraft_client import operations, shared
 from kvraft_client._policy.identity import Identity
+from kvraft_client._records.needed_grants import RUNS_LOCKS, add_grants, of_records
+from kvraft_client._records.run_records import ended, marker_of
+from kvraft_client._results.keys import Entry
 from kvraft_client._sync.client import Client
-from kvraft_client._sync.elections import state_of
+from kvraft_client._sync.once import state_of
 from kvraft_client._sync.runs import Run
 from kvraft_client.access import Grant
 from kvraft_client.conditions import Condition, exists, mod_revision, value
 from kvraft_client.errors import KvraftError, OutcomeUnknown, PermissionDenied, SessionExpired
-from kvraft_client.marks import ended, marker_of
-from kvraft_client.needed_grants import RUNS_LOCKS, add_grants, of_records
 from kvraft_client.operations import Operation
-from kvraft_client.values import Entry
 
 _LOG = logging.getLogger("kvraft_client")
 CLOCKS_S = 60.0

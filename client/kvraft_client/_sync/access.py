@@ -9,6 +9,7 @@ from typing import Any
 
 from kvraft.formats.tokens import new_token
 from kvraft.v1 import access_pb2, cluster_pb2
+from kvraft_client._arguments.conversions import as_switch, plain_seconds
 from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.mutations import Mutations
 from kvraft_client._backends import threads as backend
@@ -47,7 +48,6 @@ from kvraft_client.access import (
     User,
     UserRemoval,
 )
-from kvraft_client.arguments import as_switch, plain_seconds
 from kvraft_client.errors import InvalidRequest, error_for
 
 CLIENT_TOKENS_SINCE = 6

@@ -10,7 +10,7 @@ from kvraft_client._sync.keys import KeyMethods
 from kvraft_client._sync.leases import POLL_S, Lease, LeaseKeeper
 from kvraft_client._backends import threads as backend
 from kvraft_client._process.pickling import ProcessLocal
-from kvraft_client._reentry import BlockGuard
+from kvraft_client._process.reentry import BlockGuard
 from kvraft_client._wire.requests import Data, as_bytes, as_key, as_ttl_ms
 from kvraft_client.errors import ClientClosed, KvraftError
 

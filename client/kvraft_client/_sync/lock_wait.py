@@ -8,8 +8,8 @@ from types import TracebackType
 
 from kvraft_client._sync.caller import Caller
 from kvraft_client._backends import threads as backend
+from kvraft_client._wire.fences import label_of
 from kvraft_client.errors import KvraftError, LockWithdrawn, OutcomeUnknown, not_had
-from kvraft_client.fences import label_of
 
 _LOG = logging.getLogger("kvraft_client")
 RETRY_S = 0.25

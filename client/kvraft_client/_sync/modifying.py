@@ -8,14 +8,13 @@ from typing import Any
 from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.keys import KeyMethods
 from kvraft_client._backends import threads as backend
-from kvraft_client._policy.progress import KeyQueue, KeyQueues, Waiter
+from kvraft_client._policy.contention import KeyQueue, KeyQueues, Waiter
 from kvraft_client._policy.retry import conflict_pause
+from kvraft_client._results.keys import Entry, ModifyResult
+from kvraft_client._wire.fences import FenceLike
 from kvraft_client._wire.requests import Data, as_bytes, as_key
 from kvraft_client._wire.responses import standing
-from kvraft_client.answers import ModifyResult
 from kvraft_client.errors import Conflict, DeadlineExceeded, InvalidRequest, Unreachable
-from kvraft_client.fences import FenceLike
-from kvraft_client.values import Entry
 
 Change = Callable[[bytes | None], Data | None]
 """A function that maps the current value (None if absent) to the new value, or to None to leave the

@@ -12,10 +12,7 @@ from google.protobuf.message import Message
 
 from kvraft.v1 import kv_pb2, lock_pb2
 from kvraft_client import actions as act
-from kvraft_client._config.connection import MESSAGE_MAX_BYTES, TIMEOUT_MAX_S
-from kvraft_client._policy.identity import Identity, KeyIdentity, SessionIdentity, Ticket
-from kvraft_client.actions import Action, Kind
-from kvraft_client.arguments import (
+from kvraft_client._arguments.conversions import (
     INT64_MAX,
     INT64_MIN,
     as_switch,
@@ -23,12 +20,15 @@ from kvraft_client.arguments import (
     plain_int,
     plain_seconds,
     shown,
-    warn,
-    warn_of_ms,
-    warn_of_pattern,
     way_to_duration,
     way_to_text,
 )
+from kvraft_client._arguments.misuse import warn, warn_of_ms, warn_of_pattern
+from kvraft_client._config.connection import MESSAGE_MAX_BYTES, TIMEOUT_MAX_S
+from kvraft_client._policy.identity import Identity, KeyIdentity, SessionIdentity, Ticket
+from kvraft_client._results.keys import Entry
+from kvraft_client._text.named_values import NamedValues, Values
+from kvraft_client.actions import Action, Kind
 from kvraft_client.conditions import (
     NO_ZERO,
     All,
@@ -42,8 +42,6 @@ from kvraft_client.conditions import (
     mod_revision,
 )
 from kvraft_client.errors import UNKNOWN, InvalidRequest, NotApplied, TooLarge
-from kvraft_client.named_values import NamedValues, Values
-from kvraft_client.values import Entry
 
 Data = str | bytes
 Consistency = Literal["linearizable", "serializable"]
@@ -514,7 +512,7 @@ _NO_PARSER = (
 
 def _parse_condition(text: str, key: bytes | None, values: Values | None) -> Condition:
     try:
-        from kvraft_client.text import parse_condition  # noqa: PLC0415 - optional dependency
+        from kvraft_client._text.syntax import parse_condition  # noqa: PLC0415 - optional dependency
     except ImportError as error:
         raise InvalidRequest(_NO_PARSER) from error.__cause__  # Give the advice only once.
     return parse_condition(text, key, values=values)
@@ -522,7 +520,7 @@ def _parse_condition(text: str, key: bytes | None, values: Values | None) -> Con
 
 def _parse_action(text: str, values: Values | None) -> Action:
     try:
-        from kvraft_client.text import parse_action  # noqa: PLC0415 - optional dependency
+        from kvraft_client._text.syntax import parse_action  # noqa: PLC0415 - optional dependency
     except ImportError as error:
         raise InvalidRequest(_NO_PARSER) from error.__cause__  # Give the advice only once.
     return parse_action(text, values=values)

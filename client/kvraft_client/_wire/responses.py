@@ -9,26 +9,30 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from kvraft.v1 import cluster_pb2, error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
-from kvraft_client._policy.progress import ATTACH_S, Ending, Granted, LockRequestState, Queued
+from kvraft_client._policy.locks import ATTACH_S, Ending, Granted, LockRequestState, Queued
 from kvraft_client._policy.retry import OLDER_NODE, Failure, Outcome
-from kvraft_client._wire.access_messages import MODES, time_from
-from kvraft_client.answers import (
-    Applied,
+from kvraft_client._results.cluster import (
+    Invariant,
+    Limit,
+    Member,
+    NodeStatus,
+    NodeWarning,
+    PeerStatus,
+)
+from kvraft_client._results.events import Event, dated_event
+from kvraft_client._results.keys import (
+    CasResult,
     DeleteResult,
-    Event,
-    Fate,
+    Entry,
     ListResult,
-    NeverApplied,
     OperationResult,
     PutResult,
-    Refused,
-    Reply,
     TxnResult,
+    Unmet,
     UpdateResult,
-    dated_event,
 )
-from kvraft_client.errors import ConditionFailed
-from kvraft_client.lock_values import (
+from kvraft_client._results.leases import LeaseGrant
+from kvraft_client._results.locks import (
     Contention,
     Guard,
     Histogram,
@@ -38,18 +42,9 @@ from kvraft_client.lock_values import (
     LockPlace,
     Mode,
 )
-from kvraft_client.values import (
-    CasResult,
-    Entry,
-    Invariant,
-    LeaseGrant,
-    Limit,
-    Member,
-    NodeStatus,
-    NodeWarning,
-    PeerStatus,
-    Unmet,
-)
+from kvraft_client._results.outcomes import Applied, Fate, NeverApplied, Refused, Reply
+from kvraft_client._wire.access_messages import MODES, time_from
+from kvraft_client.errors import ConditionFailed
 
 # -- User data in error messages: quoted, escaped and shortened
 # Stored values are untrusted, so messages escape every non-printable character before it can reach

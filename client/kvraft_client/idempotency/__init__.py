@@ -20,12 +20,7 @@ from typing import Any, ParamSpec, TypeVar, cast
 
 from kvraft_client import shared
 from kvraft_client._async.runs import AsyncRuns
-from kvraft_client._sync.runs import Runs
-from kvraft_client._wire.requests import as_wait_s
-from kvraft_client.errors import InvalidRequest, KeyReused
-from kvraft_client.idempotency.results import AnnotatedResults
-from kvraft_client.idempotency.signatures import Call, reads_all_fields
-from kvraft_client.marks import (
+from kvraft_client._records.run_records import (
     KEEP_S,
     AnswerNotKept,
     Job,
@@ -37,6 +32,11 @@ from kvraft_client.marks import (
     running,
     text_of,
 )
+from kvraft_client._sync.runs import Runs
+from kvraft_client._wire.requests import as_wait_s
+from kvraft_client.errors import InvalidRequest, KeyReused
+from kvraft_client.idempotency.results import AnnotatedResults
+from kvraft_client.idempotency.signatures import Call, reads_all_fields
 
 __all__ = [
     "AnswerNotKept",

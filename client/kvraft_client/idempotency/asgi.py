@@ -13,6 +13,7 @@ from dataclasses import replace
 from typing import Any
 
 from kvraft_client import shared
+from kvraft_client._records.run_records import ANSWER_MAX_BYTES, KEEP_S
 from kvraft_client.errors import KvraftError
 from kvraft_client.idempotency.requests import (
     BODY_MAX_BYTES,
@@ -29,7 +30,6 @@ from kvraft_client.idempotency.requests import (
     check_size,
 )
 from kvraft_client.idempotency.responses import Response, replay
-from kvraft_client.marks import ANSWER_MAX_BYTES, KEEP_S
 
 _LOG = logging.getLogger("kvraft_client")
 STREAM_ERROR_WAIT_S = 0.25

@@ -23,9 +23,10 @@ from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
-from kvraft_client.arguments import plain_json, warn
+from kvraft_client._arguments.conversions import plain_json
+from kvraft_client._arguments.misuse import warn
+from kvraft_client._records.run_records import Digests
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.marks import Digests
 
 _WITH_TEXT = (Decimal, UUID, date, time, timedelta, PurePath)
 _BUFFERS = (bytes, bytearray, memoryview)

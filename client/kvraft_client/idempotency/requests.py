@@ -14,13 +14,20 @@ from time import monotonic
 from typing import Any
 from urllib.parse import quote
 
+from kvraft_client._arguments.conversions import as_switch
+from kvraft_client._records.run_records import (
+    ANSWER_MAX_BYTES,
+    KEEP_MIN_S,
+    Plan,
+    Unkept,
+    as_keep,
+    text_of,
+)
 from kvraft_client._wire.requests import as_wait_s
-from kvraft_client.arguments import as_switch
 from kvraft_client.errors import InvalidRequest, KvraftError, PermissionDenied
 from kvraft_client.idempotency.callers import shown_caller
 from kvraft_client.idempotency.fingerprints import fingerprint_of
 from kvraft_client.idempotency.responses import Response, problem, refusal, stored_form
-from kvraft_client.marks import ANSWER_MAX_BYTES, KEEP_MIN_S, Plan, Unkept, as_keep, text_of
 
 _LOG = logging.getLogger("kvraft_client")
 KEY_MAX = 255

@@ -11,6 +11,13 @@ from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any
 
+from kvraft_client._records.run_records import (
+    ANSWER_MAX_BYTES,
+    AnswerNotKept,
+    StillRunning,
+    Unfinished,
+    Unkept,
+)
 from kvraft_client.errors import (
     Exhausted,
     InvalidRequest,
@@ -19,7 +26,6 @@ from kvraft_client.errors import (
     PermissionDenied,
     Unavailable,
 )
-from kvraft_client.marks import ANSWER_MAX_BYTES, AnswerNotKept, StillRunning, Unfinished, Unkept
 
 _JSON = (("Content-Type", "application/json"),)
 _NOT_KEPT = "this request was already processed, but its response was not stored"

@@ -16,9 +16,9 @@ from inspect import Signature, signature, unwrap
 from types import SimpleNamespace
 from typing import Any, get_type_hints
 
+from kvraft_client._records.run_records import JsonResults, RunRecord, Unkept, answer_of, ended
 from kvraft_client.idempotency.fingerprints import is_model, is_secret
 from kvraft_client.idempotency.typed_json import dump, is_same, load, parts_of, unwrapped, walk
-from kvraft_client.marks import JsonResults, RunRecord, Unkept, answer_of, ended
 
 _LOG = logging.getLogger("kvraft_client")
 _MASK = "**********"

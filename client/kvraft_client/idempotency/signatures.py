@@ -16,7 +16,8 @@ from inspect import Parameter
 from numbers import Number
 from typing import Any, NamedTuple
 
-from kvraft_client.arguments import warn
+from kvraft_client._arguments.misuse import warn
+from kvraft_client._records.run_records import PARAMETERS, Names, RunRecord
 from kvraft_client.idempotency import omissions
 from kvraft_client.idempotency.fingerprints import (
     ArgumentContent,
@@ -25,7 +26,6 @@ from kvraft_client.idempotency.fingerprints import (
     is_model,
     is_same_value,
 )
-from kvraft_client.marks import PARAMETERS, Names, RunRecord
 
 _CHECKS_MAX = 256
 """Maximum number of full comparisons of a retry with its first call, each with a different set of

@@ -18,7 +18,7 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
-from kvraft_client.arguments import plain_json
+from kvraft_client._arguments.conversions import plain_json
 from kvraft_client.idempotency.fingerprints import fields_of, is_model
 
 _MICROSECOND = timedelta(microseconds=1)

@@ -12,6 +12,7 @@ from io import BytesIO
 from typing import Any
 
 from kvraft_client import shared
+from kvraft_client._records.run_records import KEEP_S
 from kvraft_client.errors import KvraftError
 from kvraft_client.idempotency.requests import (
     BODY_MAX_BYTES,
@@ -28,7 +29,6 @@ from kvraft_client.idempotency.requests import (
     check_size,
 )
 from kvraft_client.idempotency.responses import Response, replay
-from kvraft_client.marks import KEEP_S
 
 Environment = dict[str, Any]
 Start = Callable[..., Any]

@@ -4,6 +4,10 @@ Each recipe has two classes: for example, `Seats` takes a `Client` and `AsyncSea
 `AsyncClient`. A recipe stores its data in readable keys under a prefix of your choice, which
 `kvraft list --prefix` shows. The pages in docs/recipes state the guarantees of each recipe.
 
+To adapt a recipe, copy the file that `inspect.getfile(Seats)` names. It imports only public names,
+including those of `kvraft_client.recipes.toolkit`, and other files of the recipes. Those files are
+internal, so copy them too.
+
 Besides the errors listed for it, every method that calls the store can raise the client's usual
 errors, such as `Unavailable` and `OutcomeUnknown`.
 """

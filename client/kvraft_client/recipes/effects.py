@@ -5,9 +5,9 @@ from dataclasses import dataclass
 from itertools import chain
 
 from kvraft_client import operations
-from kvraft_client.arguments import check_has_run
 from kvraft_client.conditions import Condition
 from kvraft_client.operations import Operation
+from kvraft_client.recipes.toolkit import check_has_run
 
 _LAZY = (Generator, map, filter, chain)
 """Iterator types that run code lazily. If a handler returns one of them, an exception raised during

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from kvraft_client.fences import Fence
+from kvraft_client import Fence
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,54 +1,32 @@
-"""The key layout of a queue. Workers of different releases share it, so it must not change."""
+"""The names that copies of release 0.6's queue recipe import. Today's queue uses `queue_keys`."""
 
-from dataclasses import dataclass
+from kvraft_client import Operation, operations
+from kvraft_client.recipes.queue_keys import PAUSE_MIN_S, parse_key
+from kvraft_client.recipes.queue_keys import Layout as Keys
+from kvraft_client.recipes.toolkit import new_id
 
-from kvraft_client._wire.requests import as_bytes
-from kvraft_client.conditions import Condition, exists, mod_revision
-from kvraft_client.errors import InvalidRequest
-from kvraft_client.values import Entry
-
-PAUSE_MIN_S, PAUSE_MAX_S = 1.0, 86_400.0
-"""Bounds of the retry delay. The delay is implemented as a key's TTL, so it must be a valid TTL."""
+__all__ = ["PAUSE_MIN_S", "Layout", "new_id", "parse_key"]
 
 
-@dataclass(frozen=True, slots=True)
-class Layout:
-    """A queue's settings, and the names of its keys."""
+class Layout(Keys):
+    """A queue's settings, and the operations that move an item from one state to the next."""
 
-    prefix: str
-    tries: int
-    pause_s: float
-    ttl: float
+    def __init__(self, prefix: str, tries: int, pause_s: float) -> None:
+        super().__init__(prefix, tries, pause_s, ttl=0)  # The copies keep the TTL themselves.
 
-    def key(self, state: str, item_id: str, attempts: int) -> str:
-        """Return an item's key for a state: "ready", "away" (in progress or delayed) or "dead"."""
-        if not as_bytes("item_id", item_id) or "/" in item_id:
-            raise InvalidRequest(f"item_id must be non-empty and contain no '/', not {item_id!r}")
-        return f"{self.keys(state, item_id)}{attempts}"
+    def remove(self, item_id: str, attempt: int) -> list[Operation]:
+        """Return the operations that remove an item that a worker has taken."""
+        away = self.key("away", item_id, attempt)
+        return [operations.delete(away), operations.delete(self.held(item_id))]
 
-    def keys(self, state: str, item_id: str) -> str:
-        """Return the prefix of the keys that an ID can have in a state."""
-        return f"{self.prefix}/{state}/{item_id}/"
+    def pause(self, item_id: str, attempt: int) -> list[Operation]:
+        """Return the operations that delay an item's retry after a failed attempt."""
+        return [operations.put(self.held(item_id), b"", ttl=self.pause_after(attempt))]
 
-    def held(self, item_id: str) -> str:
-        """Return the key that exists while an item is being processed or is waiting for a retry."""
-        return f"{self.prefix}/held/{item_id}"
-
-    def error(self, item_id: str) -> str:
-        """Return the key that stores the last error of an item in the dead-letter list."""
-        return f"{self.prefix}/errors/{item_id}"
-
-    def is_unclaimed(self, item: Entry) -> Condition:
-        """Return the condition that an item is unchanged, and that its ID has no marker."""
-        marker = self.held(parse_key(item.key)[0])
-        return (mod_revision(item.key) == item.mod_revision) & ~exists(marker)
-
-    def pause_after(self, attempt: int) -> float:
-        """Return the seconds between a failed attempt and the next attempt."""
-        return min(self.pause_s * (1 << min(attempt - 1, 17)), PAUSE_MAX_S)
-
-
-def parse_key(key: bytes) -> tuple[str, int]:
-    """Return an item's ID and the number of attempts so far."""
-    _, item_id, attempts = key.decode().rsplit("/", 2)
-    return item_id, int(attempts)
+    def set_aside(self, item_id: str, attempt: int, body: bytes, error: str) -> list[Operation]:
+        """Return the operations that move an item to the dead-letter list."""
+        return [
+            *self.remove(item_id, attempt),
+            operations.put(self.key("dead", item_id, attempt), body),
+            operations.put(self.error(item_id), error[:1_000]),
+        ]

@@ -15,7 +15,7 @@ from typing import Any, Protocol, Self
 import grpc
 import grpc.aio
 
-from kvraft_client._wire.rpc import CallFailed
+from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client.testing.aio_call import AioCall, Codec
 
 

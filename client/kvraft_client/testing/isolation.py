@@ -9,7 +9,7 @@ from kvraft_client._config.connection import MEMORY, SEPARATOR, ClientConfig, pa
 from kvraft_client._config.credential import ANONYMOUS
 from kvraft_client._config.redirection import redirecting
 from kvraft_client._policy.retry import RetrySettings
-from kvraft_client._process.environment import boot_time
+from kvraft_client._process.clocks import boot_time
 from kvraft_client.testing.memory import NETWORK, RETRY, MemoryStore, stand_ins
 
 _in_use: set[str] = set()

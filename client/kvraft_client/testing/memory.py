@@ -22,13 +22,13 @@ from kvraft_client._async.leases import AsyncLease
 from kvraft_client._config.connection import MEMORY, ClientConfig, MemoryNetwork
 from kvraft_client._config.redirection import redirected
 from kvraft_client._policy.retry import RetrySettings
-from kvraft_client._process.environment import boot_time
+from kvraft_client._process.clocks import boot_time
 from kvraft_client._process.forks import detect_fork, reset_in_child
 from kvraft_client._sync.leases import Lease
+from kvraft_client._wire.fences import as_lock_name
+from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client._wire.requests import Data
-from kvraft_client._wire.rpc import CallFailed
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.fences import as_lock_name
 from kvraft_client.testing.calls import Line, Served, TaskChannel, ThreadChannel
 
 try:

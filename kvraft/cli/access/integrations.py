@@ -4,13 +4,13 @@ import re
 from urllib.parse import unquote
 
 from kvraft_client._async.elections import LEADER_PREFIX
+from kvraft_client._records.needed_grants import RUNS_LOCKS, of_marker, of_records
+from kvraft_client._records.run_records import MARKER_PREFIX, marker_of
 from kvraft_client._scheduling.records import Schedule
+from kvraft_client._wire.fences import as_lock_name
 from kvraft_client.access import Grant
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.fences import as_lock_name
 from kvraft_client.idempotency.requests import NO_KEY, SAFE, run_name
-from kvraft_client.marks import MARKER_PREFIX, marker_of
-from kvraft_client.needed_grants import RUNS_LOCKS, of_marker, of_records
 
 _ROUTE = re.compile(r"\s*([A-Za-z-]+)\s+(/.*?)\s*", re.DOTALL)
 _PATTERN = re.compile(r"[{<*]|(?<=/):")

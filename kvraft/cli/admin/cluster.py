@@ -23,7 +23,7 @@ from kvraft.cli.ui.options import Commands
 from kvraft.cli.ui.output import print_json, print_table, spinner
 from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
 from kvraft.formats.printable import printable
-from kvraft_client.values import NodeStatus
+from kvraft_client._results.cluster import NodeStatus
 
 COLUMNS = ("name", "pid", "endpoint", "peer", "role", "term", "commit", "applied", "revision")
 

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from kvraft.cli.ui.exit_status import tell
 from kvraft.problems import Code
+from kvraft_client._results.cluster import NodeStatus
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.values import NodeStatus
 
 if TYPE_CHECKING:
     from kvraft_client import Client

@@ -18,6 +18,7 @@ from kvraft.cli.ui.reachability import NoEndpointReachable
 from kvraft.cli.ui.suggestions import NO_MEMBER_COMMANDS
 from kvraft.core.format.versions import records_replacements
 from kvraft.formats.printable import printable
+from kvraft_client._results.cluster import Member, NodeStatus
 from kvraft_client.errors import (
     InvalidRequest,
     KvraftError,
@@ -25,7 +26,6 @@ from kvraft_client.errors import (
     Unavailable,
     UpgradePending,
 )
-from kvraft_client.values import Member, NodeStatus
 
 if TYPE_CHECKING:
     from kvraft_client import Client

@@ -9,8 +9,8 @@ import typer
 from kvraft.cli.ui.arguments import names_in
 from kvraft.cli.ui.options import Settings
 from kvraft.cli.ui.output import print_done
+from kvraft_client._results.cluster import NodeStatus
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.values import NodeStatus
 
 
 def confirm_move(

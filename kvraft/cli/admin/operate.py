@@ -19,8 +19,8 @@ from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_done, print_json, print_records, print_table
 from kvraft.formats.printable import printable
 from kvraft.problems import Code
+from kvraft_client._results.cluster import Limit, NodeHash, NodeStatus, StateHash
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.values import Limit, NodeHash, NodeStatus, StateHash
 
 app = Commands()
 

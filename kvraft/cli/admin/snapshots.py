@@ -14,7 +14,7 @@ from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import count_of_keys, print_done, print_json, spinner, tell_if_old
 from kvraft.formats.printable import printable
 from kvraft.problems import INCOMPLETE_BACKUP
-from kvraft_client.values import SnapshotInfo
+from kvraft_client._results.cluster import SnapshotInfo
 
 if TYPE_CHECKING:
     from kvraft.datadir.offline import StoredState
@@ -224,7 +224,7 @@ def _require_majority(kv: "Client") -> None:
 def _salvage(stored: "StoredState", before: int | None, file: "Path | BinaryIO") -> SnapshotInfo:
     """Write a backup from the data directories of stopped nodes, and warn about missing data."""
     from kvraft.datadir.offline import as_backup  # noqa: PLC0415 - server code
-    from kvraft_client._process.environment import target_of  # noqa: PLC0415
+    from kvraft_client._process.backup_files import target_of  # noqa: PLC0415
 
     target = target_of(file)
     try:

@@ -18,8 +18,8 @@ from kvraft.cli.ui.reachability import absence_of
 from kvraft.cli.ui.table import width_of, widths_of
 from kvraft.formats.printable import printable
 from kvraft.problems import Code
+from kvraft_client._results.cluster import NodeStatus
 from kvraft_client.errors import Unavailable
-from kvraft_client.values import NodeStatus
 
 COLUMNS = (
     "name", "endpoint", "role", "term", "commit", "revision", "keys", "store", "disk free",

@@ -5,8 +5,8 @@ from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
 from kvraft.problems import Code
+from kvraft_client._results.cluster import NodeStatus
 from kvraft_client.errors import KvraftError, cause_of
-from kvraft_client.values import NodeStatus
 
 if TYPE_CHECKING:
     from kvraft_client import Client

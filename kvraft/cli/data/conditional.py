@@ -13,10 +13,11 @@ from kvraft.cli.ui.exit_status import note, printing_result
 from kvraft.cli.ui.options import Settings
 from kvraft.cli.ui.output import entry_json, print_entries, print_json
 from kvraft.formats.printable import printable
+from kvraft_client._results.base import Replayable
+from kvraft_client._results.keys import Unmet
+from kvraft_client._text.named_values import Values
 from kvraft_client.conditions import All, AnyOf, Clause, Condition, Not, Target
 from kvraft_client.errors import EARLIER, ConditionFailed, Conflict, InvalidRequest
-from kvraft_client.named_values import Values
-from kvraft_client.values import Replayable, Unmet
 
 
 def condition_of(
@@ -25,7 +26,7 @@ def condition_of(
     """Combine all `--if` conditions with AND. `key` is the default key for their comparisons."""
     if not texts:
         return None
-    from kvraft_client.text import parse_condition  # noqa: PLC0415 - loads the parser
+    from kvraft_client._text.syntax import parse_condition  # noqa: PLC0415 - loads the parser
 
     own = None if key is None else bytes_of(key)
     with naming_option("--if"):
@@ -84,7 +85,7 @@ def clauses_of(condition: Condition | None) -> list[Clause]:
 def clause_text(clauses: list[Clause], index: int, key: str | None) -> str | None:
     if index >= len(clauses):
         return None
-    from kvraft_client.text import format_condition  # noqa: PLC0415 - loads the parser
+    from kvraft_client._text.syntax import format_condition  # noqa: PLC0415 - loads the parser
 
     return format_condition(clauses[index], None if key is None else bytes_of(key))
 

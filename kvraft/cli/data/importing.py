@@ -27,7 +27,7 @@ from kvraft_client.errors import KvraftError, OutcomeUnknown
 
 if TYPE_CHECKING:
     from kvraft_client import Client
-    from kvraft_client.fences import Fence
+    from kvraft_client._wire.fences import Fence
 
 OPERATIONS = 256
 """Maximum keys per transaction, which is the store's limit."""

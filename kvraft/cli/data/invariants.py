@@ -18,7 +18,7 @@ from kvraft.cli.ui.arguments import (
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_removed, print_table
 from kvraft.formats.printable import printable
-from kvraft_client.values import Invariant
+from kvraft_client._results.cluster import Invariant
 
 INT64_MIN = -INT64_MAX - 1
 

@@ -11,8 +11,8 @@ from kvraft.cli.ui.exit_status import asking, note
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
 from kvraft.cli.ui.output import bytes_json, count_of_keys, print_done, print_json, print_table
 from kvraft.formats.printable import printable
+from kvraft_client._results.leases import LeaseDescription, LeaseGrant, LeaseSummary
 from kvraft_client.errors import LeaseNotFound
-from kvraft_client.values import LeaseDescription, LeaseGrant, LeaseSummary
 
 LeaseId = Annotated[int, typer.Argument(help="The lease ID.", metavar="ID", min=1, max=INT64_MAX)]
 Owner = Annotated[

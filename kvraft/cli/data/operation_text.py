@@ -9,8 +9,8 @@ from typing import Any
 
 from kvraft.cli.ui.arguments import value_of
 from kvraft_client import operations
+from kvraft_client._text.named_values import Values
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.named_values import Values
 from kvraft_client.operations import Operation
 
 _UNARY: dict[str, Callable[[str], Operation]] = {
@@ -94,7 +94,7 @@ class _Parser:
 
     def _update(self, key: str, actions: list[str], **attached: Any) -> Operation:
         """Parse the actions of an update, such as `value += 1`. Each may be preceded by `--set`."""
-        from kvraft_client.text import parse_action  # noqa: PLC0415 - loads the parser
+        from kvraft_client._text.syntax import parse_action  # noqa: PLC0415 - loads the parser
 
         parsed = [
             parse_action(each, values=self._values, strict=True)

@@ -11,7 +11,7 @@ from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
 from kvraft.cli.ui.output import entry_json, print_entries, print_json
 from kvraft.formats.printable import printable
 from kvraft_client._policy.identity import Identity, SessionIdentity
-from kvraft_client.answers import Applied, Fate, Refused
+from kvraft_client._results.outcomes import Applied, Fate, Refused
 
 CONDITIONS = frozenset({"CONDITION", "CONFLICT"})
 """The error reasons with which the store rejects a write whose condition is false."""

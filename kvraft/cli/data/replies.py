@@ -6,17 +6,19 @@ from typing import Any
 from kvraft.cli.data.conditional import unmet_json
 from kvraft.cli.ui.output import entry_json
 from kvraft.formats.printable import printable
-from kvraft_client.answers import (
+from kvraft_client._results.keys import (
+    CasResult,
     DeleteResult,
+    Entry,
     ListResult,
     OperationResult,
     PutResult,
-    Reply,
     TxnResult,
     UpdateResult,
 )
+from kvraft_client._results.leases import LeaseGrant
+from kvraft_client._results.outcomes import Reply
 from kvraft_client.conditions import Condition
-from kvraft_client.values import CasResult, Entry, LeaseGrant
 
 
 def update_json(result: UpdateResult) -> dict[str, Any]:

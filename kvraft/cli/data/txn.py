@@ -11,10 +11,10 @@ from kvraft.cli.ui.exit_status import printing_result
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_json
 from kvraft.formats.printable import printable
-from kvraft_client.answers import TxnResult
+from kvraft_client._results.keys import TxnResult
 
 if TYPE_CHECKING:
-    from kvraft_client.named_values import Values
+    from kvraft_client._text.named_values import Values
     from kvraft_client.operations import Operation
 
 FORMS = (

@@ -46,8 +46,8 @@ from kvraft.cli.ui.output import (
     print_json,
     print_written,
 )
+from kvraft_client._results.keys import CasResult
 from kvraft_client.conditions import Condition
-from kvraft_client.values import CasResult
 
 Set = Annotated[
     list[str],
@@ -204,7 +204,7 @@ def update(
     The key keeps its lease. If the --if condition is false, the command prints the false clause and
     the current entry, and exits with status 2.
     """
-    from kvraft_client.text import parse_action  # noqa: PLC0415 - loads the parser
+    from kvraft_client._text.syntax import parse_action  # noqa: PLC0415 - loads the parser
 
     if not (actions or more or detach):
         raise typer.BadParameter("give an ACTION, such as 'value += 3'")

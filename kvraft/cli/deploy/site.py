@@ -12,8 +12,8 @@ from kvraft.cli.admin.voters import certificate_problem, voter_problem
 from kvraft.cli.ui.exit_status import tell
 from kvraft.platforms import lock_file
 from kvraft_client import Client
+from kvraft_client._results.cluster import NodeStatus
 from kvraft_client.errors import OutcomeUnknown, Unavailable, UpgradePending
-from kvraft_client.values import NodeStatus
 
 Secret = Mapping[str, str]
 """The text of a secret's files, by file name."""

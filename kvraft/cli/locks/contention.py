@@ -13,7 +13,7 @@ from kvraft.cli.locks.listing import lock_request_json
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_json, print_table, table_of
 from kvraft.formats.printable import printable
-from kvraft_client.lock_values import Contention, Histogram, KeyContention, LockContention
+from kvraft_client._results.locks import Contention, Histogram, KeyContention, LockContention
 
 if TYPE_CHECKING:
     from kvraft_client import Client

@@ -18,7 +18,7 @@ from kvraft.cli.ui.arguments import (
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_removed, print_table
 from kvraft.formats.printable import printable
-from kvraft_client.lock_values import Guard
+from kvraft_client._results.locks import Guard
 
 app = Commands(name="guard", help="Manage guards: prefixes that only a lock's holder may write.")
 

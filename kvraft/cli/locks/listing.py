@@ -9,7 +9,7 @@ from kvraft.cli.ui.arguments import Limit
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_json, print_table
 from kvraft.formats.printable import printable
-from kvraft_client.lock_values import LockDescription, LockPlace
+from kvraft_client._results.locks import LockDescription, LockPlace
 
 app = Commands()
 

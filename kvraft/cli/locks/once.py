@@ -28,7 +28,7 @@ from kvraft_client.errors import LockTimeout
 
 if TYPE_CHECKING:
     from kvraft_client import Client, Once
-    from kvraft_client.lock_values import JobState
+    from kvraft_client._results.locks import JobState
 
 WAIT_TTLS = 1.5
 """Default wait for the job's lock, in lease TTLs: enough for a crashed holder's lease to expire."""
@@ -168,7 +168,7 @@ def _attempt(
 
     Raises typer.Exit if the job's command ran on this machine and failed.
     """
-    from kvraft_client._sync.elections import state_of  # noqa: PLC0415 - loads gRPC
+    from kvraft_client._sync.once import state_of  # noqa: PLC0415 - loads gRPC
 
     status = 0
     try:

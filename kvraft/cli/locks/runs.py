@@ -10,8 +10,8 @@ from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_unfol
 from kvraft.formats.printable import printable
 
 if TYPE_CHECKING:
+    from kvraft_client._records.run_records import Job
     from kvraft_client._sync.runs import Runs
-    from kvraft_client.marks import Job
 
 app = Commands(name="runs", help="Inspect and resolve unfinished runs of once-only jobs and calls.")
 

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from kvraft.cli.testing.closed_loop import Operation
 from kvraft_client import actions
+from kvraft_client._results.keys import Entry
 from kvraft_client.errors import NotApplied
-from kvraft_client.values import Entry
 
 if TYPE_CHECKING:
     from kvraft_client import AsyncClient

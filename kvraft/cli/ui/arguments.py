@@ -14,12 +14,12 @@ import typer
 from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.options import INT64_MAX
 from kvraft.platforms import END_OF_INPUT
-from kvraft_client.arguments import float_operand
+from kvraft_client._arguments.conversions import float_operand
+from kvraft_client._text.named_values import NamedValues
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.named_values import NamedValues
 
 if TYPE_CHECKING:
-    from kvraft_client.fences import Fence
+    from kvraft_client._wire.fences import Fence
 
 
 def _noted(key: str | None) -> str | None:
@@ -237,7 +237,7 @@ def fences_in(texts: list[str]) -> "list[Fence] | None":
 
 
 def _fence(text: str) -> "Fence":
-    from kvraft_client.fences import fence_of  # noqa: PLC0415 - loads gRPC
+    from kvraft_client._wire.fences import fence_of  # noqa: PLC0415 - loads gRPC
 
     name, sign, token = text.rpartition("=")
     if not (sign and name and token.isascii() and token.isdecimal()):

@@ -76,7 +76,7 @@ def note(text: str) -> None:
 @contextmanager
 def noting() -> Iterator[None]:
     """Print each distinct MisleadingUse warning from the client as a note."""
-    from kvraft_client.arguments import MisleadingUse  # noqa: PLC0415 - slow to import
+    from kvraft_client._arguments.misuse import MisleadingUse  # noqa: PLC0415 - slow to import
 
     told: set[str] = set()
 

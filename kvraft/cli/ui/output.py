@@ -15,7 +15,8 @@ from kvraft.cli.ui.exit_status import note, printing_result
 from kvraft.cli.ui.options import Settings
 from kvraft.cli.ui.table import lines_of
 from kvraft.formats.printable import printable
-from kvraft_client.values import Entry, NodeStatus
+from kvraft_client._results.cluster import NodeStatus
+from kvraft_client._results.keys import Entry
 
 if TYPE_CHECKING:
     from rich.console import Console

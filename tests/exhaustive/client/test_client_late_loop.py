@@ -11,7 +11,7 @@ import pytest
 from kvraft_client import AsyncClient, Client, InvalidRequest, LeaseState, LockLost
 from kvraft_client._backends import loop_watchdog
 from kvraft_client._backends.loop_watchdog import LoopWatchdog
-from kvraft_client._policy.progress import Phase
+from kvraft_client._policy.locks import Phase
 from tests.harness.waiting import until
 from tests.support.client.fake_node import bare
 

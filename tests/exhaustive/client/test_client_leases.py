@@ -22,7 +22,7 @@ from kvraft_client import (
     operations,
 )
 from kvraft_client._backends import threads
-from kvraft_client._process.environment import boot_time
+from kvraft_client._process.clocks import boot_time
 from kvraft_client._sync.leases import Lease
 from kvraft_client.conditions import exists
 from tests.harness.waiting import eventually, own_time, until
@@ -268,7 +268,7 @@ def test_closing_the_client_ends_renewals(store):
 
 def test_leaving_a_long_lease_waits_no_longer_than_a_call(start, monkeypatch):
     """It does not wait for an unanswered renewal, which may take a sixth of the TTL."""
-    monkeypatch.setattr("kvraft_client._policy.progress.RENEWALS_PER_TTL", 100_000)
+    monkeypatch.setattr("kvraft_client._policy.leases.RENEWALS_PER_TTL", 100_000)
     node = start()
     node.script["KeepAlive"] = [node.hang] * 100
     with Client(node.endpoint, timeout=4.0) as kv:

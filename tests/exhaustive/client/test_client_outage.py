@@ -16,7 +16,7 @@ from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Client, ClientClosed, KvraftError, NoQuorum, Unreachable
 from kvraft_client._backends import aio, threads
 from kvraft_client._policy import outage
-from kvraft_client._policy.progress import Phase
+from kvraft_client._policy.locks import Phase
 from kvraft_client._policy.retry import Failure
 from kvraft_client._sync.caller import AttemptError
 from tests.harness.waiting import until

@@ -9,15 +9,8 @@ from itertools import permutations
 
 import pytest
 
-from kvraft_client import (
-    AsyncClient,
-    Client,
-    LockTimeout,
-    OutcomeUnknown,
-    actions,
-    operations,
-    runtime,
-)
+from kvraft_client import AsyncClient, Client, LockTimeout, OutcomeUnknown, actions, operations
+from kvraft_client._backends import runtime
 from kvraft_client.conditions import exists, mod_revision
 from kvraft_client.settings import Settings
 from kvraft_client.testing import RaceFound, find_races

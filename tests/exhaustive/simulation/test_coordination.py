@@ -7,8 +7,8 @@ from kvraft_chaos.simulation.runs import run_seed
 from kvraft_chaos.simulation.scenarios.coordination.workload import COORDINATION, COUNTED
 from kvraft_client import AsyncOnce, AsyncTransaction
 from kvraft_client._async.modifying import Modification
-from kvraft_client._policy.progress import Acquisition
-from kvraft_client._reentry import BlockGuard
+from kvraft_client._policy.locks import Acquisition
+from kvraft_client._process.reentry import BlockGuard
 
 PLAN = [
     Fault(1.0, "kill", ("A",), 0.6),

@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from kvraft_client import AlreadyHeld, LockWithdrawn, NoQuorum
-from kvraft_client._policy.progress import RELEASE_GIVE_UP_S
+from kvraft_client._policy.locks import RELEASE_GIVE_UP_S
 from kvraft_client._policy.retry import RetrySettings
 from tests.support.client.simulated_cluster import shipped_cluster
 

@@ -7,7 +7,7 @@ Together the holders cover every point up to the first renewal after `acquire` h
 import pytest
 
 from kvraft_client import OutcomeUnknown, Unavailable
-from kvraft_client._policy.progress import ATTACH_S, Acquisition
+from kvraft_client._policy.locks import ATTACH_S, Acquisition
 from tests.support.client.simulated_cluster import shipped_cluster
 
 TTL_S = 18.0

@@ -11,7 +11,7 @@ from kvraft.cli.locks.lock import TTL_S
 from kvraft.cli.locks.once import WAIT_TTLS
 from kvraft.cli.locks.renewals import INTERVAL_MAX_S, INTERVAL_MIN_S, RENEWALS_PER_TTL
 from kvraft.cli.locks.supervision import GRACE_S
-from kvraft_client._policy.progress import LeaseClock
+from kvraft_client._policy.leases import LeaseClock
 from tests.harness.paths import ROOT
 from tests.support.processes import command_line
 

@@ -11,8 +11,8 @@ from zoneinfo import ZoneInfo
 import pytest
 import time_machine
 
+from kvraft_client._records.run_records import new_record
 from kvraft_client.idempotency import idempotent
-from kvraft_client.marks import new_record
 from tests.harness.waiting import until
 from tests.support.processes import command_line
 

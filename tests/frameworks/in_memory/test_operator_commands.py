@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft.cli.data.watch import event_json, event_line
-from kvraft_client.answers import dated_event
+from kvraft_client._results.events import dated_event
 from kvraft_client.idempotency import wsgi
 from kvraft_client.idempotency.callers import shown_caller
 from kvraft_client.recipes import Queue

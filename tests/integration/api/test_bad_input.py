@@ -23,8 +23,8 @@ from kvraft_client import (
     conditions,
     operations,
 )
+from kvraft_client._text.syntax import TextError
 from kvraft_client.conditions import Condition, exists, json
-from kvraft_client.text import TextError
 from tests.harness.cluster import Cluster
 from tests.harness.waiting import until
 

@@ -28,7 +28,7 @@ from kvraft_client import (
     actions,
     conditions,
 )
-from kvraft_client._policy.progress import Phase
+from kvraft_client._policy.locks import Phase
 from tests.harness.cluster import Cluster
 from tests.harness.waiting import eventually, own_time, until
 from tests.support.processes.command_line import kvraft

@@ -47,13 +47,14 @@ def test_a_watch_behind_an_interceptor_can_be_closed(start):
 def test_opentelemetry_is_neither_imported_nor_used_unless_the_application_does():
     program = """
 import sys
-from kvraft_client import Client, _telemetry
+from kvraft_client import Client
+from kvraft_client._process import telemetry
 with Client("memory:") as kv:
     with kv.lock("a"):
         kv.put("a", "b")
     assert "opentelemetry" not in sys.modules
     import opentelemetry.trace
     assert kv.get("a") == "b"
-    assert _telemetry.of_run("a") is _telemetry.UNOBSERVED
+    assert telemetry.of_run("a") is telemetry.UNOBSERVED
 """
     subprocess.run([sys.executable, "-E", "-c", program], check=True)  # -E: no instrumentation

@@ -18,8 +18,8 @@ from kvraft.cli.deploy.restore import stage
 from kvraft.cli.deploy.site import DeployError
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
+from kvraft_client._results.cluster import NodeStatus, PeerStatus
 from kvraft_client.errors import KvraftError
-from kvraft_client.values import NodeStatus, PeerStatus
 from tests.harness.paths import ROOT
 from tests.harness.releases import text_of
 from tests.support.net.revocation_lists import crl

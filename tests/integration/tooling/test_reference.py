@@ -22,7 +22,7 @@ from kvraft.problems import Code
 from kvraft_chaos.negatives.catalogue import NEGATIVES
 from kvraft_chaos.nemesis.plan import FAULTS
 from kvraft_chaos.workloads.catalogue import WORKLOADS
-from kvraft_client.values import ClientWarningCode
+from kvraft_client._results.cluster import ClientWarningCode
 from scripts.reference.pages import FOLDER, pages
 from scripts.reference.python_api import PAGES
 from tests.harness.paths import ROOT

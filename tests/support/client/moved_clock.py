@@ -1,6 +1,6 @@
 """The machine's clock, moved forward by a test, as if the machine had been suspended."""
 
-from kvraft_client._process.environment import boot_time
+from kvraft_client._process.clocks import boot_time
 
 
 class Clock:

@@ -14,12 +14,12 @@ from dataclasses import fields, is_dataclass
 from datetime import UTC, date, datetime
 from enum import Enum
 from importlib import import_module
+from importlib.util import find_spec
 from itertools import count
 from types import UnionType
 from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from kvraft_client import conditions, operations
-from kvraft_client.access import Grant
 
 MODULES = (
     "",
@@ -41,7 +41,6 @@ SIMPLE = {
     bytes: lambda number: b"%d" % number,
     date: date.fromordinal,
     datetime: lambda number: datetime.fromtimestamp(number, UTC),
-    Grant: lambda number: Grant("read", b"%d" % number),
     operations.Operation: lambda number: operations.put(str(number), "value"),
     conditions.Condition: lambda number: conditions.version("key") == number,
     object: str,
@@ -69,6 +68,8 @@ def sample(kind, outer=()):
 
 
 def instance(kind, outer):
+    if kind.__name__ == "Grant":  # early releases lack this class
+        return kind("read", sample(bytes))
     if issubclass(kind, Enum):
         return next(iter(kind))
     if issubclass(kind, Exception):
@@ -88,8 +89,8 @@ def attributes(value):
 
 
 def public_classes():
-    for path in MODULES:
-        module = import_module(f"kvraft_client{path}")
+    for path in filter(find_spec, (f"kvraft_client{each}" for each in MODULES)):
+        module = import_module(path)
         for name, kind in inspect.getmembers(module, inspect.isclass):
             is_value = is_dataclass(kind) or issubclass(kind, Exception | tuple)
             is_own = kind.__module__ == module.__name__ and not name.startswith("_")

@@ -7,7 +7,7 @@ import pytest
 
 from kvraft_chaos.run import probes
 from kvraft_chaos.workloads.script import Call
-from kvraft_client._wire.rpc import CallFailed
+from kvraft_client._wire.pipeline import CallFailed
 
 pytestmark = pytest.mark.asyncio
 

@@ -15,7 +15,7 @@ from kvraft.cli.admin.status import named_problems, print_nodes
 from kvraft.cli.ui.arguments import names_in
 from kvraft.problems import Code
 from kvraft.v1 import cluster_pb2, kv_pb2
-from kvraft_client.values import NodeStatus, NodeWarning, PeerStatus
+from kvraft_client._results.cluster import NodeStatus, NodeWarning, PeerStatus
 from tests.harness.paths import ROOT
 from tests.harness.waiting import be_patient
 from tests.support.client.fake_answers import NO_QUORUM, deny

@@ -6,8 +6,8 @@ import pytest
 
 from kvraft.cli.admin import dns_wait
 from kvraft.problems import DNS_CACHE, Code
+from kvraft_client._results.cluster import NodeWarning
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.values import NodeWarning
 
 UNRESOLVED = Code.HOST_UNRESOLVED.of(peer="n2", address="n2.example:4380", detail="no such name")
 ONE_WAY = Code.ONE_WAY_CONNECTION.of(node="n1", peers="n2, n3", detail="")

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvraft.cli.ui.output import tell_if_old
-from kvraft_client.values import NodeStatus, PeerStatus
+from kvraft_client._results.cluster import NodeStatus, PeerStatus
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.cli.admin.status import members_told, print_nodes
 from kvraft.v1 import cluster_pb2
-from kvraft_client.values import NodeStatus
+from kvraft_client._results.cluster import NodeStatus
 from tests.support.client.fake_members import FakeCluster
 
 THREE = ("n1", "n2", "n3")

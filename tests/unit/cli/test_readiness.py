@@ -5,7 +5,7 @@ import pytest
 from kvraft.cli.admin import readiness
 from kvraft.cli.admin.local_cluster import LocalNode, describe
 from kvraft_client import NodeStatus
-from kvraft_client.values import NodeWarning
+from kvraft_client._results.cluster import NodeWarning
 
 SILENT = NodeStatus("n1", error="UNAVAILABLE")
 

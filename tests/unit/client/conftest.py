@@ -115,7 +115,7 @@ def patient(monkeypatch):
 @pytest.fixture
 def frequent_renewals(monkeypatch):
     """Renew a 60 s lease every 0.1 s. A lease with a short TTL would expire during a pause."""
-    monkeypatch.setattr("kvraft_client._policy.progress.RENEWALS_PER_TTL", 600)
+    monkeypatch.setattr("kvraft_client._policy.leases.RENEWALS_PER_TTL", 600)
 
 
 @pytest.fixture

@@ -18,8 +18,8 @@ from kvraft_client import (
     StaleFence,
     Watch,
 )
-from kvraft_client.answers import Applied, ModifyResult, TxnResult, UpdateResult
-from kvraft_client.values import CasResult
+from kvraft_client._results.keys import CasResult, ModifyResult, TxnResult, UpdateResult
+from kvraft_client._results.outcomes import Applied
 from tests.harness.paths import ROOT
 
 DOCS = ROOT / "docs"

@@ -8,7 +8,7 @@ import pytest
 
 from kvraft_client import ConditionFailed, InvalidRequest, MisleadingUse, actions
 from kvraft_client import conditions as c
-from kvraft_client.text import parse_action, parse_condition
+from kvraft_client._text.syntax import parse_action, parse_condition
 
 USES = {
     "add": lambda x: actions.json_add("/n", x),

@@ -8,9 +8,10 @@ import pytest
 
 from kvraft_client import Client, ConditionFailed, TransactionConflict, Unreachable
 from kvraft_client import operations as op
+from kvraft_client._results.keys import Entry, Unmet
+from kvraft_client._results.leases import LeaseGrant
+from kvraft_client._text.syntax import TextError
 from kvraft_client.errors import cause_of
-from kvraft_client.text import TextError
-from kvraft_client.values import Entry, LeaseGrant, Unmet
 
 ENTRY = Entry(b"k", b"v", 1, 2, 2, 0)
 

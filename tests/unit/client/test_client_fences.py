@@ -15,8 +15,8 @@ from kvraft_client import (
     conditions,
     operations,
 )
-from kvraft_client.fences import fences_of
-from kvraft_client.text import format_condition, parse_condition
+from kvraft_client._text.syntax import format_condition, parse_condition
+from kvraft_client._wire.fences import fences_of
 from tests.support.client.fake_node import deny
 
 STALE = deny(grpc.StatusCode.FAILED_PRECONDITION, "STALE_FENCE")

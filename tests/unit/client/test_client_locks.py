@@ -21,7 +21,7 @@ from kvraft_client import (
     Unavailable,
     Unreachable,
 )
-from kvraft_client._policy.progress import Phase
+from kvraft_client._policy.locks import Phase
 from tests.harness.waiting import own_time, until
 from tests.support.client.fake_node import NO_QUORUM, bare, deny, lost
 from tests.support.client.moved_clock import Clock

@@ -10,8 +10,8 @@ import pytest
 from kvraft.v1 import lock_pb2
 from kvraft_client import AlreadyHeld, AsyncClient, Client, Lease, LockLost
 from kvraft_client._backends import threads
-from kvraft_client._policy.progress import Phase
-from kvraft_client._process.environment import boot_time
+from kvraft_client._policy.locks import Phase
+from kvraft_client._process.clocks import boot_time
 from tests.harness.waiting import until
 from tests.support.client.fake_node import NO_QUORUM, bare
 from tests.support.client.moved_clock import Clock

@@ -18,7 +18,7 @@ from kvraft_client import (
     LockLost,
     Unavailable,
 )
-from kvraft_client._policy.progress import Phase
+from kvraft_client._policy.locks import Phase
 from tests.harness.waiting import own_time, until
 from tests.support.client.fake_node import NO_QUORUM, bare, deny
 from tests.support.client.moved_clock import Clock

@@ -7,7 +7,7 @@ from contextvars import Context
 import pytest
 
 from kvraft_client import AlreadyHeld, AsyncClient, Client, Deadlock, LockLost, LockTimeout
-from kvraft_client._policy.progress import Phase
+from kvraft_client._policy.locks import Phase
 from tests.harness.waiting import eventually
 from tests.support.client.fake_node import NO_QUORUM
 

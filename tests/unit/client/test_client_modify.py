@@ -21,7 +21,7 @@ from kvraft_client import (
     OutcomeUnknown,
     StaleFence,
 )
-from kvraft_client._policy.progress import KeyQueue, KeyQueues, Waiter
+from kvraft_client._policy.contention import KeyQueue, KeyQueues, Waiter
 from tests.support.client.fake_node import bare, deny
 
 

@@ -35,7 +35,7 @@ def before_retries(caplog, monkeypatch):
 
     caplog.set_level(logging.DEBUG, "kvraft_client")
     monkeypatch.setattr(logging.getLogger("kvraft_client"), "filters", [run_next])
-    monkeypatch.setattr("kvraft_client._sync.elections.RETRY_S", 0.0)
+    monkeypatch.setattr("kvraft_client._sync.once.RETRY_S", 0.0)
     yield steps
     assert steps == []
 

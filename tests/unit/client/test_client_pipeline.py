@@ -11,7 +11,6 @@ from kvraft.v1 import kv_pb2
 from kvraft_client import AsyncClient, Client, NotApplied, OutcomeUnknown, actions
 from kvraft_client._backends import aio, threads
 from kvraft_client._config.connection import ClientConfig
-from kvraft_client._wire import rpc
 from kvraft_client._wire.rpc import GET
 from tests.harness.waiting import eventually, own_time, until
 from tests.support.client.fake_node import NO_QUORUM, bare, deny, lost
@@ -264,7 +263,7 @@ def test_a_channel_closed_under_a_call_is_an_error_of_grpc():
 
 
 def test_an_interrupted_caller_sends_nothing_later(start, event, monkeypatch):
-    monkeypatch.setattr(rpc, "CALLS_MAX", 1)
+    monkeypatch.setattr("kvraft_client._wire.pipeline.CALLS_MAX", 1)
     node = start()
     with Client(node.endpoint, exactly_once=False) as kv:
         kv.put("warm", "1")
@@ -301,7 +300,7 @@ def test_an_error_without_details_of_the_store_is_unknown(start, connect):
 
 def test_unsent_calls_are_sent_again_after_a_broken_stream(start, event, monkeypatch):
     """Without identities, a sent call is unknown, and an unsent one is not."""
-    monkeypatch.setattr(rpc, "CALLS_MAX", 1)
+    monkeypatch.setattr("kvraft_client._wire.pipeline.CALLS_MAX", 1)
     node = start()
 
     def cut(request, context):

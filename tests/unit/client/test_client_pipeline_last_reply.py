@@ -5,7 +5,7 @@ import asyncio
 from kvraft.v1 import kv_pb2, lock_pb2
 from kvraft_client._backends import aio, threads
 from kvraft_client._backends.channel_health import ChannelHealth
-from kvraft_client._process.environment import boot_time
+from kvraft_client._process.clocks import boot_time
 from tests.harness.waiting import until
 
 MESSAGES = [

@@ -6,8 +6,8 @@ import pytest
 
 from kvraft.v1 import kv_pb2, lock_pb2
 from kvraft_client import Client, LockTimeout
-from kvraft_client._policy.progress import Phase
-from kvraft_client._wire.rpc import (
+from kvraft_client._policy.locks import Phase
+from kvraft_client._wire.pipeline import (
     CALLS_MAX,
     PipelinedCall,
     Window,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft_client._policy.progress import LeaseClock, LeaseState
+from kvraft_client._policy.leases import LeaseClock, LeaseState
 
 
 @pytest.mark.parametrize(

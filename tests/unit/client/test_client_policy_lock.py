@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft_client._policy.progress import (
+from kvraft_client._policy.leases import LeaseClock
+from kvraft_client._policy.locks import (
     ATTACH_S,
     RELEASE_GIVE_UP_S,
     Acquisition,
     Ending,
     Granted,
-    LeaseClock,
     Phase,
     Queued,
     ReleaseBackoff,

@@ -4,8 +4,8 @@ import grpc
 import pytest
 
 from kvraft.v1 import error_pb2, kv_pb2
-from kvraft_client._wire import rpc
-from kvraft_client._wire.rpc import (
+from kvraft_client._wire import pipeline
+from kvraft_client._wire.pipeline import (
     CallFailed,
     NoPipeline,
     PipelinedCall,
@@ -86,9 +86,9 @@ def test_a_reply_without_a_caller_is_dropped(harness):
 
 
 def test_the_calls_of_a_message_are_limited(harness):
-    for number in range(rpc.BATCH_CALLS + 1):
+    for number in range(pipeline.BATCH_CALLS + 1):
         harness.enter(number)
-    assert len(harness.window.take()) == rpc.BATCH_CALLS
+    assert len(harness.window.take()) == pipeline.BATCH_CALLS
     assert len(harness.window.take()) == 1
 
 
@@ -100,12 +100,12 @@ def test_a_message_has_a_size_limit_unless_it_has_one_call(harness):
 
 
 def test_calls_in_flight_are_limited(harness):
-    for number in range(rpc.CALLS_MAX + 1):
+    for number in range(pipeline.CALLS_MAX + 1):
         harness.enter(number)
     out = []
     while batch := harness.window.take():
         out += batch
-    assert len(out) == rpc.CALLS_MAX
+    assert len(out) == pipeline.CALLS_MAX
     assert not harness.window.can_send
     harness.reply(out[7])
     assert harness.window.can_send
@@ -113,7 +113,7 @@ def test_calls_in_flight_are_limited(harness):
 
 
 def test_bytes_in_flight_are_limited(harness):
-    first = harness.enter(1, rpc.BYTES_MAX)
+    first = harness.enter(1, pipeline.BYTES_MAX)
     harness.enter(2)
     assert harness.window.take() == [first]
     assert not harness.window.can_send
@@ -124,7 +124,7 @@ def test_bytes_in_flight_are_limited(harness):
 
 
 def test_a_call_larger_than_the_window_is_sent_alone(harness):
-    harness.enter(1, 2 * rpc.BYTES_MAX)
+    harness.enter(1, 2 * pipeline.BYTES_MAX)
     assert len(harness.window.take()) == 1
 
 
@@ -135,7 +135,7 @@ def test_a_call_cancelled_before_sending_was_not_sent(harness):
 
 
 def test_a_call_cancelled_after_sending_keeps_its_place_until_the_reply(harness):
-    calls = [harness.enter(number) for number in range(rpc.CALLS_MAX)]
+    calls = [harness.enter(number) for number in range(pipeline.CALLS_MAX)]
     while harness.window.take():
         pass
     assert harness.window.leave(calls[0]) is True

@@ -10,8 +10,8 @@ from numbers import Real
 import pytest
 
 from kvraft_client import Client, InvalidRequest, SessionIdentity, actions, operations
+from kvraft_client._arguments.conversions import plain_int, plain_seconds, shown
 from kvraft_client._wire.requests import action_protos, condition_proto, identity_proto
-from kvraft_client.arguments import plain_int, plain_seconds, shown
 from kvraft_client.conditions import json, mod_revision, number
 
 

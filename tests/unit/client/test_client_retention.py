@@ -5,8 +5,8 @@ from contextlib import suppress
 import pytest
 
 from kvraft_client import Client
+from kvraft_client._records.run_records import KEEP_S, Plan
 from kvraft_client.idempotency import Runs
-from kvraft_client.marks import KEEP_S, Plan
 
 
 @pytest.fixture

@@ -9,14 +9,14 @@ from hypothesis import strategies as st
 
 from kvraft_client import MisleadingUse, actions
 from kvraft_client import conditions as c
-from kvraft_client.conditions import All, AnyOf, Clause, Not, Operator, Target
-from kvraft_client.text import (
+from kvraft_client._text.syntax import (
     TextError,
     format_action,
     format_condition,
     parse_action,
     parse_condition,
 )
+from kvraft_client.conditions import All, AnyOf, Clause, Not, Operator, Target
 
 KEY = b"item/456"
 

@@ -25,9 +25,9 @@ from kvraft_client import (
     actions,
     operations,
 )
-from kvraft_client._policy.progress import ReadSet
+from kvraft_client._records.read_set import ReadSet
+from kvraft_client._results.keys import Entry
 from kvraft_client.conditions import exists, value
-from kvraft_client.values import Entry
 
 
 def test_a_transaction_runs_one_list_with_a_result_for_each_operation(store, connect):

@@ -14,7 +14,7 @@ from kvraft_client import (
     InvalidRequest,
     NoQuorum,
 )
-from kvraft_client._policy.progress import WatchPosition
+from kvraft_client._policy.watches import WatchPosition
 from tests.harness.waiting import eventually, own_time, until
 from tests.support.client.fake_answers import deny
 from tests.support.client.fake_node import NO_QUORUM, bare

@@ -19,7 +19,7 @@ from kvraft_client import (
     PermissionDenied,
     Unauthenticated,
 )
-from kvraft_client._policy.progress import Phase
+from kvraft_client._policy.locks import Phase
 from tests.harness.paths import ROOT
 from tests.harness.waiting import until
 from tests.support.client.fake_node import bare

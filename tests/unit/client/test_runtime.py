@@ -1,6 +1,6 @@
 """Default IDs."""
 
-from kvraft_client import runtime
+from kvraft_client._backends import runtime
 
 
 def test_default_ids_ascend():

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvraft.v1 import cluster_pb2
-from kvraft_client._process.environment import SnapshotFile, SnapshotStream
+from kvraft_client._process.backup_files import SnapshotFile, SnapshotStream
 from kvraft_client.errors import InvalidRequest, Unavailable
 
 

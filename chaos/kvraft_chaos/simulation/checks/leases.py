@@ -22,7 +22,7 @@ from kvraft_chaos.model.store import Model
 from kvraft_chaos.simulation.cluster.application import Store
 from kvraft_chaos.simulation.cluster.applied_log import AppliedEntry, AppliedLog
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
-from kvraft_client._policy.progress import LeaseClock, LeaseState
+from kvraft_client._policy.leases import LeaseClock, LeaseState
 
 # -- The documented bound on late lease expiry
 # A lease may expire late for two reasons:

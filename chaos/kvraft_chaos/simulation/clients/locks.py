@@ -44,16 +44,9 @@ from kvraft_chaos.simulation.cluster.client_process import (
     view,
 )
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
-from kvraft_client._policy.progress import (
-    Acquisition,
-    Ending,
-    Granted,
-    LeaseClock,
-    LeaseState,
-    Queued,
-    Step,
-)
-from kvraft_client._policy.progress import LockRequestState as ClientState
+from kvraft_client._policy.leases import LeaseClock, LeaseState
+from kvraft_client._policy.locks import Acquisition, Ending, Granted, Queued, Step
+from kvraft_client._policy.locks import LockRequestState as ClientState
 from kvraft_client._policy.retry import Effect
 
 # -- A lock acquisition stream between a client and a node

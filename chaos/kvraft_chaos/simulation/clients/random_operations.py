@@ -44,7 +44,7 @@ from kvraft_chaos.simulation.cluster.client_process import (
 )
 from kvraft_chaos.simulation.runtime.randomness import Chance
 from kvraft_chaos.simulation.runtime.scheduler import Promise
-from kvraft_client._policy.progress import LeaseClock, LeaseState
+from kvraft_client._policy.leases import LeaseClock, LeaseState
 from kvraft_client._policy.retry import Effect
 
 # -- Client profiles: the operation mix of a run

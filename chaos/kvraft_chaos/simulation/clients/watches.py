@@ -21,8 +21,8 @@ from kvraft_chaos.simulation.cluster.client_process import (
     application,
 )
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
-from kvraft_client._policy.progress import OUTAGE_S, WATCH_RETRY, WatchPosition
 from kvraft_client._policy.retry import Attempts, Effect, Failure
+from kvraft_client._policy.watches import OUTAGE_S, WATCH_RETRY, WatchPosition
 
 # -- A watch stream between a client and a node
 # The client requests each message only after it has read the previous one, which simulates flow

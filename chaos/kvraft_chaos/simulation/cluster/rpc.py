@@ -27,7 +27,7 @@ from kvraft_chaos.simulation.cluster.client_process import (
 from kvraft_chaos.simulation.cluster.node import Process, SimulatedNode
 from kvraft_chaos.simulation.runtime.event_loop import SimulatedLoop
 from kvraft_chaos.simulation.runtime.scheduler import Scheduler
-from kvraft_client._wire.rpc import CallFailed
+from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client.testing.aio_call import AioCall, Codec
 
 CONNECTION_RESET: Final = "connection reset"

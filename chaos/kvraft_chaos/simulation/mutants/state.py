@@ -58,7 +58,7 @@ from kvraft.replica.streams.watches import Change, Message, Watcher
 from kvraft.replica.writes.batcher import AppliedBatch
 from kvraft.replica.writes.forwarding import Forwarder
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
-from kvraft_client._policy.progress import WatchPosition
+from kvraft_client._policy.watches import WatchPosition
 
 # -- Leases, revisions, hashes and responses
 

@@ -60,7 +60,7 @@ from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import TOLD_S, World
 from kvraft_chaos.simulation.runtime.randomness import Chance
 from kvraft_chaos.simulation.schedules.scripting import Findings, findings, leader, schedule
-from kvraft_client._policy.progress import WatchPosition
+from kvraft_client._policy.watches import WatchPosition
 
 # -- Leases, time, revisions and hashes
 

@@ -1,11 +1,9 @@
 """Transfers between accounts. Each transfer is one transaction, so transfers cannot deadlock."""
 
-from kvraft_client import actions, operations
-from kvraft_client._async.client import AsyncClient
-from kvraft_client._wire.requests import as_counter
+from kvraft_client import AsyncClient, Entry, actions, operations
 from kvraft_client.conditions import exists, number
 from kvraft_client.errors import InvalidRequest, KeyReused
-from kvraft_client.values import Entry
+from kvraft_client.recipes.toolkit import as_counter
 
 
 class AsyncAccounts:

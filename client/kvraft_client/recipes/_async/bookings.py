@@ -1,10 +1,9 @@
 """All-or-nothing booking of several identical seats in one order."""
 
-from kvraft_client import operations
-from kvraft_client._async.client import AsyncClient
-from kvraft_client._wire.requests import as_bytes
+from kvraft_client import AsyncClient, operations
 from kvraft_client.conditions import All, count, exists
 from kvraft_client.errors import InvalidRequest, KeyReused
+from kvraft_client.recipes.toolkit import as_bytes
 
 PLACES_MAX = 64
 """Maximum number of seats in one order. Each seat adds an operation and a condition clause to the

@@ -2,10 +2,9 @@
 
 from collections.abc import Awaitable, Callable
 
-from kvraft_client._async.client import AsyncClient
-from kvraft_client._async.elections import AsyncOnce
-from kvraft_client.arguments import check_has_run
+from kvraft_client import AsyncClient, AsyncOnce
 from kvraft_client.errors import LockTimeout
+from kvraft_client.recipes.toolkit import check_has_run
 
 Work = Callable[[AsyncOnce], Awaitable[object]]
 """The function of a daily job. It should pass its argument as `fence=` to every write, so that the

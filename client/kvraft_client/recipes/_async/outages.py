@@ -1,10 +1,10 @@
 """Retry logic that lets a queue worker continue after an outage of the store."""
 
 import logging
+from asyncio import sleep
 from collections.abc import Awaitable, Callable
 from typing import Protocol, TypeVar
 
-from kvraft_client._backends import aio as backend
 from kvraft_client.errors import (
     Compacted,
     Exhausted,
@@ -84,7 +84,7 @@ class AsyncOutages:
         level = logging.DEBUG if self._is_down else logging.WARNING
         _LOG.log(level, "the worker of queue %s is waiting for the store: %s", self._prefix, error)
         self._is_down = True
-        await backend.sleep(RETRY_INTERVAL_S)
+        await sleep(RETRY_INTERVAL_S)
 
     def recovered(self) -> None:
         """Record that the store is reachable again."""

@@ -3,12 +3,10 @@
 from collections import deque
 from collections.abc import Awaitable, Callable
 
-from kvraft_client import operations, runtime
-from kvraft_client._async.client import AsyncClient
-from kvraft_client.arguments import check_has_run
+from kvraft_client import AsyncClient, Entry, operations
 from kvraft_client.conditions import mod_revision
 from kvraft_client.operations import Operation
-from kvraft_client.values import Entry
+from kvraft_client.recipes.toolkit import check_has_run, new_id
 
 Deliver = Callable[[str, bytes], Awaitable[object]]
 """A function that delivers a message, given its ID and body. The receiver can use the ID to detect
@@ -42,7 +40,7 @@ class AsyncOutbox:
                 are unique, and ascend with each call.
         """
         # A default ID has 32 hexadecimal digits, because receivers may store it as a UUID.
-        message_id = message_id or runtime.new_id().replace("-", "").ljust(32, "0")
+        message_id = message_id or new_id().replace("-", "").ljust(32, "0")
         return operations.put(self._messages + message_id, body)
 
     async def pending(self) -> list[Entry]:

@@ -1,13 +1,12 @@
 """Partition ownership: each partition has one owner, and members get equal shares."""
 
+import threading
 from types import TracebackType
 from typing import Self
 
-from kvraft_client import runtime
-from kvraft_client._async.client import AsyncClient
-from kvraft_client._async.locks import AsyncLock
-from kvraft_client._backends import aio as backend
+from kvraft_client import AsyncClient, AsyncLock
 from kvraft_client.errors import InvalidRequest
+from kvraft_client.recipes.toolkit import random_id
 
 
 class AsyncPartitions:
@@ -43,12 +42,12 @@ class AsyncPartitions:
         member: str | None = None,
         ttl: float = 10.0,
     ) -> None:
-        self.member = member or runtime.random_id()
+        self.member = member or random_id()
         self.owned = {}
         self._kv, self._partitions = kv, partitions
         self._members, self._locks = f"{prefix}/members/", f"{prefix}/locks/"
         self._lease = kv.lease(ttl=ttl)
-        self._lock, self._is_entered = backend.Lock(), False
+        self._lock, self._is_entered = threading.RLock(), False
 
     async def __aenter__(self) -> Self:
         with self._lock:

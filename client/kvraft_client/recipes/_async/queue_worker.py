@@ -5,8 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from kvraft_client._async.client import AsyncClient
-from kvraft_client._async.leases import AsyncLease
+from kvraft_client import AsyncClient, AsyncLease, Entry
 from kvraft_client.errors import (
     AlreadyHeld,
     Exhausted,
@@ -15,12 +14,10 @@ from kvraft_client.errors import (
     NoSpace,
     PermissionDenied,
 )
-from kvraft_client.recipes.queue_layout import Layout
-from kvraft_client.values import Entry
-
-from .outages import AsyncOutages, lacks_space
-from .queue_attempt import AsyncAttempt
-from .queue_backlog import AsyncBacklog
+from kvraft_client.recipes._async.outages import AsyncOutages, lacks_space
+from kvraft_client.recipes._async.queue_attempt import AsyncAttempt
+from kvraft_client.recipes._async.queue_backlog import AsyncBacklog
+from kvraft_client.recipes.queue_keys import Layout
 
 UNRECORDED_MAX = 32
 """Maximum number of results, and of failures, that a worker keeps until there is space for them."""

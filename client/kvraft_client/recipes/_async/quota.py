@@ -2,11 +2,10 @@
 a common pool.
 """
 
-from kvraft_client import actions, operations
-from kvraft_client._async.client import AsyncClient
-from kvraft_client._wire.requests import as_counter
+from kvraft_client import AsyncClient, actions, operations
 from kvraft_client.conditions import number
 from kvraft_client.errors import InvalidRequest
+from kvraft_client.recipes.toolkit import as_counter
 
 
 class AsyncQuota:

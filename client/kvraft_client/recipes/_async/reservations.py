@@ -1,7 +1,6 @@
 """Reservations that expire unless they are confirmed in time."""
 
-from kvraft_client import operations
-from kvraft_client._async.client import AsyncClient
+from kvraft_client import AsyncClient, operations
 from kvraft_client.conditions import count, exists, value
 from kvraft_client.errors import ConditionFailed
 

@@ -4,8 +4,7 @@ import json
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from kvraft_client import actions, operations
-from kvraft_client._async.client import AsyncClient
+from kvraft_client import AsyncClient, actions, operations
 from kvraft_client.conditions import create_revision, exists
 from kvraft_client.conditions import json as json_place
 from kvraft_client.errors import InvalidRequest

@@ -1,9 +1,8 @@
 """A limited number of identical seats, one per guest, that cannot be oversold."""
 
-from kvraft_client import actions, operations
-from kvraft_client._async.client import AsyncClient
-from kvraft_client._wire.requests import as_counter
+from kvraft_client import AsyncClient, actions, operations
 from kvraft_client.conditions import exists, number
+from kvraft_client.recipes.toolkit import as_counter
 
 
 class AsyncSeats:

@@ -4,14 +4,12 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 
-from kvraft_client import operations, runtime
-from kvraft_client._async.client import AsyncClient
-from kvraft_client._async.locks import AsyncLock
+from kvraft_client import AsyncClient, AsyncLock, Entry, operations
 from kvraft_client.conditions import mod_revision
 from kvraft_client.errors import InvalidRequest, KvraftError, LockLost
 from kvraft_client.operations import Operation
 from kvraft_client.recipes.effects import operations_in
-from kvraft_client.values import Entry
+from kvraft_client.recipes.toolkit import new_id, random
 
 _LOG = logging.getLogger("kvraft_client")
 
@@ -55,7 +53,7 @@ class AsyncWorkQueue:
             raise InvalidRequest(
                 f"the key of an item must be non-empty and contain no '/', not {key!r}"
             )
-        return operations.put(f"{self._items}{key}/{item_id or runtime.new_id()}", body)
+        return operations.put(f"{self._items}{key}/{item_id or new_id()}", body)
 
     async def add(self, key: str, body: bytes, item_id: str | None = None) -> None:
         """Add an item after the other items of its key.
@@ -111,7 +109,7 @@ class AsyncWorkQueue:
         keys, done, jumps = deque(free), 0, has_rivals
         while keys:
             if jumps:  # so that the workers do not follow each other through the same list
-                keys.rotate(int(runtime.random() * len(keys)))
+                keys.rotate(int(random() * len(keys)))
             key = keys.popleft()
             # A read costs less than locking a finished key. In an outage, it also ends the loop.
             if (has_rivals or errors) and not await self._has_items(key):

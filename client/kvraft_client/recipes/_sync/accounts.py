@@ -1,12 +1,10 @@
 # Generated from _async/accounts.py by scripts/generate_sync_client.py: do not edit.
 """Transfers between accounts. Each transfer is one transaction, so transfers cannot deadlock."""
 
-from kvraft_client import actions, operations
-from kvraft_client._sync.client import Client
-from kvraft_client._wire.requests import as_counter
+from kvraft_client import Client, Entry, actions, operations
 from kvraft_client.conditions import exists, number
 from kvraft_client.errors import InvalidRequest, KeyReused
-from kvraft_client.values import Entry
+from kvraft_client.recipes.toolkit import as_counter
 
 
 class Accounts:

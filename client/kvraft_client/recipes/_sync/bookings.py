@@ -1,11 +1,10 @@
 # Generated from _async/bookings.py by scripts/generate_sync_client.py: do not edit.
 """All-or-nothing booking of several identical seats in one order."""
 
-from kvraft_client import operations
-from kvraft_client._sync.client import Client
-from kvraft_client._wire.requests import as_bytes
+from kvraft_client import Client, operations
 from kvraft_client.conditions import All, count, exists
 from kvraft_client.errors import InvalidRequest, KeyReused
+from kvraft_client.recipes.toolkit import as_bytes
 
 PLACES_MAX = 64
 """Maximum number of seats in one order. Each seat adds an operation and a condition clause to the

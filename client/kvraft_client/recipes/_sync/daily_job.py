@@ -3,10 +3,9 @@
 
 from collections.abc import Callable
 
-from kvraft_client._sync.client import Client
-from kvraft_client._sync.elections import Once
-from kvraft_client.arguments import check_has_run
+from kvraft_client import Client, Once
 from kvraft_client.errors import LockTimeout
+from kvraft_client.recipes.toolkit import check_has_run
 
 Work = Callable[[Once], object]
 """The function of a daily job. It should pass its argument as `fence=` to every write, so that the

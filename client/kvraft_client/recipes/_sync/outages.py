@@ -2,10 +2,10 @@
 """Retry logic that lets a queue worker continue after an outage of the store."""
 
 import logging
+from kvraft_client.recipes.toolkit import sleep
 from collections.abc import Callable
 from typing import Protocol, TypeVar
 
-from kvraft_client._backends import threads as backend
 from kvraft_client.errors import (
     Compacted,
     Exhausted,
@@ -85,7 +85,7 @@ class Outages:
         level = logging.DEBUG if self._is_down else logging.WARNING
         _LOG.log(level, "the worker of queue %s is waiting for the store: %s", self._prefix, error)
         self._is_down = True
-        backend.sleep(RETRY_INTERVAL_S)
+        sleep(RETRY_INTERVAL_S)
 
     def recovered(self) -> None:
         """Record that the store is reachable again."""

@@ -1,14 +1,13 @@
 # Generated from _async/partitions.py by scripts/generate_sync_client.py: do not edit.
 """Partition ownership: each partition has one owner, and members get equal shares."""
 
+import threading
 from types import TracebackType
 from typing import Self
 
-from kvraft_client import runtime
-from kvraft_client._sync.client import Client
-from kvraft_client._sync.locks import Lock
-from kvraft_client._backends import threads as backend
+from kvraft_client import Client, Lock
 from kvraft_client.errors import InvalidRequest
+from kvraft_client.recipes.toolkit import random_id
 
 
 class Partitions:
@@ -44,12 +43,12 @@ class Partitions:
         member: str | None = None,
         ttl: float = 10.0,
     ) -> None:
-        self.member = member or runtime.random_id()
+        self.member = member or random_id()
         self.owned = {}
         self._kv, self._partitions = kv, partitions
         self._members, self._locks = f"{prefix}/members/", f"{prefix}/locks/"
         self._lease = kv.lease(ttl=ttl)
-        self._lock, self._is_entered = backend.Lock(), False
+        self._lock, self._is_entered = threading.RLock(), False
 
     def __enter__(self) -> Self:
         with self._lock:

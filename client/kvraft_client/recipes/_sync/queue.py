@@ -5,22 +5,24 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Literal, overload
 
-from kvraft_client import operations, runtime
-from kvraft_client._sync.client import Client
-from kvraft_client._config.connection import DEFAULT_TIMEOUT_S, check_timeout
-from kvraft_client.arguments import as_switch
+from kvraft_client import Client, operations
 from kvraft_client.conditions import count, exists, mod_revision
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.operations import Operation
+from kvraft_client.recipes._sync.outages import TRANSIENT, Outages, Stop
+from kvraft_client.recipes._sync.queue_backlog import Backlog
+from kvraft_client.recipes._sync.queue_moves import vacant_ready_key
+from kvraft_client.recipes._sync.queue_worker import Worker
 from kvraft_client.recipes.dead_item import DeadItem
 from kvraft_client.recipes.queue_item import QueueItem
-from kvraft_client.recipes.queue_layout import PAUSE_MIN_S, Layout, parse_key
-
-from .clock import now
-from .outages import TRANSIENT, Outages, Stop
-from .queue_backlog import Backlog
-from .queue_moves import vacant_ready_key
-from .queue_worker import Worker
+from kvraft_client.recipes.queue_keys import PAUSE_MIN_S, Layout, parse_key
+from kvraft_client.recipes.toolkit import (
+    DEFAULT_TIMEOUT_S,
+    as_switch,
+    check_timeout,
+    new_id,
+    now,
+)
 
 Handle = Callable[[bytes], object]
 """A handler that receives an item's body. It may return operations to apply in the store."""
@@ -86,7 +88,7 @@ class Queue:
         Raises:
             InvalidRequest: The ID is empty or contains "/".
         """
-        key = self._layout.key("ready", runtime.new_id() if item_id is None else item_id, 0)
+        key = self._layout.key("ready", new_id() if item_id is None else item_id, 0)
         return operations.put(key, body)
 
     def add(self, body: bytes, item_id: str | None = None) -> bool:
@@ -103,7 +105,7 @@ class Queue:
         Raises:
             InvalidRequest: The ID is empty or contains "/".
         """
-        one = runtime.new_id() if item_id is None else item_id
+        one = new_id() if item_id is None else item_id
         there = [count(self._layout.keys(each, one)) == 0 for each in ("ready", "away", "dead")]
         add = self.item(body, one)
         return (self._kv.txn(when=there[0] & there[1] & there[2], then=[add])).succeeded

@@ -7,21 +7,16 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any
 
-from kvraft_client import operations, runtime
-from kvraft_client._sync.client import Client
-from kvraft_client._sync.leases import Lease
-from kvraft_client._sync.locks import Lock
-from kvraft_client.answers import PutResult
+from kvraft_client import Client, Lease, Lock, Entry, PutResult, operations
 from kvraft_client.conditions import All, Condition, exists, mod_revision, value
 from kvraft_client.errors import ClientClosed, InvalidRequest, NoSpace, NotApplied, OutcomeUnknown
 from kvraft_client.operations import Operation
+from kvraft_client.recipes._sync.outages import TRANSIENT, Outages, is_outage
+from kvraft_client.recipes._sync.queue_moves import to_dead_letters, vacant_ready_key
 from kvraft_client.recipes.effects import operations_in
 from kvraft_client.recipes.queue_item import QueueItem
-from kvraft_client.recipes.queue_layout import Layout, parse_key
-from kvraft_client.values import Entry
-
-from .outages import TRANSIENT, Outages, is_outage
-from .queue_moves import to_dead_letters, vacant_ready_key
+from kvraft_client.recipes.queue_keys import Layout, parse_key
+from kvraft_client.recipes.toolkit import random_id
 
 _LOG = logging.getLogger("kvraft_client")
 
@@ -54,7 +49,7 @@ class Attempt:
 
     def take(self, lease: Lease) -> bool:
         """Claim the item. Return False if another attempt has the item, or an item with its ID."""
-        marker = runtime.random_id()
+        marker = random_id()
         has_marker = value(self._held) == marker
         try:
             taken = self._kv.txn(

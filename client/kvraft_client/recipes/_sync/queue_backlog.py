@@ -5,15 +5,13 @@ from collections import deque
 from contextlib import suppress
 from math import inf
 
-from kvraft_client import operations, runtime
-from kvraft_client._sync.client import Client
+from kvraft_client import Client, operations
 from kvraft_client.conditions import exists
 from kvraft_client.errors import Exhausted
-from kvraft_client.recipes.queue_layout import Layout, parse_key
-
-from .clock import now
-from .outages import lacks_space
-from .queue_moves import to_dead_letters, vacant_ready_key
+from kvraft_client.recipes._sync.outages import lacks_space
+from kvraft_client.recipes._sync.queue_moves import to_dead_letters, vacant_ready_key
+from kvraft_client.recipes.queue_keys import Layout, parse_key
+from kvraft_client.recipes.toolkit import now, random
 
 PAGE_MIN, PAGE_MAX = 32, 512
 """Bounds of the number of ready items that a worker lists at a time. Competing workers spread over
@@ -114,7 +112,7 @@ class Backlog:
             if len(keys) == wanted:
                 break
         if keys and has_collided:
-            keys.rotate(int(runtime.random() * len(keys)))
+            keys.rotate(int(random() * len(keys)))
         found, self._candidates, self._streak = bool(keys), keys, 0
         return found
 

@@ -1,12 +1,10 @@
 # Generated from _async/queue_moves.py by scripts/generate_sync_client.py: do not edit.
 """Chooses a queue item's next key, so that the item overwrites no other item with the same ID."""
 
-from kvraft_client import operations
-from kvraft_client._sync.client import Client
+from kvraft_client import Client, Entry, operations
 from kvraft_client.conditions import Condition, count
 from kvraft_client.operations import Operation
-from kvraft_client.recipes.queue_layout import Layout, parse_key
-from kvraft_client.values import Entry
+from kvraft_client.recipes.queue_keys import Layout, parse_key
 
 ERROR_LENGTH_MAX = 1_000
 """Maximum length of the error text that is stored with a dead letter."""

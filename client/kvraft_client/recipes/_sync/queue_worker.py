@@ -6,8 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from kvraft_client._sync.client import Client
-from kvraft_client._sync.leases import Lease
+from kvraft_client import Client, Lease, Entry
 from kvraft_client.errors import (
     AlreadyHeld,
     Exhausted,
@@ -16,12 +15,10 @@ from kvraft_client.errors import (
     NoSpace,
     PermissionDenied,
 )
-from kvraft_client.recipes.queue_layout import Layout
-from kvraft_client.values import Entry
-
-from .outages import Outages, lacks_space
-from .queue_attempt import Attempt
-from .queue_backlog import Backlog
+from kvraft_client.recipes._sync.outages import Outages, lacks_space
+from kvraft_client.recipes._sync.queue_attempt import Attempt
+from kvraft_client.recipes._sync.queue_backlog import Backlog
+from kvraft_client.recipes.queue_keys import Layout
 
 UNRECORDED_MAX = 32
 """Maximum number of results, and of failures, that a worker keeps until there is space for them."""

@@ -1,16 +1,13 @@
 # Generated from _async/rate_limiter.py by scripts/generate_sync_client.py: do not edit.
 """A sliding-window rate limit that all processes share."""
 
+import threading
 from collections import deque
 
-from kvraft_client import operations, runtime
-from kvraft_client._sync.client import Client
-from kvraft_client._backends import threads as backend
-from kvraft_client._config.connection import check_timeout
+from kvraft_client import Client, operations
 from kvraft_client.conditions import count
 from kvraft_client.errors import InvalidRequest
-
-from .clock import now
+from kvraft_client.recipes.toolkit import check_timeout, now, random_id
 
 BATCH_MAX = 200
 """Maximum number of permits in a batch. A transaction can have at most 256 operations."""
@@ -64,7 +61,7 @@ class RateLimiter:
         spend_s = check_timeout(spend_within, "spend_within") if batch > 1 else 0.0
         self._ttl = check_timeout(window, "window") + spend_s
         self._spend_within = spend_s * (1 - CLOCK_MARGIN)
-        self._lock = backend.Lock()
+        self._lock = threading.RLock()
         self._left, self._until = 0, 0.0
         self._spent_at: deque[float] = deque()
         """The times at which this object has spent its recent permits."""
@@ -110,7 +107,7 @@ class RateLimiter:
         """Request a batch of permits from the store, or a single permit if a whole batch is not
         available. Return the number of permits granted.
         """
-        name = self._permits + runtime.random_id()
+        name = self._permits + random_id()
         batch = [operations.put(f"{name}-{number}", b"", ttl=self._ttl) for number in range(size)]
         done = self._kv.txn(
             when=count(self._permits) <= self._limit - size,

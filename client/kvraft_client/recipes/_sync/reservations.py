@@ -1,8 +1,7 @@
 # Generated from _async/reservations.py by scripts/generate_sync_client.py: do not edit.
 """Reservations that expire unless they are confirmed in time."""
 
-from kvraft_client import operations
-from kvraft_client._sync.client import Client
+from kvraft_client import Client, operations
 from kvraft_client.conditions import count, exists, value
 from kvraft_client.errors import ConditionFailed
 

@@ -5,8 +5,7 @@ import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from kvraft_client import actions, operations
-from kvraft_client._sync.client import Client
+from kvraft_client import Client, actions, operations
 from kvraft_client.conditions import create_revision, exists
 from kvraft_client.conditions import json as json_place
 from kvraft_client.errors import InvalidRequest

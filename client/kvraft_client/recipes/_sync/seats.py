@@ -1,10 +1,9 @@
 # Generated from _async/seats.py by scripts/generate_sync_client.py: do not edit.
 """A limited number of identical seats, one per guest, that cannot be oversold."""
 
-from kvraft_client import actions, operations
-from kvraft_client._sync.client import Client
-from kvraft_client._wire.requests import as_counter
+from kvraft_client import Client, actions, operations
 from kvraft_client.conditions import exists, number
+from kvraft_client.recipes.toolkit import as_counter
 
 
 class Seats:

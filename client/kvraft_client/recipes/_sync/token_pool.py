@@ -2,14 +2,14 @@
 """A pool of pre-generated tokens, such as voucher codes, each of which is sold once."""
 
 import json
+import threading
 from collections import deque
 from zlib import crc32
 
-from kvraft_client import operations, runtime
-from kvraft_client._sync.client import Client
-from kvraft_client._backends import threads as backend
+from kvraft_client import Client, operations
 from kvraft_client.conditions import All, exists
 from kvraft_client.errors import InvalidRequest
+from kvraft_client.recipes.toolkit import random
 
 SHARDS = 256
 """Number of shards for the free tokens. Orders start searching in different shards, so they rarely
@@ -39,7 +39,7 @@ class TokenPool:
         self._kv = kv
         self._free, self._sold = f"{prefix}/free/", f"{prefix}/sold/"
         self._orders = f"{prefix}/orders/"
-        self._lock = backend.Lock()
+        self._lock = threading.RLock()
         self._seen: deque[str] = deque()
         """Tokens that were free when last listed. Another process may have sold them since."""
 
@@ -119,7 +119,7 @@ class TokenPool:
         with self._lock:
             self._seen = deque(fresh)
             # Start at a random token, because other processes may have the same list.
-            self._seen.rotate(int(runtime.random() * len(fresh)))
+            self._seen.rotate(int(random() * len(fresh)))
             return [self._seen.popleft() for _ in range(count)]
 
     def _listed(self, start: str, end: str) -> list[str]:

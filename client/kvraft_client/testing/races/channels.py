@@ -7,7 +7,7 @@ from typing import Any, Generic, NoReturn, TypeVar
 
 from kvraft_client._config.connection import ClientConfig
 from kvraft_client._config.metadata import metadata_of
-from kvraft_client._telemetry import is_background
+from kvraft_client._process.telemetry import is_background
 from kvraft_client._wire.rpc import Method
 from kvraft_client.errors import ClientClosed
 from kvraft_client.testing.races.errors import RunOver

@@ -7,7 +7,7 @@ import grpc
 
 from kvraft.v1 import error_pb2
 from kvraft_client._policy.retry import Effect
-from kvraft_client._wire.rpc import DETAILS_KEY, CallFailed
+from kvraft_client._wire.pipeline import DETAILS_KEY, CallFailed
 
 FaultName = Literal["lost_response", "lost_request", "stall", "crash"]
 STALL_MAX_S = 3_600.0

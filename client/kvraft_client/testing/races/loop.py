@@ -10,7 +10,7 @@ from selectors import SelectSelector
 from typing import Any, TypeVar, TypeVarTuple
 
 from kvraft_client._backends import aio
-from kvraft_client._telemetry import is_background
+from kvraft_client._process.telemetry import is_background
 from kvraft_client.testing.races.scheduler import Actor, Fiber, Scheduler
 from kvraft_client.testing.races.source import current_line, started_at
 

@@ -10,10 +10,11 @@ from google.protobuf.message import Message
 
 from kvraft.v1 import kv_pb2, lock_pb2, watch_pb2
 from kvraft_client import conditions
+from kvraft_client._text.syntax import format_condition
 from kvraft_client._wire import rpc
+from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client._wire.responses import failure_from, shown
 from kvraft_client.testing.races.source import Line
-from kvraft_client.text import format_condition
 
 STEPS_MAX = 200
 """Maximum number of steps in a listing. Of a longer run, only the start and the end are shown."""
@@ -86,7 +87,7 @@ def request_text(method: rpc.Method[Any, Any], request: Any) -> str:
 def response_text(response: Any) -> str:  # noqa: C901, PLR0911 - one case for each kind
     """Describe a response or an error. The text is empty if a response has nothing to report."""
     match response:
-        case rpc.CallFailed():
+        case CallFailed():
             failure = failure_from(response, "", sent=True)
             return f"refused: {failure.reason or failure.code}"
         case kv_pb2.CompareAndSetResponse(succeeded=False):

@@ -10,7 +10,8 @@ from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any, Never, TypeVar
 
-from kvraft_client import runtime, shared
+from kvraft_client import shared
+from kvraft_client._backends import runtime
 from kvraft_client._config import credential
 from kvraft_client._config.connection import MEMORY, ClientConfig
 from kvraft_client._config.redirection import redirecting

@@ -8,10 +8,10 @@ from math import inf
 from queue import Empty, SimpleQueue
 from random import Random
 
-from kvraft_client import runtime
+from kvraft_client._backends import runtime
 from kvraft_client._config import connection
-from kvraft_client._process.environment import boot_time
-from kvraft_client._telemetry import is_background
+from kvraft_client._process.clocks import boot_time
+from kvraft_client._process.telemetry import is_background
 from kvraft_client.testing.races.errors import RunOver, SearchError
 from kvraft_client.testing.races.source import Line, line_of_thread
 

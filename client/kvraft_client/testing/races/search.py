@@ -6,7 +6,7 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import get_args
 
-from kvraft_client import runtime
+from kvraft_client._backends import runtime
 from kvraft_client.testing.races.errors import RaceFound, SearchError
 from kvraft_client.testing.races.faults import INJECTIONS, FaultName
 from kvraft_client.testing.races.orders import NOT_REPEATABLE, Choice, Order, Replay

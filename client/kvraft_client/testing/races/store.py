@@ -11,8 +11,9 @@ import grpc
 
 from kvraft.node.in_memory import MemoryNode, SimulatedEnvironment
 from kvraft.v1 import watch_pb2
-from kvraft_client._telemetry import is_background
-from kvraft_client._wire.rpc import WATCH, CallFailed, Method
+from kvraft_client._process.telemetry import is_background
+from kvraft_client._wire.pipeline import CallFailed
+from kvraft_client._wire.rpc import WATCH, Method
 from kvraft_client.testing.races.loop import Loop
 from kvraft_client.testing.races.scheduler import Actor, Scheduler
 from kvraft_client.testing.races.source import current_line

@@ -11,7 +11,7 @@ from kvraft.core.format.limits import Amounts, RequestLimits
 from kvraft.replica.disk_estimate import disk_size, planned_snapshot_bytes
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes
 from kvraft_client._config.connection import DEFAULT_TIMEOUT_S
-from kvraft_client.values import NodeStatus
+from kvraft_client._results.cluster import NodeStatus
 
 if TYPE_CHECKING:
     from kvraft_client import Client

@@ -19,7 +19,7 @@ from kvraft.cli.data.migration.reading import Entry
 from kvraft.cli.ui.exit_status import note
 from kvraft.etcd import kv_pb2
 from kvraft.formats.printable import printable
-from kvraft_client.values import LeaseSummary
+from kvraft_client._results.leases import LeaseSummary
 
 POLL_S = 0.1
 SHORT_TTL_S = 600

@@ -17,7 +17,7 @@ from kvraft_client.errors import KvraftError
 
 if TYPE_CHECKING:
     from kvraft_client import Client
-    from kvraft_client.values import LeaseSummary
+    from kvraft_client._results.leases import LeaseSummary
 
 
 @contextmanager

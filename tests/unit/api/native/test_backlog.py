@@ -9,8 +9,8 @@ from kvraft.api.native.backlog_index import RUNS, BacklogIndex
 from kvraft.api.services import Services
 from kvraft.core.format.commands import Acquire, Delete, Put, Release
 from kvraft.v1 import backlog_pb2, kv_pb2
-from kvraft_client.marks import MARKER_PREFIX, RunRecord, marker_of
-from kvraft_client.recipes.queue_layout import Layout
+from kvraft_client._records.run_records import MARKER_PREFIX, RunRecord, marker_of
+from kvraft_client.recipes.queue_keys import Layout
 from tests.support.frameworks.scheduling import loop_scheduler
 from tests.support.nodes.http_node import serving
 

@@ -24,8 +24,8 @@ from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Exhausted
 from kvraft_client._config.connection import CHANNEL_OPTIONS
 from kvraft_client._policy.retry import Effect, RetrySettings
+from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client._wire.responses import failure_from
-from kvraft_client._wire.rpc import CallFailed
 from tests.support.nodes.grpc_wire import Frontend, Wire, failing
 from tests.support.nodes.pipeline_stream import Pipe, get
 from tests.support.nodes.scripted_node import ScriptedNode

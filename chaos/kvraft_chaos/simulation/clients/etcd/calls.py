@@ -14,7 +14,7 @@ from kvraft_chaos.simulation.cluster.rolling_upgrade import ETCD_SINCE
 from kvraft_chaos.simulation.cluster.rpc import CONNECTION_RESET, Grpc, SimulatedCall
 from kvraft_chaos.simulation.runtime.event_loop import SimulatedLoop
 from kvraft_chaos.simulation.runtime.randomness import Chance
-from kvraft_client._wire.rpc import CallFailed
+from kvraft_client._wire.pipeline import CallFailed
 
 T = TypeVar("T")
 

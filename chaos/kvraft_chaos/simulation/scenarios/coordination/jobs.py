@@ -14,7 +14,7 @@ from kvraft_client import (
     NotApplied,
     Unavailable,
 )
-from kvraft_client._policy.progress import Phase
+from kvraft_client._policy.locks import Phase
 from kvraft_client.errors import is_outage
 
 PERIOD_S = 0.7

@@ -14,7 +14,7 @@ from kvraft_chaos.simulation.runtime.randomness import Chance
 from kvraft_chaos.simulation.scenarios.coordination.timeline import Timeline
 from kvraft_client import AsyncClient, AsyncLock
 from kvraft_client._async.locks import Names
-from kvraft_client.marks import RunRecord
+from kvraft_client._records.run_records import RunRecord
 
 TIMEOUT_S = 1.0
 """The clients' timeout. It is short, so that a run has room for many outages that outlast it."""

@@ -1,15 +1,16 @@
-"""Converts arguments to plain Python types, and issues `MisleadingUse` warnings."""
+"""Converts arguments to plain Python types."""
 
-import sys
-import warnings
 from collections.abc import AsyncGenerator, Coroutine
 from decimal import Context, Decimal
 from enum import Enum
 from math import inf, isfinite, nan
 from numbers import Number, Real
 from operator import index
-from types import FrameType
 from typing import Any
+
+from kvraft_client._arguments.misuse import (
+    warn,
+)
 
 # -- Keys and values
 
@@ -217,6 +218,8 @@ def as_switch(what: str, given: object, *, usual: bool = False) -> bool:
 class NotRunError(TypeError):
     """The function's body did not run, because calling it only created a generator or coroutine."""
 
+    __module__ = "kvraft_client.arguments"  # for pickles; see `_aliases`
+
 
 def check_has_run(function: object, result: object) -> None:
     """Raise an error if a callback returned a generator or coroutine that the client will not run.
@@ -241,64 +244,3 @@ def check_has_run(function: object, result: object) -> None:
     raise TypeError(
         f"the function returned a {kind} that was never run: await it in an `async def`"
     )
-
-
-# -- Warnings about calls that are valid but probably a mistake
-# Calls that are probably mistakes issue warnings rather than errors, because existing programs may
-# contain such calls. To turn the warnings into errors, use `warnings.simplefilter("error",
-# kvraft_client.MisleadingUse)`.
-
-
-_OURS = "kvraft_client"
-
-
-NOT_SET = "this event is not set, but an event object is always true: check .is_set()"
-"""The warning for code that tests an event with `if lock.lost:` instead of `is_set()`."""
-
-
-class MisleadingUse(UserWarning):
-    """A warning about code that is valid but probably does not do what you intend.
-
-    For example, `ttl=30000` causes this warning because times are in seconds, not milliseconds. So
-    does `if lock.lost:`, because `lost` is an event object and is always truthy. The warning's
-    message shows the correct code.
-
-    To make your tests fail on these warnings, call `warnings.simplefilter("error",
-    kvraft_client.MisleadingUse)`.
-    """
-
-
-def warn(text: str) -> None:
-    """Issue a MisleadingUse warning, attributed to the application line that called this
-    package.
-    """
-    level, frame = 1, sys._getframe()  # noqa: SLF001 - as `warnings` itself does
-    while frame.f_back is not None and _package(frame) == _OURS:
-        level, frame = level + 1, frame.f_back
-    warnings.warn(text, MisleadingUse, stacklevel=level)
-
-
-def warn_of_ms(what: str, seconds: float) -> None:
-    """Warn about a duration in seconds that was probably meant as milliseconds.
-
-    A duration is suspicious if it is a multiple of 1,000, below one million, and not a whole number
-    of hours.
-    """
-    if 1_000 <= seconds < 1_000_000 and seconds % 1_000 == 0 and seconds % 3_600:
-        warn(
-            f"{what}={seconds:g} is {seconds / 60:.0f} minutes: times are in seconds, not in "
-            f"milliseconds. Write {seconds / 1_000:g} if you meant milliseconds"
-        )
-
-
-def warn_of_pattern(prefix: bytes) -> None:
-    """Warn about a prefix that ends in `*`, which was probably meant as a glob pattern."""
-    if prefix.endswith(b"*"):
-        warn(
-            f"prefixes do not support wildcards, so {prefix!r} matches only keys with a literal "
-            f"star: write {prefix.rstrip(b'*')!r}"
-        )
-
-
-def _package(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__")).partition(".")[0]

@@ -5,8 +5,8 @@ from contextlib import suppress
 from typing import NamedTuple, Protocol, Self, runtime_checkable
 
 from kvraft.v1 import kv_pb2
+from kvraft_client._arguments.conversions import plain_int, shown
 from kvraft_client._wire.requests import Data, as_bytes
-from kvraft_client.arguments import plain_int, shown
 from kvraft_client.errors import InvalidRequest, LockLost
 
 # `fence=` takes a lock that this process holds, a (name, token) pair, or a list of these.
@@ -33,6 +33,8 @@ class Fence(_Pair):
         lock: The name of the lock.
         token: The holder's fencing token.
     """
+
+    __module__ = "kvraft_client"  # for pickles; see `_aliases`
 
     cluster_id: int = 0
     """The ID of the cluster that issued the fencing token, or 0 if unknown."""

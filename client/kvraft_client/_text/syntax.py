@@ -8,19 +8,18 @@ from importlib.resources import files
 from typing import Any, NoReturn, assert_never
 
 from kvraft_client import actions, conditions
-from kvraft_client.actions import Action, Kind
-from kvraft_client.arguments import (
+from kvraft_client._arguments.conversions import (
     float_operand,
     number_operand,
     plain_bytes,
     plain_json,
-    warn,
-    warn_of_pattern,
 )
+from kvraft_client._arguments.misuse import warn, warn_of_pattern
+from kvraft_client._text.named_values import Values
+from kvraft_client._text.strings import UnknownEscapeError, quote, unquote
+from kvraft_client.actions import Action, Kind
 from kvraft_client.conditions import All, AnyOf, Clause, Condition, Not, Operator, Scalar, Target
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.named_values import Values
-from kvraft_client.text.strings import UnknownEscapeError, quote, unquote
 
 # -- Parsing; an error points at the wrong character
 
@@ -82,6 +81,8 @@ class TextError(InvalidRequest):
     `position` is the offset of the first invalid character.
     """
 
+    __module__ = "kvraft_client.text"  # for pickles; see `_aliases`
+
     def __init__(self, problem: str, text: str, position: int) -> None:
         start = max(0, position - SHOWN_CHARACTERS)
         shown = text[start : position + SHOWN_CHARACTERS]
@@ -115,7 +116,7 @@ def parse_action(text: str, *, values: Values | None = None, strict: bool = Fals
 
 @cache
 def _parser() -> Lark:
-    grammar = files("kvraft_client.text").joinpath("grammar.lark").read_text(encoding="utf-8")
+    grammar = files("kvraft_client._text").joinpath("grammar.lark").read_text(encoding="utf-8")
     return Lark(grammar, parser="lalr", start=["condition", "action"], propagate_positions=True)
 
 

@@ -13,14 +13,15 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any, Literal, NamedTuple, Protocol
 
+from kvraft_client._arguments.conversions import NotRunError, plain_bytes, plain_json
 from kvraft_client._config.connection import check_timeout
 from kvraft_client._policy.retry import Outcome
-from kvraft_client.arguments import NotRunError, plain_bytes, plain_json
+from kvraft_client._results.base import keep_state
+from kvraft_client._results.keys import Entry
+from kvraft_client._results.locks import JobState
+from kvraft_client._wire.fences import Fencing
 from kvraft_client.errors import InvalidRequest, KeyReused, KvraftError, NotApplied
-from kvraft_client.fences import Fencing
-from kvraft_client.lock_values import JobState
 from kvraft_client.operations import Operation
-from kvraft_client.values import Entry, keep_state
 
 MARKER_PREFIX = b"kvraft/once/"
 """Prefix of the keys that store the state of run-once jobs and idempotent calls. The full key is
@@ -54,6 +55,8 @@ class RunRecord:
     While it runs, the executing process holds a lock. `lock` is the lock's name, and `token` is its
     fencing token.
     """
+
+    __module__ = "kvraft_client.marks"  # for pickles; see `_aliases`
 
     state: JobState | Literal["again"]
     """The state of the job's run. "again" means that the job may be retried by the next call."""
@@ -243,6 +246,8 @@ class Job:
         marker: The raw key-value entry in which those details are stored.
     """
 
+    __module__ = "kvraft_client.marks"  # for pickles; see `_aliases`
+
     name: bytes
     key: bytes
     state: JobState
@@ -263,6 +268,8 @@ class StillRunning(NotApplied):
     This call did nothing. Call again later to get the other call's result.
     """
 
+    __module__ = "kvraft_client.marks"  # for pickles; see `_aliases`
+
     reason = "RUNNING"
 
 
@@ -272,6 +279,8 @@ class Unfinished(KvraftError):
     The call is not retried automatically. Check whether its side effects took place. If they did,
     mark the call as done with `Runs.settle`. Otherwise, allow a new attempt with `Runs.repeat`.
     """
+
+    __module__ = "kvraft_client.marks"  # for pickles; see `_aliases`
 
     outcome = Outcome.UNKNOWN
     reason = "UNFINISHED"
@@ -310,6 +319,8 @@ class AnswerNotKept(NotApplied):
     - an instance of a subclass that the annotation does not name;
     - a non-JSON value, such as a UUID, without a type annotation.
     """
+
+    __module__ = "kvraft_client.marks"  # for pickles; see `_aliases`
 
     reason = "NOT_KEPT"
 

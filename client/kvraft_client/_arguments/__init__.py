@@ -1,0 +1,1 @@
+"""Converts the arguments of calls, and warns about probable mistakes."""

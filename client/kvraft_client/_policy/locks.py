@@ -1,0 +1,252 @@
+"""Decides each step of a lock acquisition, from the first request to the release.
+
+Each lock request carries a random ID, so a retry on any node refers to the same request.
+
+The store drops a lock request in three cases: its lease expires, its stream to the node breaks,
+or no keepalive arrives during an outage. The client then starts over with a new ID, at the end of
+the lock's queue.
+"""
+
+from dataclasses import dataclass
+from enum import Enum, StrEnum
+
+from kvraft_client._policy.retry import RetrySettings
+
+ATTACH_S = 10.0
+"""Seconds within which the client must confirm that it has received a lock, or the store releases
+the lock. This default applies if the store does not send its own value.
+"""
+LOCK_WAIT_RETRY = RetrySettings(max_s=2.0, awaits_settings=True)
+"""Retry settings for the stream of a waiting lock request."""
+RELEASE_GIVE_UP_S = 60.0
+"""Seconds for which a lock release is retried in the background. After that, the client lets the
+lock's lease expire.
+"""
+
+
+class Phase(StrEnum):
+    """The state of a lock request. LOST and RELEASED are final."""
+
+    ASKING = "ASKING"
+    """The client is sending the request, or waiting for the first response."""
+    QUEUED = "QUEUED"
+    """The request waits in the lock's queue."""
+    GRANTED = "GRANTED"
+    """The store has granted the lock, and has not yet learned that the client received it."""
+    CONFIRMED = "CONFIRMED"
+    """The store has granted the lock, and knows that the client received it."""
+    LOST = "LOST"
+    """The client held the lock, and has lost it."""
+    RELEASED = "RELEASED"
+    """The client has released the lock or withdrawn the request."""
+
+
+class Ending(StrEnum):
+    """The reason why the store removed a queued or granted lock request."""
+
+    RELEASED = "RELEASED"
+    TIMED_OUT = "TIMED_OUT"
+    UNATTENDED = "UNATTENDED"
+    LEASE_EXPIRED = "LEASE_EXPIRED"
+    LEASE_REVOKED = "LEASE_REVOKED"
+
+
+@dataclass(frozen=True, slots=True)
+class Queued:
+    """The lock request is queued behind `position` other requests."""
+
+    place: int
+    position: int
+    holders: tuple[int, ...]
+    """The fencing tokens of the first few holders that block this request."""
+    lease_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class Granted:
+    """The lock request is granted, with one fencing token for each lock name."""
+
+    place: int
+    fences: tuple[tuple[bytes, int], ...]
+    lease_id: int
+    attach_s: float = ATTACH_S
+    """The store releases the lock unless the client confirms within this many seconds that it has
+    received the lock.
+    """
+
+
+LockRequestState = Queued | Granted | Ending
+"""The state of a lock request, as reported by the store."""
+
+
+class Step(Enum):
+    """The client's next action for a lock request."""
+
+    FOLLOW = "follow"
+    """The request is queued, so wait for the next update."""
+    HOLD = "hold"
+    """The lock is held."""
+    ASK_AGAIN = "ask again"
+    """The store dropped the lock request, so the client must send a new request with a new ID."""
+    TIMED_OUT = "timed out"
+    """The lock was not granted within the caller's `wait` time."""
+    LEASE_OVER = "lease over"
+    """The lock's lease has expired or was revoked."""
+
+
+class Acquisition:
+    """The state of one lock acquisition. All times are in seconds, on a clock that keeps running
+    while the machine is suspended.
+    """
+
+    def __init__(
+        self, now: float, *, wait_s: float | None, patience_s: float, own_ttl_s: float | None
+    ) -> None:
+        """Start acquiring a lock.
+
+        Args:
+            now: The current time.
+            wait_s: The maximum time in the lock's queue.
+            patience_s: The extra time allowed for the store's response.
+            own_ttl_s: The TTL of the lease created for this lock, or None if the application
+                supplied the lease.
+        """
+        self.phase = Phase.ASKING
+        self._wait_until = None if wait_s is None else now + wait_s
+        self._is_try = wait_s == 0
+        self._patience_s = patience_s
+        self._own_ttl_s = own_ttl_s
+        self._attach_s = ATTACH_S
+        self._was_queued = False
+        self._known_at = now
+        self._begun = now
+
+    def wait_ms(self, now: float) -> int | None:
+        """Return the milliseconds for which the lock request may still wait in the store's queue,
+        or None for no limit.
+        """
+        if self._wait_until is None:
+            return None
+        return max(0, round((self._wait_until - now) * 1_000))
+
+    def limit_s(self, now: float) -> float | None:
+        """Return the seconds until the client gives up on the lock, or None for no limit.
+
+        The store enforces the caller's `wait` time. The client's limit is somewhat longer, so that
+        the store's timeout response can arrive first.
+        """
+        asked_until = self._begun + self._patience_s
+        if self._wait_until is None:
+            return asked_until - now if self.phase is Phase.ASKING else None
+        if self.phase is Phase.ASKING:
+            return max(self._wait_until, asked_until) - now
+        return self._wait_until + self._patience_s - now
+
+    def may_ask_again(self, now: float) -> bool:
+        """Return whether enough wait time remains to send a new lock request."""
+        if self._wait_until is None:
+            return True
+        return now < self._wait_until + (self._patience_s if self._is_try else 0.0)
+
+    def asks_again(self, now: float) -> None:
+        """Record that the client sends a lock request again, with a new time limit."""
+        self.phase = Phase.ASKING
+        self._begun = now
+
+    def answered(self, standing: LockRequestState, now: float) -> Step:
+        """Handle a response to the lock request, and return the next action."""
+        if isinstance(standing, Queued):
+            self.phase, self._was_queued = Phase.QUEUED, True
+            return Step.FOLLOW
+        if isinstance(standing, Granted):
+            self.phase, self._known_at = Phase.GRANTED, now
+            self._attach_s = standing.attach_s
+            return Step.HOLD
+        if standing is Ending.TIMED_OUT:
+            return Step.TIMED_OUT
+        if standing is Ending.LEASE_REVOKED:
+            return Step.LEASE_OVER
+        if standing is Ending.LEASE_EXPIRED and self._own_ttl_s is None:
+            return Step.LEASE_OVER
+        return Step.ASK_AGAIN
+
+    def outlasts_outage(self, now: float) -> bool:
+        """Return whether to repeat a call that has failed in an outage.
+
+        A request without a limit waits through outages once it has been queued. A request with a
+        limit can have time left, because one call is retried for at most five minutes. However, a
+        call that failed at once is not repeated, because retries are then disabled.
+        """
+        if self._wait_until is None:
+            return self._was_queued and self.phase is not Phase.ASKING
+        return self._begun + self._patience_s < now < self._wait_until - self._patience_s
+
+    @property
+    def needs_confirm(self) -> bool:
+        """Whether the client must confirm the grant before it hands the lock to the program.
+
+        Renewing the lock's own lease also confirms the grant. If that lease's TTL is within the
+        confirmation deadline, the store therefore cannot cancel the grant before the lease ends.
+        """
+        return self._own_ttl_s is None or self._own_ttl_s > self._attach_s
+
+    def confirm_limit_s(self, now: float) -> float:
+        """Return the timeout of the call that confirms a grant."""
+        left_s = 0.0 if self._wait_until is None else self._wait_until - now
+        return max(left_s, self._patience_s)
+
+    def renewed(self, renewed_at: float | None) -> None:
+        """Record that the store has acknowledged a renewal of the lease created for this lock.
+        `renewed_at` is the renewal's send time.
+        """
+        # The store treats a lease renewal after the grant as confirmation that the client has
+        # received the lock.
+        if renewed_at is not None and renewed_at > self._known_at:
+            self.confirmed()
+
+    def confirmed(self) -> None:
+        """Record that the store has accepted the client's confirmation that it received the
+        lock.
+        """
+        if self.phase is Phase.GRANTED:
+            self.phase = Phase.CONFIRMED
+
+    def lost(self) -> bool:
+        """Record that the lock was lost. Return whether it was held until now."""
+        was_held = self.is_held
+        if was_held:
+            self.phase = Phase.LOST
+        return was_held
+
+    def released(self) -> bool:
+        """Record that the lock was released. Return whether it was held until now."""
+        was_held = self.is_held
+        if self.phase is not Phase.LOST:
+            self.phase = Phase.RELEASED
+        return was_held
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lock is held according to the latest information from the store."""
+        return self.phase in (Phase.GRANTED, Phase.CONFIRMED)
+
+
+class ReleaseBackoff:
+    """The retry schedule for a lock release that the store has not acknowledged."""
+
+    FIRST_S, MAX_S = 0.1, 2.0
+
+    def __init__(self, now: float) -> None:
+        """Start the retry schedule. `now` is the time at which the release first failed."""
+        self._until = now + RELEASE_GIVE_UP_S
+        self._tries = 0
+
+    def pause_s(self, now: float, uniform: float) -> float | None:
+        """Return the seconds until the next attempt, with jitter. Return None when the client
+        should let the lease expire instead.
+        """
+        if now >= self._until:
+            return None
+        bound = min(self.MAX_S, self.FIRST_S * 2.0 ** min(self._tries, 10))
+        self._tries += 1
+        return bound * (0.5 + uniform / 2)

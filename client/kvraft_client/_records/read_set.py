@@ -1,0 +1,125 @@
+"""The read set and the buffered writes of an optimistic transaction.
+
+The commit checks that the data that the transaction read is unchanged:
+- A key must have the same mod_revision, or must still be absent.
+- A prefix must have the same number of keys, and each of those keys must be unchanged.
+Reads see the transaction's own writes.
+"""
+
+from collections.abc import Sequence
+
+from kvraft_client._results.keys import Entry, Unmet, revision_of
+from kvraft_client.actions import Action, delete
+from kvraft_client.conditions import All, Condition, count, exists, mod_revision
+from kvraft_client.errors import InvalidRequest
+from kvraft_client.operations import Operation
+
+COMPARED_MAX = 256
+"""The maximum number of comparisons that the store allows in one condition."""
+
+
+class ReadSet:
+    """The reads and buffered writes of one optimistic transaction."""
+
+    def __init__(self) -> None:
+        self.keys: dict[bytes, Entry | None] = {}
+        self.prefixes: dict[bytes, tuple[Entry, ...]] = {}
+        self.values: dict[bytes, bytes | None] = {}
+        """The values that the transaction has written, by key. None marks a deleted key."""
+        self.operations: dict[bytes, Operation] = {}
+        self.actions: dict[bytes, list[Action | str]] = {}
+
+    def write(self, key: bytes, operation: Operation, value: bytes | None) -> None:
+        """Buffer a put, or a delete if `value` is None, replacing earlier operations on the key."""
+        if operation.message.put.keep_lease and self._has_replaced(key):
+            # The lease to keep is that of the replaced put. A delete leaves no lease.
+            put, earlier = operation.message.put, self.operations[key].message.put
+            put.CopyFrom(earlier)
+            put.key, put.value = key, value or b""
+        self.actions.pop(key, None)
+        self.operations[key] = operation
+        self.values[key] = value
+
+    def _has_replaced(self, key: bytes) -> bool:
+        """Return whether the transaction's last change to a key is a put or a delete."""
+        return key in self.values or self.actions.get(key, [])[-1:] == [delete()]
+
+    def update(self, key: bytes, actions: Sequence[Action | str]) -> list[Action | str]:
+        """Return the update actions that are already buffered for a key, followed by the new
+        actions.
+        """
+        if key in self.values:
+            raise InvalidRequest(
+                f"cannot update {key!r}: it was put or deleted earlier in this transaction. "
+                "Compute the change yourself, and put its final value instead"
+            )
+        return self.actions.setdefault(key, []) + list(actions)
+
+    def seen(self, key: bytes) -> Entry | None:
+        """Return the entry of a key that the transaction has read or written, including buffered
+        writes.
+        """
+        if key in self.actions:
+            raise InvalidRequest(
+                f"cannot read {key!r}: it was updated in this transaction, so its value is unknown "
+                "until the commit"
+            )
+        entry = self.keys.get(key)
+        if key not in self.values:
+            return entry
+        value = self.values[key]
+        if value is None:
+            return None
+        if entry is None:
+            return Entry(key, value, 0, 0, 0)
+        return Entry(
+            key, value, entry.version, entry.mod_revision, entry.create_revision, entry.lease_id
+        )
+
+    def knows(self, key: bytes) -> bool:
+        """Whether the transaction has already read or written a key, so that reading the key needs
+        no request.
+        """
+        return key in self.keys or key in self.operations
+
+    def listed(self, prefix: bytes) -> list[Entry]:
+        """Return the entries under a prefix that the transaction has read, including buffered
+        writes.
+        """
+        read = self.prefixes[prefix]
+        self.keys.update({entry.key: entry for entry in read})
+        mine = {key for key in self.operations if key.startswith(prefix)}
+        seen = (self.seen(key) for key in sorted(mine | {entry.key for entry in read}))
+        return [entry for entry in seen if entry is not None]
+
+    def condition(self) -> Condition | None:
+        """Return the condition that verifies all reads at the commit, or None if nothing was
+        read.
+        """
+        clauses: list[Condition] = []
+        for key, entry in self.keys.items():
+            clauses.append(
+                ~exists(key) if entry is None else mod_revision(key) == entry.mod_revision
+            )
+        clauses.extend(count(prefix) == len(read) for prefix, read in self.prefixes.items())
+        if len(clauses) > COMPARED_MAX:
+            raise InvalidRequest(
+                f"the transaction is too large: it read {len(clauses)} keys and prefixes, but the "
+                f"commit can check at most {COMPARED_MAX} for conflicts"
+            )
+        return All(tuple(clauses)) if clauses else None
+
+    def changed(self, unmet: Unmet) -> list[bytes]:
+        """Return the keys or prefixes that caused a transaction conflict.
+
+        Normally these are the keys that changed after they were read. If none changed, a new key
+        must have caused the conflict, so all prefixes that were read are returned. If the store's
+        response has no details, everything that was read is returned.
+        """
+        if unmet.entries_omitted:
+            return [*self.keys, *self.prefixes]
+        keys = []
+        for key, entry in self.keys.items():
+            if revision_of(unmet.entry(key)) != revision_of(entry):
+                keys.append(key)
+        return keys or list(self.prefixes)

@@ -1,0 +1,87 @@
+"""The base classes of results, and their support for pickles."""
+
+from collections.abc import Sequence
+from dataclasses import fields
+from typing import Any, Self
+
+
+class Replayable:
+    """Base class of results with a `replayed` flag, which is set if the store returned the saved
+    result of an earlier request.
+
+    The flag is not a dataclass field, so it does not affect `==` or `dataclasses.asdict`.
+    """
+
+    __slots__ = ("_replayed",)
+
+    @property
+    def replayed(self) -> bool:
+        """Whether the store returned a saved result instead of executing the request again.
+
+        This happens if the idempotency key was used before, or if the client retried after losing a
+        response. A replayed result may be out of date.
+        """
+        return getattr(self, "_replayed", False)
+
+    def given(self, *, before: bool) -> Self:
+        """Internal: set the `replayed` flag.
+
+        Args:
+            before: Whether the store replayed the result.
+        """
+        object.__setattr__(self, "_replayed", before)
+        return self
+
+
+class FromCluster(Replayable):
+    """Base class of results that record the ID of the cluster that returned them. The ID is not a
+    dataclass field.
+    """
+
+    __slots__ = ("_cluster_id",)
+
+    @property
+    def cluster_id(self) -> int:
+        """The ID of the cluster that returned this result, or 0 if unknown. Revisions are valid
+        only within that cluster.
+        """
+        return getattr(self, "_cluster_id", 0)
+
+    def of(self, cluster_id: int) -> Self:
+        """Internal: set `cluster_id`.
+
+        Args:
+            cluster_id: The ID of the cluster that returned this result.
+        """
+        object.__setattr__(self, "_cluster_id", cluster_id)
+        return self
+
+
+_REPLAYED = "replayed"
+"""A string that is appended to a result's pickled fields to show that its `replayed` flag is set.
+No result class has a string as its last field, so the marker is unambiguous.
+"""
+
+
+def keep_state(*kinds: type[Any]) -> None:
+    """Add pickle support to result classes. Their pickles then include the `replayed` flag, and
+    pickles from older releases can still be loaded.
+    """
+
+    def state_of(value: Any) -> list[object]:
+        given = [getattr(value, each.name) for each in fields(value)]
+        return [*given, _REPLAYED] if getattr(value, "replayed", False) else given
+
+    def take(value: Any, state: Sequence[object]) -> None:
+        if isinstance(value, Replayable) and isinstance(state[-1], str):
+            state = state[:-1]
+            value.given(before=True)
+        known = fields(value)
+        for each, given in zip(known, state, strict=False):
+            object.__setattr__(value, each.name, given)
+        for each in known[len(state) :]:
+            object.__setattr__(value, each.name, each.default)
+
+    for kind in kinds:
+        setattr(kind, "__getstate__", state_of)  # noqa: B010 - mypy rejects method assignment
+        setattr(kind, "__setstate__", take)  # noqa: B010

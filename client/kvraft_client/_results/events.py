@@ -1,0 +1,92 @@
+"""The changes that watches and `kv.history` return."""
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Literal
+
+from kvraft_client._results.keys import (
+    Entry,
+)
+
+
+class _Origin:
+    """Stores an event's time and user outside the dataclass fields, so that `asdict` and `astuple`
+    give the same results as in earlier releases.
+    """
+
+    __slots__ = ("_origin",)
+
+
+@dataclass(frozen=True, slots=True)
+class Event(_Origin):
+    """One change to one key, delivered by a watch. Events of the same revision are consecutive.
+
+    Attributes:
+        type: "put" or "delete".
+        key: The key that changed.
+        entry: The key's new entry. For a delete, only `key` and `mod_revision` are meaningful.
+        previous: The key's previous entry, if there was one and the watch has `previous=True`.
+        cause: "request" for an ordinary write, "fenced" for a write with a fence, "expired" or
+            "revoked" for a deletion by the key's lease, and "current" for an entry that existed
+            when the watch started.
+    """
+
+    type: Literal["put", "delete"]
+    key: bytes
+    entry: Entry
+    previous: Entry | None
+    cause: Literal["request", "expired", "revoked", "fenced", "current"]
+
+    @property
+    def revision(self) -> int:
+        """The store revision at which the change happened."""
+        return self.entry.mod_revision
+
+    @property
+    def time(self) -> datetime | None:
+        """When the change happened, in UTC, by the leader's clock. Order changes by `revision`,
+        because clocks can jump. None if the event's `cause` is "current", or if a release before
+        0.4 made the change.
+        """
+        return getattr(self, "_origin", _NO_ORIGIN)[0]
+
+    @property
+    def user(self) -> str | None:
+        """The user who made the change. None if a lease expiry or a request without a credential
+        made the change, and whenever `time` is None.
+        """
+        return getattr(self, "_origin", _NO_ORIGIN)[1]
+
+    def __reduce__(self) -> tuple[object, ...]:
+        values = (self.type, self.key, self.entry, self.previous, self.cause)
+        return dated_event, (values, self.time, self.user)
+
+
+_NO_ORIGIN: tuple[datetime | None, str | None] = (None, None)
+
+
+def dated_event(values: tuple[Any, ...], time: datetime | None, user: str | None) -> Event:
+    """Create an `Event` from its dataclass field values, and set its `time` and `user`."""
+    event = Event(*values)
+    object.__setattr__(event, "_origin", (time, user))
+    return event
+
+
+dated_event.__module__ = "kvraft_client.answers"  # for pickles; see `_aliases`
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """The recent changes of a key.
+
+    Attributes:
+        events: The changes, newest first, each with the key's previous entry.
+        more: Whether `limit` was reached, so that the store may have older changes.
+        oldest_revision: The oldest revision whose changes the store has kept.
+        oldest_time: The time of the oldest change that the store has kept, if it is known.
+    """
+
+    events: tuple[Event, ...]
+    more: bool
+    oldest_revision: int
+    oldest_time: datetime | None

@@ -1,0 +1,301 @@
+"""The results of reads, writes and transactions."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from operator import attrgetter
+
+from kvraft_client._arguments.conversions import encoded
+from kvraft_client._arguments.misuse import warn
+from kvraft_client._results.base import FromCluster, Replayable, keep_state
+
+
+@dataclass(frozen=True, slots=True)
+class Entry(FromCluster):
+    """A key with its value and metadata, at the time of the response.
+
+    You can compare an entry directly with bytes or a string, as in `kv.get("seat") == "free"`. This
+    does not work for lookups in sets and dictionaries, so use `entry.value` for those. An entry is
+    truthy even if its value is empty.
+
+    Attributes:
+        key: The key.
+        value: The value.
+        version: The number of writes since the key was created. Restarts at 1 when the key is
+            deleted and created again.
+        mod_revision: The store revision of the key's last write. Revisions are never reused, so
+            compare this field to detect changes.
+        create_revision: The store revision at which the key was created.
+        lease_id: The ID of the key's lease, or 0 if the key has no lease.
+        value_omitted: `value` is missing, because the response would have been too large, or
+            because the value was too large to store for a retry.
+    """
+
+    key: bytes
+    value: bytes
+    version: int
+    mod_revision: int
+    create_revision: int
+    lease_id: int = 0
+    value_omitted: bool = False
+
+    def __eq__(self, other: object) -> bool:
+        """Compare with another entry, or with a value: `kv.get(key) == "free"`."""
+        if isinstance(other, bytearray | memoryview):
+            other = bytes(other)
+        if isinstance(other, str | bytes):
+            try:
+                wanted = encoded(other) if isinstance(other, str) else other
+            except UnicodeEncodeError:
+                return False
+            return self.value == wanted and not self.value_omitted
+        if not isinstance(other, Entry):
+            return NotImplemented
+        return _fields(self) == _fields(other)
+
+    def __hash__(self) -> int:
+        return hash(_fields(self))
+
+
+def revision_of(entry: Entry | None) -> int:
+    """Return an entry's `mod_revision`, or 0 for an absent key."""
+    return 0 if entry is None else entry.mod_revision
+
+
+_FIELDS = (
+    "key",
+    "value",
+    "version",
+    "mod_revision",
+    "create_revision",
+    "lease_id",
+    "value_omitted",
+)
+_fields = attrgetter(*_FIELDS)
+
+
+def _state(entry: Entry) -> list[object]:
+    """Return the values to pickle for an entry. Values added since version 0.1 come last."""
+    return [*_fields(entry), entry.cluster_id, entry.replayed]
+
+
+def _take_state(entry: Entry, state: Sequence[object]) -> None:
+    """Restore an entry from a pickle, including pickles written by version 0.1."""
+    for name, value in zip((*_FIELDS, "_cluster_id", "_replayed"), state, strict=False):
+        object.__setattr__(entry, name, value)
+
+
+# The pickle methods are assigned outside the class, because `dataclass` overwrites them in some
+# Python versions.
+setattr(Entry, "__getstate__", _state)  # noqa: B010 - mypy rejects method assignment
+setattr(Entry, "__setstate__", _take_state)  # noqa: B010
+
+
+@dataclass(frozen=True, slots=True)
+class Unmet(Replayable):
+    """The reason why a condition was false.
+
+    Attributes:
+        clause: The index of the first clause that made the condition false. Clauses are numbered
+            from left to right, starting at 0.
+        mismatched: The indexes of the clauses whose operand has a different type than the stored
+            value.
+        entries: The current entries of the keys in the condition. Absent keys are not included.
+        entries_omitted: True if `entries` was left empty because the entries were too large for the
+            store's cache of responses to retries.
+    """
+
+    clause: int
+    mismatched: tuple[int, ...]
+    entries: tuple[Entry, ...]
+    entries_omitted: bool = False
+
+    def entry(self, key: bytes) -> Entry | None:
+        """Return the entry of a key in the condition, or None if the key is absent or the entries
+        were omitted.
+
+        Args:
+            key: The key, as bytes.
+        """
+        return next((each for each in self.entries if each.key == key), None)
+
+
+@dataclass(frozen=True, slots=True)
+class CasResult(Replayable):
+    """The result of `try_cas`. Truthy if the key was written.
+
+    Attributes:
+        swapped: Whether the key was written.
+        entry: The new entry, or the current entry if nothing was written. None if the key is
+            absent. Also None if the `when=` condition was false and does not refer to this key.
+        unmet: The reason why the `when=` condition was false, or None.
+    """
+
+    swapped: bool
+    entry: Entry | None
+    unmet: Unmet | None = None
+
+    def __bool__(self) -> bool:
+        return self.swapped
+
+
+@dataclass(frozen=True, slots=True)
+class UpdateResult(Replayable):
+    """The result of `update`. Always truthy; check `applied` to learn whether anything was written.
+
+    Attributes:
+        entry: The key's entry after the update, or None if the key is absent.
+        previous: The key's entry before the update, or None if the key was absent.
+    """
+
+    entry: Entry | None
+    previous: Entry | None
+
+    @property
+    def applied(self) -> bool:
+        """Whether the update wrote anything. For example, `set_if_absent` on an existing key writes
+        nothing.
+        """
+        return revision_of(self.previous) != revision_of(self.entry)
+
+    def __bool__(self) -> bool:
+        if not self.applied:
+            warn(
+                "this update wrote nothing, but `if result:` is always true: check result.applied "
+                "instead"
+            )
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class PutResult:
+    """The result of a put in a transaction.
+
+    Attributes:
+        entry: The key's new entry.
+        previous: The key's previous entry, if there was one and `return_previous` was set.
+    """
+
+    entry: Entry
+    previous: Entry | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteResult:
+    """The result of a delete in a transaction.
+
+    Attributes:
+        deleted: The number of keys deleted.
+        previous: The deleted entry, if there was one and `return_previous` was set.
+    """
+
+    deleted: int
+    previous: Entry | None = None
+
+    def __bool__(self) -> bool:
+        if not self.deleted:
+            warn(
+                "nothing was deleted, but `if result:` is always true for a DeleteResult: check "
+                "result.deleted instead"
+            )
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class ListResult:
+    """The result of a list in a transaction.
+
+    Attributes:
+        entries: The entries in key order.
+        more: Whether more keys match than were returned.
+    """
+
+    entries: tuple[Entry, ...]
+    more: bool
+
+    def __bool__(self) -> bool:
+        if not self.entries:
+            warn(
+                "this list is empty, but `if result:` is always true for a ListResult: check "
+                "result.entries instead"
+            )
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class TxnResult(Replayable):
+    """The result of a transaction. Truthy if the condition was true.
+
+    Attributes:
+        succeeded: True if `then` was applied, and False if `orelse` was applied.
+        results: One result for each applied operation, in order.
+        unmet: The reason why the condition was false, or None if it was true.
+        revision: The store's revision after the transaction. 0 for a nested transaction.
+        results_omitted: The transaction was applied, but `results` is empty because the results
+            were too large to store for a retry. Read the keys at `revision` instead.
+    """
+
+    succeeded: bool
+    # `get_type_hints` resolves this text in `kvraft_client`, so it has only public names.
+    results: (
+        "tuple[Entry | ListResult | PutResult | DeleteResult "
+        "| UpdateResult | TxnResult | None, ...]"
+    )
+    unmet: Unmet | None = None
+    revision: int = 0
+    results_omitted: bool = False
+
+    def __bool__(self) -> bool:
+        return self.succeeded
+
+
+OperationResult = Entry | None | ListResult | PutResult | DeleteResult | UpdateResult | TxnResult
+"""The result of one operation inside a transaction."""
+
+
+@dataclass(frozen=True, slots=True)
+class DeadLetter:
+    """A work queue item that has failed the maximum number of attempts.
+
+    Attributes:
+        queue: The queue's key prefix.
+        item_id: The item's ID, for `Queue.revive` and `Queue.discard`.
+        attempts: The number of failed attempts.
+        body: The item's content.
+        error: The error of the last attempt, truncated to 1,000 characters.
+    """
+
+    queue: str
+    item_id: str
+    attempts: int
+    body: bytes
+    error: str
+
+
+@dataclass(frozen=True, slots=True)
+class ModifyResult(Replayable):
+    """The result of `modify`. Always truthy; check `applied` to learn whether anything was written.
+
+    Attributes:
+        entry: The key's resulting entry, or None if the key is still absent.
+        attempts: The number of times that `fn` was called.
+        conflicts: The number of attempts that failed because of a concurrent write.
+        waited_s: Seconds spent queueing and backing off.
+        applied: Whether the key was written. False if `fn` returned None.
+    """
+
+    entry: Entry | None
+    attempts: int
+    conflicts: int
+    waited_s: float
+    applied: bool = field(default=True, compare=False)
+
+    def __bool__(self) -> bool:
+        if not self.applied:
+            warn(
+                "this modify call wrote nothing, but `if result:` is always true: check "
+                "result.applied instead"
+            )
+        return True
+
+
+keep_state(Unmet, CasResult, UpdateResult, TxnResult, ModifyResult)

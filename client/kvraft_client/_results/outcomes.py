@@ -1,0 +1,77 @@
+"""The results of `kv.outcome`, which looks up a mutation by its request ID."""
+
+from dataclasses import dataclass
+
+from kvraft_client._arguments.misuse import warn
+from kvraft_client._results.keys import (
+    CasResult,
+    Entry,
+    TxnResult,
+    Unmet,
+    UpdateResult,
+)
+from kvraft_client._results.leases import LeaseGrant
+
+Reply = Entry | UpdateResult | TxnResult | CasResult | LeaseGrant | int
+"""The result of a mutation. A put returns an entry, a delete or a lease revocation returns the
+number of deleted keys, and other mutations return a result object.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Applied:
+    """A result of `outcome`: the mutation was applied exactly once.
+
+    Attributes:
+        result: The mutation's result, or None for a mutation without a result.
+        revision: The store's revision after the mutation.
+        reply_omitted: Parts of the result were too large to store. Read the keys at `revision`
+            instead.
+    """
+
+    result: Reply | None
+    revision: int
+    reply_omitted: bool = False
+
+
+_NOT_DONE = (
+    "this mutation changed nothing, but the result of outcome() is always true: check "
+    "isinstance(result, Applied)"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Refused:
+    """A result of `outcome`: the store rejected the mutation, or its condition was false. Nothing
+    changed.
+
+    Attributes:
+        reason: The machine-readable reason, such as CONFLICT or CONDITION.
+        message: A description of the reason.
+        current: For a failed compare-and-set, the entry that the store found.
+        unmet: For a false condition, the false clause and the entries involved.
+    """
+
+    reason: str
+    message: str
+    current: Entry | None = None
+    unmet: Unmet | None = None
+
+    def __bool__(self) -> bool:
+        warn(_NOT_DONE)
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class NeverApplied:
+    """A result of `outcome`: the mutation was not applied, and the store will reject any delayed
+    copy of the request.
+    """
+
+    def __bool__(self) -> bool:
+        warn(_NOT_DONE)
+        return True
+
+
+Fate = Applied | Refused | NeverApplied
+"""The final outcome of a mutation."""

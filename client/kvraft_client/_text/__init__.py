@@ -1,0 +1,1 @@
+"""The text form of conditions and actions. Only `syntax` needs the optional parser library."""
