@@ -399,4 +399,4 @@ class LeaseQuota:
     used_leases: int
 
 
-keep_state(AccessStatus)
+keep_state(AccessStatus, User)
