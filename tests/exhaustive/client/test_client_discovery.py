@@ -91,7 +91,7 @@ def test_an_idle_client_outlives_all_nodes_that_it_was_given(cluster, connect):
 
     assert kv.metrics().calls == calls
     assert kv.put("k", "2").version == 2
-    assert len(cluster.store.sessions) == 1
+    assert cluster.store.session_count == 1
     assert sorted(each.name for each in kv.status(timeout=30)) == ["n4", "n5", "n6"]
     idle_until(kv, lambda: kv.kv._caller._channels.keys() == {*kv.kv._caller.addresses})
 
@@ -234,7 +234,7 @@ def test_the_list_of_another_cluster_counts_for_nothing(cluster, other, connect)
     idle_until_it_uses(kv, n1, n2, n3)
 
     other.record("n1", endpoint=n1.endpoint)
-    with cluster.store.lock:
+    with cluster.lock:
         n1.cluster, n1.store = other, other.store
     idle_for_two_looks(kv, cluster)
 

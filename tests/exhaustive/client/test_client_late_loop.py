@@ -110,7 +110,7 @@ def test_a_waiting_lock_is_not_kept(start):
     async def main():
         async with AsyncClient(node.endpoint, clock=clock) as kv, kv.lock("a", ttl=TTL_S) as lock:
             waiting = asyncio.create_task(kv.lock("a", ttl=TTL_S, wait=30.0, owner="b").acquire())
-            while len(node.store.locks.places) < 2:
+            while len(node.store.lock_requests) < 2:
                 await asyncio.sleep(0.005)
             await asyncio.sleep(0.05)  # for the answer that it is queued
             node.calls.clear()

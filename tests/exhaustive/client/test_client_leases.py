@@ -36,7 +36,7 @@ def test_leases_by_id(start, connect):
     node = start()
     kv = connect(node)
     for each in (9, 11, 13):
-        node.store.leases[each] = 5_000
+        node.store.grant(each, 5_000)
 
     run = kv.kv.leases
 
@@ -112,7 +112,7 @@ def test_an_async_lease_reports_its_loss(start):
 
     async def main():
         async with AsyncClient(node.endpoint) as kv, kv.lease(ttl=1.0) as lease:
-            node.store.leases.clear()
+            node.store.end_leases()
             async with asyncio.timeout(10):
                 await lease.lost.wait()
 
@@ -125,7 +125,7 @@ def test_an_async_lease_reports_its_loss(start):
 def test_an_answer_that_the_lease_has_ended_ends_it_at_once(start):
     node = start()
     with Client(node.endpoint) as kv, kv.lease(ttl=1.0) as lease:
-        node.store.leases.clear()
+        node.store.end_leases()
 
         assert lease.lost.wait(10)
         with pytest.raises(LeaseLost, match=f"lease {lease.id} is lost"):

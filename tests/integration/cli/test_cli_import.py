@@ -251,7 +251,7 @@ def test_a_key_written_meanwhile_is_not_replaced(kvraft, node, tmp_path):
     assert kvraft("import", str(file)).exit_code == 2
     assert [*node.store.entries] == [b"app/name"]
 
-    node.store.entries.clear()
+    node.store.wipe()
     node.script["Txn"] = [overtaken]
     assert kvraft("import", str(file), "--skip-existing").stdout.startswith("loaded 3 keys, 1 with")
     assert node.store.entries[b"app/name"].value == b"mine"

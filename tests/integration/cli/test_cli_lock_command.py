@@ -39,8 +39,7 @@ def test_processes_started_by_a_shell_are_ended_with_it(begin, node, by, tmp_pat
     script.write_text(INNER)
     process = begin("lock", "a", "--ttl", "6", "--", "sh", "-c", f"sh {script}; true", by=by)
     read_until(process, "begun")
-    with node.store.lock:
-        node.store.leases.clear()
+    node.store.end_leases()
 
     read_until(process, "cleaned up")
     assert process.wait(60) == 76
@@ -138,8 +137,7 @@ def test_an_inherited_child_is_not_stopped_with_the_command(begin, node):
     process = begin("lock", "a", "--", "sh", "-c", "echo begun; sleep 60", by=by)
     inherited = int(process.stdout.readline())
     read_until(process, "begun")
-    with node.store.lock:
-        node.store.leases.clear()
+    node.store.end_leases()
 
     assert process.wait(60) == 76
     assert Path(f"/proc/{inherited}/stat").read_text().split()[2] == "S"

@@ -28,7 +28,7 @@ def test_the_command_runs_under_the_lock_and_its_status_is_ours(kvraft, node, ca
     result = kvraft("lock", "jobs/1", "--ttl", "50", *python(SHOW + "; raise SystemExit(7)"))
 
     assert result.exit_code == 7
-    assert capfd.readouterr().out == "jobs/1 41\n"
+    assert capfd.readouterr().out == "jobs/1 1\n"
     (asked,) = node.named("Acquire")
     assert (asked.names[0], asked.ttl_ms) == (b"jobs/1", 50_000)
     assert len(node.named("Release")) == 1
@@ -50,15 +50,14 @@ def test_shared_and_counted(kvraft, node):
 
 
 def test_status_75_if_the_lock_was_not_acquired_and_nothing_ran(kvraft, node, capfd):
-    node.store.leases[1] = 60_000
-    with node.store.lock:
-        node.store.locks.enter(lock_pb2.AcquireRequest(key=b"x", names=[b"a"], lease_id=1), None)
+    node.store.grant(1, 60_000)
+    node.store.execute(lock_pb2.AcquireRequest(key=b"x", names=[b"a"], lease_id=1))
     for wait in ("0", "0.2"):
         result = kvraft("lock", "a", "--wait", wait, *python("print('ran')"))
         assert result.exit_code == 75
         assert result.stderr.startswith("kvraft: lock not acquired: 'a' was not ")
     assert capfd.readouterr().out == ""
-    assert len(node.store.locks.places) == 1
+    assert len(node.store.lock_requests) == 1
 
 
 @pytest.mark.parametrize(
@@ -82,7 +81,7 @@ def test_a_wrong_option_does_not_exit_with_75(kvraft, node):
 def test_a_command_that_cannot_be_started(kvraft, node, tmp_path):
     assert kvraft("lock", "a", "--", str(tmp_path / "none")).exit_code == 127
     assert kvraft("lock", "a", "--", str(tmp_path)).exit_code == 126
-    assert node.store.locks.places == []
+    assert node.store.lock_requests == []
 
 
 def test_a_missing_command_is_explained(kvraft, tmp_path):
@@ -107,8 +106,7 @@ def test_status_76_if_the_lock_was_lost_and_all_processes_were_ended(begin, node
     )
     process = begin("lock", "a", "--ttl", "6", "--grace", "0.3", *python(code))
     pid = int(process.stdout.readline())
-    with node.store.lock:
-        node.store.leases.clear()
+    node.store.end_leases()
 
     assert process.wait(60) == 76
     assert process.stderr.read() == "kvraft: lock 'a' was lost: stopping the command\n"
@@ -135,8 +133,7 @@ def test_sigkill_after_the_grace_period(begin, node):
     code += "time.sleep(60)"
     process = begin("lock", "a", "--ttl", "6", "--grace", "0.3", *python(code))
     process.stdout.readline()
-    with node.store.lock:
-        node.store.leases.clear()
+    node.store.end_leases()
     assert process.wait(60) == 76
 
 
@@ -151,7 +148,7 @@ def test_signals_are_passed_on(begin, node, number):
     process.send_signal(number)
 
     assert process.wait(60) == 9
-    assert node.store.locks.places == []
+    assert node.store.lock_requests == []
 
 
 def test_a_signal_that_only_the_command_knows_does_not_end_its_workers(begin):
@@ -177,27 +174,25 @@ def test_a_signal_ends_the_wait(begin, node):
     holder = begin("lock", "a", *python("import time; print(1, flush=True); time.sleep(60)"))
     holder.stdout.readline()
     waiter = begin("lock", "a", "--", "true")
-    until(lambda: len(node.store.locks.places) == 2)
+    until(lambda: len(node.store.lock_requests) == 2)
     waiter.send_signal(signal.SIGINT)
 
     assert waiter.wait(60) == 130
-    until(lambda: len(node.store.locks.places) == 1)
+    until(lambda: len(node.store.lock_requests) == 1)
     os.kill(holder.pid, signal.SIGTERM)
     assert holder.wait(60) == 128 + 15
 
 
 def test_locks_for_people_and_programs(kvraft, node):
-    node.store.leases[1] = 60_000
-    with node.store.lock:
-        for key in (b"x", b"y"):
-            request = lock_pb2.AcquireRequest(
-                key=key, names=[b"jobs/1"], lease_id=1, owner=b"o" + key
-            )
-            node.store.locks.enter(request, None)
+    node.store.grant(1, 60_000)
+    for key in (b"x", b"y"):
+        request = lock_pb2.AcquireRequest(key=key, names=[b"jobs/1"], lease_id=1, owner=b"o" + key)
+        node.store.execute(request)
+    node.store.advance(1.5)
     (found,) = json.loads(kvraft("locks", "-o", "json").stdout)["locks"]
     assert (found["name"], found["holder_count"], found["waiter_count"]) == ("jobs/1", 1, 1)
     assert found["holders"][0] == {
-        "place": 41, "owner": "ox", "lease_id": 1, "mode": "exclusive", "token": 41, "age_s": 1.5,
+        "place": 1, "owner": "ox", "lease_id": 1, "mode": "exclusive", "token": 1, "age_s": 1.5,
     }  # fmt: skip
     assert found["waiters"][0]["token"] is None
     assert json.loads(kvraft("locks", "--prefix", "x", "-o", "json").stdout) == {"locks": []}
@@ -205,7 +200,7 @@ def test_locks_for_people_and_programs(kvraft, node):
     table = kvraft("locks").stdout
     rows = [line.split() for line in table.splitlines() if line.strip(" ─")]
     assert rows[0] == ["lock", "mode", "token", "owner", "lease", "age", "waiting"]
-    assert rows[1] == ["jobs/1", "exclusive", "41", "ox", "1", "1.5", "s", "1"]
+    assert rows[1] == ["jobs/1", "exclusive", "1", "ox", "1", "1.5", "s", "1"]
     assert rows[2] == ["exclusive", "waits", "oy", "1", "1.5", "s"]
 
 
@@ -223,11 +218,11 @@ COMMANDS = {
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_fences(kvraft, node, command):
-    fences = ["--fence", "a=b=7", "--fence", "c=8"]
-    node.store.locks.holds = lambda name, token: True
+    fences = ["--fence", "a=b=1", "--fence", "c=2"]
+    node.store.execute(lock_pb2.AcquireRequest(key=b"x", names=[b"a=b", b"c"], ttl_ms=60_000))
     assert kvraft(*COMMANDS[command], *fences).exit_code == 0
     (request,) = [each for _, each in node.calls if getattr(each, "fences", ())]
-    assert [(each.lock, each.token) for each in request.fences] == [(b"a=b", 7), (b"c", 8)]
+    assert [(each.lock, each.token) for each in request.fences] == [(b"a=b", 1), (b"c", 2)]
 
 
 @pytest.mark.parametrize("text", ["a", "=7", "a=", "a=x", "a=0", "a=-1", f"a={1 << 63}"])
@@ -288,7 +283,7 @@ SEEN = {
 
 
 def test_contention(kvraft, node):
-    node.store.contention = SEEN
+    node.contention = SEEN
     table = kvraft("contention", "--once", "--limit", "3").stdout
     assert "40.0%" in table
     assert "42 o (1 held too long)" in table
@@ -303,7 +298,7 @@ def test_contention(kvraft, node):
 
 
 def test_contention_shows_estimates_as_bounds(kvraft, node):
-    node.store.contention = {
+    node.contention = {
         "keys": [{"key": b"k", "attempts": 2, "conflicts": 4, "error": 3}],
         "locks": [{"name": b"l", "hold_ms": {"bounds": [1, 60_000], "counts": [0, 1, 1]}}],
     }
@@ -333,7 +328,7 @@ main()
 @pytest.mark.parametrize("during", ["call", "write"])
 def test_contention_goes_on_until_ctrl_c(node, during):
     """Live, on a terminal."""
-    node.store.contention = SEEN
+    node.contention = SEEN
     # Nobody reads the terminal meanwhile, and a few more frames would fill it.
     node.script["Contention"] = [None] * 3 + [node.hang] * 1_000
     program = ["-m", "kvraft.cli.main"] if during == "call" else ["-c", SIGNAL_IN_A_WRITE]

@@ -10,7 +10,6 @@ import pytest
 import trustme
 
 from kvraft.storage.snapshot_file import SnapshotEncoder
-from tests.unit.cli.test_cli_keys import write
 from tests.unit.cli.test_cli_outcome import LOST
 
 
@@ -84,8 +83,7 @@ def test_a_handshake_that_fails_is_one_line(node, tmp_path):
 
 def test_a_closed_output_ends_the_command_quietly(node):
     """As in `kvraft list --keys-only | head -1`."""
-    with node.store.lock:
-        node.store.put(b"k", b"v")
+    node.store.put(b"k", b"v")
     reading, writing = os.pipe()
     os.close(reading)
     run = subprocess.run(
@@ -199,9 +197,9 @@ def test_the_shell_is_completed():
 
 def test_rows_appear_while_others_are_on_their_way(begin, node):
     """And with the last page, which never comes, nothing that arrived is lost."""
+    node.store.wipe(page=200)
     for number in range(300):
-        write(node, b"%03d" % number, b"v")
-    node.store.page = 200
+        node.store.put(b"%03d" % number, b"v")
     node.script["List"] = [None, node.hang]
     process = begin("list", "--timeout", "60")
     seen = [process.stdout.readline() for _ in range(190)]

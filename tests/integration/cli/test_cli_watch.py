@@ -10,7 +10,6 @@ from contextlib import contextmanager
 
 import grpc
 
-from kvraft.v1 import watch_pb2
 from tests.support.client.fake_answers import deny
 
 
@@ -54,17 +53,17 @@ def test_changes_as_json(kvraft, node):
 
 
 def test_changes_for_people(kvraft, node):
-    with node.store.lock:
-        node.store.put(b"p/1", b"\x1b[31m")
-        node.store.put(b"p/1", b"b")
-        node.store.put(b"q", b"")
-        node.store.events[1].cause = watch_pb2.CAUSE_EXPIRED
+    node.store.put(b"p/1", b"\x1b[31m")
+    node.store.put(b"p/1", b"b", ttl_ms=1_000)
+    node.store.put(b"q", b"")
+    node.store.advance(2)
     end_after(node, 3)
     result = kvraft("watch", "--prefix", "p/", "--from-revision", "1", "--previous")
 
     assert result.stdout.splitlines() == [
         r"2 put p/1 \x1b[31m",
-        r"3 put p/1 b (expired) (was \x1b[31m)",
+        r"3 put p/1 b (was \x1b[31m)",
+        "5 delete p/1 (expired) (was b)",
     ]
     assert node.named("Watch")[1].previous
 

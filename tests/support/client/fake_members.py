@@ -1,12 +1,13 @@
 """Fake nodes that share a table of members, which calls and tests change."""
 # ruff: noqa: N802 - gRPC gives the methods of a servicer their names
 
+import threading
 from typing import Any
 
 import grpc
 
 from kvraft.v1 import cluster_pb2
-from tests.support.client.fake_node import NO_QUORUM, FakeNode, FakeStore, deny
+from tests.support.client.fake_node import NAMES, NO_QUORUM, FakeNode, FakeStore, deny
 
 UNKNOWN_MEMBER = deny(grpc.StatusCode.NOT_FOUND, "MEMBER_UNKNOWN")
 
@@ -21,14 +22,11 @@ class MemberNode(FakeNode):
         super().__init__(name, cluster.store, port)
 
     def Members(self, request: Any, context: Any) -> Any:
-        def answer() -> cluster_pb2.MembersResponse:
-            if self.old_table is not None and request.linearizable:
-                NO_QUORUM(request, context)
-            return cluster_pb2.MembersResponse(
-                header=self.header(), members=self.old_table or self.cluster.table()
-            )
-
-        return self.run("Members", request, context, answer)
+        if self.old_table is not None and request.linearizable:
+            NO_QUORUM(request, context)
+        return cluster_pb2.MembersResponse(
+            header=self.header(), members=self.old_table or self.cluster.table()
+        )
 
     def WatchMembers(self, request: Any, context: Any) -> Any:
         if not self.cluster.announces:
@@ -50,28 +48,31 @@ class MemberNode(FakeNode):
         self._server.stop(1).wait(5)
 
     def AddMembers(self, request: Any, context: Any) -> Any:
-        def answer() -> cluster_pb2.AddMembersResponse:
-            self.cluster.changes.append(f"add {' '.join(sorted(request.peer_addresses))}")
-            for name, address in request.peer_addresses.items():
-                new = cluster_pb2.Member(name=name, peer_address=address, is_learner=True)
-                self.cluster.members.setdefault(name, new)
-            return cluster_pb2.AddMembersResponse(header=self.header())
-
-        return self.run("AddMembers", request, context, answer)
+        self.cluster.changes.append(f"add {' '.join(sorted(request.peer_addresses))}")
+        for name, address in request.peer_addresses.items():
+            new = cluster_pb2.Member(name=name, peer_address=address, is_learner=True)
+            self.cluster.members.setdefault(name, new)
+        return cluster_pb2.AddMembersResponse(header=self.header())
 
     def RemoveMember(self, request: Any, context: Any) -> Any:
-        def answer() -> cluster_pb2.RemoveMemberResponse:
-            if self.cluster.members.pop(request.name, None) is None:
-                UNKNOWN_MEMBER(request, context)
-            self.cluster.changes.append(f"remove {request.name}")
-            return cluster_pb2.RemoveMemberResponse(header=self.header())
+        if self.cluster.members.pop(request.name, None) is None:
+            UNKNOWN_MEMBER(request, context)
+        self.cluster.changes.append(f"remove {request.name}")
+        return cluster_pb2.RemoveMemberResponse(header=self.header())
 
-        return self.run("RemoveMember", request, context, answer)
-
-    def run(self, method: str, request: Any, context: Any, default: Any) -> Any:
-        if self.old_table is not None and method not in ("Status", "Members"):
+    def run(self, request: Any, context: Any, default: Any = None, method: Any = None) -> Any:
+        if self.old_table is not None and NAMES[type(request)] not in (
+            "Status",
+            "Members",
+            "Watch",
+        ):
             NO_QUORUM(request, context)
-        return super().run(method, request, context, default)
+
+        def locked(*call: Any) -> Any:
+            with self.cluster.lock:
+                return default(*call)
+
+        return super().run(request, context, default and locked, method)
 
     def cut_off(self) -> None:
         """Let it keep the table as it is now, and reach no majority."""
@@ -82,8 +83,8 @@ class FakeCluster:
     """The table, and the nodes that were started."""
 
     def __init__(self, cluster_id: int = 7) -> None:
-        self.store = FakeStore()
-        self.store.cluster_id = cluster_id
+        self.store = FakeStore(cluster_id)
+        self.lock = threading.RLock()
         self.members: dict[str, cluster_pb2.Member] = {}
         self.nodes: dict[str, MemberNode] = {}
         self.changes: list[str] = []
@@ -92,13 +93,13 @@ class FakeCluster:
         """Whether the nodes have WatchMembers, which release 0.3 lacks."""
 
     def table(self) -> list[cluster_pb2.Member]:
-        with self.store.lock:
+        with self.lock:
             return [each for _, each in sorted(self.members.items())]
 
     def record(self, name: str, **fields: Any) -> None:
         """Write a member into the table; by default a voter."""
         usual = {"peer_address": f"{name}.test:4380", "disk_id": "0f"}
-        with self.store.lock:
+        with self.lock:
             self.members[name] = cluster_pb2.Member(name=name, **usual | fields)
 
     def join(self, name: str, port: int = 0) -> MemberNode:
@@ -109,7 +110,7 @@ class FakeCluster:
 
     def drop(self, name: str) -> None:
         """Take a member out of the table; its node goes on."""
-        with self.store.lock:
+        with self.lock:
             del self.members[name]
             if self.store.leader == name:
                 self.store.leader = min(self.members)

@@ -10,25 +10,6 @@ from google.protobuf.message import DecodeError
 
 from kvraft.v1 import error_pb2, kv_pb2
 
-METHODS = {
-    "get": ("keys", "Get"),
-    "list": ("keys", "List"),
-    "put": ("keys", "Put"),
-    "delete": ("keys", "Delete"),
-    "compare_and_set": ("keys", "CompareAndSet"),
-    "update": ("keys", "Update"),
-    "txn": ("keys", "Txn"),
-    "grant": ("leases", "Grant"),
-    "revoke": ("leases", "Revoke"),
-    "acquire": ("locks", "AcquireOnce"),
-    "confirm": ("locks", "Confirm"),
-    "release": ("locks", "Release"),
-    "check_fence": ("locks", "CheckFence"),
-    "open": ("sessions", "Open"),
-    "close": ("sessions", "Close"),
-    "resolve": ("sessions", "Resolve"),
-}
-
 
 class Aborted(Exception):  # noqa: N818 - it is no error
     """A call that ended with a status."""
@@ -68,12 +49,12 @@ class CallContext:
         raise Aborted
 
 
-class PipelineView:
+class FakePipeline:
     """Serves the streams of one node."""
 
-    def __init__(self, *, follows, **views):
+    def __init__(self, node, *, follows):
         """`follows`: an Acquire gets all its replies, until it is granted or has ended."""
-        self._views, self._follows = views, follows
+        self._node, self._follows = node, follows
         self.batches = []
         """How many calls each message had."""
 
@@ -101,24 +82,17 @@ class PipelineView:
         context = CallContext(call.timeout_ms, stream)
         kind = call.WhichOneof("request")
         request = getattr(call, kind)
-        reply = kv_pb2.PipelineReply(id=call.id)
         try:
-            if kind == "keep_alive":
-                (answer,) = self._views["leases"].KeepAlive(iter([request]), context)
-            else:
-                view, name = METHODS[kind]
-                answer = getattr(self._views[view], name)(request, context)
-            getattr(reply, kind).CopyFrom(answer)
-            if self._follows and kind == "acquire" and answer.HasField("queued"):
-                answer.ClearField("header")
-                reply.more = True
-                replies.put(reply)
-                for news in self._views["locks"].follow(request, stream, answer):
-                    more = news.HasField("queued")
-                    replies.put(kv_pb2.PipelineReply(id=call.id, acquire=news, more=more))
+            if kind != "acquire":
+                answer = self._node.run(request, context)
+                replies.put(kv_pb2.PipelineReply(id=call.id, **{kind: answer}))
                 return
+            for answer in self._node.Acquire(request, context, "Acquire"):
+                more = self._follows and answer.HasField("queued")
+                replies.put(kv_pb2.PipelineReply(id=call.id, acquire=answer, more=more))
+                if not more:
+                    return
         except Aborted:
-            reply.error.CopyFrom(context.error)
+            replies.put(kv_pb2.PipelineReply(id=call.id, error=context.error))
         except Cut:
             return
-        replies.put(reply)

@@ -1,271 +1,187 @@
-"""Keys, leases, history and outcomes of a pretended cluster: a dictionary, and no more rules than
-the client's tests need. What it does not know, it refuses as UNIMPLEMENTED.
-"""
+"""The state that fake nodes share: a real node in memory, whose clock the test controls."""
 
-import operator
+import asyncio
+import queue
 import threading
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache, wraps
 
-import grpc
+from google.protobuf.message_factory import GetMessageClass
 
-from kvraft.v1 import kv_pb2, watch_pb2
-from tests.support.client.fake_answers import deny
-from tests.support.client.fake_locks import FakeLocks
+from kvraft.api.common.limits import ServiceLimits
+from kvraft.api.execution.methods import path_of
+from kvraft.api.services import SERVICES, Services
+from kvraft.core.format.limits import ApplyLimits, RequestLimits
+from kvraft.node.in_memory import InMemoryEnvironment, MemoryNode, SimulatedEnvironment
+from kvraft.scheduling.scheduler import Scheduler
+from kvraft.v1 import kv_pb2, lease_pb2, lock_pb2
 
-COMPARE = {
-    kv_pb2.OPERATOR_EQUAL: operator.eq,
-    kv_pb2.OPERATOR_NOT_EQUAL: operator.ne,
-    kv_pb2.OPERATOR_LESS: operator.lt,
-    kv_pb2.OPERATOR_GREATER: operator.gt,
+METHODS = {
+    GetMessageClass(method.input_type): method
+    for service in SERVICES.values()
+    for method in service.methods
 }
+"""The methods of the API, by the class of their request."""
+ALL = 1_000_000
+
+
+class StoppedClock(InMemoryEnvironment):
+    """Only `advance` moves the time, so no lease expires because the machine is busy."""
+
+    limits = SimulatedEnvironment.limits
+
+    def __init__(self, replica, log):
+        super().__init__(replica, log)
+        self.scheduler = Scheduler(self.now, self._loop.call_soon, self._loop.call_later)
+
+    def now(self):
+        return self._mark[0]
+
+    def start(self):
+        self.iterate()
+
+    def on_submit(self):
+        self.wake()
+
+    def iterate(self):
+        super().iterate()
+        if not self._replica.idle:
+            self.wake()
+
+
+@cache
+def _loop():
+    """Return the event loop of all stores. A store has no periodic timer, and needs no closing."""
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, name="fake-stores", daemon=True).start()
+    return loop
+
+
+def _on_loop(method):
+    """Make a method run on the stores' event loop, while its caller waits."""
+
+    @wraps(method)
+    def call(*arguments, **options):
+        async def run():
+            return method(*arguments, **options)
+
+        return asyncio.run_coroutine_threadsafe(run(), _loop()).result(60)
+
+    return call
 
 
 class FakeStore:
-    """All of it; `lock` guards all of it, and `changed` tells watchers."""
+    """Executes requests with the real services. All methods may be called from any thread."""
 
-    def __init__(self):
-        self.lock = threading.RLock()
-        self.changed = threading.Condition(self.lock)
-        self.revision = 1
-        self.compacted = 0
-        self.term = 1
-        self.cluster_id = 7
-        self.leader = "n1"
-        self.leader_endpoint = ""
-        self.entries = {}
-        self.events = []
-        self.leases = {}
-        self.invariants = {}
-        self.limits = {"leases": 20_000, "lock_queue": 10_000}
-        self.page = 3
-        self.sessions = set()
-        self.next_session = 1
-        self.window = 1_024
-        self.outcomes = {}
-        self.omit_replies = False
-        self.guards = {}
-        self.contention = {}
-        self.locks = FakeLocks(self)
+    def __init__(self, cluster_id=7):
+        self.cluster_id, self.term = cluster_id, 1
+        self.leader, self.leader_endpoint = "n1", ""
+        self.wipe()
 
-    # -- writes
+    def responses(self, request, context=None):
+        """Yield the responses to a request, and None during pauses. An error aborts `context`."""
+        method, answers = METHODS[type(request)], queue.SimpleQueue()
 
-    def put(self, key, value, lease_id=0):
-        self.revision += 1
-        return self._write(key, value, lease_id)
+        async def serve():
+            call = self._node.serve(path_of(method), answers.put)
+            call.came(request.SerializeToString())
+            call.came(None)
+            if getattr(request, "wait_ms", 0):
+                _loop().call_later(request.wait_ms / 1000, self._end_wait, request.key)
+            return await call.run()
 
-    def _write(self, key, value, lease_id=0):
-        old = self.entries.get(key)
-        entry = kv_pb2.Entry(
-            key=key,
-            value=value,
-            mod_revision=self.revision,
-            create_revision=old.create_revision if old else self.revision,
-            version=old.version + 1 if old else 1,
-            lease_id=lease_id,
-        )
-        self.entries[key] = entry
-        self._tell(watch_pb2.EVENT_TYPE_PUT, entry, old)
-        return entry
+        served = asyncio.run_coroutine_threadsafe(serve(), _loop())
+        served.add_done_callback(answers.put)
+        try:
+            while (answer := _poll(answers)) is not served:
+                yield answer and GetMessageClass(method.output_type).FromString(answer)
+        finally:
+            served.cancel()
+        if (error := served.result()) is not None:
+            assert context is not None, error
+            context.set_trailing_metadata(error.trailer)
+            context.abort(error.code, error.details)
 
-    def delete(self, request):
-        keys = [request.key] if request.WhichOneof("target") == "key" else self.select(request)
-        keys = [key for key in keys if key in self.entries]
-        self.revision += bool(keys)
-        for key in keys:
-            self._remove(key)
-        return len(keys)
+    def _end_wait(self, key):
+        """Move the clock to the deadline of a lock request, if the request is still queued."""
+        environment = self._node.environment
+        for _, each in list(self._node.machine.places()):
+            if each.key == key and each.wait_deadline_ms is not None:
+                environment.advance((each.wait_deadline_ms + 1) / 1000 - environment.now())
 
-    def _remove(self, key):
-        gone = kv_pb2.Entry(key=key, mod_revision=self.revision)
-        self._tell(watch_pb2.EVENT_TYPE_DELETE, gone, self.entries.pop(key))
+    def execute(self, request, context=None):
+        """Return the first response to a request."""
+        return next(filter(None, self.responses(request, context)))
 
-    def _tell(self, kind, entry, previous):
-        event = watch_pb2.Event(
-            type=kind, cause=watch_pb2.CAUSE_REQUEST, entry=entry, previous=previous
-        )
-        self.events.append(event)
-        with self.changed:
-            self.changed.notify_all()
+    # -- changes that bypass the nodes and their scripts
 
-    def update(self, request, context):
-        self.revision += 1
-        return self._update(request, context)
+    @_on_loop
+    def wipe(self, page=3):
+        """Start with an empty state. Pages are short, so that tests read several of them."""
+        self._node = node = MemoryNode(StoppedClock)
+        limits = ServiceLimits(lease_page=2, lock_page=page)
+        node.services = Services(node, requests=RequestLimits(page_entries=page), limits=limits)
 
-    def _update(self, request, context):
-        for action in request.actions:
-            old = self.entries.get(request.key)
-            value = old.value if old else None
-            kind = action.WhichOneof("kind")
-            if kind == "set":
-                value = action.set
-            elif kind == "add":
-                value = b"%d" % (int(value or 0) + action.add)
-            elif kind == "append":
-                value = (value or b"") + action.append
-            elif kind == "set_if_absent":
-                value = action.set_if_absent if value is None else value
-            else:
-                context.abort(grpc.StatusCode.UNIMPLEMENTED, f"no {kind} here")
-            if old is None or value != old.value:
-                self._write(request.key, value, old.lease_id if old else 0)
-        found = self.entries.get(request.key)
-        if request.detach and found is not None and found.lease_id:
-            self._write(request.key, found.value)
-        return self.entries.get(request.key)
+    @_on_loop
+    def limit(self, **limits):
+        """Set fields of `ApplyLimits`, also to values that an operator cannot choose."""
+        self._node.machine.limits = replace(self._node.machine.limits, **limits)
 
-    def operate(self, operations, context):
-        self.revision += any(each.WhichOneof("kind") not in ("get", "list") for each in operations)
-        return [self._operate(each, context) for each in operations]
+    def advance(self, seconds):
+        """Move the clock, and apply a log entry with the new time."""
+        _on_loop(self._node.environment.advance)(seconds)
+        self.execute(kv_pb2.DeleteRequest(key=b"absent"))
 
-    def _operate(self, operation, context):
-        kind = operation.WhichOneof("kind")
-        one = getattr(operation, kind)
-        if kind == "get":
-            return kv_pb2.OperationResult(get=kv_pb2.GetResult(entry=self.entries.get(one.key)))
-        if kind == "list":
-            entries = [self.entries[key] for key in self.select(one)]
-            return kv_pb2.OperationResult(list=kv_pb2.ListResult(entries=entries))
-        if kind == "put":
-            entry = self._write(one.key, one.value, one.lease_id)
-            return kv_pb2.OperationResult(put=kv_pb2.PutResult(entry=entry))
-        if kind == "update":
-            previous = self.entries.get(one.key)
-            entry = self._update(one, context)
-            result = kv_pb2.UpdateResult(entry=entry, previous=previous)
-            return kv_pb2.OperationResult(update=result)
-        if kind == "delete" and one.WhichOneof("target") == "key":
-            there = one.key in self.entries
-            if there:
-                self._remove(one.key)
-            return kv_pb2.OperationResult(delete=kv_pb2.DeleteResult(deleted=int(there)))
-        return context.abort(grpc.StatusCode.UNIMPLEMENTED, f"no {kind} here")
+    def put(self, key, value, **fields):
+        return self.execute(kv_pb2.PutRequest(key=key, value=value, **fields)).entry
 
-    # -- reads
+    def grant(self, lease_id, ttl_ms):
+        self.execute(lease_pb2.GrantRequest(lease_id=lease_id, ttl_ms=ttl_ms))
 
-    def select(self, request, entries=None):
-        entries = self.entries if entries is None else entries
-        if request.WhichOneof("target") == "prefix":
-            return sorted(key for key in entries if key.startswith(request.prefix))
-        start, end = request.range.start, request.range.end
-        bounded = request.range.HasField("end")
-        return sorted(key for key in entries if key >= start and (not bounded or key < end))
+    def end_leases(self):
+        for lease_id in self.leases:
+            _on_loop(self._node.end_lease)(lease_id)
 
-    def at(self, request, context):
-        """The entries that a read sees, now or at its revision."""
-        if not request.HasField("revision"):
-            return self.entries
-        if request.revision < self.compacted:
-            deny(grpc.StatusCode.OUT_OF_RANGE, "COMPACTED", oldest_revision=self.compacted)(
-                request, context
-            )
-        found = {}
-        for event in self.events:
-            if event.entry.mod_revision <= request.revision:
-                found[event.entry.key] = event.entry
-                if event.type == watch_pb2.EVENT_TYPE_DELETE:
-                    del found[event.entry.key]
-        return found
+    def release(self, key):
+        """End a lock request, but not its lease."""
+        self.execute(lock_pb2.ReleaseRequest(key=key))
 
-    # -- conditions
+    def compact(self):
+        """Forget the history up to the current revision."""
+        self.limit(history_bytes=0)
+        self.advance(0)  # each log entry trims the history
+        self.limit(history_bytes=ApplyLimits().history_bytes)
 
-    def unmet(self, request):
-        """Why the condition of a request is false; None: it has none, or it is true."""
-        if not request.HasField("condition"):
-            return None
-        false, keys = [], {}
-        if self._holds(request.condition, false, keys):
-            return None
-        entries = [self.entries[key] for key in keys if key in self.entries]
-        return kv_pb2.Unmet(clause=false[0] if false else 0, entries=entries)
+    # -- copies of the state
 
-    def _holds(self, condition, false, keys):
-        kind = condition.WhichOneof("kind")
-        if kind in ("all", "any"):
-            parts = [self._holds(part, false, keys) for part in getattr(condition, kind).parts]
-            return all(parts) if kind == "all" else any(parts)
-        if kind == "not":
-            return not self._holds(getattr(condition, "not"), [], keys)
-        index = keys.setdefault(None, 0)
-        keys[None] = index + 1
-        clause = condition.clause
-        keys.setdefault(clause.key, None)
-        holds = self._compare(clause)
-        if not holds:
-            false.append(index)
-        return holds
+    @property
+    def revision(self):
+        return self._node.machine.revision
 
-    def _compare(self, clause):
-        entry = self.entries.get(clause.key)
-        operand = getattr(clause.operands[0], clause.operands[0].WhichOneof("value"))
-        if clause.target == kv_pb2.TARGET_FENCE:
-            held = self.locks.holds(clause.key, operand)
-            return held == (clause.operator == kv_pb2.OPERATOR_EQUAL)
-        if clause.target == kv_pb2.TARGET_COUNT:
-            left = sum(key.startswith(clause.key) for key in self.entries)
-        elif clause.target == kv_pb2.TARGET_EXISTS:
-            left = entry is not None
-        elif entry is None:
-            return clause.operator == kv_pb2.OPERATOR_NOT_EQUAL
-        elif clause.target == kv_pb2.TARGET_NUMBER:
-            left = int(entry.value)
-        else:
-            left = entry.value if isinstance(operand, bytes) else entry.mod_revision
-        return COMPARE[clause.operator](left, operand)
+    @property
+    def session_count(self):
+        return self._node.machine.session_count
 
-    # -- exactly once
+    @property
+    @_on_loop
+    def entries(self):
+        return {key: self._node.machine.get(key) for key in self._node.machine.key_names(b"", ALL)}
 
-    def once(self, request, context, default):
-        """Execute a mutation once per identity; return the stored reply for a repeated one."""
-        self.locks.check_fences(request, context)
-        kind = request.DESCRIPTOR
-        if kind.name == "ResolveRequest" or "identity" not in kind.fields_by_name:
-            return default()
-        if not request.HasField("identity"):
-            return default()
-        identity = name_of(request.identity)
-        self.check_session(request.identity, request, context)
-        plain = type(request).FromString(request.SerializeToString())
-        plain.ClearField("identity")
-        asked, answer = self.outcomes.get(identity, (plain, None))
-        if asked != plain:
-            reason = "ABANDONED" if asked is None else "KEY_REUSED"
-            deny(grpc.StatusCode.FAILED_PRECONDITION, reason)(request, context)
-        if answer is None:
-            answer = default()
-            self.outcomes[identity] = (plain, answer)
-            return answer
-        again = type(answer).FromString(answer.SerializeToString())
-        if self.omit_replies:
-            again = outlined(again)
-            again.header.reply_omitted = True
-        again.header.replayed = True
-        return again
+    @property
+    @_on_loop
+    def leases(self):
+        """The TTL of each lease, by its ID."""
+        return {each.lease_id: each.ttl_ms for each in self._node.machine.list_leases(0, ALL)[0]}
 
-    def check_session(self, identity, request, context):
-        """Refuse requests of an unknown session."""
-        if identity.WhichOneof("kind") != "session":
-            return
-        if identity.session.session_id not in self.sessions:
-            deny(grpc.StatusCode.FAILED_PRECONDITION, "SESSION_EXPIRED", "UNKNOWN")(
-                request, context
-            )
+    @property
+    @_on_loop
+    def lock_requests(self):
+        """The granted and the queued lock requests, oldest first."""
+        return [each for _, each in self._node.machine.places()]
 
 
-def outlined(answer):
-    """Return a reply without values and long lists, as for stored answers."""
-    kept = type(answer).FromString(answer.SerializeToString())
-    told = {field.name for field, _ in kept.ListFields()}
-    for name in told & {"entry", "previous"}:
-        getattr(kept, name).ClearField("value")
-        getattr(kept, name).value_omitted = True
-    if "unmet" in told:
-        kept.unmet.ClearField("entries")
-    if "results" in told:
-        kept.ClearField("results")
-    return kept
-
-
-def name_of(identity):
-    """Return a hashable key of an identity."""
-    if identity.WhichOneof("kind") == "session":
-        return identity.session.session_id, identity.session.sequence
-    return identity.idempotency_key
+def _poll(answers):
+    with suppress(queue.Empty):
+        return answers.get(timeout=0.02)
+    return None

@@ -21,8 +21,7 @@ def entry(key="k", value="v", **more):
 
 
 def write(node, key, value):
-    with node.store.lock:
-        return node.store.put(key, value)
+    return node.store.put(key, value)
 
 
 def test_put_and_get_as_json(kvraft):
@@ -231,7 +230,9 @@ def test_an_older_revision_can_be_read(kvraft):
 
 
 def test_a_revision_that_is_kept_no_more_is_an_error(kvraft, node):
-    node.store.compacted = 5
+    for value in (b"a", b"b"):
+        node.store.put(b"k", value)
+    node.store.compact()
     result = kvraft("get", "k", "--revision", "2")
 
     assert (result.exit_code, result.stdout) == (1, "")

@@ -33,7 +33,7 @@ def test_an_elected_leader_announces_itself(start):
             assert not other.is_leader
             lease_id = election.lock.lease.id
             leader = other.leader()
-            assert leader == Leader("me", 41, node.store.entries[SCHEDULER].mod_revision)
+            assert leader == Leader("me", 1, node.store.entries[SCHEDULER].mod_revision)
             assert kv.put("k", "v", fence=election)
             with pytest.raises(InvalidRequest, match="already the leader"):
                 election.campaign()
@@ -45,8 +45,8 @@ def test_an_elected_leader_announces_itself(start):
     (asked,) = node.named("Acquire")
     assert said.lease_id == lease_id  # so that the word goes with the lock
     assert asked.ttl_ms == 10_000
-    assert [each.token for each in said.fences] == [41]
-    assert [each.token for each in written.fences] == [41]
+    assert [each.token for each in said.fences] == [1]
+    assert [each.token for each in written.fences] == [1]
 
 
 def test_a_candidate_waits_until_the_leader_resigns(start):
@@ -65,7 +65,7 @@ def test_a_candidate_waits_until_the_leader_resigns(start):
         one.resign()
         thread.join(30)
         assert two.is_leader
-        assert two.lock.token == 42
+        assert two.lock.token == 2
         one_again = threading.Thread(target=one.campaign)
         one_again.start()
         two.resign()
@@ -82,7 +82,7 @@ def test_a_leader_that_cannot_announce_itself_steps_down(start):
         with pytest.raises(StaleFence):
             election.campaign()
         assert not election.is_leader
-    assert node.store.locks.places == []
+    assert node.store.lock_requests == []
 
 
 def test_a_leader_is_notified_that_it_was_replaced(start):
@@ -148,11 +148,11 @@ def test_a_job_runs_once_for_each_key(start):
                     runs.append(key)
             assert job.ran == bool(job)
         assert runs == ["monday", "tuesday"]
-        assert marker(node) == {"state": "done", "token": 41}
+        assert marker(node) == {"state": "done", "token": 1}
     assert len(node.named("Acquire")) == 2  # what is known to be done needs no lock
     assert all(len(each.fences) == 1 for each in node.named("CompareAndSet"))
     assert all(len(each.fences) == 1 for each in node.named("Put"))
-    assert node.store.locks.places == []
+    assert node.store.lock_requests == []
 
 
 def test_two_simultaneous_runs_of_a_job_do_it_once(start):
@@ -177,7 +177,7 @@ def test_two_simultaneous_runs_of_a_job_do_it_once(start):
         for thread in threads:
             thread.join(30)
     assert len(runs) == 1
-    assert node.store.locks.places == []
+    assert node.store.lock_requests == []
 
 
 def fail(kv, **options):
@@ -198,7 +198,7 @@ def test_a_failed_job_runs_again_only_on_request(start):
         with kv.once("report", key="monday", retry=True) as job:
             assert job
         fail(kv, retry=True)  # it is done
-    assert node.store.locks.places == []
+    assert node.store.lock_requests == []
 
 
 def test_a_job_whose_process_died_runs_again_only_on_request(start):
@@ -286,7 +286,7 @@ def test_a_job_does_not_run_if_its_marker_cannot_be_written(start):
     node.script["CompareAndSet"] = [deny(grpc.StatusCode.INTERNAL, "STRANGE", "UNKNOWN")]
     with Client(node.endpoint) as kv, pytest.raises(OutcomeUnknown):
         fail(kv)
-    assert node.store.locks.places == []
+    assert node.store.lock_requests == []
 
 
 def test_an_unexpected_marker_is_an_error(store):
@@ -330,7 +330,7 @@ def test_entering_a_job_without_checking_whether_it_is_due_is_an_error(start):
             with pytest.raises(InvalidRequest, match="if job:"), kv.once("report", key="monday"):
                 pass
     assert marker(node)["state"] == "done"
-    assert node.store.locks.places == []
+    assert node.store.lock_requests == []
 
 
 def test_different_names_and_keys_are_different_jobs(start):

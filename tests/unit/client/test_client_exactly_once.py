@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 import pytest
 
+from kvraft.v1 import session_pb2
 from kvraft_client import (
     Abandoned,
     Applied,
@@ -58,7 +59,7 @@ def identities(node, method="Put"):
 )
 def test_every_mutation_has_an_identity(start, connect, method, call):
     node = start()
-    node.store.leases[100] = 5_000
+    node.store.grant(100, 5_000)
     kv = connect(node)
     made = call(kv)
     if asyncio.iscoroutine(made):
@@ -200,7 +201,7 @@ def test_an_ended_session_is_replaced_silently(start, connect):
     node = start()
     kv = connect(node)
     kv.put("k", "1")
-    node.store.sessions.clear()
+    node.store.execute(session_pb2.CloseRequest(session_id=1))
 
     assert kv.put("k", "2").version == 2
     assert identities(node) == [(1, 1, 1), (1, 2, 2), (2, 1, 1)]
@@ -215,7 +216,8 @@ def replace_cluster(node, kv):
     with pytest.raises(grpc.RpcError):
         kv._caller.channel(node.endpoint).unary(GET, GET.request(), 30)
     node.store.cluster_id += 1
-    node.store.sessions, node.store.next_session = {1}, 2
+    node.store.wipe()
+    assert node.store.execute(session_pb2.OpenRequest()).session_id == 1
 
 
 @pytest.mark.parametrize("hears", ["by a read", "by the question who leads"])
@@ -298,7 +300,7 @@ def test_many_callers_open_one_session(start):
 @pytest.mark.usefixtures("few_tries")
 def test_an_unresolved_outcome_does_not_block_the_window_for_ever():
     store = FakeStore()
-    store.window = 8
+    store.limit(session_window=8)
     node = FakeNode(store=store)
     try:
         with Client(node.endpoint) as kv:

@@ -91,7 +91,7 @@ def test_a_handle_learns_within_its_ttl_that_another_program_released_its_lock(t
     """Its lease still lives, so only asking the store shows the loss."""
     node, kv = timeless
     lock = kv.lock("job", ttl=1.0).acquire()
-    node.store.locks.places.clear()  # as `kv.release_lock(name, token)` does: the lease stays
+    node.store.release(node.store.lock_requests[0].key)
 
     assert lock.lost.wait(10)
     with pytest.raises(LockLost, match="the store reports"):

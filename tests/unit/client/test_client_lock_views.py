@@ -12,16 +12,16 @@ def test_looking_at_locks(start):
         assert found.name == b"a"
         assert (found.holder_count, found.waiter_count, found.capacity) == (1, 0, 1)
         (holder,) = found.holders
-        assert (holder.owner, holder.token, holder.mode) == (b"me", 41, "exclusive")
+        assert (holder.owner, holder.token, holder.mode) == (b"me", 1, "exclusive")
         assert holder.age_s == 1.5
         assert kv.describe_lock("other") is None
         assert [each.name for each in kv.list_locks()] == [b"a", b"b", b"c", b"d"]  # two pages
         assert [each.name for each in kv.list_locks("c")] == [b"c"]
-        assert kv.check_fence("a", 41)
-        assert not kv.check_fence("a", 42)
-        assert not kv.release_lock("a", 42)
-        assert kv.release_lock("a", 41)
-        assert not kv.check_fence("b", 42)
+        assert kv.check_fence("a", 1)
+        assert not kv.check_fence("a", 2)
+        assert not kv.release_lock("a", 2)
+        assert kv.release_lock("a", 1)
+        assert not kv.check_fence("b", 2)
         with pytest.raises(LockLost, match="the store reports"):
             lock.check()
 
@@ -57,7 +57,7 @@ def test_contention(start):
             }
         ],
     }
-    node.store.contention = seen
+    node.contention = seen
     with Client(node.endpoint) as kv:
         found = kv.contention(limit=5)
     (key,), (lock,) = found.keys, found.locks

@@ -34,8 +34,7 @@ def in_thread(function):
 
 
 def places(node):
-    with node.store.lock:
-        return [(each.request.names[0], bool(each.tokens)) for each in node.store.locks.places]
+    return [(each.names[0], bool(each.tokens)) for each in node.store.lock_requests]
 
 
 @pytest.mark.usefixtures("frequent_renewals", "patient")
@@ -43,8 +42,8 @@ def test_a_lock_is_acquired_confirmed_and_released_with_its_lease(start):
     node = start()
     with Client(node.endpoint) as kv:
         with kv.lock("jobs/1", ttl=30.0, max_hold=60.0) as lock:
-            assert (lock.token, lock.tokens, lock.held) == (41, (41,), True)
-            assert lock.fence == (b"jobs/1", 41)
+            assert (lock.token, lock.tokens, lock.held) == (1, (1,), True)
+            assert lock.fence == (b"jobs/1", 1)
             until(lambda: lock.phase is Phase.CONFIRMED)
             lock.check()
             assert not lock.lost.is_set()
@@ -80,7 +79,7 @@ def test_waiters_are_served_in_order(start):
             assert order == []
         for thread in threads:
             thread.join(30)
-    assert order == [(0, 42), (1, 43), (2, 44), (3, 45)]
+    assert order == [(0, 2), (1, 3), (2, 4), (3, 5)]
     assert kv.metrics().locks == 5
 
 
@@ -184,7 +183,7 @@ def test_a_lost_answer_is_requested_again_with_the_same_key(start):
     node = start()
     node.script["Acquire"] = [lost(bare(grpc.StatusCode.UNAVAILABLE))]
     with Client(node.endpoint) as kv, kv.lock("jobs/1") as lock:
-        assert lock.token == 41
+        assert lock.token == 1
         assert places(node) == [(b"jobs/1", True)]
     one, two = node.named("Acquire")
     assert one.key == two.key
@@ -209,7 +208,7 @@ def test_a_wait_ends_on_the_client_although_the_store_does_not_say_so(start, fol
     node = start(follows=follows)
     with Client(node.endpoint) as kv, kv.lock("jobs/1", owner="other"):
         node.script["AcquireStream"] = [node.hang] * 100
-        node.store.locks.silent = True
+        node.notifies_waiters = False
         begun, since = time.monotonic(), own_time()
         with pytest.raises(LockTimeout):
             kv.lock("jobs/1", wait=0.3, timeout=1.0).acquire()
@@ -256,7 +255,6 @@ def test_a_lock_is_used_once(store):
 @pytest.mark.usefixtures("patient")
 def test_a_node_that_dies_costs_no_place(start):
     first, second = start(2)
-    first.store.locks.attached = False  # it died: it takes note of nothing
     had = []
     with Client([first.endpoint, second.endpoint]) as kv, kv.lock("jobs/1") as held:
 
@@ -281,24 +279,23 @@ def test_a_node_that_dies_costs_no_place(start):
         held.release()
         thread.join(30)
         behind.join(30)
-    assert had == [42, 43]
+    assert had == [2, 3]
     assert second.named("Acquire") == []
 
 
 def test_a_withdrawn_place_is_requested_anew_at_the_end_of_the_queue(start):
     node = start()
     had = []
-    with Client(node.endpoint) as kv, kv.lock("jobs/1") as held:
+    with Client(node.endpoint) as kv, kv.lock("jobs/1", ttl=60) as held:
 
         def wait():
-            with kv.lock("jobs/1", wait=20) as lock:
+            with kv.lock("jobs/1", ttl=60, wait=20) as lock:
                 had.append(lock.token)
 
         thread = in_thread(wait)
         until(lambda: len(places(node)) == 2)
-        with node.store.lock:
-            key = node.store.locks.places[-1].request.key
-            node.store.locks.end(node.store.locks.places[-1], lock_pb2.ACQUISITION_END_UNATTENDED)
+        key = node.store.lock_requests[-1].key
+        node.store.advance(18)  # longer than a request stays queued without a keepalive
         until(lambda: len(node.named("Acquire")) == 3)
         last = node.named("Acquire")[-1]
 
@@ -306,7 +303,7 @@ def test_a_withdrawn_place_is_requested_anew_at_the_end_of_the_queue(start):
         assert 15_000 < last.wait_ms < 20_000
         held.release()
         thread.join(30)
-    assert had == [42]
+    assert had == [2]
 
 
 @pytest.mark.usefixtures("frequent_renewals")
@@ -352,23 +349,17 @@ def test_a_late_grant_that_was_taken_back_is_requested_anew(start):
         thread = in_thread(wait)
         until(lambda: len(places(node)) == 2)
         clock.ahead_s = 30.0
-
-        def taken_back(request, context):
-            with node.store.lock:
-                place = node.store.locks.find(request.key)
-                node.store.locks.end(place, lock_pb2.ACQUISITION_END_UNATTENDED)
-
-        node.script["Confirm"] = [taken_back]
+        node.script["Confirm"] = [lambda request, _: node.store.release(request.key)]
         held.release()
         thread.join(30)
-    assert tokens == [43]
+    assert tokens == [3]
 
 
 def test_locks_work_without_the_pipeline(start):
     node = start(pipeline=False)
     with Client(node.endpoint) as kv:
         with kv.lock("jobs/1") as lock:
-            assert lock.token == 41
+            assert lock.token == 1
             assert kv.try_lock("jobs/1", owner="other") is None
         with pytest.raises(LockTimeout), kv.lock("jobs/1", owner="x"), kv.lock("jobs/1", wait=0.2):
             raise AssertionError("the body must not run")

@@ -7,7 +7,6 @@ import time
 import grpc
 import pytest
 
-from kvraft.v1 import lock_pb2
 from kvraft_client import AlreadyHeld, AsyncClient, Client, Lease, LockLost
 from kvraft_client._backends import threads
 from kvraft_client._policy.locks import Phase
@@ -26,7 +25,7 @@ def test_a_lock_can_be_acquired_after_a_release_without_an_acquire(start):
         lock.release()
         with lock:
             assert lock.held
-        assert node.store.locks.places == []
+        assert node.store.lock_requests == []
 
 
 def test_a_loss_noticed_on_entering_is_not_a_cancellation(store):
@@ -59,7 +58,7 @@ def test_a_cancellation_by_others_during_a_loss_is_passed_on(start):
                 await asyncio.create_task(body(kv))
 
     asyncio.run(main())
-    assert node.store.locks.places == []
+    assert node.store.lock_requests == []
 
 
 def test_a_place_under_another_lease_than_the_one_it_keeps_is_not_used(start):
@@ -67,16 +66,17 @@ def test_a_place_under_another_lease_than_the_one_it_keeps_is_not_used(start):
     node = start(follows=False)
 
     def restored(request, context):
-        with node.store.lock:
-            node.store.locks.places.clear()
-            node.store.locks.ended.clear()
+        leases = node.store.leases
+        node.store.wipe()
+        for each in leases.items():
+            node.store.grant(*each)
         BROKEN(request, context)
 
     with Client(node.endpoint) as kv, kv.lock("a"):
         node.script["AcquireStream"] = [restored]
         node.script["Release"] = [lambda request, context: time.sleep(1.0)]
         with kv.lock("a", owner="another") as lock:
-            (place,) = node.store.locks.places
+            (place,) = node.store.lock_requests
             assert lock.lease.id == place.lease_id
 
 
@@ -85,8 +85,7 @@ def test_time_counts_from_the_first_request_that_may_have_been_granted(start):
     again = []
 
     def unheard(request, context):
-        with node.store.lock:
-            node.store.locks.enter(request, context)
+        node.store.execute(request)
         time.sleep(0.3)
         BROKEN(request, context)
 
@@ -102,11 +101,9 @@ def test_time_counts_from_the_first_request_that_may_have_been_granted(start):
 def test_a_grant_after_a_broken_stream_is_confirmed_first(start):
     """The node of the broken stream may be releasing it."""
     node = start(follows=False)
-    locks = node.store.locks
 
     def taken_back(_request, _context):
-        with node.store.lock:
-            locks.end(locks.places[0], lock_pb2.ACQUISITION_END_RELEASED)
+        node.store.release(node.store.lock_requests[0].key)
 
     with Client(node.endpoint) as kv:
         first, other = kv.lock("a"), kv.lock("a", owner="another")
@@ -142,7 +139,7 @@ def test_a_release_survives_ctrl_c_and_time_limits(start, monkeypatch, interrupt
         monkeypatch.setattr(kv._releases, "_send", interrupted)
         with pytest.raises(interrupt):
             lock.release()
-        until(lambda: node.store.locks.places == [])
+        until(lambda: node.store.lock_requests == [])
 
 
 def test_acquiring_waits_for_the_release_of_an_unanswered_acquire(start):
@@ -150,7 +147,7 @@ def test_acquiring_waits_for_the_release_of_an_unanswered_acquire(start):
     node = start()
     with Client(node.endpoint) as kv:
         kv.lock("a").acquire()
-        key = node.store.locks.places[0].request.key
+        key = node.store.lock_requests[0].key
         node.script["Release"] = [lambda request, context: time.sleep(0.3)]
         kv._releases.later(key, owns_lease=True, lease=None)
         with kv.lock("a") as lock:
@@ -190,7 +187,7 @@ def test_ctrl_c_right_after_the_grant_releases_the_lock(start, monkeypatch):
         monkeypatch.setattr(threads, "Task", interrupted)
         with pytest.raises(KeyboardInterrupt), kv.lock("a", ttl=60.0):
             raise AssertionError("it was interrupted")
-        until(lambda: node.store.locks.places == [])
+        until(lambda: node.store.lock_requests == [])
 
 
 def test_ctrl_c_during_the_release_leaves_no_place(start, monkeypatch):
@@ -205,7 +202,7 @@ def test_ctrl_c_during_the_release_leaves_no_place(start, monkeypatch):
         monkeypatch.setattr(Lease, "drop", interrupted)
         with pytest.raises(KeyboardInterrupt):
             lock.release()
-        until(lambda: node.store.locks.places == [])
+        until(lambda: node.store.lock_requests == [])
 
 
 def test_ctrl_c_during_a_release_leaves_no_internal_lock_held(store, monkeypatch):

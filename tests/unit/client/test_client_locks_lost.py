@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 import pytest
 
-from kvraft.v1 import lock_pb2
+from kvraft.v1 import lease_pb2
 from kvraft_client import (
     AsyncClient,
     Client,
@@ -27,9 +27,7 @@ BROKEN = bare(grpc.StatusCode.UNAVAILABLE)
 
 
 def take_back(node):
-    with node.store.lock:
-        place = node.store.locks.places[0]
-        node.store.locks.end(place, lock_pb2.ACQUISITION_END_UNATTENDED)
+    node.store.release(node.store.lock_requests[0].key)
 
 
 # -- lost
@@ -40,7 +38,7 @@ def test_a_lock_is_lost_when_its_lease_ends(start):
     node = start()
     with Client(node.endpoint) as kv:
         with kv.lock("jobs/1", ttl=60.0) as lock:
-            node.store.leases.clear()
+            node.store.end_leases()
 
             assert lock.lost.wait(10)
             assert (lock.held, lock.phase) == (False, Phase.LOST)
@@ -95,7 +93,7 @@ def test_a_grant_that_is_cancelled_before_its_confirmation_is_requested_again(st
     forgotten = deny(grpc.StatusCode.NOT_FOUND, "LOCK_NOT_FOUND")
     node.script["Confirm"] = [forgotten if is_forgotten else lambda *_: take_back(node)]
     with Client(node.endpoint) as kv, kv.lock("jobs/1", ttl=60.0) as lock:
-        assert (lock.token, lock.phase) == (42, Phase.CONFIRMED)
+        assert (lock.token, lock.phase) == (2, Phase.CONFIRMED)
 
 
 @pytest.mark.usefixtures("patient")
@@ -124,7 +122,7 @@ def test_a_grant_that_cannot_be_confirmed_is_released_and_not_handed_over(start)
         with pytest.raises(Unavailable):
             lock.acquire()
         assert (lock.held, lock.phase) == (False, Phase.LOST)
-        until(lambda: not node.store.locks.places)
+        until(lambda: not node.store.lock_requests)
 
 
 def test_check_sends_a_request_to_the_store(store):
@@ -171,7 +169,7 @@ def test_the_end_of_a_lease_given_by_its_id_is_detected(start):
 def test_an_unknown_lease_is_reported(start):
     node = start()
     with Client(node.endpoint) as kv, kv.lease(ttl=60.0) as lease:
-        node.store.leases.clear()
+        node.store.end_leases()
         with pytest.raises(LeaseNotFound):
             kv.lock("a", lease=lease).acquire()
         assert lease.lost.is_set()
@@ -190,9 +188,8 @@ def test_a_shared_lease_that_ends_during_the_wait_is_reported(start):
 
         thread = threading.Thread(target=wait)
         thread.start()
-        until(lambda: len(node.store.locks.places) == 2)
-        with node.store.lock:
-            del node.store.leases[lease.id]
+        until(lambda: len(node.store.lock_requests) == 2)
+        node.store.execute(lease_pb2.RevokeRequest(lease_id=lease.id))
         thread.join(30)
         assert "has expired" in str(errors[0])
         assert lease.lost.is_set()
@@ -221,7 +218,7 @@ def test_an_unanswered_release_continues_in_the_background(start):
             pass
         until(lambda: not kv._releases._open)  # a node records a request before it executes it
         assert len(node.named("Release")) == 4
-        assert node.store.locks.places == []
+        assert node.store.lock_requests == []
 
 
 def test_a_release_that_fails_ends_the_lease(start):
@@ -243,7 +240,7 @@ def test_closing_waits_a_moment_for_releases(start):
     node.script["Release"] = [deny(grpc.StatusCode.INTERNAL, "STRANGE", "UNKNOWN")] * 2
     with Client(node.endpoint) as kv, kv.lock("a"):
         pass
-    assert node.store.locks.places == []
+    assert node.store.lock_requests == []
 
 
 def test_cancelling_on_loss_is_refused_for_threads(start):

@@ -22,14 +22,14 @@ def test_losing_the_lock_cancels_the_body_on_request(start):
             with pytest.raises(LockLost, match="its lease has expired"):  # noqa: PT012 - the body is it
                 async with kv.lock("a", ttl=60.0, cancel_on_loss=True) as lock:
                     await eventually(lambda: lock.phase is Phase.CONFIRMED)
-                    node.store.leases.clear()
+                    node.store.end_leases()
                     await asyncio.sleep(20)
                     raise AssertionError("it must be cancelled before")
             assert task.cancelling() == 0
             await asyncio.sleep(0)  # nothing is pending
 
             async with kv.lock("a", ttl=60.0) as lock:  # not asked to
-                node.store.leases.clear()
+                node.store.end_leases()
                 await lock.lost.wait()
                 await asyncio.sleep(0)
 
@@ -71,7 +71,7 @@ def test_a_cancelled_task_releases_its_lock(start):
                 task.cancel()
                 with pytest.raises(asyncio.CancelledError):
                     await task
-                assert node.store.locks.places == []
+                assert node.store.lock_requests == []
 
     asyncio.run(main())
 
@@ -99,9 +99,9 @@ def test_a_release_survives_cancellation(start):
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
-            assert len(node.store.locks.places) == 1
+            assert len(node.store.lock_requests) == 1
             go_on.set()
-            await eventually(lambda: not node.store.locks.places)
+            await eventually(lambda: not node.store.lock_requests)
 
     asyncio.run(main())
 
@@ -112,13 +112,12 @@ def test_a_cancelled_waiter_leaves_the_queue(start):
     async def main():
         async with AsyncClient(node.endpoint) as kv:
             async with kv.lock("a"):
-                node.store.locks.attached = False  # the node does not notice by itself
                 task = asyncio.create_task(kv.lock("a").acquire())
-                await eventually(lambda: len(node.store.locks.places) == 2)
+                await eventually(lambda: len(node.store.lock_requests) == 2)
                 task.cancel()
                 with pytest.raises(asyncio.CancelledError):
                     await task
-                await eventually(lambda: len(node.store.locks.places) == 1)
+                await eventually(lambda: len(node.store.lock_requests) == 1)
             assert node.store.leases == {}
 
     asyncio.run(main())
@@ -142,10 +141,10 @@ def test_async_locks_wait_and_time_out(start):
                 tasks = []
                 for number in range(3):
                     tasks.append(asyncio.create_task(wait(number)))
-                    await eventually(lambda n=number: len(node.store.locks.places) == n + 2)
+                    await eventually(lambda n=number: len(node.store.lock_requests) == n + 2)
                 await held.check()
             await asyncio.gather(*tasks)
-            assert order == [(0, 42), (1, 43), (2, 44)]
+            assert order == [(0, 2), (1, 3), (2, 4)]
             assert [each.name async for each in kv.list_locks()] == []
 
     asyncio.run(main())

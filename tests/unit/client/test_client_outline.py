@@ -22,7 +22,7 @@ LOST = lost(bare(grpc.StatusCode.UNAVAILABLE))
 def node(start):
     """A node that loses first answers, and keeps no value and nothing that is many."""
     node = start()
-    node.store.omit_replies = True
+    node.store.limit(outcome_reply_bytes=0)
     for method in ("Put", "Update", "CompareAndSet", "Txn"):
         node.script[method] = [LOST]
     return node
@@ -95,7 +95,7 @@ def _met_another(kv, block, first):
 
 def test_a_conflict_without_its_keys_names_all_keys_that_were_read(start):
     node = start()
-    node.store.omit_replies = True
+    node.store.limit(outcome_reply_bytes=0)
     with Client(node.endpoint) as kv:
         first = kv.put("k", "v")
         node.script["Txn"] = [LOST]
@@ -111,10 +111,7 @@ def test_modify_reads_again_where_the_conflict_does_not_tell_the_value(node, kv)
 
     def changed(found):
         if not seen:
-            other = node.store.entries[b"k"]
-            node.store.entries[b"k"] = type(other)(
-                key=b"k", value=b"5", create_revision=2, mod_revision=9, version=2
-            )
+            node.store.put(b"k", b"5")
         seen.append(found)
         return found + b"0"
 

@@ -92,8 +92,7 @@ def test_a_cancelled_call_gets_no_reply(answered):
 
 
 def places(node):
-    with node.store.lock:
-        return [bool(each.tokens) for each in node.store.locks.places]
+    return [bool(each.tokens) for each in node.store.lock_requests]
 
 
 def test_waiting_for_a_lock_uses_the_common_stream(start):
@@ -110,7 +109,7 @@ def test_waiting_for_a_lock_uses_the_common_stream(start):
         until(lambda: places(node) == [True, False])
         held.release()
         thread.join(30)
-    assert had == [(42, Phase.CONFIRMED)]
+    assert had == [(2, Phase.CONFIRMED)]
     assert len(node.named("Acquire")) == 2
     assert node.named("AcquireStream") == []
     assert node.streams == 1
@@ -133,7 +132,7 @@ def test_a_wait_lasts_longer_than_any_call_may(start, follows):
         assert places(node) == [True, False]
         held.release()
         thread.join(30)
-    assert had == [42]
+    assert had == [2]
 
 
 @pytest.mark.usefixtures("patient")
@@ -146,7 +145,6 @@ def test_a_wait_continues_after_a_broken_stream_and_confirms_its_grant(start):
         waiting = threading.Thread(target=other.acquire)
         waiting.start()
         until(lambda: other.phase is Phase.QUEUED)  # without its first reply, it would ask again
-        node.store.locks.attached = False
         node.script["Put"] = [node.cut]
         kv.put("k", "v", idempotency_key=b"one")  # breaks the stream, and is tried again
         until(lambda: node.named("AcquireStream"))
@@ -164,7 +162,7 @@ def test_giving_up_a_repeated_acquire_withdraws_it(start):
     """The store does not answer in time; the wait may end there much later."""
     node = start()
     with Client(node.endpoint) as kv, kv.lock("l"):
-        node.store.locks.silent = True
+        node.notifies_waiters = False
         with pytest.raises(LockTimeout):
             kv.lock("l", wait=0.2, timeout=1.0, owner=b"other").acquire()
         _, asked = node.named("Acquire")

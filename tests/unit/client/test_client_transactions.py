@@ -260,7 +260,7 @@ def test_a_read_at_a_revision_returns_the_old_value(start, connect):
     assert kv.get("k") is None
     assert kv.get("k", revision=first).value == b"1"
     assert [entry.value for entry in kv.list("", revision=first + 1)] == [b"2"]
-    node.store.compacted = first + 2
+    node.store.compact()
     with pytest.raises(Compacted) as raised:
         kv.get("k", revision=first)
     assert raised.value.oldest_revision == first + 2

@@ -27,11 +27,7 @@ def mixed(start):
 def recreate(node, kv=None):
     """The cluster is made again, empty, and gives the same numbers; `kv` hears of it."""
     node.store.cluster_id += 1
-    node.store.sessions.clear()
-    node.store.outcomes.clear()
-    node.store.entries.clear()
-    node.store.revision = 1
-    node.store.next_session = 1
+    node.store.wipe()
     if kv is not None:
         kv.get("k")
 

@@ -118,11 +118,12 @@ def test_the_patience_counts_anew_for_each_outage(start):
 
 def test_a_start_in_compacted_history_is_an_error_with_the_oldest_revision(start):
     node = start()
-    node.store.compacted = 41
     with Client(node.endpoint) as kv:
+        write(kv, 8)
+        node.store.compact()
         with pytest.raises(Compacted) as raised:
             next(kv.watch(prefix="", start_revision=7))
-        assert raised.value.oldest_revision == 42
+        assert raised.value.oldest_revision == 10
 
 
 def test_a_watch_does_not_continue_in_another_cluster(start):

@@ -46,7 +46,7 @@ def test_a_withdrawn_lock_request_leaves_the_queue(start, background, pipeline):
         lock.release()  # does not end a wait
         assert [lock.withdraw(), lock.withdraw()] == [True, False]
         assert isinstance(waiting.exception(LIMIT_S), LockWithdrawn)
-        until(lambda: len(node.store.locks.places) == len(node.store.leases) == 1)
+        until(lambda: len(node.store.lock_requests) == len(node.store.leases) == 1)
         assert (held.held, lock.held) == (True, False)
 
 
@@ -68,7 +68,7 @@ def test_a_leadership_that_races_with_a_withdrawal_is_given_up(start, call):
         node.script[call] = [lambda *_: seen.append((election.withdraw(), election.is_leader))]
         with pytest.raises(LockWithdrawn):
             election.campaign()
-        until(lambda: node.store.locks.ended and not node.store.leases)
+        until(lambda: node.named("Release") and not node.store.leases)
         assert seen == [(True, False)]
         with election:
             assert election.is_leader
