@@ -13,8 +13,8 @@ import pytest
 from kvraft.cli.locks.lock import TTL_S
 from kvraft.cli.locks.renewals import INTERVAL_MIN_S, RENEWALS_PER_TTL
 from kvraft.cli.locks.supervision import grace_period
+from tests.harness.relay import Cut, Relay
 from tests.harness.waiting import until
-from tests.support.net.cut_network import Cut, CutNetwork
 from tests.support.processes.shell_jobs import machine  # noqa: F401 - a fixture
 
 TERMINAL = [sys.executable, "-c", "import pty, sys; sys.exit(pty.spawn(sys.argv[1:]) >> 8)"]
@@ -37,7 +37,7 @@ UNTIL_TOLD = "touch $0.started; until [ -e finish ]; do sleep 0.1; done"
 
 @pytest.fixture
 def network(cluster):
-    with CutNetwork(cluster.endpoints) as relayed:
+    with Relay(cluster.endpoints) as relayed:
         yield relayed
 
 
@@ -58,7 +58,7 @@ def test_all_processes_have_ended_when_the_next_holder_starts(cluster, machine, 
         stack.callback(os.close, unread)
         for name, (words, how, options) in cases.items():
             (folder := tmp_path / name).mkdir()
-            network = stack.enter_context(CutNetwork(cluster.endpoints))
+            network = stack.enter_context(Relay(cluster.endpoints))
             job = *words, *LONG_TTL, name, "--", "bash", "-c", STUBBORN
             holders[name] = machine(*job, endpoints=network.endpoints, cwd=folder, **options)
             until((folder / "started").exists)
@@ -104,7 +104,7 @@ def test_an_outage_of_three_tenths_of_the_ttl_stops_nothing(cluster, machine, tm
     """
 
     def survives(how, words):
-        with CutNetwork(cluster.endpoints) as network:
+        with Relay(cluster.endpoints) as network:
             job = "--ttl", "40", "--grace", "20", "--", "sh", "-c", UNTIL_TOLD, how.name
             process = machine(*words, how.name, *job, endpoints=network.endpoints)
             until((tmp_path / f"{how.name}.started").exists)

@@ -19,9 +19,9 @@ from kvraft_client._policy import outage
 from kvraft_client._policy.locks import Phase
 from kvraft_client._policy.retry import Failure
 from kvraft_client._sync.caller import AttemptError
+from tests.harness.relay import Relay
 from tests.harness.waiting import until
 from tests.support.client.fake_node import NO_QUORUM, FakeNode
-from tests.support.net.shared_address import SharedAddress
 
 
 @pytest.fixture(autouse=True)
@@ -298,7 +298,7 @@ def test_a_port_is_down_unless_a_server_responds(check, tls, start, closed_port,
     assert not is_down("no..name:1"), "only gRPC can tell whether it resolves a name"
     assert is_down(closed_port)
     assert is_down(black_hole, 0.05)
-    with SharedAddress([closed_port]) as proxy:
+    with Relay(closed_port) as proxy:
         assert is_down(proxy.endpoint)
 
 

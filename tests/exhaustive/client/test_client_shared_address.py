@@ -12,10 +12,10 @@ import pytest
 from kvraft_client import AsyncClient, Client, KvraftError
 from kvraft_client._policy.redial import PAUSE_FIRST_S, PAUSE_MAX_S, QUICK_DIALS, Redials
 from kvraft_client._policy.retry import RetrySettings
+from tests.harness.relay import Relay
 from tests.harness.waiting import until
 from tests.support.client.fake_members import FakeCluster
 from tests.support.client.fake_node import NO_QUORUM
-from tests.support.net.shared_address import SharedAddress
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def nodes():
 @pytest.fixture
 def shared(nodes):
     """The first connection goes to n1."""
-    with SharedAddress([nodes[0].endpoint]) as made:
+    with Relay(nodes[0].endpoint) as made:
         yield made
 
 

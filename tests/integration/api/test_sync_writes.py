@@ -9,9 +9,9 @@ import pytest
 
 from kvraft_client import Client
 from tests.harness.cluster import Cluster
+from tests.harness.relay import Relay
 from tests.harness.waiting import until
 from tests.support.client.moved_clock import Clock
-from tests.support.net.shared_address import SharedAddress
 
 
 @pytest.fixture
@@ -55,7 +55,7 @@ def test_a_write_into_a_dead_connection_is_applied_once(cluster):
     leader = cluster.leader()
     others = [node.endpoint for node in cluster.nodes if node != leader]
     with (
-        SharedAddress([leader.endpoint]) as relay,
+        Relay(leader.endpoint) as relay,
         Client([relay.endpoint, *others], clock=clock, timeout=30) as kv,
     ):
         kv.update("count", "value += 1")

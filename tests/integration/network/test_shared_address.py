@@ -14,8 +14,8 @@ import pytest
 
 from kvraft_client import AsyncClient, Client
 from kvraft_client.testing import LocalCluster
+from tests.harness.relay import Relay
 from tests.harness.waiting import LIMIT_S, eventually
-from tests.support.net.shared_address import SharedAddress
 
 WRITING_S = 11.0
 """Longer than the default TTL of a lock."""
@@ -83,7 +83,8 @@ def both_clients_survive(failing, others, fail):
 
     def run(kind):
         # The first two new connections reach the failed node again.
-        with SharedAddress([*[failing] * 3, *others]) as shared:
+        with Relay(failing) as shared:
+            shared.offer(*[failing] * 3, *others)
             asyncio.run(survive(kind, shared, others, ready.wait))
 
     with ThreadPoolExecutor(2) as pool:

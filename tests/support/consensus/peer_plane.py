@@ -1,4 +1,4 @@
-"""Helpers for links between nodes: a recording consensus, a relay with faults, pairs of nodes."""
+"""Helpers for links between nodes: a recording consensus, and pairs of nodes."""
 
 import asyncio
 import contextlib
@@ -120,64 +120,6 @@ class Recorder:
         await self.until(
             lambda: all(self.count("out up", p) and self.count("in up", p) for p in peers)
         )
-
-
-class Relay:
-    """A proxy in front of one directed link."""
-
-    def __init__(self, target: Address) -> None:
-        self._target = target
-        self.silent = False  # swallows what it reads, in both directions; stays connected
-        self.mangle: Callable[[bytes], bytes] = lambda data: data
-        self.dials = 0
-        self._writers: list[asyncio.StreamWriter] = []
-        self._tasks: set[asyncio.Task] = set()
-
-    async def start(self) -> Address:
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
-        return Address(*self._server.sockets[0].getsockname()[:2])
-
-    def reset(self) -> None:
-        """Kill what runs through it, as a middlebox does."""
-        for writer in self._writers:
-            writer.transport.abort()
-
-    async def close(self) -> None:
-        self._server.close()
-        for task in self._tasks:
-            task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
-        self.reset()
-        closing = (writer.wait_closed() for writer in self._writers)
-        await asyncio.gather(*closing, return_exceptions=True)
-
-    async def _serve(self, reader, writer) -> None:
-        self.dials += 1
-        self._writers.append(writer)
-        self._keep(asyncio.current_task())
-        if self.silent:
-            return
-        try:
-            far_reader, far_writer = await asyncio.open_connection(*self._target)
-        except OSError:
-            writer.transport.abort()
-            return
-        self._writers.append(far_writer)
-        for source, sink in ((reader, far_writer), (far_reader, writer)):
-            self._keep(asyncio.create_task(self._pump(source, sink)))
-
-    def _keep(self, task) -> None:
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-    async def _pump(self, source, sink) -> None:
-        with contextlib.suppress(OSError):
-            while data := await source.read(65_536):
-                if not self.silent:
-                    sink.write(self.mangle(data))
-                    await sink.drain()
-        sink.transport.abort()
 
 
 def free_addresses(count: int) -> list[Address]:

@@ -2,10 +2,11 @@
 
 import asyncio
 import threading
-from contextlib import closing, suppress
+from contextlib import ExitStack
 
 from kvraft.api.services import Services
 from kvraft.frontends.grpc.server import Nghttp2Server
+from tests.harness.relay import Relay
 from tests.support.nodes.scripted_node import ScriptedNode
 
 
@@ -17,7 +18,7 @@ class NamedNodes:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
         self._thread.start()
-        self._servers, self._relays = [], []
+        self._servers, self._relays = [], ExitStack()
 
     def run(self, work):
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(30)
@@ -38,63 +39,20 @@ class NamedNodes:
 
     def address(self, endpoint):
         """Return an address that leads to a node, and can lead elsewhere later."""
-        return self.run(self._relay(endpoint))
-
-    async def _relay(self, endpoint):
-        relay = Relay(endpoint, self._loop)
-        server = await asyncio.start_server(relay.accept, "127.0.0.1", 0)
-        self._relays.append(server)
-        relay.endpoint = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        return relay
+        return self._relays.enter_context(Relay(endpoint))
 
     def stop(self):
         """End all of them."""
+        self._relays.close()
         self.run(self._end())
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
 
     async def _end(self):
-        for relay in self._relays:
-            relay.close()
         for server in self._servers:
             await server.stop(0)
         left = asyncio.all_tasks() - {asyncio.current_task()}
         for task in left:
             task.cancel()
         await asyncio.gather(*left, return_exceptions=True)
-
-
-class Relay:
-    """An address whose connections lead to `target`."""
-
-    def __init__(self, target, loop):
-        self.target = target
-        self._loop = loop
-        self._open = set()
-
-    async def accept(self, reader, writer):
-        host, _, port = self.target.rpartition(":")
-        with closing(writer), suppress(OSError):  # as nobody may listen there
-            there = await asyncio.open_connection(host, int(port))
-            self._open |= {writer, there[1]}
-            await asyncio.gather(self._pass_on(reader, there[1]), self._pass_on(there[0], writer))
-
-    async def _pass_on(self, reader, writer):
-        with closing(writer), suppress(OSError):
-            while data := await reader.read(1 << 16):
-                writer.write(data)
-
-    def lead_to(self, target):
-        """Let the address lead to another node from now on, and break all connections."""
-        self.target = target
-        done = threading.Event()
-
-        def cut():
-            for writer in self._open:
-                writer.transport.abort()
-            self._open.clear()
-            done.set()
-
-        self._loop.call_soon_threadsafe(cut)
-        done.wait(30)

@@ -10,63 +10,16 @@ import grpc
 import pytest
 
 from kvraft_client import Client
+from tests.harness.relay import Relay
 from tests.harness.waiting import until
-
-
-class Relay:
-    """A port in front of a node; once silenced it takes everything and passes nothing on."""
-
-    def __init__(self, endpoint):
-        host, port = endpoint.rsplit(":", 1)
-        self._target = (host, int(port))
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.endpoint = f"127.0.0.1:{self._listener.getsockname()[1]}"
-        self.silenced = threading.Event()
-        self._sockets = []
-        self._threads = [threading.Thread(target=self._accept)]
-        self._threads[0].start()
-
-    def _accept(self):
-        while True:
-            try:
-                near = self._listener.accept()[0]
-            except OSError:
-                return
-            far = socket.create_connection(self._target)
-            self._sockets += [near, far]
-            for pair in ((near, far), (far, near)):
-                self._threads.append(threading.Thread(target=self._pass_on, args=pair))
-                self._threads[-1].start()
-
-    def _pass_on(self, source, sink):
-        try:
-            while data := source.recv(65_536):
-                if not self.silenced.is_set():
-                    sink.sendall(data)
-            sink.shutdown(socket.SHUT_WR)
-        except OSError:
-            return
-
-    def close(self):
-        self._listener.shutdown(socket.SHUT_RDWR)
-        for each in self._sockets:
-            try:
-                each.shutdown(socket.SHUT_RDWR)
-            except OSError:
-                continue  # it has ended already
-        for thread in self._threads:
-            thread.join()
-        for each in (self._listener, *self._sockets):
-            each.close()
 
 
 @pytest.fixture
 def relay(start):
     """Two nodes, the first one behind a relay."""
     nodes = start(2)
-    relay = Relay(nodes[0].endpoint)
-    yield relay, nodes
-    relay.close()
+    with Relay(nodes[0].endpoint) as relay:
+        yield relay, nodes
 
 
 def ten_times_faster(address, _, options):
@@ -88,7 +41,7 @@ def test_a_watch_leaves_a_node_that_has_gone_silent(relay):
     ):
         thread = threading.Thread(target=lambda: seen.append(next(watch).entry.value))
         thread.start()
-        silent.silenced.set()
+        silent.silent.add(nodes[0].endpoint)
         nodes[0].store.leader = "n2"
         other.put("k", "news")
         until(lambda: seen)  # at the usual pace it takes 11 s

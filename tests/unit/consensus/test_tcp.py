@@ -12,7 +12,9 @@ from kvraft.consensus.settings import Flow, Timing
 from kvraft.consensus.transport.framing import Address, PeerListenError, cause
 from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.problems import Code
-from tests.support.consensus.peer_plane import Recorder, Relay, free_addresses, make, pair, running
+from tests.harness.relay import Cut, Relay
+from tests.harness.waiting import eventually
+from tests.support.consensus.peer_plane import Recorder, free_addresses, make, pair, running
 
 pytestmark = pytest.mark.asyncio
 
@@ -163,94 +165,85 @@ async def test_a_paused_reader_blocks_bulk_only_and_a_full_control_buffer_resets
         await a.saw.until(lambda: a.saw.count("out up", "b") == 2)
 
 
-async def test_cutting_one_direction_leaves_the_other_connected():
+@pytest.fixture
+def relayed():
+    """The addresses of a and b, a relay to b, and the relay's address."""
     addresses = dict(zip("ab", free_addresses(2), strict=True))
-    relay = Relay(addresses["b"])
-    through = await relay.start()
+    with Relay(str(addresses["b"])) as relay:
+        yield addresses, relay, ("127.0.0.1", int(relay.endpoint.rpartition(":")[2]))
+
+
+async def test_cutting_one_direction_leaves_the_other_connected(relayed):
+    addresses, relay, through = relayed
     a, b = make("a", addresses, dial={"b": through}), make("b", addresses)
-    try:
-        async with running(a, b):
-            await a.saw.until_up("b")
-            await b.saw.until_up("a")
-            dials = relay.dials
-            relay.reset()
-            await a.saw.until(lambda: a.saw.count("out up", "b") == 2)
-            await b.saw.until(lambda: b.saw.count("in up", "a") == 2)
-            assert [e[0] for e in a.saw.links("b") if "out" in e[0]] == [
-                "out up",
-                "out down",
-                "out up",
-            ]
-            assert a.saw.count("in down") == b.saw.count("out down") == 0
-            assert relay.dials == dials + 1, "the override carries every dial"
-    finally:
-        await relay.close()
+    async with running(a, b):
+        await a.saw.until_up("b")
+        await b.saw.until_up("a")
+        dials = len(relay.dialed)
+        relay.lead_to(str(addresses["b"]))
+        await a.saw.until(lambda: a.saw.count("out up", "b") == 2)
+        await b.saw.until(lambda: b.saw.count("in up", "a") == 2)
+        assert [e[0] for e in a.saw.links("b") if "out" in e[0]] == [
+            "out up",
+            "out down",
+            "out up",
+        ]
+        assert a.saw.count("in down") == b.saw.count("out down") == 0
+        assert len(relay.dialed) == dials + 1, "the override carries every dial"
 
 
-async def test_a_silent_cut_keeps_the_other_direction_talking():
-    addresses = dict(zip("ab", free_addresses(2), strict=True))
-    relay = Relay(addresses["b"])
-    a = make("a", addresses, dial={"b": await relay.start()})
+async def test_a_silent_cut_keeps_the_other_direction_talking(relayed):
+    addresses, relay, through = relayed
+    a = make("a", addresses, dial={"b": through})
     b = make("b", addresses)
-    try:
-        async with running(a, b):
-            await a.saw.until_up("b")
-            relay.silent = True
-            assert a.transport.send("b", b"lost", bulk=False), "nothing tells a yet"
-            assert b.transport.send("a", b"heard", bulk=False)
-            await a.saw.until(lambda: a.saw.messages == [("b", b"heard")])
-            relay.silent = False
-            assert a.transport.send("b", b"after the hole", bulk=False)
-            # The hole shows as a counter gap: nothing behind it may be delivered.
-            await b.saw.until(lambda: b.saw.count("in down", "a") == 1)
-            assert b.saw.messages == []
-            assert b.counters["malformed_frames"] == 1
-            assert "piece 1, expected piece 0" in b.saw.lines[-1]
-            await b.saw.until(lambda: b.saw.count("in up", "a") == 2)
-    finally:
-        await relay.close()
+    async with running(a, b):
+        await a.saw.until_up("b")
+        relay.silent.add(str(addresses["b"]))
+        assert a.transport.send("b", b"lost", bulk=False), "nothing tells a yet"
+        assert b.transport.send("a", b"heard", bulk=False)
+        await a.saw.until(lambda: a.saw.messages == [("b", b"heard")])
+        await eventually(lambda: b"lost" in relay.dropped)
+        relay.silent.clear()
+        assert a.transport.send("b", b"after the hole", bulk=False)
+        # The hole shows as a counter gap: nothing behind it may be delivered.
+        await b.saw.until(lambda: b.saw.count("in down", "a") == 1)
+        assert b.saw.messages == []
+        assert b.counters["malformed_frames"] == 1
+        assert "piece 1, expected piece 0" in b.saw.lines[-1]
+        await b.saw.until(lambda: b.saw.count("in up", "a") == 2)
 
 
-async def test_a_flipped_bit_closes_that_connection_only():
-    addresses = dict(zip("ab", free_addresses(2), strict=True))
-    relay = Relay(addresses["b"])
-    a = make("a", addresses, dial={"b": await relay.start()})
+async def test_a_flipped_bit_closes_that_connection_only(relayed):
+    addresses, relay, through = relayed
+    a = make("a", addresses, dial={"b": through})
     b = make("b", addresses)
-    try:
-        async with running(a, b):
-            await a.saw.until_up("b")
-            await b.saw.until_up("a")
-            relay.mangle = lambda data: data[:-1] + bytes([data[-1] ^ 1])
-            a.transport.send("b", b"vote", bulk=False)
-            await b.saw.until(lambda: b.saw.count("in down", "a") == 1)
-            relay.mangle = lambda data: data
-            assert b.counters["malformed_frames"] == 1
-            assert b.saw.messages == []
-            assert "wrong checksum" in b.saw.lines[-1]
-            assert b.saw.count("out down") == a.saw.count("in down") == 0
-            await b.saw.until(lambda: b.saw.count("in up", "a") == 2)
-    finally:
-        await relay.close()
+    async with running(a, b):
+        await a.saw.until_up("b")
+        await b.saw.until_up("a")
+        relay.mangle = lambda data: data[:-1] + bytes([data[-1] ^ 1])
+        a.transport.send("b", b"vote", bulk=False)
+        await b.saw.until(lambda: b.saw.count("in down", "a") == 1)
+        relay.mangle = lambda data: data
+        assert b.counters["malformed_frames"] == 1
+        assert b.saw.messages == []
+        assert "wrong checksum" in b.saw.lines[-1]
+        assert b.saw.count("out down") == a.saw.count("in down") == 0
+        await b.saw.until(lambda: b.saw.count("in up", "a") == 2)
 
 
-async def test_a_proxy_for_a_dead_node_is_not_connected():
-    addresses = dict(zip("ab", free_addresses(2), strict=True))
-    relay = Relay(addresses["b"])
-    through = await relay.start()
-    relay.silent = True
+async def test_a_proxy_for_a_dead_node_is_not_connected(relayed):
+    addresses, relay, through = relayed
+    relay.cut(Cut.STALL)
     a = make("a", addresses, dial={"b": through}, timing=Timing(handshake_ms=100))
-    try:
-        async with running(a):
-            await a.saw.until(lambda: a.saw.count("dial failed", "b") == 1)
-            relay.silent = False  # from now on it closes, as nothing listens behind it
-            await a.saw.until(lambda: a.saw.count("dial failed", "b") >= 3)
-            assert a.saw.count("out up") == 0
-            assert not a.transport.send("b", b"x", bulk=False)
-            assert a.counters["dials"] >= a.counters["dial_failures"] >= 3
-            assert "no handshake response within 100 ms" in a.saw.lines[0]
-            assert len(a.saw.lines) == 1, "the same trouble is not told again and again"
-    finally:
-        await relay.close()
+    async with running(a):
+        await a.saw.until(lambda: a.saw.count("dial failed", "b") == 1)
+        relay.cut(None)  # from now on it closes, as nothing listens behind it
+        await a.saw.until(lambda: a.saw.count("dial failed", "b") >= 3)
+        assert a.saw.count("out up") == 0
+        assert not a.transport.send("b", b"x", bulk=False)
+        assert a.counters["dials"] >= a.counters["dial_failures"] >= 3
+        assert "no handshake response within 100 ms" in a.saw.lines[0]
+        assert len(a.saw.lines) == 1, "the same trouble is not told again and again"
 
 
 async def test_dial_now_skips_the_pause_before_reconnecting():
