@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import signal
+import socket
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -32,3 +33,11 @@ def pytest_collection():
     finally:
         gc.enable()
         gc.freeze()
+
+
+@pytest.fixture
+def closed_port():
+    """An endpoint where nobody listens."""
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{listener.getsockname()[1]}"  # bound, not listening: refused

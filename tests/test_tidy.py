@@ -85,6 +85,17 @@ def test_docstrings_stand_alone() -> None:
     assert (unexplained, dependent) == ([], [])
 
 
+def test_no_module_imports_a_test_or_a_conftest() -> None:
+    """Shared code belongs in tests/support. One module repeats other tests on another loop."""
+    pattern = re.compile(
+        r"^ *(?:from|import) (?:tests|chaos|\.)(?:[\w., ]*|[\w. ]*\([^)]*)\b(?:test_|conftest\b)",
+        re.MULTILINE,
+    )
+    importers = [name_of(path) for path in ours() if pattern.search(path.read_text())]
+
+    assert importers == ["tests/unit/node/loop/test_uvloop.py"]
+
+
 def test_there_are_no_todos_and_no_unexplained_suppressions() -> None:
     pattern = re.compile(
         r"TODO\b|FIXME\b|X(?<!\wX)XX\b|NotImplementedError\b|# type: ignore$|# noqa$", re.MULTILINE

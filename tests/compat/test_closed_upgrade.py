@@ -10,7 +10,7 @@ import pytest
 from kvraft.core.format.versions import NEWEST_VERSION
 from tests.compat.access import Access, issue_certificates, tls_options
 from tests.compat.programs import LIMIT_S
-from tests.compat.test_failover import Workload, check_watches, check_writes, running
+from tests.compat.workloads import Workload, check_watches, check_writes, running
 from tests.harness import tools
 from tests.harness.cluster import Cluster, Tls
 from tests.harness.releases import LAST_RELEASE, environment_of, folder_of

@@ -21,8 +21,8 @@ from kvraft.etcd_settings import advice
 from tests.compat.access import Access, issue_certificates, tls_options
 from tests.compat.kubernetes_control_plane import ControlPlane
 from tests.compat.leader_kills import in_background
+from tests.compat.patroni_members import LOGIN, Member, replicate_a_row
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
-from tests.compat.test_patroni import LOGIN, Member, replicate_a_row
 from tests.harness import tools
 from tests.harness.paths import ROOT
 from tests.harness.waiting import until

@@ -6,9 +6,8 @@ import pytest
 
 from kvraft_chaos.history.events import load
 from kvraft_chaos.report import write_timeline
-from tests.support.chaos.report_samples import Sample
+from tests.support.chaos.report_samples import Sample, recorded
 from tests.support.console import browser
-from tests.unit.chaos.test_report_timeline import recorded
 
 BINARY = browser.find()
 pytestmark = [

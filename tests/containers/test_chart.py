@@ -3,9 +3,7 @@
 The tests need Helm 4, and the same cluster as test_kubernetes.py.
 """
 
-import base64
 import json
-import os
 import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +15,15 @@ import yaml
 from tests.harness.paths import ROOT
 from tests.harness.releases import LAST_RELEASE, text_of
 from tests.harness.waiting import until
+from tests.support.containers.chart import (
+    ADD_APPLICATION,
+    APPLICATION,
+    HOOK_LOG,
+    OLD_IMAGE,
+    PAGE,
+    kvraft,
+    secrets_of,
+)
 from tests.support.containers.kubernetes_namespace import (
     CONTEXT,
     IMAGE,
@@ -40,31 +47,13 @@ pytestmark = [
     pytest.mark.timeout(1_800),
 ]
 
-PAGE = (ROOT / "docs/kubernetes.md").read_text()
 (
-    INSTALL, STATUS, ADD_APPLICATION, RECOVER, UPGRADE, ROLLBACK, RESTART, RESIZE, BACKUP, SCHEDULE,
+    INSTALL, STATUS, _, RECOVER, UPGRADE, ROLLBACK, RESTART, RESIZE, BACKUP, SCHEDULE,
     FETCH_BACKUP, RESTORE, REPLACE_VOLUME, RESCUE, LARGER_VOLUMES, ROTATE_OWN_TOKENS, ROTATE_TOKEN,
     RENEW, ADD_CA, SWITCH_CA, UNINSTALL, ADOPT, CLOSE,
 ) = blocks(PAGE, "sh")  # fmt: skip
-(APPLICATION,) = map(yaml.safe_load, blocks(PAGE, "yaml"))
-(HOOK_LOG,) = re.findall(r"`(kubectl logs [^`]+)`", PAGE)
 SET = "helm upgrade kvraft deploy/chart --reuse-values --set"
 HOSTS = [f"kvraft-{number}.kvraft-peers" for number in range(3)]
-OLD_IMAGE = os.environ.get("KVRAFT_TEST_LAST_IMAGE") or IMAGE
-
-
-def kvraft(kube, words):
-    return kube.run(f"kubectl exec deploy/kvraft-admin -- kvraft --timeout 60 {words}")
-
-
-def secrets_of(kube):
-    """Return the text of each file of the chart's Secrets."""
-    found = kube.get("secrets --selector app.kubernetes.io/part-of=kvraft")["items"]
-    return {
-        f"{each['metadata']['name']}/{file}": base64.b64decode(text).decode()
-        for each in found
-        for file, text in each.get("data", {}).items()
-    }
 
 
 def attempt_with(kube, token, words, pod="kvraft-0"):

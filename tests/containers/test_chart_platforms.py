@@ -8,7 +8,11 @@ import pytest
 import trustme
 import yaml
 
-from tests.containers.test_chart import (
+from tests.harness.paths import ROOT
+from tests.harness.releases import LAST_RELEASE
+from tests.harness.waiting import until
+from tests.support.containers import argo_cd
+from tests.support.containers.chart import (
     ADD_APPLICATION,
     APPLICATION,
     HOOK_LOG,
@@ -16,10 +20,6 @@ from tests.containers.test_chart import (
     kvraft,
     secrets_of,
 )
-from tests.harness.paths import ROOT
-from tests.harness.releases import LAST_RELEASE
-from tests.harness.waiting import until
-from tests.support.containers import argo_cd
 from tests.support.containers.kubernetes_namespace import (
     CONTEXT,
     IMAGE,

@@ -1,3 +1,3 @@
-"""The fixtures of the etcd API's unit tests."""
+"""The fixtures of the etcd API's tests."""
 
-from tests.unit.api.etcd.conftest import *  # noqa: F403 - fixtures
+from tests.support.nodes.etcd_fixtures import *  # noqa: F403 - fixtures

@@ -2,26 +2,29 @@
 
 import time
 
+from kvraft_chaos.checkers.replay import check_replay
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history.events import Recorder
 from kvraft_chaos.report.timeline import write_timeline
-from tests.support.chaos.report_samples import Sample
-from tests.unit.chaos.test_replay import call, finish, judged
-from tests.unit.chaos.test_report_plots import BYTES_MAX, drawn
-from tests.unit.chaos.test_report_timeline import PAGE_BYTES_PER_OPERATION
+from tests.support.chaos.history_builder import HistoryBuilder
+from tests.support.chaos.report_samples import Sample, drawn
+
+PAGE_BYTES_PER_OPERATION = 140
+"""Of 50,000 operations the page is below 7 MB, which a browser opens at once."""
+BYTES_MAX = 300_000
+"""GitHub shows it in a page that a phone loads too."""
 
 
 def test_a_hundred_thousand_events_take_seconds():
-    recorder, log = Recorder(), []
+    history, log = HistoryBuilder(), []
     for number in range(25_000):
         key, revision = f"mix/{number // 500}/{number % 7}", number + 2
         value = {"value": f"v{number}"}
-        call(recorder, "put", key, value, "ok", {"mod_revision": revision})
-        call(recorder, "get", key, None, "ok", {**value, "mod_revision": revision})
+        history.ok({"mod_revision": revision}, "put", key, **value)
+        history.ok({**value, "mod_revision": revision}, "get", key)
         log.append([revision, key, f"v{number}"])
-    finish(recorder, log)
+    history.log("mix/", *log)
     start = time.process_time()
-    assert judged(recorder.events).verdict is Verdict.VALID
+    assert check_replay(history.events, "mix/").verdict is Verdict.VALID
     assert time.process_time() - start < 8
 
 

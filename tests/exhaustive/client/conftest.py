@@ -1,3 +1,3 @@
-"""The fixtures of the client's unit tests."""
+"""The fixtures of the client's tests."""
 
-from tests.unit.client.conftest import *  # noqa: F403 - fixtures
+from tests.support.client.fixtures import *  # noqa: F403 - fixtures

@@ -10,7 +10,6 @@ from kvraft_client import (
     OutcomeUnknown,
 )
 from tests.harness.waiting import own_time
-from tests.unit.client.test_client_retries import puts
 
 
 @pytest.mark.usefixtures("patient")
@@ -25,7 +24,7 @@ def test_a_mutation_that_hangs_is_unknown_at_its_deadline(start, connect):
         kv.put("k", "v", timeout=2.0)  # long enough to open a session despite a pause
     assert time.monotonic() - begun > 1.95
     assert own_time() - since < 2.7
-    assert puts(nodes) == [1, 0]
+    assert [len(node.named("Put")) for node in nodes] == [1, 0]
 
 
 def test_a_read_that_hangs_is_asked_elsewhere_before_the_deadline(start, connect):

@@ -14,6 +14,7 @@ from kvraft_client._policy import discovery
 from tests.harness.waiting import until
 from tests.support.client.fake_members import FakeCluster
 from tests.support.client.fake_node import NO_QUORUM
+from tests.support.client.fixtures import idle_until
 
 
 @pytest.fixture(autouse=True)
@@ -36,14 +37,6 @@ def other():
     made = FakeCluster(cluster_id=8)
     yield made
     made.stop()
-
-
-def idle_until(driver, condition):
-    """Make no call until it holds, and let the client's event loop turn meanwhile."""
-    if isinstance(driver.kv, AsyncClient):
-        driver.runner.run(asyncio.to_thread(until, condition))
-    else:
-        until(condition)
 
 
 def idle_until_it_uses(driver, *nodes):

@@ -3,7 +3,6 @@
 import asyncio
 import io
 import json
-import shlex
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -14,9 +13,7 @@ from hashlib import sha256
 
 import grpc
 import pytest
-from typer.testing import CliRunner
 
-from kvraft.cli.app import app
 from kvraft.core.format.access_commands import token_digest
 from kvraft.v1 import access_pb2, access_pb2_grpc
 from kvraft_chaos.proxy.call_proxy import CallFaults, CallProxy
@@ -24,6 +21,7 @@ from kvraft_client import AsyncClient, PermissionDenied, QuotaExceeded
 from kvraft_client.access import Grant, LeaseQuota
 from tests.harness.waiting import until
 from tests.support.nodes.access_node import TIMEOUT_S, closed_node, open_node  # noqa: F401 - fixtures
+from tests.support.processes.command_line import run
 
 TTL_S = 1_000
 LOGIN = {"user": "shop", "password": "pass word "}
@@ -42,13 +40,6 @@ def token(node):
     made = node.user("shop", "read,write shop/", "lock shop/")
     node.admin.access.set_password(*LOGIN.values())
     return made
-
-
-def run(line, status=0, stdin=None, **environment):
-    words = ["--timeout", "60", *shlex.split(line)]
-    done = CliRunner().invoke(app, words, input=stdin, env=environment)
-    assert done.exit_code == status, done.output
-    return done
 
 
 def as_json(line, **environment):

@@ -16,6 +16,7 @@ from tests.harness.relay import Relay
 from tests.harness.waiting import until
 from tests.support.client.fake_members import FakeCluster
 from tests.support.client.fake_node import NO_QUORUM
+from tests.support.client.fixtures import idle_until
 
 
 @pytest.fixture
@@ -30,13 +31,6 @@ def shared(nodes):
     """The first connection goes to n1."""
     with Relay(nodes[0].endpoint) as made:
         yield made
-
-
-def idle_until(driver, condition):
-    if isinstance(driver.kv, AsyncClient):
-        driver.runner.run(asyncio.to_thread(until, condition))
-    else:
-        until(condition)
 
 
 def test_a_client_leaves_a_node_without_a_quorum(nodes, shared, connect):

@@ -1,4 +1,4 @@
 """The fixtures of the gRPC frontend's unit tests."""
 
-from tests.unit.frontends.grpc.conftest import *  # noqa: F403 - fixtures
-from tests.unit.frontends.grpc.nghttp2.conftest import *  # noqa: F403 - fixtures
+from tests.support.nodes.frontend_node import certificates, tls  # noqa: F401 - fixtures
+from tests.support.nodes.served_node import frontend, limits, node, wire  # noqa: F401 - fixtures

@@ -38,11 +38,6 @@ HOUR_S = 3_600.0
 
 
 @pytest.fixture
-def store(kvraft_store):
-    return kvraft_store
-
-
-@pytest.fixture
 def kv(store):
     with Client(store.endpoints) as client:
         yield client

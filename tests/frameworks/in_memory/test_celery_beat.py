@@ -186,14 +186,14 @@ def test_a_claim_whose_answer_is_lost_is_sent_once(beats, kvraft_store, kv):
     assert list(Runs(kv).list()) == []
 
 
-def test_a_beat_without_a_broker_leaves_the_task_to_the_others(beats, closed_endpoint, caplog):
-    lost, healthy = beats.start("report", broker=f"amqp://{closed_endpoint}"), beats.start("report")
+def test_a_beat_without_a_broker_leaves_the_task_to_the_others(beats, closed_port, caplog):
+    lost, healthy = beats.start("report", broker=f"amqp://{closed_port}"), beats.start("report")
     assert beats.at(1, lost, healthy) == ["report"]
     assert "the broker is unreachable" in caplog.text
 
 
-def test_a_beat_fails_over_to_its_second_broker(beats, closed_endpoint):
-    one = beats.start("poll", broker=f"amqp://{closed_endpoint};memory://")
+def test_a_beat_fails_over_to_its_second_broker(beats, closed_port):
+    one = beats.start("poll", broker=f"amqp://{closed_port};memory://")
     assert beats.at(1, one) + beats.at(61, one) == ["poll", "poll"]
 
 

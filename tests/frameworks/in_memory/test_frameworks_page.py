@@ -49,8 +49,8 @@ def test_settings_with_defaults(kv, capsys):
     names["settings"].close()
 
 
-def test_settings_with_a_fallback(closed_endpoint, monkeypatch):
-    monkeypatch.setenv("KVRAFT_ENDPOINTS", closed_endpoint)
+def test_settings_with_a_fallback(closed_port, monkeypatch):
+    monkeypatch.setenv("KVRAFT_ENDPOINTS", closed_port)
     monkeypatch.setattr("kvraft_client.settings.DEFAULT_TIMEOUT_S", 0.1)
     names = {"Settings": Settings}
     exec(example("Settings", 2), names)

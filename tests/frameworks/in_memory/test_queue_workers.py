@@ -20,11 +20,6 @@ COUNT = operations.update("count", add(1))
 
 
 @pytest.fixture
-def store(kvraft_store):
-    return kvraft_store
-
-
-@pytest.fixture
 def kv(store):
     with Client(store.endpoints) as client:
         yield client

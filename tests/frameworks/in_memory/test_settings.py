@@ -117,9 +117,9 @@ def test_a_default_applies_while_its_key_does_not_exist(kv):
         Settings("shop/", defaults={"fee": 0})
 
 
-def test_defaults_hide_an_outage_only_with_a_fallback(closed_endpoint, monkeypatch):
+def test_defaults_hide_an_outage_only_with_a_fallback(closed_port, monkeypatch):
     monkeypatch.setattr("kvraft_client.settings.DEFAULT_TIMEOUT_S", 0.1)
-    given = {"endpoints": closed_endpoint, "defaults": {"fee": "0", "checkout": "on"}}
+    given = {"endpoints": closed_port, "defaults": {"fee": "0", "checkout": "on"}}
     with pytest.raises(Unavailable):
         Settings("shop/", **given).get("fee")
     careful = Settings("shop/", **given, fallback={"checkout": "off"})
@@ -191,12 +191,12 @@ def test_a_fork_begins_anew(settings, node):
 
 
 def test_without_the_cluster_they_stay_and_say_since_when(
-    settings, nodes, node, kv, closed_endpoint, monkeypatch
+    settings, nodes, node, kv, closed_port, monkeypatch
 ):
     way = nodes.address(node.endpoint)
     found = Settings("shop/", endpoints=way.endpoint)
     assert found["colour"] == "blue"
-    way.lead_to(closed_endpoint)
+    way.lead_to(closed_port)
     until(lambda: found.cut_off_s >= 1)
     assert found["colour"] == "blue"
     monkeypatch.setattr("kvraft_client.settings.DEFAULT_TIMEOUT_S", 0.1)
@@ -245,8 +245,8 @@ def test_those_of_a_program_begin_anew_in_each_test(kvraft_store, colour):
     assert OF_A_PROGRAM.refresh() == {"colour": colour}
 
 
-def test_a_cluster_that_is_down_holds_up_no_other_reader(settings, closed_endpoint):
-    down = Settings("shop/", endpoints=closed_endpoint)
+def test_a_cluster_that_is_down_holds_up_no_other_reader(settings, closed_port):
+    down = Settings("shop/", endpoints=closed_port)
     with ThreadPoolExecutor() as pool:
         waits = [pool.submit(down.get, "colour") for _ in range(3)]
         until(lambda: any(each.name == "kvraft-settings" for each in enumerate_threads()))

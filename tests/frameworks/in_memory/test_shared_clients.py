@@ -68,14 +68,14 @@ def test_closing_waits_until_grpc_has_confirmed_the_last_write(kvraft_store, mon
     assert confirmed
 
 
-def test_a_loop_ends_during_an_outage(nodes, node, closed_endpoint, monkeypatch):
+def test_a_loop_ends_during_an_outage(nodes, node, closed_port, monkeypatch):
     monkeypatch.setattr(shared, "LOOP_END_S", 0.1)
     way = nodes.address(node.endpoint)
 
     async def main():
         runs = shared.async_runs(way.endpoint)
         await runs.begin("job", "1")
-        way.lead_to(closed_endpoint)
+        way.lead_to(closed_port)
         return runs.kv
 
     assert asyncio.run(main()).is_closed

@@ -1,3 +1,3 @@
-"""The fixtures of the command line's unit tests."""
+"""The fixtures of the command line's tests."""
 
-from tests.unit.cli.conftest import *  # noqa: F403 - fixtures
+from tests.support.client.cli_fixtures import *  # noqa: F403 - fixtures

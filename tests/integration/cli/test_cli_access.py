@@ -2,7 +2,6 @@
 
 import json
 import os
-import shlex
 import subprocess
 import sys
 
@@ -13,6 +12,7 @@ from kvraft.cli.app import app
 from kvraft.cli.ui import credentials
 from tests.harness.waiting import until
 from tests.support.nodes.access_node import closed_node, open_node  # noqa: F401 - fixtures
+from tests.support.processes.command_line import run
 
 
 @pytest.fixture
@@ -20,13 +20,6 @@ def node(closed_node, monkeypatch, tmp_path):  # noqa: F811 - the fixture
     monkeypatch.setenv("KVRAFT_TOKEN", closed_node.admin_token)
     monkeypatch.chdir(tmp_path)
     return closed_node
-
-
-def run(line, status=0, stdin=None, **environment):
-    words = ["--timeout", "60", *shlex.split(line)]
-    done = CliRunner().invoke(app, words, input=stdin, env=environment)
-    assert done.exit_code == status, done.output
-    return done
 
 
 def as_json(line, status=0, **environment):

@@ -10,7 +10,7 @@ import pytest
 import trustme
 
 from kvraft.storage.snapshot_file import SnapshotEncoder
-from tests.unit.cli.test_cli_outcome import LOST
+from tests.support.client.fake_answers import UNKNOWN_RESULT
 
 
 def python(code, **environment):
@@ -23,13 +23,13 @@ def python(code, **environment):
     )
 
 
-def test_an_unreachable_node_is_reported_without_loading_the_client(free_endpoint):
+def test_an_unreachable_node_is_reported_without_loading_the_client(closed_port):
     code = (
         "import sys\n"
         "from kvraft.cli.main import main\n"
         "from kvraft.cli.ui import reachability\n"
         "reachability.PROBE_TIMEOUT_S = 60.0\n"
-        f"sys.argv = ['kvraft', 'get', 'k', '--endpoints', '{free_endpoint}']\n"
+        f"sys.argv = ['kvraft', 'get', 'k', '--endpoints', '{closed_port}']\n"
         "try:\n    main()\nexcept SystemExit as end:\n    assert end.code == 1, end.code\n"
         "print([name for name in ('grpc', 'google.protobuf', 'rich') if name in sys.modules])"
     )
@@ -217,7 +217,7 @@ def test_a_closed_standard_input_is_no_empty_value(node):
 @pytest.mark.parametrize("key", [b"a  b", b"a\nb", b"\xff'"])
 def test_the_printed_command_quotes_any_key_correctly(kvraft, node, key):
     given = os.fsdecode(key)
-    node.script["Put"] = [LOST] * 200
+    node.script["Put"] = [UNKNOWN_RESULT] * 200
     result = kvraft("put", "k", "v", "--idempotency-key", given)
     told = result.stderr.partition("--idempotency-key ")[2].partition(" --endpoints")[0]
     said = subprocess.run(["bash", "-c", f"printf %s {told}"], capture_output=True, check=True)

@@ -96,8 +96,8 @@ def test_a_broken_stream_is_resumed_without_gap_or_repeat(kvraft, node):
     assert [json.loads(line)["value"] for line in result.stdout.splitlines()] == list("abcd")
 
 
-def test_a_watch_without_any_node_ends(kvraft, free_endpoint):
-    result = kvraft("watch", "k", "--endpoints", free_endpoint, "--timeout", "0.2")
+def test_a_watch_without_any_node_ends(kvraft, closed_port):
+    result = kvraft("watch", "k", "--endpoints", closed_port, "--timeout", "0.2")
 
     assert result.exit_code == 1
     assert result.stderr.startswith("kvraft: error: ")

@@ -1,3 +1,3 @@
 """The fixtures of the gRPC frontend's unit tests."""
 
-from tests.unit.frontends.grpc.conftest import *  # noqa: F403 - fixtures
+from tests.support.nodes.served_node import frontend, limits, node, wire  # noqa: F401 - fixtures

@@ -9,7 +9,6 @@ import pytest
 
 from kvraft.config import SETTINGS, ConfigError, load
 from kvraft.node.driver import GOES_ON
-from tests.unit.test_config import GOOD
 
 STARTS_AGAIN = f"""
 import os, sys
@@ -49,11 +48,12 @@ def test_a_path_that_the_user_may_not_enter_is_named(tmp_path, monkeypatch):
     (closed / "file").touch()
     open_to_all(tmp_path)
     monkeypatch.chdir(tmp_path)  # the checkout may be closed to others
+    flags = ["--name", "n1", "--data-dir", "d", "--peers", "n1=127.0.0.1:4380"]
     os.seteuid(12345)
     try:
         for flag in PATH_FLAGS:
             with pytest.raises(ConfigError, match=f"{flag}: .* 12345, who cannot access {closed}:"):
-                load([*GOOD, flag, str(closed / "file")], {})
+                load([*flags, flag, str(closed / "file")], {})
     finally:
         os.seteuid(0)
 

@@ -5,9 +5,11 @@ import json
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
+from xml.etree import ElementTree as ET
 
 from kvraft_chaos.history.events import Event, Recorder
 from kvraft_chaos.history.run_directory import Marks, RunDirectory
+from kvraft_chaos.report import write_plots
 
 MS = 1_000_000
 BEGIN = 5_000 * MS
@@ -211,3 +213,18 @@ def finding(checker: str, sentence: str) -> dict:
         "contradiction": [],
         "prefix": [],
     }
+
+
+def recorded(tmp_path, *events):
+    """A run directory with these events: (process, type, f, more), a millisecond apart."""
+    directory, clock = RunDirectory(tmp_path), Clock()
+    with Recorder(directory.history, now_ns=clock) as recorder:
+        for process, kind, f, more in events:
+            recorder.record(process, kind, f, **more)
+            clock.now += MS
+    return directory
+
+
+def drawn(directory):
+    write_plots(directory)
+    return [ET.parse(path).getroot() for path in (directory.latency, directory.rate)]

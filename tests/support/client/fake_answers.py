@@ -40,3 +40,6 @@ def lost(action):
 
 
 NO_QUORUM = deny(grpc.StatusCode.UNAVAILABLE, "NO_QUORUM")
+UNKNOWN_RESULT = deny(
+    grpc.StatusCode.UNAVAILABLE, "UNKNOWN_RESULT", "UNKNOWN", message="leader\nlost"
+)

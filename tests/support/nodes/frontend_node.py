@@ -6,6 +6,7 @@ import logging
 import ssl
 from contextlib import asynccontextmanager
 
+import pytest
 import trustme
 
 from kvraft.api.common.limits import ServiceLimits
@@ -114,3 +115,14 @@ async def serving(tls=None, budget_s=BUDGET_S, policy=None, **limits):
         gc.collect(1)  # reports the exceptions that nobody has retrieved
         logging.getLogger().removeHandler(served)
     assert not served.errors, served.errors
+
+
+@pytest.fixture(scope="session")
+def certificates(tmp_path_factory):
+    return credentials(tmp_path_factory.mktemp("tls"))
+
+
+@pytest.fixture(params=["plain", "tls"])
+def tls(request, certificates):
+    """Runs a test once without and once with TLS."""
+    return certificates if request.param == "tls" else None

@@ -1,5 +1,6 @@
 """`kvraft` commands in this process, because loading Python and gRPC is most of their work."""
 
+import shlex
 from contextlib import chdir
 from pathlib import Path
 
@@ -12,3 +13,10 @@ def kvraft(*words: str, folder: Path | None = None, **environment: str) -> Resul
     """Run a command as if it had been typed in a folder."""
     with chdir(folder or Path.cwd()):
         return CliRunner().invoke(app, words, env=environment)
+
+
+def run(line, status=0, stdin=None, **environment):
+    words = ["--timeout", "60", *shlex.split(line)]
+    done = CliRunner().invoke(app, words, input=stdin, env=environment)
+    assert done.exit_code == status, done.output
+    return done

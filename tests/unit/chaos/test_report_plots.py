@@ -1,25 +1,15 @@
 """latency.svg and rate.svg: valid and limited in size for any history."""
 
 import json
-from xml.etree import ElementTree as ET
 
 import pytest
 
 from kvraft_chaos.nemesis.plan import FAULTS
-from kvraft_chaos.report import write_plots
 from kvraft_chaos.report.evidence import OTHER, FaultPeriod, family_of
 from kvraft_chaos.report.plots import nice_step, stacked
-from tests.support.chaos.report_samples import BEGIN, MS, Sample
-from tests.unit.chaos.test_report_timeline import recorded
+from tests.support.chaos.report_samples import BEGIN, MS, Sample, drawn, recorded
 
 SVG = "{http://www.w3.org/2000/svg}"
-BYTES_MAX = 300_000
-"""GitHub shows it in a page that a phone loads too."""
-
-
-def drawn(directory):
-    write_plots(directory)
-    return [ET.parse(path).getroot() for path in (directory.latency, directory.rate)]
 
 
 def texts(root):

@@ -8,13 +8,10 @@ import pytest
 
 from kvraft_chaos.checkers.linearizability import check
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history.events import HistoryError, Recorder, load
-from kvraft_chaos.history.run_directory import RunDirectory
+from kvraft_chaos.history.events import HistoryError, load
 from kvraft_chaos.report import timeline, write_timeline
-from tests.support.chaos.report_samples import BEGIN, MS, Clock, Sample
+from tests.support.chaos.report_samples import BEGIN, Sample, recorded
 
-PAGE_BYTES_PER_OPERATION = 140
-"""Of 50,000 operations the page is below 7 MB, which a browser opens at once."""
 NASTY = (
     "</script ></script><script>alert(1)</script><!--<script>&amp; \u2028 \ud800 {{data}} \\u003c"
 )
@@ -48,16 +45,6 @@ def page_of(directory):
 
 def data_of(directory):
     return json.loads(page_of(directory).data)
-
-
-def recorded(tmp_path, *events):
-    """A run directory with these events: (process, type, f, more), a millisecond apart."""
-    directory, clock = RunDirectory(tmp_path), Clock()
-    with Recorder(directory.history, now_ns=clock) as recorder:
-        for process, kind, f, more in events:
-            recorder.record(process, kind, f, **more)
-            clock.now += MS
-    return directory
 
 
 def test_the_sample_run_has_the_intended_contradiction(tmp_path):

@@ -20,8 +20,8 @@ def test_an_output_file_in_a_missing_folder_is_refused_first(kvraft, node, tmp_p
     assert node.calls == []
 
 
-def test_an_unreachable_cluster_is_one_line_of_error(kvraft, free_endpoint):
-    done = kvraft("bench", "--endpoints", free_endpoint, "--timeout", "0.3", "--seconds", "0.1")
+def test_an_unreachable_cluster_is_one_line_of_error(kvraft, closed_port):
+    done = kvraft("bench", "--endpoints", closed_port, "--timeout", "0.3", "--seconds", "0.1")
 
     assert done.exit_code == 1
     assert done.stdout == ""

@@ -86,8 +86,8 @@ def test_a_lease_id_is_checked(kvraft, node, given):
     assert node.calls == []
 
 
-def test_status_as_json(kvraft, node, free_endpoint):
-    result = kvraft("--endpoints", f"{node.endpoint},{free_endpoint}", "status", "-o", "json")
+def test_status_as_json(kvraft, node, closed_port):
+    result = kvraft("--endpoints", f"{node.endpoint},{closed_port}", "status", "-o", "json")
     one, none = json.loads(result.stdout)["nodes"]
 
     assert result.exit_code == 0
@@ -103,7 +103,7 @@ def test_status_as_json(kvraft, node, free_endpoint):
         "counters": {"entries": 5, "fsyncs": 3},
         "cluster_id": "0000000000000007",
     }
-    assert none == none | {"endpoint": free_endpoint, "name": None, "role": None, "counters": {}}
+    assert none == none | {"endpoint": closed_port, "name": None, "role": None, "counters": {}}
     assert "UNAVAILABLE" in none["error"]
     assert one.keys() >= none.keys() - {"error"}
 
@@ -204,8 +204,8 @@ def test_status_of_a_node_that_does_not_tell_its_room(kvraft):
 
 
 @pytest.mark.usefixtures("patient_probe")
-def test_the_status_of_an_unreachable_cluster_is_an_error(kvraft, free_endpoint):
-    result = kvraft("status", "--endpoints", free_endpoint)
+def test_the_status_of_an_unreachable_cluster_is_an_error(kvraft, closed_port):
+    result = kvraft("status", "--endpoints", closed_port)
 
     assert result.exit_code == 1
     (line,) = result.stderr.splitlines()

@@ -7,10 +7,8 @@ import grpc
 import pytest
 
 from kvraft.v1 import session_pb2
-from tests.support.client.fake_node import bare, deny, lost
-
-LOST = deny(grpc.StatusCode.UNAVAILABLE, "UNKNOWN_RESULT", "UNKNOWN", message="leader\nlost")
-"""Nobody knows what became of it."""
+from tests.support.client.fake_answers import UNKNOWN_RESULT
+from tests.support.client.fake_node import bare, lost
 
 
 def question(stderr):
@@ -25,7 +23,7 @@ def question(stderr):
     ids=["made-up", "given"],
 )
 def test_an_unknown_outcome_says_how_to_ask_and_the_answer_is_final(kvraft, node, identity):
-    node.script["Put"] = [lost(LOST)] * 200
+    node.script["Put"] = [lost(UNKNOWN_RESULT)] * 200
     result = kvraft("put", "k", "v", *identity)
     node.script["Put"] = []
 
@@ -45,7 +43,7 @@ def test_an_unknown_outcome_says_how_to_ask_and_the_answer_is_final(kvraft, node
 
 @pytest.mark.usefixtures("few_tries")
 def test_a_command_opens_no_session_and_prints_its_key(kvraft, node):
-    node.script["Put"] = [LOST] * 200
+    node.script["Put"] = [UNKNOWN_RESULT] * 200
     asked = question(kvraft("put", "k", "v").stderr)
     kvraft("delete", "k")
 
@@ -58,7 +56,7 @@ def test_a_command_opens_no_session_and_prints_its_key(kvraft, node):
 @pytest.mark.usefixtures("few_tries")
 def test_the_question_goes_to_the_cluster_that_was_written_to(kvraft, node):
     """Another cluster would answer that it was never applied."""
-    node.script["Put"] = [LOST] * 200
+    node.script["Put"] = [UNKNOWN_RESULT] * 200
     where = ["--endpoints", f"{node.endpoint},{node.endpoint}"]
     by_option = question(kvraft("put", "k", "v", *where).stderr)
     by_variable = question(kvraft("put", "k", "v").stderr)
@@ -92,7 +90,7 @@ def test_the_outcome_stays_unknown_after_the_session_has_ended(kvraft):
 
 @pytest.mark.usefixtures("few_tries")
 def test_an_unanswered_question_can_be_asked_again(kvraft, node):
-    node.script["Resolve"] = [LOST] * 200
+    node.script["Resolve"] = [UNKNOWN_RESULT] * 200
     words = ["outcome", "--session", "7", "--sequence", "2"]
     asked = kvraft(*words)
 

@@ -5,14 +5,8 @@ import threading
 
 import pytest
 
-from kvraft_client import AsyncClient, Client, FenceRequired, InvalidRequest
+from kvraft_client import AsyncClient, FenceRequired, InvalidRequest
 from tests.harness.waiting import eventually, until
-
-
-@pytest.fixture
-def kv(kvraft_store):
-    with Client(kvraft_store.endpoints) as client:
-        yield client
 
 
 def test_a_key_lives_as_long_as_its_block(kv):

@@ -23,11 +23,6 @@ from tests.harness.waiting import until
 
 
 @pytest.fixture
-def store(kvraft_store):
-    return kvraft_store
-
-
-@pytest.fixture
 def kv(store, connect):
     return connect(store.endpoints)
 

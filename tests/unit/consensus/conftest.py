@@ -18,3 +18,9 @@ def cluster():
 def raw(monkeypatch):
     """A SyncObj among three, following nobody yet."""
     return Raw(monkeypatch)
+
+
+@pytest.fixture
+def world(cluster):
+    cluster.boot("A")
+    return cluster

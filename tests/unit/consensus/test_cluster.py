@@ -2,20 +2,12 @@
 
 from dataclasses import replace
 
-import pytest
-
 from kvraft.consensus.interface import Failure
 from kvraft.consensus.messages import Append
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.schedules.scripting import process
 from tests.support.consensus.engines import ask, hear, status, write
-
-
-@pytest.fixture
-def world(cluster):
-    cluster.boot("A")
-    return cluster
 
 
 def test_first_leader_comes_quickly():

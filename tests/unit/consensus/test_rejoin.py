@@ -10,12 +10,6 @@ from kvraft_chaos.simulation.schedules.scripting import ledger, process
 from tests.support.consensus.engines import ask, status
 
 
-@pytest.fixture
-def world(cluster):
-    cluster.boot("A")
-    return cluster
-
-
 def hello(world, name):
     return ask(world, name, lambda engine: engine.hello())
 

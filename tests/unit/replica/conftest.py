@@ -28,6 +28,7 @@ from kvraft.replica.replica import Replica
 from kvraft.storage.gauge import DiskUsage
 from tests.support.frameworks.scheduling import ManualLoop
 from tests.support.nodes.lock_hub_harness import LockHubHarness, acquire
+from tests.support.nodes.snapshot_source import Source
 
 
 class FakeSink:
@@ -244,6 +245,28 @@ class Rig:
         index = self.consensus.applied_index
         entry = Entry(None, (Bootstrap(42, members, ApplyLimits()),))
         self.replica.apply(index, encode_entry(entry))
+
+    def load(self, other: "Rig", index: int):
+        """Load a snapshot of the state of `other`, without adopting it."""
+        frozen = other.replica.machine.freeze()
+        loading = self.replica.begin_load(Source(b"".join(frozen.blocks()), index))
+        frozen.release()
+        while not loading.step():
+            pass
+        return loading
+
+    def install(self, other: "Rig") -> None:
+        index = self.consensus.applied_index = other.consensus.applied_index
+        self.replica.adopt(self.load(other, index), index)
+
+    def settle(self, kind) -> list:
+        """Let the leader finish its own work; return the commands of a kind that it proposed."""
+        seen = []
+        for _ in range(10):
+            self.tick(1.0)
+            seen += [each for entry in self.consensus.entries() for each in entry.commands]
+            self.consensus.commit()
+        return [each for each in seen if isinstance(each, kind)]
 
     def set_disk(self, free_mib: int, files_mib: int = 0) -> None:
         self.consensus.usage = DiskUsage(free_mib << 20, files_mib << 20)

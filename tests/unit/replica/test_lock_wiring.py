@@ -15,7 +15,6 @@ from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.peer_messages import Forward, ForwardReply, decode, encode
 from kvraft.replica.streams.locks import Waiter
 from tests.support.nodes.lock_hub_harness import acquire, shown
-from tests.unit.replica.test_watch_wiring import load
 
 
 def opened(rig, command) -> Waiter:
@@ -112,7 +111,7 @@ def test_an_unattended_wait_ends_by_the_leaders_ticks(rig) -> None:
 def test_an_installed_snapshot_ends_the_streams(follower, rig) -> None:
     applied(rig, acquire(b"holder"), acquire(b"a"))
     stream = opened(follower, acquire(b"a"))
-    load(follower, rig)
+    follower.install(rig)
     assert isinstance(stream.ended, RequestFailure)
     assert (stream.ended.reason, stream.ended.outcome) == (Reason.UNKNOWN_RESULT, Outcome.UNKNOWN)
     assert follower.replica.machine.place_count == 2

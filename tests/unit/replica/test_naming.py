@@ -21,43 +21,32 @@ def say(rig, *names: str, version: int = NEWEST_VERSION) -> None:
     }
 
 
-def settle(rig) -> list[NameCluster]:
-    """Let the leader do all it wants to; return the names that it proposed."""
-    seen = []
-    for _ in range(10):
-        rig.tick(1.0)
-        own = [each for entry in rig.consensus.entries() for each in entry.commands]
-        seen += [each for each in own if isinstance(each, NameCluster)]
-        rig.consensus.commit()
-    return seen
-
-
 def test_a_name_that_all_say_is_kept(rig):
     say(rig, "shop", "shop", "shop")
-    assert settle(rig) == [NameCluster("shop")]
+    assert rig.settle(NameCluster) == [NameCluster("shop")]
     assert (rig.replica.cluster_name, rig.consensus.cluster_name) == ("shop", "shop")
     say(rig, "bank", "bank", "bank")
-    assert settle(rig) == []
+    assert rig.settle(NameCluster) == []
 
 
 @pytest.mark.parametrize("names", [("shop", "shop", ""), ("shop", "shop", "bank"), ("", "", "")])
 def test_a_missing_or_another_name_decides_nothing(rig, names):
     say(rig, *names)
-    assert settle(rig) == []
+    assert rig.settle(NameCluster) == []
     assert rig.replica.machine.cluster_name == ""
 
 
 def test_the_name_waits_for_nodes_that_could_not_read_it(rig):
     say(rig, "shop", "shop", "shop", version=3)
-    assert settle(rig) == []
+    assert rig.settle(NameCluster) == []
 
 
 def test_the_name_waits_for_a_member_that_is_away(rig):
     say(rig, "shop", "shop", "shop")
     settled = rig.consensus.known.pop("n3")
-    assert settle(rig) == []
+    assert rig.settle(NameCluster) == []
     rig.consensus.known["n3"] = settled
-    assert settle(rig) == [NameCluster("shop")]
+    assert rig.settle(NameCluster) == [NameCluster("shop")]
 
 
 def test_a_name_that_was_not_committed_is_proposed_again(rig):
@@ -66,4 +55,4 @@ def test_a_name_that_was_not_committed_is_proposed_again(rig):
         rig.consensus.commit()
         rig.tick(1.0)
     rig.consensus.fail(Failure.LEADERSHIP_LOST)
-    assert settle(rig) == [NameCluster("shop")]
+    assert rig.settle(NameCluster) == [NameCluster("shop")]

@@ -5,18 +5,7 @@ from kvraft.core.format.commands import Bootstrap, HashMarker, MemberDisk, Put, 
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.peer_messages import HashReport, decode, encode
 from kvraft.scheduling.scheduler import Priority
-
-
-class Source:
-    """A snapshot in memory."""
-
-    index, term = 50, 3
-
-    def __init__(self, data: bytes) -> None:
-        self.data = data
-
-    def read(self, offset: int, size: int) -> bytes:
-        return self.data[offset : offset + size]
+from tests.support.nodes.snapshot_source import Source
 
 
 def test_the_first_leader_waits_for_every_disk_then_bootstraps(make_rig):

@@ -13,6 +13,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
 from kvraft.replica.peer_messages import ForwardReply, HashReport, StillHashing, decode, encode
+from tests.support.nodes.snapshot_source import Source
 
 # -- leadership handed over
 
@@ -229,19 +230,7 @@ def test_hashes_in_progress_end_with_the_state_they_are_of(rig, make_rig):
     outcomes = hash_outcomes(rig)
     rig.tick()
     rig.consensus.commit()
-    frozen = rig.replica.machine.freeze()
-    data = b"".join(frozen.blocks())
-    frozen.release()
-
-    class Source:
-        index, term = 60, 3
-
-        def read(self, offset, size):
-            return data[offset : offset + size]
-
-    loading = rig.replica.begin_load(Source())
-    while not loading.step():
-        pass
+    loading = rig.load(rig, 60)
     rig.replica.adopt(loading, 60)
     report = decode(rig.consensus.sent[-1][1])
     assert report.digest == ""
@@ -267,18 +256,9 @@ def test_too_many_hashes_are_overload_and_propose_nothing(make_rig):
 
 
 def test_only_a_complete_state_is_handed_out(rig):
-    loading = rig.replica.begin_load(Empty())
+    loading = rig.replica.begin_load(Source(b"", 60))
     with pytest.raises(CodecError, match="snapshot at index 60 is not loaded yet"):
         loading.machine()
-
-
-class Empty:
-    """A snapshot of nothing."""
-
-    index, term = 60, 3
-
-    def read(self, offset: int, size: int) -> bytes:
-        return b""
 
 
 def test_a_snapshot_continues_once_a_full_disk_has_room(rig):
@@ -300,14 +280,7 @@ def test_a_snapshot_continues_once_a_full_disk_has_room(rig):
 
 def test_a_snapshot_in_progress_ends_with_the_state_it_is_of(rig):
     """It is dropped, and whoever asked gets one of the new state."""
-    frozen = rig.replica.machine.freeze()
-    data = b"".join(frozen.blocks())
-    frozen.release()
-    source = Empty()
-    source.read = lambda offset, size: data[offset : offset + size]
-    loading = rig.replica.begin_load(source)
-    while not loading.step():
-        pass
+    loading = rig.load(rig, 60)
     outcomes: list = []
     rig.runtime.step = 1.0
     rig.replica.take_snapshot(rig.runtime.time + 1000, outcomes.append)

@@ -39,17 +39,6 @@ def run(rig, **versions: int) -> None:
     }
 
 
-def settle(rig) -> list:
-    """Let the leader do all it wants to; return its commands."""
-    seen = []
-    for _ in range(10):
-        rig.tick(1.0)
-        own = [each for entry in rig.consensus.entries() for each in entry.commands]
-        seen += [each for each in own if isinstance(each, MemberDisk | Upgrade)]
-        rig.consensus.commit()
-    return seen
-
-
 def rows(rig) -> dict[str, int]:
     return {name: row.command_version for name, row in rig.replica.machine.members.items()}
 
@@ -62,18 +51,18 @@ def hold(rig, *, held: bool) -> list:
 
 def test_the_version_that_all_know_is_used_once_the_table_says_so(rig):
     run(rig)
-    seen = settle(rig)
+    seen = rig.settle(MemberDisk | Upgrade)
 
     assert [type(each) for each in seen] == [MemberDisk] * 3 + [Upgrade]
     assert rig.replica.machine.version == NEWEST_VERSION
     assert rig.consensus.members == (42, DISKS)
     assert rig.replica.status().upgrade_waits_for == []
-    assert settle(rig) == []
+    assert rig.settle(MemberDisk | Upgrade) == []
 
 
 def test_one_older_node_keeps_the_older_version(rig):
     run(rig, n3=FIRST_VERSION)
-    seen = settle(rig)
+    seen = rig.settle(MemberDisk | Upgrade)
 
     assert [each.member.name for each in seen] == ["n1", "n2"]
     assert rig.replica.machine.version == FIRST_VERSION
@@ -83,16 +72,16 @@ def test_one_older_node_keeps_the_older_version(rig):
 def test_an_absent_node_may_return_with_an_older_version(rig):
     run(rig)
     rig.consensus.connected = False
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
 
     assert rig.replica.machine.version == FIRST_VERSION
 
 
 def test_a_node_that_went_back_is_noted(rig):
     run(rig, n3=FIRST_VERSION)
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
     run(rig, n2=FIRST_VERSION, n3=FIRST_VERSION)
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
 
     assert rows(rig) == {"n1": NEWEST_VERSION, "n2": FIRST_VERSION, "n3": FIRST_VERSION}
 
@@ -101,7 +90,7 @@ def test_a_row_keeps_the_disk_of_the_table(rig):
     """A process with another disk, a copy or an old one, changes nothing."""
     run(rig)
     rig.consensus.known["n3"] = replace(rig.consensus.known["n3"], disk_id=99)
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
 
     assert rig.consensus.members == (42, DISKS)
     assert rows(rig)["n3"] == FIRST_VERSION
@@ -110,7 +99,7 @@ def test_a_row_keeps_the_disk_of_the_table(rig):
 def test_a_held_upgrade_waits_until_it_is_let_go(rig):
     run(rig)
     outcomes = hold(rig, held=True)
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
 
     assert outcomes == [None]
     assert rig.replica.machine.version == FIRST_VERSION
@@ -121,22 +110,22 @@ def test_a_held_upgrade_waits_until_it_is_let_go(rig):
 
     rig.replica.on_following("n2", 2, "heard n2")
     rig.lead()
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
     assert rig.replica.machine.version == FIRST_VERSION, "the table says it to the next leader"
 
     outcomes = hold(rig, held=False)
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
     assert outcomes == [None]
     assert rig.replica.machine.version == NEWEST_VERSION
 
 
 def test_a_version_in_use_cannot_be_held_back(rig):
     run(rig)
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
     (denied,) = hold(rig, held=True)
 
     assert (denied.reason, denied.outcome) == (Reason.INVALID, Outcome.NOT_APPLIED)
-    assert settle(rig) == []
+    assert rig.settle(MemberDisk | Upgrade) == []
 
 
 def test_an_unknown_result_of_a_hold_is_reported(rig):
@@ -167,7 +156,7 @@ def test_a_follower_names_the_leader_that_can_hold_it(follower):
 
 def test_limits_wait_for_the_last_node(rig):
     run(rig, n3=FIRST_VERSION)
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
     (denied,) = rig.submit(SetLimits((Limit("leases", 30_000),)))
 
     assert isinstance(denied, RequestFailure)
@@ -175,9 +164,9 @@ def test_limits_wait_for_the_last_node(rig):
     assert "n3 runs kvraft 0.1" in denied.message
 
     run(rig)
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
     outcome = rig.submit(SetLimits((Limit("leases", 30_000),)))
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
     assert isinstance(outcome[0].result, LimitsResult)
     assert outcome[0].result.limits.leases == 30_000
 
@@ -186,7 +175,7 @@ def test_the_table_counts_before_the_nodes_are_asked(rig):
     """A new leader has heard nobody yet."""
     run(rig)
     rig.consensus.known = {"n1": rig.consensus.known["n1"]}
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
 
     assert {
         name: known_version(row.command_version)
@@ -203,7 +192,7 @@ def test_no_row_is_written_while_a_disk_joins(rig, joins, monkeypatch):
     monkeypatch.setattr(MemberProposer, "is_joining", property(lambda _: joins))
     run(rig)
 
-    assert bool(settle(rig)) is not joins
+    assert bool(rig.settle(MemberDisk | Upgrade)) is not joins
 
 
 def test_a_hold_that_comes_too_late_has_no_effect(rig):
@@ -216,7 +205,7 @@ def test_a_hold_that_comes_too_late_has_no_effect(rig):
         rig.tick(1.0)
     outcomes = hold(rig, held=True)
     assert outcomes == []
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
     assert [denied.outcome for denied in outcomes] == [Outcome.NOT_APPLIED]
     assert set(rows(rig).values()) == {NEWEST_VERSION}
 
@@ -225,7 +214,7 @@ def test_a_hold_overtaken_by_its_release_does_not_report_success(rig):
     run(rig)
     first = hold(rig, held=True)
     second = hold(rig, held=False)
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
     assert [denied.outcome for denied in first] == [Outcome.UNKNOWN]
     assert second == [None]
     assert rig.replica.machine.version == NEWEST_VERSION
@@ -239,7 +228,7 @@ def test_absent_nodes_are_named(rig):
     )
     rig.consensus.applied_index += 1
     rig.replica.apply(rig.consensus.applied_index, encode_entry(newer))
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
     assert rig.replica.status().upgrade_waits_for == ["n3 is not connected"]
 
 
@@ -249,7 +238,7 @@ def test_absent_nodes_are_named(rig):
 def lose_n3(rig, **versions: int) -> None:
     """Run n3 on the first release, and then disconnect it."""
     run(rig, n3=FIRST_VERSION, **versions)
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
     del rig.consensus.known["n3"]
 
 
@@ -259,10 +248,10 @@ def remove(rig, name: str) -> list:
 
 def test_the_removal_of_an_absent_voter_upgrades_the_cluster(rig):
     lose_n3(rig)
-    assert settle(rig) == []
+    assert rig.settle(MemberDisk | Upgrade) == []
     outcomes = remove(rig, "n3")
 
-    assert settle(rig) == [Upgrade(NEWEST_VERSION, ("n3",))]
+    assert rig.settle(MemberDisk | Upgrade) == [Upgrade(NEWEST_VERSION, ("n3",))]
     assert not isinstance(outcomes[0], RequestFailure)
     assert list(rig.replica.machine.members) == ["n1", "n2"]
     assert any("without the absent members n3" in line for line in rig.runtime.events)
@@ -273,7 +262,7 @@ def test_the_replacement_of_an_absent_voter_upgrades_the_cluster(rig, name):
     lose_n3(rig)
     rig.submit(replacing(rig.replica.machine.configuration, "n3", name, "h:4"))
 
-    assert settle(rig) == [Upgrade(NEWEST_VERSION, ("n3",))]
+    assert rig.settle(MemberDisk | Upgrade) == [Upgrade(NEWEST_VERSION, ("n3",))]
     assert [each.new for each in rig.replica.machine.configuration.replacements] == [name]
 
 
@@ -283,17 +272,17 @@ def test_a_replacement_at_the_address_of_a_third_member_upgrades_nothing(rig, mo
     (denied,) = rig.submit(replacing(rig.replica.machine.configuration, "n3", "n4", "h:2"))
 
     assert denied.message == "cannot add n4: h:2 is already the address of n2"
-    assert settle(rig) == []
+    assert rig.settle(MemberDisk | Upgrade) == []
 
 
 def put_on_hold(rig) -> None:
     hold(rig, held=True)
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
 
 
 def downgrade_n2(rig) -> None:
     rig.consensus.known["n2"] = replace(rig.consensus.known["n2"], command_version=4)
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
 
 
 def let_n2_lag(rig) -> None:
@@ -322,14 +311,14 @@ def test_a_refused_removal_upgrades_nothing(rig, prepare, words):
 
     assert denied.outcome is Outcome.NOT_APPLIED
     assert words in denied.message
-    assert settle(rig) == []
+    assert rig.settle(MemberDisk | Upgrade) == []
 
 
 def test_a_hold_that_is_not_stored_yet_stops_the_upgrade_for_a_removal(rig):
     lose_n3(rig)
     held = hold(rig, held=True)
     (denied,) = remove(rig, "n3")
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
 
     assert (denied.reason, held) == (Reason.UPGRADE_PENDING, [None])
     assert rig.replica.machine.version == FIRST_VERSION
@@ -354,7 +343,7 @@ def test_an_addition_does_not_upgrade_the_cluster_without_a_voter(rig):
 
     assert "n3 runs kvraft 0.1" in denied.message
     assert "`kvraft member replace`" in denied.advice
-    assert settle(rig) == []
+    assert rig.settle(MemberDisk | Upgrade) == []
 
 
 @pytest.mark.parametrize("prepare", [put_on_hold, downgrade_n2, reconnect_n3])
@@ -377,7 +366,7 @@ def test_a_leader_that_steps_down_during_the_upgrade_drops_the_removal(rig, is_c
     else:
         rig.consensus.fail(next(iter(Failure)))
     rig.lead()
-    settle(rig)
+    rig.settle(MemberDisk | Upgrade)
 
     assert [(it.reason, it.outcome) for it in outcomes] == [
         (Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED)

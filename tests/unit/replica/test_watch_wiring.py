@@ -37,25 +37,6 @@ def test_applied_changes_reach_the_watches(rig) -> None:
     assert rig.replica.counters()["watches"] == 1
 
 
-def load(rig, other) -> None:
-    """Install the state of `other` on `rig`."""
-    data = b"".join(other.replica.machine.freeze().blocks())
-    index = other.consensus.applied_index
-
-    class Source:
-        def __init__(self) -> None:
-            self.index, self.term = index, 1
-
-        def read(self, offset: int, size: int) -> bytes:
-            return data[offset : offset + size]
-
-    loading = rig.replica.begin_load(Source())
-    while not loading.step():
-        pass
-    rig.consensus.applied_index = index
-    rig.replica.adopt(loading, index)
-
-
 def test_an_installed_snapshot_reaches_the_watches(follower, rig) -> None:
     watcher = opened(follower)
     taken(watcher)
@@ -63,7 +44,7 @@ def test_an_installed_snapshot_reaches_the_watches(follower, rig) -> None:
         rig.consensus.applied_index += 1
         entry = encode_entry(Entry(None, (Put(key, b"v"),)))
         rig.replica.apply(rig.consensus.applied_index, entry)
-    load(follower, rig)
+    follower.install(rig)
     follower.tick()
     assert taken(watcher) == [(2, b"a", True), (3, b"b", True)]
 

@@ -22,11 +22,6 @@ pytestmark = pytest.mark.asyncio
 UNREADABLE = b"\x0a\xff\xff\xff\xff\x0f"
 
 
-@pytest.fixture
-def pipe(wire: Wire) -> Pipe:
-    return Pipe(wire)
-
-
 def info_of(status: error_pb2.ErrorStatus) -> error_pb2.ErrorInfo:
     (packed,) = status.details
     return error_pb2.ErrorInfo.FromString(packed.value)

@@ -15,11 +15,6 @@ from tests.support.nodes.scripted_node import ScriptedNode
 pytestmark = pytest.mark.asyncio
 
 
-@pytest.fixture
-def pipe(wire: Wire) -> Pipe:
-    return Pipe(wire)
-
-
 @pytest.mark.parametrize("count", [0, 9])
 class TestBatches:
     @pytest.fixture

@@ -16,11 +16,6 @@ from tests.support.nodes.scripted_node import ScriptedNode
 pytestmark = pytest.mark.asyncio
 
 
-@pytest.fixture
-def pipe(wire: Wire) -> Pipe:
-    return Pipe(wire)
-
-
 def acquire(call_id: int, **fields: object) -> Call:
     """Ask for the lock `l`, by a key that is the id."""
     key = b"%d" % call_id

@@ -14,18 +14,12 @@ from kvraft.core.format.commands import Command, Outcome, Reason
 from kvraft.replica.outcomes import Done, RequestFailure
 from kvraft.replica.writes.traits import may_pass
 from kvraft.v1 import error_pb2, kv_pb2, lock_pb2
-from tests.support.nodes.grpc_wire import Wire
 from tests.support.nodes.pipeline_stream import REQUESTS, Call, Pipe, get, put
 from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 
 CROWDED = RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, "1500 wait", retry_after_ms=310)
-
-
-@pytest.fixture
-def pipe(wire: Wire) -> Pipe:
-    return Pipe(wire)
 
 
 def reason_of(reply: kv_pb2.PipelineReply) -> str:

@@ -6,7 +6,6 @@ from base64 import encodebytes
 import grpc
 import grpc.aio
 import pytest
-import pytest_asyncio
 from google.protobuf import descriptor_pool, json_format, message_factory
 
 from kvraft.api.common.errors import STATUS
@@ -17,15 +16,8 @@ from kvraft.replica.outcomes import RequestFailure
 from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import error_pb2
 from kvraft_client._wire import rpc
-from tests.support.nodes.http_node import serving
 
 pytestmark = pytest.mark.asyncio
-
-
-@pytest_asyncio.fixture
-async def http():
-    async with serving() as running:
-        yield running
 
 
 async def by_grpc(http, name, request, response):

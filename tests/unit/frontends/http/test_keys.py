@@ -6,21 +6,14 @@ from itertools import product
 from urllib.parse import quote
 
 import pytest
-import pytest_asyncio
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kvraft.core.format.commands import Put
 from tests.harness.waiting import eventually
-from tests.support.nodes.http_node import close, serving
+from tests.support.nodes.http_node import close
 
 pytestmark = pytest.mark.asyncio
-
-
-@pytest_asyncio.fixture
-async def http():
-    async with serving() as running:
-        yield running
 
 
 # -- values

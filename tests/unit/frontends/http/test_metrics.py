@@ -40,12 +40,6 @@ def _always_fresh(monkeypatch):
 
 
 @pytest_asyncio.fixture
-async def http():
-    async with serving() as running:
-        yield running
-
-
-@pytest_asyncio.fixture
 async def wire(http):
     async with grpc.aio.insecure_channel(http.grpc.address) as channel:
         yield Wire(http.node, http.grpc, channel)

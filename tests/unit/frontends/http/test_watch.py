@@ -4,19 +4,12 @@ import asyncio
 import json
 
 import pytest
-import pytest_asyncio
 
 from kvraft.core.format.commands import Delete, Put, Txn
 from kvraft.scheduling.scheduler import Priority
-from tests.support.nodes.http_node import close, serving
+from tests.support.nodes.http_node import close
 
 pytestmark = pytest.mark.asyncio
-
-
-@pytest_asyncio.fixture
-async def http():
-    async with serving() as running:
-        yield running
 
 
 class Events:
