@@ -55,7 +55,10 @@ def test_leases_by_id(start, connect):
 
     assert do(lambda leases: leases.grant(2.5, lease_id=7)) == LeaseGrant(7, 2_500)
     assert do(lambda leases: leases.keep_alive(7)) == LeaseGrant(7, 2_500)
-    assert do(lambda leases: leases.describe(7)) == LeaseDescription(7, 2_500, 900, (b"a", b"\xff"))
+    for key in b"a", b"\xff":
+        node.store.put(key, b"", lease_id=7)
+    node.store.advance(2)
+    assert do(lambda leases: leases.describe(7)) == LeaseDescription(7, 2_500, 500, (b"a", b"\xff"))
     assert [each.lease_id for each in do(lambda leases: leases.list())] == [7, 9, 11, 13]
     assert do(lambda leases: leases.revoke(7)) == 2
     with pytest.raises(LeaseNotFound):
@@ -351,6 +354,7 @@ async def test_a_lease_taken_while_the_event_loop_ends_is_renewed(start):
 def test_an_update_can_detach_its_key(start):
     """A paid ticket stays when the hold ends that it came from."""
     node = start()
+    node.store.grant(5, 60_000)
     with Client(node.endpoint) as kv:
         for key in "abc":
             kv.put(key, "held", lease=5)

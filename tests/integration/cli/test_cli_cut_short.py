@@ -71,7 +71,7 @@ def test_ctrl_c_says_nothing_of_reads_and_unsent_requests(begin, node):
     [
         (["put", "k", "v"], "the write was applied"),
         (["txn", "--then", "put k v"], "--then was applied"),
-        (["lease", "grant", "10"], "lease 100 granted for 10 s"),
+        (["lease", "grant", "10"], "lease 1 granted for 10 s"),
         (["invariant", "set", "k", "--min", "0"], "invariant set"),
         (["transfer", "n2"], "n2 is the leader"),
     ],

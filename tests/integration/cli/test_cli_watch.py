@@ -20,9 +20,9 @@ def nothing(request, context):
 GONE = deny(grpc.StatusCode.OUT_OF_RANGE, "COMPACTED", message="kept no more", oldest_revision=9)
 
 
-def end_after(node, events):
-    """Let a watch end with an error after so many events: by itself it never ends."""
-    node.cut_after = events
+def end_after(node, revisions):
+    """Let a watch end with an error after so many revisions: by itself it never ends."""
+    node.cut_after = revisions
     node.script["Watch"] = [nothing, nothing, GONE]
 
 
@@ -57,7 +57,7 @@ def test_changes_for_people(kvraft, node):
     node.store.put(b"p/1", b"b", ttl_ms=1_000)
     node.store.put(b"q", b"")
     node.store.advance(2)
-    end_after(node, 3)
+    end_after(node, 4)
     result = kvraft("watch", "--prefix", "p/", "--from-revision", "1", "--previous")
 
     assert result.stdout.splitlines() == [
@@ -75,7 +75,8 @@ def test_a_range_and_only_one_kind_of_change(kvraft, node):
     end_after(node, 4)
     written = kvraft("watch", "--start", "b", "--from-revision", "2", "--no-deletes")
     end_after(node, 4)
-    gone = kvraft("watch", "--start", "a", "--end", "c", "--from-revision", "2", "--no-puts")
+    span = ("--start", "a", "--end", "c")
+    gone = kvraft("watch", *span, "--from-revision", "2", "--no-puts", "--previous")
 
     assert written.stdout.splitlines() == ["3 put b v", "4 put c v"]
     assert gone.stdout.splitlines() == ["5 delete b (was v)"]
@@ -161,7 +162,7 @@ def test_ctrl_c_ends_it_where_an_exception_would_be_swallowed(kvraft, node):
 
 def test_a_watch_can_begin_with_what_is_there(kvraft, node):
     kvraft("put", "k", "a")
-    with watching(node, "k", "--current") as process:
+    with watching(node, "k", "--current", "--previous") as process:
         assert process.stdout.readline() == "2 put k a (current)\n"
         kvraft("put", "k", "b")
         assert process.stdout.readline() == "3 put k b (was a)\n"

@@ -9,7 +9,6 @@ import threading
 from collections import defaultdict
 from concurrent import futures
 from functools import partial
-from itertools import groupby
 
 import grpc
 
@@ -27,7 +26,7 @@ NAMES = {request: method.name for request, method in METHODS.items()} | {
 }
 """The names of the methods in scripts. An Acquire outside a pipeline is "AcquireStream"."""
 REAL = {
-    *("KVService", "LeaseService", "LockService", "SessionService", "HoldUpgrade"),
+    *("KVService", "LeaseService", "LockService", "SessionService"),
     *("Limits", "SetLimits", "SetInvariant", "ListInvariants", "GuardPrefix", "ListGuards"),
 }
 """The services and methods that the store answers. Others exist only if the node defines them."""
@@ -48,6 +47,8 @@ class FakeNode:
         """The values that Status and Contention report."""
         self.notifies_waiters = True
         """False: a queued lock request gets no further response."""
+        self.releases_abandoned = True
+        """Whether a queued lock request ends with its stream, without a grace period."""
         self.cut_after, self.next_cuts = None, []
         """The number of responses until a watch breaks, and the same for the watches after it."""
         self.watchers = self.streams = 0
@@ -152,12 +153,16 @@ class FakeNode:
                 self.released.wait(0.02)
             elif response := next(responses):
                 yield (last := self._signed(response))
+        if last.HasField("queued") and self.releases_abandoned:
+            queued = [each.key for each in self.store.lock_requests if not each.tokens]
+            if request.key in queued:
+                self.store.release(request.key, end_lease=request.HasField("ttl_ms"))
 
     def Watch(self, request, context):
         self.watchers += 1
         try:
             responses = _by_revision(self.store.responses(request, context))
-            yield self.run(request, context, lambda *_: next(filter(None, responses)))
+            yield self.run(request, context, lambda *_: next(responses))
             for response in responses:
                 if not self._is_serving(context):
                     return
@@ -167,7 +172,7 @@ class FakeNode:
                 if response:
                     if self.cut_after is not None:
                         self.cut_after -= 1
-                    yield self._signed(response)
+                    yield response
         finally:
             self.watchers -= 1
 
@@ -196,6 +201,9 @@ class FakeNode:
         leader = self.store.leader = request.to if request.HasField("to") else "n2"
         return cluster_pb2.TransferLeadershipResponse(header=self.header(), leader=leader)
 
+    def HoldUpgrade(self, request, context):
+        return cluster_pb2.HoldUpgradeResponse(header=self.header())
+
     def StateHash(self, request, context):
         hashes = [
             cluster_pb2.NodeHash(node=name, index=12, revision=9, digest="ab")
@@ -215,9 +223,12 @@ class FakeNode:
 
 def _by_revision(responses):
     """Split watch responses into one for each revision, so that their number is predictable."""
+    yield (last := next(filter(None, responses)))
     for response in responses:
-        if response is None or not response.events:
-            yield response
+        if response is None:
+            yield None
             continue
-        for revision, events in groupby(response.events, lambda each: each.entry.mod_revision):
+        for revision in range(last.revision + 1, response.revision + 1):
+            events = [each for each in response.events if each.entry.mod_revision == revision]
             yield watch_pb2.WatchResponse(events=events, revision=revision)
+        last = response

@@ -6,6 +6,7 @@ import threading
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache, wraps
+from unittest.mock import patch
 
 from google.protobuf.message_factory import GetMessageClass
 
@@ -33,6 +34,7 @@ class StoppedClock(InMemoryEnvironment):
 
     def __init__(self, replica, log):
         super().__init__(replica, log)
+        self.unix_time = lambda: 0.0
         self.scheduler = Scheduler(self.now, self._loop.call_soon, self._loop.call_later)
 
     def now(self):
@@ -119,7 +121,9 @@ class FakeStore:
     @_on_loop
     def wipe(self, page=3):
         """Start with an empty state. Pages are short, so that tests read several of them."""
-        self._node = node = MemoryNode(StoppedClock)
+        with patch("kvraft.node.in_memory.secrets", randbits=lambda _: 1):  # sessions count from 1
+            self._node = node = MemoryNode(StoppedClock)
+        node.machine.limits = replace(node.machine.limits, ttl_min_ms=1)  # for quick tests
         limits = ServiceLimits(lease_page=2, lock_page=page)
         node.services = Services(node, requests=RequestLimits(page_entries=page), limits=limits)
 
@@ -143,9 +147,8 @@ class FakeStore:
         for lease_id in self.leases:
             _on_loop(self._node.end_lease)(lease_id)
 
-    def release(self, key):
-        """End a lock request, but not its lease."""
-        self.execute(lock_pb2.ReleaseRequest(key=key))
+    def release(self, key, *, end_lease=False):
+        self.execute(lock_pb2.ReleaseRequest(key=key, end_lease=end_lease))
 
     def compact(self):
         """Forget the history up to the current revision."""

@@ -26,19 +26,22 @@ def test_leases_as_json(kvraft, node):
     granted = json.loads(kvraft("lease", "grant", "10", "-o", "json").stdout)
     lease_id = str(granted["lease_id"])
 
-    assert granted == {"lease_id": 100, "ttl_ms": 10_000}
+    assert granted == {"lease_id": 1, "ttl_ms": 10_000}
     assert json.loads(kvraft("lease", "keepalive", lease_id, "-o", "json").stdout) == granted
+    for key in b"a", b"\xff":
+        node.store.put(key, b"", lease_id=1)
+    node.store.advance(1.5)
     assert json.loads(kvraft("lease", "show", lease_id, "-o", "json").stdout) == {
-        "lease_id": 100,
+        "lease_id": 1,
         "ttl_ms": 10_000,
-        "remaining_ms": 900,
+        "remaining_ms": 8_500,
         "keys": [{"key": "a"}, {"key_base64": "/w=="}],
     }
     assert json.loads(kvraft("lease", "list", "-o", "json").stdout) == {
-        "leases": [{"lease_id": 100, "ttl_ms": 10_000, "remaining_ms": 1, "keys": 4}]
+        "leases": [{"lease_id": 1, "ttl_ms": 10_000, "remaining_ms": 8_500, "keys": 2}]
     }
     assert json.loads(kvraft("lease", "revoke", lease_id, "-o", "json").stdout) == {
-        "lease_id": 100,
+        "lease_id": 1,
         "deleted": 2,
     }
 
@@ -61,12 +64,15 @@ def test_commands_that_change_the_store_accept_fences_and_keys(kvraft, node, wor
     assert request.identity.idempotency_key == b"import-17"
 
 
-def test_leases_for_people(kvraft):
-    assert kvraft("lease", "grant", "2.5").stdout == "lease 100 granted for 2.5 s\n"
-    assert kvraft("lease", "keepalive", "100").stdout == "lease 100 renewed for 2.5 s\n"
-    assert "lease 100: 0.9 of 2.5 s remain, 2 keys\n  a\n" in kvraft("lease", "show", "100").stdout
-    assert "100" in kvraft("lease", "list").stdout
-    assert kvraft("lease", "revoke", "100").stdout == "lease 100 revoked, 2 keys deleted\n"
+def test_leases_for_people(kvraft, node):
+    assert kvraft("lease", "grant", "2.4").stdout == "lease 1 granted for 2.4 s\n"
+    assert kvraft("lease", "keepalive", "1").stdout == "lease 1 renewed for 2.4 s\n"
+    for key in b"a", b"\xff":
+        node.store.put(key, b"", lease_id=1)
+    node.store.advance(1.5)
+    assert "lease 1: 0.9 of 2.4 s remain, 2 keys\n  a\n" in kvraft("lease", "show", "1").stdout
+    assert "1" in kvraft("lease", "list").stdout.split()
+    assert kvraft("lease", "revoke", "1").stdout == "lease 1 revoked, 2 keys deleted\n"
 
 
 @pytest.mark.parametrize("command", ["keepalive", "revoke"])

@@ -18,8 +18,8 @@ def test_set_list_remove(kvraft):
     )
     assert kvraft("invariant", "set", "plan", "--immutable", "-o", "json").exit_code == 0
     assert listed(kvraft) == [
-        {"prefix": "stock/", "min": -5, "max": None, "immutable": False},
         {"key": "plan", "min": None, "max": None, "immutable": True},
+        {"prefix": "stock/", "min": -5, "max": None, "immutable": False},
     ]
     assert kvraft("invariant", "remove", "plan").stdout == "invariant removed\n"
     assert [each.get("prefix") for each in listed(kvraft)] == ["stock/"]

@@ -5,6 +5,7 @@ import json
 import grpc
 import pytest
 
+from kvraft.v1 import kv_pb2
 from tests.support.client.fake_node import deny
 
 
@@ -18,10 +19,6 @@ def entry(key="k", value="v", **more):
         "lease_id": 0,
     }
     return shown | more
-
-
-def write(node, key, value):
-    return node.store.put(key, value)
 
 
 def test_put_and_get_as_json(kvraft):
@@ -59,7 +56,7 @@ def test_raw_bytes_go_in_by_stdin_and_come_out_as_they_are(kvraft):
 
 
 def test_a_value_that_is_not_utf8_is_base64_in_json(kvraft, node):
-    write(node, b"\xff", b"\xfe")
+    node.store.put(b"\xff", b"\xfe")
 
     (shown,) = json.loads(kvraft("list", "-o", "json").stdout)["entries"]
 
@@ -69,7 +66,7 @@ def test_a_value_that_is_not_utf8_is_base64_in_json(kvraft, node):
 
 
 def test_control_characters_in_a_value_do_not_reach_the_terminal(kvraft, node):
-    write(node, b"k", b"\x1b[31mred [bold]x")
+    node.store.put(b"k", b"\x1b[31mred [bold]x")
 
     shown = kvraft("get", "k").stdout
 
@@ -78,7 +75,8 @@ def test_control_characters_in_a_value_do_not_reach_the_terminal(kvraft, node):
 
 
 def test_an_omitted_value_is_reported(kvraft, node):
-    write(node, b"k", b"").value_omitted = True
+    answer = kv_pb2.GetResponse(header=node.header(), entry={"key": b"k", "value_omitted": True})
+    node.script["Get"] = [lambda *_: answer] * 2
 
     assert json.loads(kvraft("get", "k", "-o", "json").stdout)["value_omitted"] is True
     assert "(omitted)" in kvraft("get", "k").stdout
@@ -293,6 +291,6 @@ def test_a_value_from_a_command_that_failed_is_noted(kvraft):
 
 
 def test_a_key_that_is_deleted_needs_no_note(kvraft, node):
-    write(node, b"job/", b"")
+    node.store.put(b"job/", b"")
 
     assert kvraft("delete", "job/").stderr == ""

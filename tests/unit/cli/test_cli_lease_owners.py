@@ -1,8 +1,11 @@
 """`--owner` against a node of an older release, which ignores the filter."""
 
+from kvraft.v1 import lease_pb2
+
 
 def test_an_older_node_cannot_make_the_command_revoke_the_leases_of_all_users(kvraft, node):
-    kvraft("lease", "grant", "10")
+    answer = lease_pb2.LeaseServiceListResponse(header=node.header(), leases=[{"lease_id": 1}])
+    node.script["ListLeases"] = [lambda *_: answer]
     refused = kvraft("lease", "revoke", "--owner", "shop")
 
     assert "the node runs a release before 0.5" in refused.stderr

@@ -16,16 +16,13 @@ PENDING = deny(
 
 
 def test_limits_are_shown_and_changed(kvraft):
-    assert "leases 20000 20000 1 1000000" in " ".join(kvraft("limits").stdout.split())
-    changed = json.loads(kvraft("limits", "set", "leases=50_000", "-o", "json").stdout)
-    row = {"name": "leases", "value": 50_000, "usual": 20_000, "least": 1, "most": 1_000_000}
+    assert "guards 1000 1000 1 4000" in " ".join(kvraft("limits").stdout.split())
+    changed = json.loads(kvraft("limits", "set", "guards=2_000", "-o", "json").stdout)
+    row = {"name": "guards", "value": 2_000, "usual": 1_000, "least": 1, "most": 4_000, "used": 0}
     assert changed == {"limits": [row]}
-    assert [
-        each["value"] for each in json.loads(kvraft("limits", "-o", "json").stdout)["limits"]
-    ] == [
-        50_000,
-        10_000,
-    ]
+    shown = json.loads(kvraft("limits", "-o", "json").stdout)["limits"]
+    values = {each["name"]: each["value"] for each in shown}
+    assert (values["guards"], values["waiters_per_lock"]) == (2_000, 10_000)
 
 
 def test_a_shorter_history_is_said_to_discard_revisions(kvraft, node):

@@ -48,5 +48,6 @@ def test_the_smallest_and_largest_int64_are_sent(start):
     node = start()
     with Client(node.endpoint) as kv:
         kv.watch("k", start_revision=2**63 - 1)
-        kv.get("k", consistency="serializable", min_revision=-(2**63))
+        with pytest.raises(InvalidRequest):  # from the node
+            kv.get("k", consistency="serializable", min_revision=-(2**63))
     assert [each.min_revision for each in node.named("Get")] == [-(2**63)]

@@ -23,8 +23,8 @@ def test_an_invariant_is_sent_completely_and_read_back(start, connect):
     ]
     assert all(request.HasField("identity") for request in node.named("SetInvariant"))
     assert kv.invariants()[:2] == [
-        Invariant(b"stock", False, 0, None, False),
         Invariant(b"log/", True, None, None, True),
+        Invariant(b"stock", False, 0, None, False),
     ]
 
 

@@ -8,6 +8,7 @@ from kvraft_client import Client, InvalidRequest, LockLost
 def test_looking_at_locks(start):
     node = start()
     with Client(node.endpoint) as kv, kv.lock(["a", "b", "c", "d"], owner="me") as lock:
+        node.store.advance(1.5)
         found = kv.describe_lock("a")
         assert found.name == b"a"
         assert (found.holder_count, found.waiter_count, found.capacity) == (1, 0, 1)

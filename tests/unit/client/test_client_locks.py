@@ -255,6 +255,7 @@ def test_a_lock_is_used_once(store):
 @pytest.mark.usefixtures("patient")
 def test_a_node_that_dies_costs_no_place(start):
     first, second = start(2)
+    first.releases_abandoned = False  # it dies
     had = []
     with Client([first.endpoint, second.endpoint]) as kv, kv.lock("jobs/1") as held:
 

@@ -112,6 +112,7 @@ def test_a_cancelled_waiter_leaves_the_queue(start):
     async def main():
         async with AsyncClient(node.endpoint) as kv:
             async with kv.lock("a"):
+                node.releases_abandoned = False  # only the client can end the request
                 task = asyncio.create_task(kv.lock("a").acquire())
                 await eventually(lambda: len(node.store.lock_requests) == 2)
                 task.cancel()

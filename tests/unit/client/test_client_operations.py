@@ -157,6 +157,7 @@ def test_bad_arguments_are_named_and_nothing_is_sent(start, connect, call, error
 )
 def test_a_put_can_attach_a_lease_or_a_ttl(start, connect, given, sent):
     node = start()
+    node.store.grant(9, 60_000)
     connect(node, exactly_once=False).put("k", "v", **given)
 
     assert node.named("Put") == [kv_pb2.PutRequest(key=b"k", value=b"v", **sent)]

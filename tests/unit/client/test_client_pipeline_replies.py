@@ -145,6 +145,7 @@ def test_a_wait_continues_after_a_broken_stream_and_confirms_its_grant(start):
         waiting = threading.Thread(target=other.acquire)
         waiting.start()
         until(lambda: other.phase is Phase.QUEUED)  # without its first reply, it would ask again
+        node.releases_abandoned = False
         node.script["Put"] = [node.cut]
         kv.put("k", "v", idempotency_key=b"one")  # breaks the stream, and is tried again
         until(lambda: node.named("AcquireStream"))

@@ -71,6 +71,9 @@ def test_an_integer_of_any_type_is_sent(start, connect, five):
     """As integers of numpy, which have another type."""
     node = start()
     kv = connect(node)
+    node.store.grant(5, 60_000)
+    while node.store.revision < 5:
+        node.store.put(b"other", b"")
     kv.try_cas("k", "2", expect_revision=five)
     kv.try_cas("k", "2", expect_version=five)
     kv.get("k", consistency="serializable", min_revision=five)
