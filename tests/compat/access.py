@@ -12,6 +12,7 @@ import trustme
 from tests.compat.programs import LIMIT_S, environment
 from tests.harness import tools
 from tests.harness.cluster import Cluster
+from tests.harness.commands import captured
 
 
 def issue_certificates(folder: Path, *users: str, authority: trustme.CA | None = None) -> Path:
@@ -51,9 +52,7 @@ class Access:
         def run(line: str, user: str = "root") -> subprocess.CompletedProcess[str]:
             files = tls_options(self.tls, user, "--cacert --cert --key") if self.tls else []
             command = [*common, *files, *line.split()]
-            return subprocess.run(
-                command, env=environment(), capture_output=True, text=True, check=False
-            )
+            return captured(command, env=environment())
 
         for line in (f"user add root:{secrets.token_hex()}", *self.commands, "auth enable"):
             assert (done := run(line)).returncode == 0, done.stderr

@@ -12,6 +12,7 @@ import yaml
 
 from tests.compat import manual
 from tests.compat.programs import LIMIT_S, addresses, environment
+from tests.harness.commands import captured
 from tests.harness.waiting import until
 from tests.support.frameworks import postgres_programs
 
@@ -93,12 +94,9 @@ class Member:
     def query(self, statement):
         """Return the result, or None if the statement fails."""
         url = f"postgresql://admin@{self._address}/postgres?connect_timeout=5"
-        done = subprocess.run(
+        done = captured(
             [postgres_programs.programs() / "psql", "-XAqt", "-c", statement, url],
             env=environment(PGPASSWORD=self._password),
-            capture_output=True,
-            text=True,
-            check=False,
         )
         return None if done.returncode else done.stdout.strip()
 

@@ -20,6 +20,7 @@ from tests.compat.kubernetes_control_plane import (
 )
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.harness import tools
+from tests.harness.commands import combined
 from tests.harness.waiting import until
 
 NAMESPACES = "/api/v1/namespaces"
@@ -226,13 +227,9 @@ def test_kubeadm_accepts_the_cluster_as_an_external_etcd(programs, store, access
     )
     words = ["init", "phase", "preflight", "--dry-run", "--ignore-preflight-errors=all", "-v=1"]
 
-    done = subprocess.run(
+    done = combined(
         [programs / "kubeadm", *words, f"--config={file}"],
         env=environment(PATH="", KUBEADM_INIT_DRYRUN_DIR=tmp_path),
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        check=False,
     )
 
     assert done.returncode == 0, done.stdout

@@ -24,6 +24,7 @@ from tests.compat.leader_kills import in_background
 from tests.compat.patroni_members import LOGIN, Member, replicate_a_row
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.harness import tools
+from tests.harness.commands import combined
 from tests.harness.paths import ROOT
 from tests.harness.waiting import until
 from tests.support.manual.reader import section
@@ -65,14 +66,10 @@ class Operator:
         path = os.pathsep.join([*map(str, self.path), os.environ["PATH"]])
         patience = {f"ETCDCTL_{each}_TIMEOUT": f"{LIMIT_S}s" for each in ("DIAL", "COMMAND")}
         started = time.monotonic()
-        done = subprocess.run(
+        done = combined(
             ["bash", "-ec", setup + blocks_of(heading)[number]],
             cwd=self.folder,
             env=environment(PATH=path, **patience, **variables),
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            check=False,
         )
         assert done.returncode == 0, done.stdout
         print(f"{heading}: {time.monotonic() - started:.1f} s")

@@ -2,8 +2,6 @@
 
 import asyncio
 import re
-import subprocess
-import sys
 import threading
 from io import BytesIO
 
@@ -23,6 +21,7 @@ from kvraft_client.apscheduler import OnceExecutor
 from kvraft_client.celery import Scheduler
 from kvraft_client.idempotency import idempotent
 from kvraft_client.settings import Settings
+from tests.harness.commands import run_python
 from tests.harness.paths import ROOT
 from tests.harness.waiting import until
 from tests.support.manual.doc_examples import blocks
@@ -268,6 +267,6 @@ def test_the_standard_variable_turns_the_instrumentation_off(recorder, kv, monke
 
 def test_the_example_of_the_manual():
     (code,) = (each for each in blocks(MANUAL.read_text(), "python") if "opentelemetry" in each)
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    done = run_python("-c", code, check=True)
 
     assert re.findall(r'"name": "(\w+)"', done.stdout) == ["put", "checkout"]

@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.waiting import until
 
@@ -91,6 +92,6 @@ def test_the_tests_of_the_client_pass():
     # The instrumentation imports anyio before pytest can rewrite the assertions of anyio's plugin.
     options = ["-p", "no:cacheprovider", "-W", "ignore::pytest.PytestAssertRewriteWarning"]
     command = [*INSTRUMENTED, "-m", "pytest", "-q", *options, *CLIENT_TESTS]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    done = captured(command, cwd=ROOT)
 
     assert done.returncode == 0, done.stdout + done.stderr

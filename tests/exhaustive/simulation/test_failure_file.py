@@ -2,14 +2,13 @@
 
 import json
 import os
-import subprocess
-import sys
 
 import pytest
 
 from kvraft_chaos.simulation import failure_file
 from kvraft_chaos.simulation.__main__ import main
 from kvraft_chaos.simulation.scenarios import campaign
+from tests.harness.commands import run_python
 
 MUTANT, SEED = "hold_acks_for_disk", 1
 
@@ -53,12 +52,8 @@ def test_a_replay_repeats_exactly_whatever_the_hash_seed(path):
         "import sys; from kvraft_chaos.simulation import __main__, campaign;"
         f"campaign.HORIZON = {campaign.HORIZON}; sys.exit(__main__.main(sys.argv[1:]))"
     )
-    done = subprocess.run(
-        [sys.executable, "-c", program, "--replay", str(path), "--json"],
-        env={**os.environ, "PYTHONHASHSEED": other},
-        capture_output=True,
-        text=True,
-        check=False,
+    done = run_python(
+        "-c", program, "--replay", str(path), "--json", env={**os.environ, "PYTHONHASHSEED": other}
     )
     assert done.returncode == 1, done.stderr
     told = json.loads(done.stdout)

@@ -1,7 +1,6 @@
 """A seed gives the same run in every Python version."""
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import pytest
 import kvraft
 import kvraft_chaos.simulation
 import kvraft_client
+from tests.harness.commands import captured
 
 ROOTS = [str(Path(each.__path__[0]).parent) for each in (kvraft, kvraft_chaos, kvraft_client)]
 OTHER_PYTHON = os.environ.get("KVRAFT_OTHER_PYTHON", "")
@@ -25,11 +25,9 @@ for seed in (1, 2, 3):
 @pytest.mark.skipif(not OTHER_PYTHON, reason="KVRAFT_OTHER_PYTHON names no second interpreter")
 def test_another_minor_version_of_python_gives_the_same_runs():
     mine, other = (
-        subprocess.run(
+        captured(
             [python, "-c", PROGRAM],
             env={**os.environ, "PYTHONPATH": os.pathsep.join(ROOTS)},
-            capture_output=True,
-            text=True,
             check=True,
         ).stdout
         for python in (sys.executable, OTHER_PYTHON)

@@ -1,7 +1,6 @@
 """Results of @idempotent: the first caller's is unaltered, and a replay is equal or refused."""
 
 import json
-import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -19,6 +18,7 @@ from pydantic import BaseModel, Field, PrivateAttr, RootModel, SecretStr, field_
 
 from kvraft_client import MisleadingUse
 from kvraft_client.idempotency import AnswerNotKept, Runs, idempotent
+from tests.harness.commands import captured
 
 T = TypeVar("T")
 OrderId = NewType("OrderId", UUID)
@@ -402,5 +402,5 @@ print(pay(Paid(5)), pay(Paid(5)))
 
 def test_dataclasses_need_no_pydantic(node):
     command = [sys.executable, "-c", WITHOUT_PYDANTIC]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    done = captured(command)
     assert done.stdout == "paid\n[Paid(cents=5)] [Paid(cents=5)]\n", done.stderr

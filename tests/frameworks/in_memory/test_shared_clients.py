@@ -2,22 +2,18 @@
 
 import asyncio
 import os
-import subprocess
-import sys
 
 import pytest
 
 from kvraft_client import shared
 from kvraft_client.testing.calls import TaskCall
+from tests.harness.commands import run_python
 
 
 def run(program, **variables):
     """Run a program in its own process, because the node uses gRPC in this one."""
     environment = {name: each for name, each in os.environ.items() if name != "GRPC_EXPERIMENTS"}
-    done = subprocess.run(
-        [sys.executable, "-c", program],
-        env=environment | variables, capture_output=True, text=True, timeout=120, check=False,
-    )  # fmt: skip
+    done = run_python("-c", program, env=environment | variables, timeout=120)
     assert done.returncode == 0, done.stderr
     return done
 

@@ -1,12 +1,11 @@
 """`kvraft_store` with a program that keeps its clients and reads a setting at import."""
 
 import os
-import subprocess
-import sys
 
 import pytest
 
 from kvraft_client import Client
+from tests.harness.commands import run_python
 
 PROGRAM = """
 import os
@@ -99,10 +98,10 @@ def run_tests(tmp_path):
         (tmp_path / "shop.py").write_text(PROGRAM)
         (tmp_path / "test_shop.py").write_text(TESTS)
         kept = {name: each for name, each in os.environ.items() if not name.startswith("KVRAFT_")}
-        done = subprocess.run(
-            [sys.executable, "-m", "pytest", "-q", "-p", "kvraft.pytest_plugin"],
+        done = run_python(
+            "-m", "pytest", "-q", "-p", "kvraft.pytest_plugin",
             env=kept | variables | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
-            cwd=tmp_path, capture_output=True, text=True, timeout=200, check=False,
+            cwd=tmp_path, timeout=200,
         )  # fmt: skip
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout

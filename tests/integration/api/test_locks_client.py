@@ -30,6 +30,7 @@ from kvraft_client import (
 )
 from kvraft_client._policy.locks import Phase
 from tests.harness.cluster import Cluster
+from tests.harness.commands import run_python
 from tests.harness.waiting import eventually, own_time, until
 from tests.support.processes.command_line import kvraft
 
@@ -232,9 +233,9 @@ def test_the_command_line(module_cluster: Cluster) -> None:
         f'{inner} put nine v --fence "$KVRAFT_LOCK=$KVRAFT_FENCE" &&'
         f"{inner} locks -o json && {inner} lock nine --wait 0 -- true; exit $?"
     )
-    done = subprocess.run(
-        [sys.executable, "-m", "kvraft", "lock", "nine", "--ttl", "5", "--", "sh", "-c", script],
-        check=False, capture_output=True, text=True, timeout=60, env={**os.environ, **there},
+    done = run_python(
+        "-m", "kvraft", "lock", "nine", "--ttl", "5", "--", "sh", "-c", script,
+        timeout=60, env={**os.environ, **there},
     )  # fmt: skip
     assert done.returncode == 75, done.stderr  # of the inner one
     (lock,) = json.loads(done.stdout.splitlines()[-1])["locks"]

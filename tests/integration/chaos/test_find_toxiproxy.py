@@ -15,6 +15,7 @@ from kvraft_chaos.proxy.toxiproxy_client import (
     found_server,
 )
 from kvraft_chaos.toxiproxy.server import EmbeddedToxiproxy
+from tests.harness.commands import captured
 from tests.harness.waiting import until
 
 
@@ -113,7 +114,7 @@ def test_a_taken_port_is_an_error_at_the_start():
         with pytest.raises(OSError, match="in use"):
             EmbeddedToxiproxy(port=port).start()
         command = [sys.executable, "-m", "kvraft_chaos.toxiproxy", "--port", str(port)]
-        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=30)
+        done = captured(command, timeout=30)
     assert done.returncode == 1
     assert done.stderr.startswith(f"toxiproxy: cannot listen on 127.0.0.1:{port}: ")
     assert len(done.stderr.splitlines()) == 1

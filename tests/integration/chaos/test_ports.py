@@ -1,13 +1,12 @@
 """Ports for private clusters: free, and nobody else's while a run lasts."""
 
 import socket
-import subprocess
-import sys
 
 import pytest
 
 from kvraft_chaos import machine
 from kvraft_chaos.machine import BLOCK, free_base_port, free_ports
+from tests.harness.commands import run_python
 
 ANOTHER = """
 import random
@@ -21,10 +20,7 @@ def test_runs_use_different_ports():
     ours = set(free_ports(9))
     first = machine._block().first
     assert ours <= set(range(first, first + BLOCK))
-    done = subprocess.run(
-        [sys.executable, "-c", ANOTHER.format(first=first)],
-        capture_output=True, text=True, timeout=30, check=True,
-    )  # fmt: skip
+    done = run_python("-c", ANOTHER.format(first=first), timeout=30, check=True)
     others = {int(port) for port in done.stdout.split()}
     assert len(others) == 200
     assert not others & set(range(first, first + BLOCK))

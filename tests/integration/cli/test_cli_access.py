@@ -2,7 +2,6 @@
 
 import json
 import os
-import subprocess
 import sys
 
 import pytest
@@ -10,6 +9,7 @@ from typer.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft.cli.ui import credentials
+from tests.harness.commands import captured
 from tests.harness.waiting import until
 from tests.support.nodes.access_node import closed_node, open_node  # noqa: F401 - fixtures
 from tests.support.processes.command_line import run
@@ -176,7 +176,7 @@ def test_a_command_under_a_lock_inherits_the_credential(node, tmp_path, verb):
     program = [sys.executable, "-m", "kvraft", "--timeout", "60"]
     words = ["--token-file", "token", *verb.split(), "--", *program, "access", "whoami"]
 
-    done = subprocess.run([*program, *words], capture_output=True, text=True, check=False)
+    done = captured([*program, *words])
     assert (done.returncode, "user: cron" in done.stdout) == (0, True), done.stderr
     assert node.refusals() == ()
 

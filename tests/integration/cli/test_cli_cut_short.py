@@ -14,6 +14,7 @@ import pytest
 
 from kvraft.cli.ui.exit_status import printing_result
 from kvraft_client import Client
+from tests.harness.commands import captured
 from tests.harness.waiting import until
 from tests.support.client.fake_node import deny
 
@@ -117,7 +118,7 @@ with Client(sys.argv[1], sessions=False) as kv:
 def test_a_process_waits_for_the_threads_of_its_closed_client(node):
     """A thread that the exit stops can hold a lock of gRPC, and the process would then hang."""
     command = [sys.executable, "-c", SLOW_THREAD, node.endpoint]
-    run = subprocess.run(command, capture_output=True, text=True, check=True)
+    run = captured(command, check=True)
     assert run.stdout == "the thread has ended\n"
 
 

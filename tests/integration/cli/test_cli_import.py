@@ -5,7 +5,6 @@ import re
 import shlex
 import shutil
 import signal
-import subprocess
 import sys
 from base64 import b64encode
 
@@ -14,6 +13,7 @@ import pytest
 
 from kvraft.cli.data import importing
 from kvraft.cli.data.exports import ExportError, read
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.waiting import be_patient, until
 from tests.support.client.fake_node import deny
@@ -312,7 +312,7 @@ def test_the_commands_of_the_manual_run(node, tmp_path, monkeypatch):
     if shutil.which("jq") is None:
         commands = [each for each in commands if "jq" not in each]
     command = ["sh", "-ec", "\n".join(commands)]
-    done = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path, check=False)
+    done = captured(command, cwd=tmp_path)
 
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout.splitlines() == [

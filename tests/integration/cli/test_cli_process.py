@@ -10,17 +10,12 @@ import pytest
 import trustme
 
 from kvraft.storage.snapshot_file import SnapshotEncoder
+from tests.harness.commands import captured, run_python
 from tests.support.client.fake_answers import UNKNOWN_RESULT
 
 
 def python(code, **environment):
-    return subprocess.run(
-        [sys.executable, "-W", "error", "-c", code],
-        capture_output=True,
-        text=True,
-        check=False,
-        env={**os.environ, **environment},
-    )
+    return run_python("-W", "error", "-c", code, env={**os.environ, **environment})
 
 
 def test_an_unreachable_node_is_reported_without_loading_the_client(closed_port):
@@ -71,9 +66,7 @@ def test_a_handshake_that_fails_is_one_line(node, tmp_path):
     authority = tmp_path / "ca.pem"
     trustme.CA().cert_pem.write_to_path(str(authority))
     words = ["get", "k", "--ca", str(authority), "--timeout", "10", "--endpoints", node.endpoint]
-    run = subprocess.run(
-        [sys.executable, "-m", "kvraft", *words], capture_output=True, text=True, check=False
-    )
+    run = run_python("-m", "kvraft", *words)
 
     assert (run.returncode, run.stderr.count("\n")) == (1, 1), run.stderr
     older = "FD Shutdown" in run.stderr
@@ -208,7 +201,7 @@ def test_rows_appear_while_others_are_on_their_way(begin, node):
 
 def test_a_closed_standard_input_is_no_empty_value(node):
     words = f"{shlex.quote(sys.executable)} -m kvraft put k - --endpoints {node.endpoint} <&-"
-    run = subprocess.run(["sh", "-c", words], capture_output=True, text=True, check=False)
+    run = captured(["sh", "-c", words])
     assert (run.returncode, node.store.entries) == (1, {})
     assert "reads the value from standard input, which is closed" in run.stderr
 

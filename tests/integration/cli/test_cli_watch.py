@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 import grpc
 
+from tests.harness.commands import run_python
 from tests.support.client.fake_answers import deny
 
 
@@ -152,10 +153,9 @@ main()
 def test_ctrl_c_ends_it_where_an_exception_would_be_swallowed(kvraft, node):
     """As in a finaliser of gRPC, which then waits for ever."""
     kvraft("put", "k", "a")
-    run = subprocess.run(
-        [sys.executable, "-c", SWALLOWED], capture_output=True, text=True, timeout=60, check=False,
-        env={**os.environ, "KVRAFT_ENDPOINTS": node.endpoint},
-    )  # fmt: skip
+    run = run_python(
+        "-c", SWALLOWED, timeout=60, env={**os.environ, "KVRAFT_ENDPOINTS": node.endpoint}
+    )
 
     assert (run.returncode, run.stdout) == (0, "")
 

@@ -1,9 +1,8 @@
 """Clients in use while Python shuts down."""
 
-import subprocess
-import sys
-
 import pytest
+
+from tests.harness.commands import run_python
 
 PROGRAM = """
 import atexit, sys
@@ -52,10 +51,7 @@ ENDS = (
 def test_a_finaliser_that_runs_at_exit_does_not_hang(start, last):
     """Threads no longer run then, so it must not wait for one."""
     program = PROGRAM.replace("LAST", repr(last))
-    ended = subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", program, start().endpoint],
-        capture_output=True, text=True, timeout=60, check=True,
-    )  # fmt: skip
+    ended = run_python("-W", "ignore", "-c", program, start().endpoint, timeout=60, check=True)
 
     said = "cannot make a call: the Python interpreter is shutting down"
     answers = [said if last is CALLS else "done"] * len(last)

@@ -1,10 +1,10 @@
 """A forked process and the clients of its parent."""
 
 import os
-import subprocess
-import sys
 
 import pytest
+
+from tests.harness.commands import run_python
 
 PROGRAM = """
 import os, sys
@@ -61,10 +61,7 @@ pytestmark = pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no for
 def run(program, node):
     """Run it with what gRPC itself would do: nodes in this process may have changed that."""
     environment = {name: each for name, each in os.environ.items() if name != "GRPC_EXPERIMENTS"}
-    done = subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", program, node.endpoint],
-        env=environment, capture_output=True, text=True, timeout=120, check=False,
-    )  # fmt: skip
+    done = run_python("-W", "ignore", "-c", program, node.endpoint, env=environment, timeout=120)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
@@ -108,7 +105,5 @@ with MemoryStore() as store:
 
 
 def test_a_forked_process_is_told_that_the_store_is_not_its_own():
-    done = subprocess.run(
-        [sys.executable, "-c", FORKS], capture_output=True, text=True, timeout=30, check=True
-    )
+    done = run_python("-c", FORKS, timeout=30, check=True)
     assert done.stdout == "True\nTrue\n"

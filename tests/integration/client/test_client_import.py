@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.harness.commands import run_python
 from tests.harness.releases import environment_of, folder_of
 
 WARNED = """
@@ -25,10 +26,7 @@ def run(program, env=None):
     # `opentelemetry-instrument` adds a path with which each process imports gRPC at its start.
     paths = env.get("PYTHONPATH", "").split(os.pathsep)
     env["PYTHONPATH"] = os.pathsep.join(each for each in paths if "opentelemetry" not in each)
-    return subprocess.run(
-        [sys.executable, "-W", "error", "-c", program],
-        capture_output=True, text=True, timeout=60, check=True, env=env,
-    ).stdout  # fmt: skip
+    return run_python("-W", "error", "-c", program, timeout=60, check=True, env=env).stdout
 
 
 def test_a_protobuf_that_warns_of_older_code_does_not_stop_the_import():
@@ -112,7 +110,7 @@ def test_importing_the_client_needs_nothing_but_grpc_and_protobuf():
 )
 def test_where_only_the_client_is_installed_it_says_what_is_missing(use):
     code = f"import sys; sys.modules['sortedcontainers'] = None; {use}"
-    run = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    run = run_python("-c", code)
     last = run.stderr.splitlines()[-1]
     assert last.endswith("MemoryStore needs sortedcontainers: pip install 'kvraft[server]'")
 

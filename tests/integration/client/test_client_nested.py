@@ -1,7 +1,6 @@
 """Calls from finalisers and signal handlers during another call of the same thread."""
 
 import signal
-import subprocess
 import sys
 import threading
 from contextlib import suppress
@@ -9,6 +8,7 @@ from contextlib import suppress
 import pytest
 
 from kvraft_client import Client, ClientClosed, KvraftError, LockLost, NotApplied, OutcomeUnknown
+from tests.harness.commands import run_python
 from tests.harness.waiting import until
 
 
@@ -170,10 +170,7 @@ with Client(sys.argv[1], timeout=100.0) as kv:
 def test_objects_can_delete_their_keys_when_they_are_collected(start):
     """Runs in its own process, because a node in this one would be affected too."""
     node = start()
-    run = subprocess.run(
-        [sys.executable, "-c", COLLECTED, node.endpoint],
-        capture_output=True, text=True, timeout=240, check=False,
-    )  # fmt: skip
+    run = run_python("-c", COLLECTED, node.endpoint, timeout=240)
     assert (run.returncode, run.stdout, run.stderr) == (0, "0\n", "")
     assert len({each.key for each in node.named("Delete")}) == 400
 

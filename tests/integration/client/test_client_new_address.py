@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from tests.harness.commands import captured
+
 SCRIPT = """
 import asyncio, sys, time
 from pathlib import Path
@@ -110,8 +112,6 @@ def run_with_own_hosts(script, tmp_path):
         str(hosts),
     ]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
-    done = subprocess.run(
-        [*apart, *words], check=False, capture_output=True, text=True, env=environment
-    )
+    done = captured([*apart, *words], env=environment)
     assert done.returncode == 0, done.stderr
     assert "Traceback" not in done.stderr

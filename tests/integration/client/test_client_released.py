@@ -1,14 +1,13 @@
 """Programs written against released versions find all that they call."""
 
 import json
-import subprocess
-import sys
 from importlib import import_module
 
 import griffe
 import pytest
 
 from scripts.reference.python_api import PAGES
+from tests.harness.commands import run_python
 from tests.harness.releases import RELEASES, environment_of, folder_of
 from tests.support.client import signatures
 
@@ -46,13 +45,7 @@ def test_each_released_import_path_works(release):
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_each_function_takes_what_it_took(release):
-    asked = subprocess.run(
-        [sys.executable, signatures.__file__],
-        env=environment_of(release),
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    asked = run_python(signatures.__file__, env=environment_of(release))
     assert asked.returncode == 0, asked.stderr
     before, now = json.loads(asked.stdout), signatures.signatures()
 

@@ -2,11 +2,11 @@
 
 import json
 import shutil
-import subprocess
 
 import pytest
 import yaml
 
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.releases import text_of
 from tests.support.containers.argo_cd import hook_phases
@@ -41,9 +41,7 @@ PLATFORM = SCHEDULING | {
 
 def helm(values, chart=CHART):
     words = ["helm", "template", "kvraft", chart, "--namespace", "shop", "-f", "-"]
-    return subprocess.run(
-        words, input=json.dumps(values), capture_output=True, text=True, check=False
-    )
+    return captured(words, input=json.dumps(values))
 
 
 def render(values, chart=CHART):

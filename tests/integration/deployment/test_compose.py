@@ -20,6 +20,7 @@ from kvraft import config
 from kvraft_chaos.cluster.topology import NODES, client_link, peer_link, peer_links
 from scripts import compose_proxies
 from tests.harness.cluster import Cluster
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.waiting import until
 from tests.support.containers.docker_sandbox import has_compose
@@ -115,7 +116,7 @@ def test_commands_in_a_container_ask_all_nodes():
 
 def test_the_list_of_proxies_is_the_generated_one():
     command = [sys.executable, "-m", "scripts.compose_proxies", "--check"]
-    done = subprocess.run(command, check=False, capture_output=True, text=True, cwd=ROOT)
+    done = captured(command, cwd=ROOT)
     assert (done.returncode, done.stderr) == (0, "")
 
 
@@ -130,7 +131,7 @@ def test_a_list_of_proxies_that_differs_is_reported(tmp_path):
         "--file",
         str(changed),
     ]
-    done = subprocess.run(command, check=False, capture_output=True, text=True, cwd=ROOT)
+    done = captured(command, cwd=ROOT)
     assert done.returncode == 1
     assert "is out of date" in done.stderr
 
@@ -165,9 +166,9 @@ def test_toxiproxy_is_pinned_and_reads_the_list():
 def test_compose_reads_the_file_as_these_tests_do(profiles):
     if not has_compose():
         pytest.skip("docker compose is not installed")
-    done = subprocess.run(
-        ["docker", "compose", "config", "--format", "json"], check=False, capture_output=True,
-        text=True, cwd=ROOT, env={**os.environ, "COMPOSE_PROFILES": profiles},
+    done = captured(
+        ["docker", "compose", "config", "--format", "json"],
+        cwd=ROOT, env={**os.environ, "COMPOSE_PROFILES": profiles},
     )  # fmt: skip
     if profiles == "chaos,dev":
         assert (done.returncode, "set COMPOSE_PROFILES=chaos" in done.stderr) == (1, True)
@@ -242,9 +243,7 @@ def test_the_image_and_the_sdist_have_all_files_of_the_wheel():
 def checked(process, **variables):
     """Run the check for a container that runs this process."""
     command = ["bash", str(HEALTH_CHECK), str(process.pid)]
-    return subprocess.run(
-        command, check=False, capture_output=True, text=True, timeout=4, env=variables
-    )
+    return captured(command, timeout=4, env=variables)
 
 
 def test_the_image_has_the_health_check():

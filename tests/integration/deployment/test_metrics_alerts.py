@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 
 RULES = ROOT / "monitoring/alerts.yml"
@@ -345,7 +346,7 @@ def played(case: str) -> dict:
 
 
 def promtool(*words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(["promtool", *words], check=False, capture_output=True, text=True)
+    return captured(["promtool", *words])
 
 
 def test_promtool_finds_no_fault_in_the_rules() -> None:

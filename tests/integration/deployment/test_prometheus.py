@@ -22,6 +22,7 @@ from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS, DEFRAGMENT
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
 from tests.harness.cluster import Cluster, Node
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.waiting import LIMIT_S, until
 
@@ -113,13 +114,7 @@ def firing(address: str) -> dict[str, dict[str, str]]:
 def test_promtool_finds_no_fault_in_the_metrics_of_a_node(observed: Cluster) -> None:
     for node in observed.nodes:
         text = fetch(node.http, "/metrics")
-        run = subprocess.run(
-            ["promtool", "check", "metrics"],
-            input=text,
-            check=False,
-            capture_output=True,
-            text=True,
-        )
+        run = captured(["promtool", "check", "metrics"], input=text)
 
         assert (run.returncode, run.stdout, run.stderr) == (0, "", "")
         shown = set(re.findall(r"^# TYPE (\w+) ", text, re.MULTILINE))

@@ -1,7 +1,6 @@
 """A store of one node must be asked for, and shares no data directory with a larger cluster."""
 
 import os
-import subprocess
 from contextlib import closing
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from kvraft.datadir.open_disk import open_disk
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import WrongDirectory
 from kvraft.storage.node_metadata import NodeMetadata
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 
 THREE = ["--name", "n1", "--peers", "n1=127.0.0.1:1,n2=127.0.0.1:2,n3=127.0.0.1:3"]
@@ -154,11 +154,9 @@ def entered(tmp_path, *words, **variables):
     program = tmp_path / "kvraft"
     program.write_text('#!/bin/sh\nprintf "%s\\n" "$@"\n')
     program.chmod(0o755)
-    ran = subprocess.run(
+    ran = captured(
         ["bash", ROOT / "docker/entrypoint.sh", *words],
         env={"PATH": f"{tmp_path}:{os.defpath}", **variables},
-        capture_output=True,
-        text=True,
         check=True,
     )
     return ran.stdout.splitlines(), ran.stderr

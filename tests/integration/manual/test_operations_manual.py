@@ -20,6 +20,7 @@ from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.segment import FORMAT, MARK
 from tests.harness.cluster import Cluster
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.releases import LAST_RELEASE
 from tests.harness.waiting import LIMIT_S, be_patient, until
@@ -514,7 +515,7 @@ def understood(line):
         return True
     options = [word for word in words if word.startswith("--")]
     command = words[: words.index(options[0])]
-    known = subprocess.run([*command, "--help"], capture_output=True, text=True, check=True).stdout
+    known = captured([*command, "--help"], check=True).stdout
     return all(re.search(rf"{option}\b", known) for option in options)
 
 
@@ -535,7 +536,7 @@ def test_systemd_finds_no_mistake_in_the_unit(tmp_path):
     assert checked != UNIT
     unit.write_text(checked.replace("/opt/kvraft/bin/kvraft", sys.executable))
     command = ["systemd-analyze", "verify", str(unit)]
-    found = subprocess.run(command, capture_output=True, text=True, check=False)
+    found = captured(command)
 
     assert (found.returncode, found.stdout + found.stderr) == (0, "")
 

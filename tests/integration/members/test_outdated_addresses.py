@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from kvraft.problems import DNS_CACHE
+from tests.harness.commands import captured
 from tests.harness.waiting import until
 
 
@@ -106,7 +107,7 @@ def test_bootstrap_waits_for_a_name_and_a_node_returns_before_its_name_is_update
         pytest.skip("this user cannot configure a network namespace")
 
     words = [f'{setup} && exec "$@"', "sh", sys.executable, "-c", PODS, str(tmp_path)]
-    done = subprocess.run([*apart, *words], check=False, capture_output=True, text=True)
+    done = captured([*apart, *words])
 
     assert done.returncode == 0, done.stderr
     assert "n3.test:4013, because that host name does not resolve" in done.stdout

@@ -3,7 +3,6 @@
 import re
 import shutil
 import ssl
-import subprocess
 import sys
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
@@ -13,6 +12,7 @@ import pytest
 import trustme
 
 from kvraft_client import Client, KvraftError
+from tests.harness.commands import captured
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.net.listeners import PROBE, Site, context_of, dial, ports
 from tests.support.processes.command_line import kvraft
@@ -30,7 +30,7 @@ def curl(url, *flags, files=None):
     names = {"ca": "--cacert", "cert": "--cert", "key": "--key"}
     flags += tuple(word for part, path in (files or {}).items() for word in (names[part], path))
     command = ["curl", "-sS", "--noproxy", "*", "-w", " %{http_version} %{http_code}", *flags, url]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=LIMIT_S)
+    done = captured(command, timeout=LIMIT_S)
     return done.stderr or done.stdout
 
 

@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from tests.harness.commands import captured
+
 IPV4, IPV6 = "192.0.2.1", "[2001:db8::1]"
 ADD_IPV4 = "ip address add 192.0.2.1/32 dev lo"
 ADD_IPV6 = "ip address add 2001:db8::1/128 dev lo nodad"
@@ -63,5 +65,5 @@ def test_a_cluster_that_listens_on_the_ipv6_wildcard_serves(tmp_path, commands, 
         wildcard,
         *hosts,
     ]
-    done = subprocess.run([*apart, *words], check=False, capture_output=True, text=True)
+    done = captured([*apart, *words])
     assert done.returncode == 0, done.stderr

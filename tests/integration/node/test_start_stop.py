@@ -23,6 +23,7 @@ from kvraft.node.server import connections_allowed
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 from tests.harness.cluster import Cluster, Node
+from tests.harness.commands import run_python
 from tests.harness.waiting import own_time
 from tests.support.processes.command_line import kvraft
 from tests.support.processes.dev_clusters import kill, start
@@ -259,10 +260,7 @@ def test_two_clusters_on_the_same_ports_are_not_mixed(tmp_path) -> None:
 
     def begin(name: str) -> "subprocess.CompletedProcess[str]":
         words = "cluster", "start", "--dir", name, "--base-port", base
-        return subprocess.run(
-            [sys.executable, "-m", "kvraft", *words],
-            check=False, cwd=tmp_path, capture_output=True, text=True, timeout=60,
-        )  # fmt: skip
+        return run_python("-m", "kvraft", *words, cwd=tmp_path, timeout=60)
 
     try:
         with ThreadPoolExecutor(2) as pool:

@@ -1,12 +1,11 @@
 """Under `kvraft_cluster`, an application cannot reach the cluster that the shell names."""
 
 import os
-import subprocess
-import sys
 
 import pytest
 
 from tests.harness.cluster import Cluster, Tls
+from tests.harness.commands import run_python
 from tests.support.net.certificate_files import certificates
 
 TESTS = """
@@ -75,10 +74,9 @@ def run_tests(tmp_path):
     def run(*options, **shell):
         (tmp_path / "test_shop.py").write_text(TESTS)
         (tmp_path / "pytest.ini").write_text("[pytest]\nkvraft_cluster_scope = class\n")
-        done = subprocess.run(
-            [sys.executable, "-m", "pytest", "-q", "-x", "-p", "kvraft.pytest_plugin", *options],
-            env=os.environ | shell | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
-            cwd=tmp_path, capture_output=True, text=True, check=False,
+        done = run_python(
+            "-m", "pytest", "-q", "-x", "-p", "kvraft.pytest_plugin", *options,
+            env=os.environ | shell | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}, cwd=tmp_path,
         )  # fmt: skip
         assert done.returncode == 0, done.stdout + done.stderr
 

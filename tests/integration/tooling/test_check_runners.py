@@ -2,10 +2,10 @@
 
 import os
 import shutil
-import subprocess
 
 import pytest
 
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 
 RECORDER = """#!/bin/sh
@@ -44,9 +44,7 @@ def run(tmp_path):
     def run_command(*command, failing=""):
         (tmp_path / "calls").write_text("")
         environment = {"PATH": f"{tmp_path}/.venv/bin:{os.environ['PATH']}", "FAILING": failing}
-        done = subprocess.run(
-            command, check=False, cwd=tmp_path, env=environment, capture_output=True, text=True
-        )
+        done = captured(command, cwd=tmp_path, env=environment)
         return done, (tmp_path / "calls").read_text().splitlines()
 
     return run_command

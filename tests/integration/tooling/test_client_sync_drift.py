@@ -1,11 +1,10 @@
 """The sync client is what its generator writes from the async one."""
 
 import importlib.util
-import subprocess
-import sys
 
 import pytest
 
+from tests.harness.commands import run_python
 from tests.harness.paths import ROOT
 
 SCRIPT = ROOT / "scripts" / "generate_sync_client.py"
@@ -20,9 +19,7 @@ def generator():
 
 
 def test_the_sync_client_is_up_to_date():
-    result = subprocess.run(
-        [sys.executable, str(SCRIPT), "--check"], capture_output=True, text=True, check=False
-    )
+    result = run_python(str(SCRIPT), "--check")
 
     assert result.returncode == 0, result.stderr
 

@@ -10,6 +10,7 @@ import tempfile
 import pytest
 
 from tests.harness.cluster import Cluster
+from tests.harness.commands import captured
 from tests.harness.waiting import LIMIT_S, until
 
 OWNER = """
@@ -84,6 +85,6 @@ def test_the_report_of_a_failed_test_shows_the_logs(tmp_path):
     (tmp_path / "test_failing.py").write_text(FAILING_TEST)
     command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "--basetemp=nodes"]
     command += ["-p", "tests.harness.node_logs"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    done = captured(command, cwd=tmp_path)
     assert done.returncode == 1
     assert "output of the node --name n1" in done.stdout.partition("Node logs")[2]

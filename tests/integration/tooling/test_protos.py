@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.commands import captured, run_python
 from tests.harness.paths import ROOT
 
 SCRIPT = ROOT / "scripts" / "generate_protos.py"
@@ -25,7 +26,7 @@ needs_generator = pytest.mark.skipif(
 
 def check(protos: Path) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, str(SCRIPT), "--check", "--protos", str(protos)]
-    return subprocess.run(command, capture_output=True, text=True, check=False)
+    return captured(command)
 
 
 @needs_generator
@@ -65,13 +66,7 @@ def test_another_generator_is_refused(tmp_path: Path) -> None:
     fake = tmp_path / "grpcio_tools-1.85.1.dist-info"
     fake.mkdir()
     (fake / "METADATA").write_text("Metadata-Version: 2.1\nName: grpcio-tools\nVersion: 1.85.1\n")
-    done = subprocess.run(
-        [sys.executable, str(SCRIPT), "--check"],
-        capture_output=True,
-        text=True,
-        check=False,
-        env={**os.environ, "PYTHONPATH": str(tmp_path)},
-    )
+    done = run_python(str(SCRIPT), "--check", env={**os.environ, "PYTHONPATH": str(tmp_path)})
     assert done.returncode == 1
     assert "needs grpcio-tools==1.71.2, found 1.85.1" in done.stderr
 
@@ -85,9 +80,7 @@ def test_buf_finds_only_a_badly_named_enum_value(protos: Path) -> None:
     lines = error.read_text().splitlines()
     error.write_text("\n".join([*lines, "enum Bad { BAD_GOOD = 0; }", ""]))
     command = [npx, "--yes", "--package=@bufbuild/buf@1.75.0", "-c", "buf --version && buf lint"]
-    done = subprocess.run(
-        command, cwd=protos, capture_output=True, text=True, timeout=150, check=False
-    )
+    done = captured(command, cwd=protos, timeout=150)
     version, *found = done.stdout.splitlines() or [""]
     if version != "1.75.0":
         pytest.skip(f"buf cannot be had from npm: {done.stderr.strip()[-200:]}")
@@ -111,10 +104,5 @@ assert error_pb2.ErrorInfo.FromString(info.SerializeToString()).metadata["outcom
 
 def test_the_generated_code_runs_without_a_warning() -> None:
     """scripts/versions.sh also runs this test with the other versions of protobuf."""
-    done = subprocess.run(
-        [sys.executable, "-W", "error", "-c", ROUND_TRIP],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = run_python("-W", "error", "-c", ROUND_TRIP)
     assert (done.returncode, done.stderr) == (0, "")

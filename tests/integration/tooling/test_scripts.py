@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 
 SCRIPTS = ROOT / "scripts"
@@ -44,10 +45,9 @@ def checkout(tmp_path: Path) -> Path:
 
 def bootstrap(checkout: Path, python: str | None = None) -> "subprocess.CompletedProcess[str]":
     environment = os.environ | {"PYTHON": python or str(checkout.parent / "python")}
-    return subprocess.run(
-        ["sh", "scripts/bootstrap.sh", "dev"],
-        check=False, cwd=checkout, env=environment, capture_output=True, text=True, timeout=30,
-    )  # fmt: skip
+    return captured(
+        ["sh", "scripts/bootstrap.sh", "dev"], cwd=checkout, env=environment, timeout=30
+    )
 
 
 def test_the_environment_is_created_once(checkout: Path) -> None:
@@ -58,7 +58,7 @@ def test_the_environment_is_created_once(checkout: Path) -> None:
 
 def test_without_extras_the_script_prints_its_usage(checkout: Path) -> None:
     command = ["sh", str(checkout / "scripts" / "bootstrap.sh")]
-    found = subprocess.run(command, check=False, capture_output=True, text=True)
+    found = captured(command)
     assert (found.returncode, found.stderr.count("\n")) == (1, 1)
     assert "usage: scripts/bootstrap.sh EXTRAS" in found.stderr
 

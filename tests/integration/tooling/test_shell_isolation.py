@@ -2,14 +2,13 @@
 
 import os
 import socket
-import subprocess
-import sys
 
 import pytest
 
 from kvraft.cli.ui.options import endpoints_of
 from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS
 from kvraft_client._config.port_check import host_and_port
+from tests.harness.commands import run_python
 from tests.harness.paths import ROOT
 
 HIDDEN = ("KVRAFT_TOKEN", "KVRAFT_TLS_CA", "KVRAFT_CLUSTER", "KVRAFT_JOIN", "ETCDCTL_ENDPOINTS")
@@ -28,10 +27,8 @@ def test_the_variables_of_the_shell_are_replaced():
     test = f"{__file__}::{test_a_command_without_endpoints_reaches_no_cluster.__name__}"
     with socket.create_server(("127.0.0.1", 0)) as server:
         shell = dict.fromkeys(("KVRAFT_ENDPOINTS", *HIDDEN), f"127.0.0.1:{server.getsockname()[1]}")
-        done = subprocess.run(
-            [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", test],
-            cwd=ROOT, env=os.environ | shell,
-            capture_output=True, text=True, check=False,
-        )  # fmt: skip
+        done = run_python(
+            "-m", "pytest", "-q", "-p", "no:cacheprovider", test, cwd=ROOT, env=os.environ | shell
+        )
 
     assert done.returncode == 0, done.stdout + done.stderr

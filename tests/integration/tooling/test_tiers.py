@@ -1,10 +1,10 @@
 """The plugin that leaves out `long` tests, and that fails skipped tests in CI."""
 
 import os
-import subprocess
-import sys
 
 import pytest
+
+from tests.harness.commands import run_python
 
 SKIPS = {
     "call": "def test(): pytest.skip('no tool')",
@@ -23,14 +23,8 @@ def run(tmp_path, pytestconfig):
         (tmp_path / "suite/test_passing.py").write_text("def test(): pass")
         (tmp_path / "suite" / name).write_text(f"import pytest\n{code}")
         variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": pytestconfig.rootpath}
-        return subprocess.run(
-            [sys.executable, "-m", "pytest", "-p", "tests.harness.tiers", *arguments],
-            cwd=tmp_path,
-            env={**os.environ, **variables, "CI": ci},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        words = ["-m", "pytest", "-p", "tests.harness.tiers", *arguments]
+        return run_python(*words, cwd=tmp_path, env={**os.environ, **variables, "CI": ci})
 
     return run
 

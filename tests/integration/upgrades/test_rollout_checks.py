@@ -4,7 +4,6 @@ import json
 import os
 import re
 import shlex
-import subprocess
 import sys
 
 import trustme
@@ -12,6 +11,7 @@ import trustme
 from kvraft.cli.admin import operate
 from kvraft_client import Client
 from kvraft_client.testing import LocalCluster
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.processes.command_line import kvraft
@@ -54,7 +54,7 @@ def test_the_rollout_script_goes_on_while_only_some_nodes_have_client_tls(cluste
     def missing(node, **variables):
         command = [sys.executable, "-c", MISSING_VOTERS, "n2", "n1", "n2", "n3"]
         pod = {**os.environ, "KVRAFT_ADVERTISE": node.endpoint, **variables}
-        done = subprocess.run(command, env=pod, capture_output=True, text=True, check=False)
+        done = captured(command, env=pod)
         return done.stdout + done.stderr
 
     until(lambda: missing(first, KVRAFT_TLS_CA=str(trusted)) == missing(third) == "")

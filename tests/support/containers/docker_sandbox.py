@@ -14,6 +14,7 @@ import sys
 from pathlib import Path
 
 from kvraft_chaos.machine import free_ports
+from tests.harness.commands import combined
 from tests.harness.paths import ROOT
 from tests.support.containers.writer_checks import Application
 from tests.support.manual.docker_pages import page
@@ -78,10 +79,9 @@ class Sandbox:
 
     def run(self, text, *, check=True):
         """Run shell commands as they are; return their output."""
-        done = subprocess.run(
-            ["bash", "-ec", text], cwd=self.folder, env=self.environment, text=True, check=False,
-            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-            timeout=COMMAND_S,
+        done = combined(
+            ["bash", "-ec", text],
+            cwd=self.folder, env=self.environment, stdin=subprocess.DEVNULL, timeout=COMMAND_S,
         )  # fmt: skip
         assert not (check and done.returncode), f"{text}\n{done.stdout}"
         return done.stdout

@@ -14,6 +14,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.releases import commit_of
 from tests.harness.waiting import until
@@ -107,7 +108,7 @@ class Namespace:
         (self.folder / MANIFEST).write_text(smaller(text).replace(MANIFEST_IMAGE, image))
 
     def attempt(self, commands: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
+        return captured(
             [
                 "bash",
                 "-e",
@@ -119,9 +120,6 @@ class Namespace:
             cwd=self.folder,
             env=self._environment,
             input=stdin,
-            capture_output=True,
-            text=True,
-            check=False,
         )
 
     def run(self, commands: str, stdin: str = "") -> str:

@@ -8,6 +8,7 @@ import sys
 import textwrap
 from pathlib import Path
 
+from tests.harness.commands import combined
 from tests.harness.paths import ROOT
 from tests.support.processes.command_line import kvraft
 
@@ -104,10 +105,9 @@ class Shell:
         assert done.returncode == 0, done.stdout
 
     def _bash(self, script):
-        return subprocess.run(
-            ["bash", "-ec", script], cwd=self.folder, env=self.variables, text=True, check=False,
-            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-        )  # fmt: skip
+        return combined(
+            ["bash", "-ec", script], cwd=self.folder, env=self.variables, stdin=subprocess.DEVNULL
+        )
 
 
 def mutual_tls_settings():

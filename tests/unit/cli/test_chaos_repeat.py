@@ -4,7 +4,6 @@ import json
 import os
 import shlex
 import stat
-import subprocess
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
@@ -17,6 +16,7 @@ from kvraft.cli.app import app
 from kvraft_chaos.history.run_directory import RunDirectory
 from kvraft_chaos.nemesis.plan import Plan, write_plan
 from kvraft_chaos.run import external_cluster, session
+from tests.harness.commands import captured
 from tests.support.chaos.run_samples import write_run
 
 SECRET = "s3cret"
@@ -106,7 +106,7 @@ def test_only_a_private_script_holds_the_commands(played, tmp_path):
     (tmp_path / "kvraft").chmod(0o700)
     path = {"PATH": f"{tmp_path}{os.pathsep}{os.environ['PATH']}"}
     public = json.loads(run.verdict.read_text())["command"]
-    done = subprocess.run(shlex.split(public), env=path, capture_output=True, text=True, check=True)
+    done = captured(shlex.split(public), env=path, check=True)
 
     assert done.stdout.splitlines() == line
     assert [each for each in run.path.iterdir() if SECRET in each.read_text()] == [run.repeat]

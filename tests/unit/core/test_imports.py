@@ -1,11 +1,11 @@
 """The core runs with the standard library and sortedcontainers, and nothing else."""
 
 import pkgutil
-import subprocess
 import sys
 from pathlib import Path
 
 import kvraft.core
+from tests.harness.commands import run_python
 
 SCRIPT = """
 import importlib, sys
@@ -22,10 +22,5 @@ def test_the_core_imports_only_sortedcontainers():
     assert len(modules) > 10
     # Isolated, without site: what an editable install's path hooks load is not the core's doing.
     paths = f"import sys; sys.path[:0] = {[str(folder.parents[1]), *sys.path]!r}\n"
-    run = subprocess.run(
-        [sys.executable, "-I", "-S", "-c", paths + SCRIPT, *modules],
-        check=True,
-        capture_output=True,
-        text=True,
-    )
+    run = run_python("-I", "-S", "-c", paths + SCRIPT, *modules, check=True)
     assert run.stdout.split() == ["kvraft", "sortedcontainers"]
