@@ -26,9 +26,7 @@ SHORT_SECONDS = 0.3
 
 @pytest.fixture
 def node():
-    scripted = ScriptedNode()
-    scripted.form()
-    return scripted
+    return ScriptedNode().form()
 
 
 @pytest_asyncio.fixture(params=["grpc", "http"])

@@ -32,9 +32,7 @@ EVENTS = 500
 
 @pytest.fixture
 def node():
-    scripted = ScriptedNode()
-    scripted.form()
-    return scripted
+    return ScriptedNode().form()
 
 
 @pytest_asyncio.fixture(params=["grpc", "http"])

@@ -33,8 +33,7 @@ METHODS = [
 
 @pytest_asyncio.fixture(params=FRONTENDS)
 async def wire(request: pytest.FixtureRequest) -> AsyncIterator[Wire]:
-    node = ScriptedNode()
-    node.form()
+    node = ScriptedNode().form()
     server = request.param(Services(node), "127.0.0.1:0")
     await server.start()
     # A node stops on what nobody caught, so no stranger may bring that about.

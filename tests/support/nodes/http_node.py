@@ -102,8 +102,7 @@ async def serving(
     """A node of a formed cluster, which serves both ports. `options` go to `Services`."""
     use_own_time()
     if node is None:
-        node = ScriptedNode()
-        node.form()
+        node = ScriptedNode().form()
     grpc = Nghttp2Server(Services(node, **options), "127.0.0.1:0")
     await grpc.start()
     http = HttpServer(grpc.services, names, limits)

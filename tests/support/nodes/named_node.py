@@ -28,8 +28,7 @@ class NamedNodes:
         return self.run(self._start(cluster_name, cluster_id, limits))
 
     async def _start(self, cluster_name, cluster_id, limits):
-        node = ScriptedNode()
-        node.form()
+        node = ScriptedNode().form()
         node.machine.cluster_id, node.cluster_name = cluster_id, cluster_name
         server = self._frontend(Services(node, limits=limits), "127.0.0.1:0")
         await server.start()

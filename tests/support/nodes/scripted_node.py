@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from types import SimpleNamespace
+from typing import Self
 
 from kvraft.consensus.interface import ConsensusStatus, PeerStatus, Role, ServingFloor
 from kvraft.core.checks.validation import validate
@@ -104,11 +105,12 @@ class ScriptedNode:
             expiries=lambda: Expiries(self.machine.access),
         )
 
-    def form(self) -> None:
+    def form(self) -> Self:
         """Make the node a member of a cluster of three."""
         members = tuple(Member(f"n{number}", number) for number in (1, 2, 3))
         self.apply(Bootstrap(CLUSTER_ID, members, ApplyLimits()))
         self.serving.on_barrier()
+        return self
 
     def raise_floor(self, index: int, *, is_caught_up: bool, is_closed: bool) -> None:
         self.serving_floor = ServingFloor(is_caught_up, is_closed, index)

@@ -15,9 +15,7 @@ from tests.support.nodes.scripted_node import ScriptedNode
 
 @pytest.fixture
 def node() -> ScriptedNode:
-    result = ScriptedNode()
-    result.form()
-    return result
+    return ScriptedNode().form()
 
 
 @pytest.fixture

@@ -9,10 +9,10 @@ from typer.testing import CliRunner, Result
 from kvraft.cli.app import app
 
 
-def kvraft(*words: str, folder: Path | None = None, **environment: str) -> Result:
+def kvraft(*words: object, folder: Path | None = None, **environment: str) -> Result:
     """Run a command as if it had been typed in a folder."""
     with chdir(folder or Path.cwd()):
-        return CliRunner().invoke(app, words, env=environment)
+        return CliRunner().invoke(app, [*map(str, words)], env=environment)
 
 
 def run(line, status=0, stdin=None, **environment):

@@ -7,9 +7,7 @@ import sys
 import threading
 
 import pytest
-from typer.testing import CliRunner
 
-from kvraft.cli.app import app
 from kvraft_chaos.history.run_directory import Mark, RunDirectory
 from kvraft_chaos.negatives.catalogue import NEGATIVES
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, write_plan
@@ -17,12 +15,9 @@ from kvraft_chaos.run import fault_proxy, session
 from kvraft_chaos.run.progress import Scoreboard
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from tests.support.chaos.run_samples import write_run
+from tests.support.processes.command_line import kvraft
 
 NOBODY = "http://127.0.0.1:1"
-
-
-def kvraft(*arguments):
-    return CliRunner().invoke(app, [str(each) for each in arguments])
 
 
 def only_line(result):

@@ -7,10 +7,9 @@ import sys
 import termios
 
 import pytest
-from typer.testing import CliRunner
 
-from kvraft.cli.app import app
 from kvraft_chaos.drills.output import keyboard
+from tests.support.processes.command_line import kvraft
 
 DRILLS = {
     "lost-update",
@@ -22,10 +21,6 @@ DRILLS = {
     "split-brain",
     "hold-over-slow-call",
 }
-
-
-def kvraft(*arguments):
-    return CliRunner().invoke(app, list(arguments))
 
 
 def test_list_names_every_drill_with_its_question():

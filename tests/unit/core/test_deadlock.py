@@ -25,11 +25,6 @@ from tests.support.core.states import apply, bootstrapped, encoding, loaded
 OWN_LEASE = {"ttl_ms": 60_000}
 
 
-@pytest.fixture
-def machine():
-    return with_lease(bootstrapped())
-
-
 def chain(machine, parties):
     """Let each of so many owners hold a lock and wait for the next one's, but for the last."""
     apply(machine, *(acquire(f"h{n}", f"l{n}", owner=b"o%d" % n) for n in range(parties)))

@@ -24,13 +24,8 @@ from kvraft.core.format.conditions import All, Clause, Operator, Target
 from kvraft.core.format.results import GuardResult, PutResult, Refused, Replayed, TxnResult, Unmet
 from kvraft.core.tables.guards import Guards
 from kvraft.core.tables.history import Cause
-from tests.support.core.locks import EXCLUSIVE, SHARED, acquire, fence, free, with_lease
+from tests.support.core.locks import EXCLUSIVE, SHARED, acquire, fence, free
 from tests.support.core.states import apply, bootstrapped
-
-
-@pytest.fixture
-def machine():
-    return with_lease(bootstrapped())
 
 
 def fenced(mutation, *fences, **how):

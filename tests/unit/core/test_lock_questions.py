@@ -1,16 +1,9 @@
 """What a node reads from the state about locks."""
 
-import pytest
-
 from kvraft.core.format.commands import Confirm, Fence, LeaseGrant, LeaseRevoke, Put, Release
 from kvraft.core.format.results import ReleaseResult
 from tests.support.core.locks import LEASE, acquire, free, standings, with_lease
 from tests.support.core.states import apply, bootstrapped
-
-
-@pytest.fixture
-def machine():
-    return with_lease(bootstrapped())
 
 
 def test_it_is_known_whether_an_acquisition_would_wait(machine):

@@ -37,11 +37,6 @@ from tests.support.core.locks import (
 from tests.support.core.states import apply, bootstrapped
 
 
-@pytest.fixture
-def machine():
-    return with_lease(bootstrapped())
-
-
 def test_a_free_lock_is_granted_at_once_with_a_token(machine):
     revision = machine.revision
     granted = apply(machine, acquire("a", "x"), at=40)

@@ -111,8 +111,7 @@ async def test_a_write_that_its_client_has_cancelled_is_dropped(etcd):
 
 
 async def test_a_serializable_read_waits_for_the_writes_that_its_node_has_answered():
-    node = ScriptedNode()
-    node.form()
+    node = ScriptedNode().form()
     gateway = EtcdGateway(AccessController(node), ServiceLimits(), node.requests)
     context, options = gateway.context("", None, None), ReadOptions(serializable=True)
     gateway.read(context, options, lambda _: None)

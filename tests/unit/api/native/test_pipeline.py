@@ -57,8 +57,7 @@ async def prepare(wire: Wire) -> None:
 async def test_a_call_has_the_same_answer_as_a_unary_one(
     frontend: Frontend, kind: str, wire: Wire, limits: ServiceLimits
 ) -> None:
-    other_node = ScriptedNode()
-    other_node.form()
+    other_node = ScriptedNode().form()
     server = frontend(Services(other_node, limits=limits), "127.0.0.1:0")
     await server.start()
     try:
