@@ -21,7 +21,7 @@ from kvraft_client._arguments.conversions import (
     plain_json,
     plain_number,
     shown,
-    way_to_text,
+    text_hint,
 )
 from kvraft_client.conditions import INT64_MAX, INT64_MIN, Data, as_pointer
 from kvraft_client.errors import InvalidRequest
@@ -179,7 +179,7 @@ def _bytes(given: object) -> bytes:
     plain = plain_bytes(given)
     if plain is not None:
         return plain
-    way = way_to_text(given)
+    way = text_hint(given)
     raise TypeError(f"the action's operand must be bytes or str, not {type(given).__name__}{way}")
 
 

@@ -25,7 +25,7 @@ def plain_bytes(given: object) -> bytes | None:
 _AS_TEXT = frozenset({"UUID", "PosixPath", "WindowsPath", "date", "datetime"})
 
 
-def way_to_text(given: object) -> str:
+def text_hint(given: object) -> str:
     """Return a hint for an error message on how to convert an unsupported key or value to bytes or
     str.
     """
@@ -159,7 +159,7 @@ def shown(given: object) -> str:
     return str(number) if bits <= _BITS_SHOWN else f"an integer of {bits} bits"
 
 
-def way_to_duration(seconds: float) -> str:
+def duration_hint(seconds: float) -> str:
     """Return a hint for an error message if a duration looks like a Unix timestamp, and otherwise
     an empty string.
     """

@@ -11,7 +11,8 @@ from weakref import WeakValueDictionary
 import grpc
 
 from kvraft.v1 import lock_pb2
-from kvraft_client._async.caller import Answered, AttemptError, Caller, Result
+from kvraft_client._async.attempts import AttemptError
+from kvraft_client._async.caller import Answered, Caller, Result
 from kvraft_client._async.leases import AsyncLease, LeaseKeeper
 from kvraft_client._async.lock_wait import LockWait
 from kvraft_client._backends import aio as backend
@@ -47,7 +48,7 @@ from kvraft_client.errors import (
     OutcomeUnknown,
     error_for,
     is_outage,
-    not_had,
+    not_acquired,
 )
 
 # -- Lock releases: attempted immediately, then retried in the background
@@ -234,11 +235,6 @@ class LockAcquirer:
         self.own_lease: AsyncLease | None = None
         self.owner = b""
         self._request = lock_pb2.AcquireRequest()
-        self._sends = 0
-        self._streams = 0
-        """The number of attempts that may have delivered the current request to the store."""
-        self._asked_at = 0.0
-        self._sent_at = 0.0
         self._address = ""
         self._heard = False
         self._replies: backend.Replies | None = None
@@ -260,7 +256,7 @@ class LockAcquirer:
                     # The store still has a lock that this owner lost or gave up in an outage.
                     await self._wait.retry_after(error)
                 elif has_settled or not releasing:
-                    if who := self.taker.stands_still():
+                    if who := self.taker.deadlock_reason():
                         error.args = (f"{error}; the holder is either this task or {who}",)
                     raise
                 # This client may still hold the lock from an earlier acquisition, whose release is
@@ -294,10 +290,10 @@ class LockAcquirer:
         return any(each is not None and each.holds_for(self.owner, names) for each in others)
 
     async def _request_once(self) -> Step:
-        self.key, self._sends, self._streams = self._caller.config.random.randbytes(KEY_BYTES), 0, 0
-        self.own_lease, self._asked_at = None, self._caller.now()
-        self._replies = None
-        self._request = self._made()
+        self.key = self._caller.config.random.randbytes(KEY_BYTES)
+        self.policy.new_request(self._caller.now())
+        self.own_lease = self._replies = None
+        self._request = self._new_request()
         try:
             step = await self._ask()
             if step is Step.FOLLOW:
@@ -308,8 +304,7 @@ class LockAcquirer:
             if step is Step.ASK_AGAIN:
                 await self._give_up()
         except BaseException as error:
-            if self._streams or self._sends > 1 or not isinstance(error, NotApplied):
-                # Cancel the lock request, which may be queued in the store or still in transit.
+            if self.policy.must_cancel(not_applied=isinstance(error, NotApplied)):
                 self.cancel()
             self._abandon()
             raise
@@ -323,7 +318,7 @@ class LockAcquirer:
             )
         return step
 
-    def _made(self) -> lock_pb2.AcquireRequest:
+    def _new_request(self) -> lock_pb2.AcquireRequest:
         wanted = self._options
         return lock_pb2.AcquireRequest(
             key=self.key,
@@ -340,28 +335,24 @@ class LockAcquirer:
         """Send the lock request and read the first response, which is the grant if the lock is
         free.
         """
-        sent_before = inf
         try:
             while not (answer := await self._call(Effect.IDENTIFIED, self._send, self._limit_s())):
-                # The request keeps its ID, so its lease may date from the call that has failed.
-                if self._streams:
-                    sent_before = self._asked_at
-                self.policy.asks_again(self._caller.now())
+                self.policy.call_failed(self._caller.now())
         except LeaseNotFound:
             if self._options.shared_lease is not None:
                 self._options.shared_lease.ended()
             raise
-        self._sent_at = min(answer.sent_at, sent_before)
+        self.policy.call_answered(answer.sent_at)
         if answer.result is None:
             return Step.FOLLOW
-        return self._take(lock_state_from(answer.result), self._sent_at)
+        return self._on_response(lock_state_from(answer.result))
 
     async def _send(
         self, channel: backend.Channel, left_s: float
     ) -> lock_pb2.AcquireResponse | None:
         """Make one attempt. Return None if the node cannot multiplex calls."""
         self._update_wait()
-        self._sends += 1
+        self.policy.attempt_started()
         try:
             replies = channel.replies(ACQUIRE, self._request, left_s)
         except NoPipeline:
@@ -374,12 +365,12 @@ class LockAcquirer:
         except BaseException as error:
             replies.cancel()
             if not (isinstance(error, CallFailed) and _had_no_effect(error, channel.address)):
-                self._streams += 1
+                self.policy.maybe_delivered()
             if isinstance(error, CallFailed):
                 self._wait.check()  # A withdrawal is not a failure of the endpoint.
             raise
-        self._streams += 1
-        self._replies = replies if replies.goes_on else None
+        self.policy.maybe_delivered()
+        self._replies = replies if replies.has_more else None
         self._address = channel.address
         return response
 
@@ -401,7 +392,7 @@ class LockAcquirer:
                 await wait.retry_after(error)
                 return None
             if isinstance(error, OutcomeUnknown):
-                raise not_had(error) from error
+                raise not_acquired(error) from error
             raise
 
     def _update_wait(self) -> None:
@@ -409,9 +400,9 @@ class LockAcquirer:
         if wait_ms is not None:
             self._request.wait_ms = wait_ms
 
-    def _take(self, standing: LockRequestState, sent_at: float) -> Step:
+    def _on_response(self, standing: LockRequestState) -> Step:
         self._wait.log_recovery()
-        if isinstance(standing, Queued | Granted) and not self._adopt(standing.lease_id, sent_at):
+        if isinstance(standing, Queued | Granted) and not self._adopt_lease(standing.lease_id):
             return Step.ASK_AGAIN
         if isinstance(standing, Granted):
             self.granted = standing
@@ -430,10 +421,10 @@ class LockAcquirer:
             holder = self._granted.get((self.cluster_id, each))
             if holder is None or not holder.has_block or not holder.policy.is_held:
                 continue
-            if who := holder.taker.stands_still():
+            if who := holder.taker.deadlock_reason():
                 raise Deadlock(f"lock {self._options.label} is held by {who}")
 
-    def _adopt(self, lease_id: int, sent_at: float) -> bool:
+    def _adopt_lease(self, lease_id: int) -> bool:
         """Start renewing the lease that the store created for this lock request.
 
         Return False if an earlier response had a different lease ID. A different ID means that the
@@ -443,7 +434,7 @@ class LockAcquirer:
             return True
         if self.own_lease is None:
             self.own_lease = AsyncLease(self._caller, self._keeper, self._options.ttl_s)
-            self.own_lease.adopt(lease_id, self._options.ttl_s, sent_at)
+            self.own_lease.adopt(lease_id, self._options.ttl_s, self.policy.lease_start)
         return self.own_lease.id == lease_id
 
     async def _follow(self) -> Step:
@@ -477,7 +468,7 @@ class LockAcquirer:
                     continue
                 if attempts.last is None and self._wait.is_endless:
                     warn_at = self._caller.now() + OUTAGE_WARNING_S
-                pause_s = self._caller.after(failed, attempts)
+                pause_s = self._caller.retry_delay(failed, attempts)
                 if self._caller.now() >= warn_at:
                     warn_at = inf
                     self._wait.log_outage(error_for(attempts.last or failure, Outcome.NOT_APPLIED))
@@ -495,7 +486,7 @@ class LockAcquirer:
         try:
             self._wait.wake_with(stream.cancel if replies is None else replies.interrupt)
             while step is Step.FOLLOW:
-                step = self._take(lock_state_from(await self._read(stream)), self._sent_at)
+                step = self._on_response(lock_state_from(await self._read(stream)))
         finally:
             # Leave the stream open once the lock is granted, because the server would release the
             # lock if the client cancelled the stream.
@@ -509,11 +500,10 @@ class LockAcquirer:
         """Resend the lock request on a new stream, to any node, after the previous stream broke.
         In an outage, the attempt fails at the time `until` at the latest.
         """
-        self._address = await self._caller.reach(attempts, until)
-        channel = self._caller.channel(self._address)
+        self._address = await self._caller.choose_endpoint(attempts, until)
+        channel = self._caller.channels.get(self._address)
         self._update_wait()
-        self._streams += 1
-        self._sent_at = self._asked_at  # Any earlier attempt may have created the lock's lease.
+        self.policy.stream_reopened()
         self._stream = stream = channel.follow(ACQUIRE, self._request, self._limit_s())
         return stream
 
@@ -529,7 +519,7 @@ class LockAcquirer:
             text = "the node closed the stream"
             raise AttemptError(Failure("UNAVAILABLE", text, address, sent=True))
         self._heard = True
-        self._caller.learn(address, response.header)
+        self._caller.monitor.learn(address, response.header)
         return response
 
     def _limit_s(self) -> float | None:
@@ -549,15 +539,12 @@ class LockAcquirer:
         return LockTimeout(f"{self._options.label} was not acquired within {limit_s:g} s")
 
     async def _is_grant_valid(self) -> bool:
-        """Return whether a lock that was just granted will be held until its lease ends.
-
-        The store cancels an unconfirmed grant after a deadline, or when a node reports an earlier,
-        broken stream of the request. If either can happen, this method confirms the grant now,
-        because the program may stall this process as soon as it has the lock.
+        """Return whether a lock that was just granted will be held until its lease ends. Confirm
+        the grant if necessary.
         """
         if self._is_lease_lost():
             return False
-        if self._streams < 2 and not self.policy.needs_confirm:
+        if self.policy.may_hold_unconfirmed:
             return True
         return await self._confirm() and not self._is_lease_lost()
 

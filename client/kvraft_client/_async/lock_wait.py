@@ -8,7 +8,7 @@ from types import TracebackType
 from kvraft_client._async.caller import Caller
 from kvraft_client._backends import aio as backend
 from kvraft_client._wire.fences import label_of
-from kvraft_client.errors import KvraftError, LockWithdrawn, OutcomeUnknown, not_had
+from kvraft_client.errors import KvraftError, LockWithdrawn, OutcomeUnknown, not_acquired
 
 _LOG = logging.getLogger("kvraft_client")
 RETRY_S = 0.25
@@ -82,7 +82,7 @@ class LockWait:
     async def retry_after(self, error: KvraftError) -> None:
         """Log why a call has failed, and pause before the waiter repeats it."""
         self.check()
-        self.log_outage(not_had(error) if isinstance(error, OutcomeUnknown) else error)
+        self.log_outage(not_acquired(error) if isinstance(error, OutcomeUnknown) else error)
         await self.sleep(RETRY_S)
 
     def log_outage(self, cause: Exception) -> None:

@@ -3,58 +3,20 @@
 This module does the I/O; `_policy.redial` decides when a new connection is due.
 """
 
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol
 
 from kvraft.v1 import cluster_pb2
+from kvraft_client._async.channel_pool import ChannelPool
 from kvraft_client._backends import aio as backend
+from kvraft_client._backends.client_state import ClientState
 from kvraft_client._policy.redial import PAUSE_FIRST_S, Redials
 from kvraft_client._wire.rpc import STATUS
 from kvraft_client.errors import KvraftError
 
 DRAIN_POLL_S = 0.05
 """Interval at which the client checks whether a replaced connection still has calls in flight."""
-
-
-class Connections(Protocol):
-    """The client internals that `NodeSearch` needs. Implemented by `Caller`."""
-
-    lock: Any
-    nesting: backend.Nesting
-    now: Callable[[], float]
-
-    @property
-    def cluster_id(self) -> int:
-        """The ID of the client's cluster; 0 while it is unknown."""
-
-    @property
-    def addresses(self) -> tuple[str, ...]:
-        """The addresses of the endpoints that the client currently uses."""
-
-    def channel(self, address: str) -> backend.Channel:
-        """Return the channel that calls to an endpoint use."""
-
-    def extra_channel(self, address: str) -> backend.Channel:
-        """Open an additional channel to an endpoint. Calls do not use the new channel until it is
-        passed to `adopt`.
-        """
-
-    def adopt(self, channel: backend.Channel) -> None:
-        """Make a channel from `extra_channel` the main channel of its endpoint, which new calls
-        use. The previous main channel stays open as an extra channel.
-        """
-
-    def is_extra(self, channel: backend.Channel) -> bool:
-        """Return whether a channel is open, but not used for new calls."""
-
-    async def close_extra(self, channel: backend.Channel) -> None:
-        """Close a channel, unless it is the main channel that new calls to its endpoint use."""
-
-    def end_call(self, before: bool) -> None:  # noqa: FBT001 - the result of `nesting.enter`
-        """Record that this thread's call has finished."""
 
 
 @dataclass(slots=True)
@@ -83,9 +45,12 @@ class NodeSearch:
     resume on the new connection afterwards.
     """
 
-    def __init__(self, caller: Connections, address: str, redials: Redials) -> None:
-        self._caller, self._address, self._redials = caller, address, redials
-        self._present = _Candidate(caller.channel(address))
+    def __init__(
+        self, state: ClientState, channels: ChannelPool, address: str, redials: Redials
+    ) -> None:
+        self._state, self._channels = state, channels
+        self._address, self._redials = address, redials
+        self._present = _Candidate(channels.get(address))
         self._candidates: list[_Candidate] = []
         self._news, self._decided = backend.Event(), backend.Event()
 
@@ -100,27 +65,27 @@ class NodeSearch:
                 self._ask(self._present, limit_s)
             except KvraftError:  # The process cannot start another thread.
                 return await _status(self._present.channel, limit_s)
-            await self._search(self._caller.now() + limit_s)
+            await self._search(self._state.now() + limit_s)
             best = self._best()
             if best.status is None:
                 assert best.error is not None, "a search ends when every request has a result"
                 raise best.error
             if best is not self._present:
-                self._caller.adopt(best.channel)
+                self._channels.adopt(best.channel)
             return best.status
         finally:
             self._decided.set()
 
     async def _search(self, deadline: float) -> None:
         """Wait until a node with a quorum has responded, or until no request is pending."""
-        caller = self._caller
-        head_start_until = caller.now() + PAUSE_FIRST_S
+        state = self._state
+        head_start_until = state.now() + PAUSE_FIRST_S
         while True:
             self._news.clear()
             is_pending = any(each.is_pending for each in self._candidates)
             if self._best_serves():
                 return
-            now, due_at = caller.now(), self._redials.due_at
+            now, due_at = state.now(), self._redials.due_at
             if self._present.is_pending:
                 due_at = max(due_at, head_start_until)
             if due_at <= now < deadline and (is_pending or len(self._candidates) == 1):
@@ -131,12 +96,12 @@ class NodeSearch:
                 return
 
     def _dial(self, now: float, deadline: float) -> None:
-        caller = self._caller
-        with caller.lock:
-            self._redials.dialed(now, len(caller.addresses))
+        state = self._state
+        with state.lock:
+            self._redials.dialed(now, len(state.addresses))
         # If the client was closed or can start no thread, the present connection reports that.
         with suppress(KvraftError):
-            self._ask(_Candidate(caller.extra_channel(self._address)), deadline - now)
+            self._ask(_Candidate(self._channels.open_extra(self._address)), deadline - now)
 
     def _best(self) -> _Candidate:
         """Return the best connection. Of equally good connections, the oldest wins."""
@@ -153,21 +118,21 @@ class NodeSearch:
         status = candidate.status
         if status is None:
             return 0
-        is_own = self._caller.cluster_id in (0, status.header.cluster_id)
+        is_own = self._state.cluster_id in (0, status.header.cluster_id)
         if not is_own and candidate is not self._present:
             return 0
         return 2 if status.quorum_reachable else 1
 
     def _ask(self, candidate: _Candidate, limit_s: float) -> None:
-        backend.Task(partial(self._attend, candidate, limit_s), "kvraft redial")
+        backend.Task(partial(self._probe_and_drain, candidate, limit_s), "kvraft redial")
         self._candidates.append(candidate)
 
-    async def _attend(self, candidate: _Candidate, limit_s: float) -> None:
+    async def _probe_and_drain(self, candidate: _Candidate, limit_s: float) -> None:
         """Send a status request on one connection. If the search chooses a different connection,
         close this connection once its calls have finished.
         """
-        caller, channel = self._caller, candidate.channel
-        before = caller.nesting.enter()
+        pool, channel = self._channels, candidate.channel
+        before = pool.nesting.enter()
         try:
             try:
                 candidate.status = await _status(channel, limit_s)
@@ -175,11 +140,11 @@ class NodeSearch:
                 candidate.error = error
             self._news.set()
             await self._decided.wait()
-            while caller.is_extra(channel) and channel.has_calls:
+            while pool.is_extra(channel) and channel.has_calls:
                 await backend.sleep(DRAIN_POLL_S)
-            await caller.close_extra(channel)
+            await pool.close_extra(channel)
         finally:
-            caller.end_call(before)
+            pool.end_call(before)
 
 
 async def _status(channel: backend.Channel, limit_s: float) -> cluster_pb2.StatusResponse:

@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from kvraft.v1 import lease_pb2
-from kvraft_client._config.connection import ClientConfig
+from kvraft_client._backends.client_state import ClientState
 from kvraft_client._policy.leases import RENEWALS_PER_TTL, RENEWED_TOGETHER
 from kvraft_client._process.forks import reset_in_child
 from kvraft_client._wire.rpc import KEEP_ALIVE
@@ -41,26 +41,6 @@ STAGGER_SHARE = 0.25
 lease's renewal starts within this fraction of the lease's remaining time, regardless of the number
 of clients.
 """
-
-
-class Connections(Protocol):
-    """The internals of the asyncio client that the watchdog thread may safely use."""
-
-    config: ClientConfig
-    lock: Any
-    now: Callable[[], float]
-
-    @property
-    def addresses(self) -> tuple[str, ...]:
-        """The addresses of the endpoints that the client currently uses."""
-
-    @property
-    def preferred(self) -> str:
-        """The endpoint that most probably belongs to the leader."""
-
-    @property
-    def is_closed(self) -> bool:
-        """Whether the client was closed."""
 
 
 class HeldLease(Protocol):
@@ -195,9 +175,9 @@ class LoopWatchdog:
     lock, so the lock should go to the next waiter.
     """
 
-    def __init__(self, caller: Connections) -> None:
-        self._caller = caller
-        config = caller.config
+    def __init__(self, state: ClientState) -> None:
+        self._state = state
+        config = state.config
         # The watchdog is disabled if the application passed a custom channel factory (`network`).
         # That factory opens asyncio channels, which the watchdog thread cannot use.
         self._limit_s = config.max_block_s if config.network is None else 0.0
@@ -209,7 +189,7 @@ class LoopWatchdog:
 
     def keep(self, lease: HeldLease) -> None:
         """Renew a lease whenever the event loop is blocked, until the lease is lost or revoked."""
-        self._look_after(lease)
+        self._track(lease)
         if lease.ttl < self._shortest_s:
             self._wake()
 
@@ -221,10 +201,10 @@ class LoopWatchdog:
         if (monitor := self._monitor) is not None:
             monitor.news.set()
 
-    def _look_after(self, lease: HeldLease) -> None:
-        if not self._limit_s or self._caller.config.simulated is not None:
+    def _track(self, lease: HeldLease) -> None:
+        if not self._limit_s or self._state.config.simulated is not None:
             return
-        with self._caller.lock:
+        with self._state.lock:
             self._leases.add(lease)
             if self._monitor is None:  # Without a thread, the next lease tries again.
                 self._loop = asyncio.get_running_loop()
@@ -237,7 +217,7 @@ class LoopWatchdog:
         """Return the seconds until the next check of the event loop. If the client needs no more
         checks, unregister it from the loop's monitor thread and return 0.
         """
-        with self._caller.lock:
+        with self._state.lock:
             pause_s = self._pause_s()
             if not pause_s and self._monitor is not None:
                 self._monitor.remove(self)
@@ -246,16 +226,16 @@ class LoopWatchdog:
 
     def remaining_s(self) -> float:
         """Return the seconds until the first of the client's leases expires."""
-        with self._caller.lock:
+        with self._state.lock:
             return min([self._limit_s, *(each.remaining_s for each in self._leases)])
 
     def _pause_s(self) -> float:
         """Return the seconds until the next check of the event loop, or 0 if this client needs no
         more checks. Also forget lost leases.
         """
-        with self._caller.lock:
+        with self._state.lock:
             self._leases -= {each for each in self._leases if not each.remaining_s}
-            is_over = self._caller.is_closed or self._loop.is_closed()
+            is_over = self._state.is_closed or self._loop.is_closed()
             if is_over or not self._leases:
                 return 0.0
             self._shortest_s = min([POLLED_TTL_MAX_S, *(each.ttl for each in self._leases)])
@@ -267,7 +247,7 @@ class LoopWatchdog:
         it runs again. This method sets `has_sent` after its first renewal attempt.
         """
         try:
-            self._renew_while_blocked(turned, self._caller.now() - blocked_s, has_sent)
+            self._renew_while_blocked(turned, self._state.now() - blocked_s, has_sent)
         finally:
             has_sent.set()
 
@@ -276,10 +256,10 @@ class LoopWatchdog:
     ) -> None:
         from kvraft_client._sync.caller import Caller  # noqa: PLC0415 - rarely needed
 
-        endpoints = dict.fromkeys((self._caller.preferred, *self._caller.addresses))
-        config = replace(self._caller.config, endpoints=tuple(endpoints))
+        endpoints = dict.fromkeys((self._state.preferred, *self._state.addresses))
+        config = replace(self._state.config, endpoints=tuple(endpoints))
         with closing(Caller(config)) as own:
-            while self._caller.now() < blocked_at + self._limit_s:
+            while self._state.now() < blocked_at + self._limit_s:
                 pause_s = self._pause_s()
                 if not pause_s:
                     return
@@ -302,7 +282,7 @@ class LoopWatchdog:
         are ignored here; the event loop reports them when it resumes.
         """
         limit_s, now = min(self._shortest_s / RENEWALS_PER_TTL, own.config.timeout_s), own.now()
-        with self._caller.lock:
+        with self._state.lock:
             leases = list(self._leases)
         due = [
             each
@@ -317,7 +297,7 @@ class LoopWatchdog:
 
         def send(channel: "Channel", left_s: float) -> Sequence[lease_pb2.KeepAliveResponse]:
             responses = channel.together(KEEP_ALIVE, requests, left_s)
-            own.learn(channel.address, responses[0].header)
+            own.monitor.learn(channel.address, responses[0].header)
             return responses
 
         try:
@@ -327,12 +307,12 @@ class LoopWatchdog:
                 self._renew(own, leases[:half], limit_s)
                 self._renew(own, leases[half:], limit_s)
             else:
-                with self._caller.lock:
+                with self._state.lock:
                     self._leases.discard(leases[0])
             return
         for lease, response in zip(leases, answer.result, strict=True):
             if response.ttl_ms and response.header.cluster_id == lease.cluster_id:
                 lease.renewed(response, answer.sent_at)
             else:
-                with self._caller.lock:
+                with self._state.lock:
                     self._leases.discard(lease)

@@ -2,7 +2,7 @@
 
 A `__del__` method or a signal handler can interrupt a thread at any point. If such code calls the
 client, the new call must not wait for the interrupted call, so it gets separate connections
-(`Caller.here`). A call made on one of gRPC's I/O threads also gets separate connections, because
+(`Caller.for_current_thread`). So does a call made on one of gRPC's I/O threads, because
 other calls depend on that thread.
 """
 
@@ -17,9 +17,9 @@ class Nesting(threading.local):
 
     # In a `threading.local`, attributes in `__slots__` are shared by all threads, and all other
     # attributes are thread-local.
-    __slots__ = ("_callers", "servants")
+    __slots__ = ("_callers", "io_threads")
 
-    servants: "WeakSet[threading.Thread]"
+    io_threads: "WeakSet[threading.Thread]"
     """The threads that do gRPC's I/O for these connections."""
     _callers: set[object]
     """The IDs of the threads that are inside a client call, and the streams that are waiting for
@@ -33,22 +33,22 @@ class Nesting(threading.local):
 
     def __init__(self) -> None:
         """Initialise the thread-local state. Runs once in each thread that uses this object."""
-        if not hasattr(self, "servants"):
-            self.servants, self._callers = WeakSet(), set()
+        if not hasattr(self, "io_threads"):
+            self.io_threads, self._callers = WeakSet(), set()
         thread = threading.current_thread()
-        serves = isinstance(thread, Serving) and thread.serves is self
+        serves = isinstance(thread, IoThread) and thread.serves is self
         # This may be an I/O thread that gRPC has just started. Such a thread can be recognised only
         # by its call stack.
         self.inside = serves or (bool(self._callers) and _is_of_grpc())
-        self._is_servant = False
+        self._is_io_thread = False
 
     def serve(self) -> None:
         """Mark the current thread as a gRPC I/O thread, so that a client call made on this thread
         uses separate connections.
         """
-        if not self._is_servant:
-            self._is_servant = self.inside = True
-            self.servants.add(threading.current_thread())
+        if not self._is_io_thread:
+            self._is_io_thread = self.inside = True
+            self.io_threads.add(threading.current_thread())
 
     def expect(self, stream: object) -> None:
         """Record that a stream has started. Until the stream's first message, any new thread may be
@@ -87,7 +87,7 @@ def _is_of_grpc() -> bool:
     return frame.f_code.co_name in bodies
 
 
-class Serving(threading.Thread):
+class IoThread(threading.Thread):
     """A thread that does the I/O for a client's connections. A client call made on this thread must
     use other connections, or it would deadlock.
     """

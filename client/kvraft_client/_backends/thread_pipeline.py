@@ -6,13 +6,13 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
 from queue import Empty, SimpleQueue
-from typing import Any, Protocol
+from typing import Any
 
 import grpc
 
 from kvraft.v1 import kv_pb2
-from kvraft_client._backends.channel_health import ChannelHealth
-from kvraft_client._backends.nesting import Nesting, Serving
+from kvraft_client._backends.base import BaseConnection
+from kvraft_client._backends.nesting import IoThread, Nesting
 from kvraft_client._config.metadata import Metadata, is_confirmed, names_cluster
 from kvraft_client._process.clocks import boot_time
 from kvraft_client._process.telemetry import start_rpc
@@ -46,7 +46,9 @@ def start(thread: threading.Thread, refusal: type[KvraftError] = Exhausted) -> N
         raise refusal(NO_THREAD) from error
 
 
-def own_thread(nesting: Nesting, method: Method[Any, Response]) -> Callable[[bytes], Response]:
+def io_thread_parser(
+    nesting: Nesting, method: Method[Any, Response]
+) -> Callable[[bytes], Response]:
     """Return a response parser that also marks the thread it runs on as a gRPC I/O thread.
 
     Client calls on a marked thread, such as from `__del__`, use other connections to avoid a
@@ -61,20 +63,14 @@ def own_thread(nesting: Nesting, method: Method[Any, Response]) -> Callable[[byt
     return parse_there
 
 
-class Connected(Protocol):
-    """The parts of a connection that a pipeline needs."""
-
-    channel: grpc.Channel
-    contact: ChannelHealth
-    metadata: Metadata | None
-
-
 class Pipeline:
     """Multiplexes the calls to one endpoint over a gRPC stream, which it reopens after a
     failure.
     """
 
-    def __init__(self, connect: Callable[[], Connected], nesting: Nesting | None = None) -> None:
+    def __init__(
+        self, connect: Callable[[], BaseConnection[grpc.Channel]], nesting: Nesting | None = None
+    ) -> None:
         self._connect, self._nesting = connect, nesting or Nesting()
         self._lock = threading.RLock()
         self._stream: _Stream | None = None
@@ -132,8 +128,8 @@ class _Stream:
     reads the responses, so that Ctrl-C in an application thread never interrupts gRPC's code.
     """
 
-    def __init__(self, connection: Connected, nesting: Nesting) -> None:
-        self._nesting, self._contact = nesting, connection.contact
+    def __init__(self, connection: BaseConnection[grpc.Channel], nesting: Nesting) -> None:
+        self._nesting, self._health = nesting, connection.health
         self._end: CallFailed | None = None
         self._metadata = connection.metadata
         self._may_send = not names_cluster(self._metadata)
@@ -145,9 +141,9 @@ class _Stream:
         self._quiet = threading.Condition(self._lock)
         """Notified when all calls have received their first response."""
         self._multi: Any = connection.channel.stream_stream(
-            PIPELINE.path, PIPELINE.request.SerializeToString, own_thread(nesting, PIPELINE)
+            PIPELINE.path, PIPELINE.request.SerializeToString, io_thread_parser(nesting, PIPELINE)
         )
-        start(Serving(self._read, "kvraft pipeline", nesting))
+        start(IoThread(self._read, "kvraft pipeline", nesting))
 
     @property
     def is_over(self) -> bool:
@@ -204,11 +200,11 @@ class _Stream:
         with self._lock:
             self._quiet.wait_for(lambda: self._window.is_idle, max(0.0, limit_s))
 
-    def goes_on(self, call: PipelinedCall) -> bool:
+    def has_more(self, call: PipelinedCall) -> bool:
         """Return whether more responses are expected for a call."""
         # Take the lock, because the reader thread holds it while delivering a response.
         with self._lock:
-            return call.goes_on
+            return call.has_more
 
     def __iter__(self) -> "_Stream":
         return self
@@ -235,7 +231,7 @@ class _Stream:
             if self._metadata is not None and not self._may_send:
                 self._confirm(self._metadata, call)
             for message in call:
-                self._contact.heard()
+                self._health.heard()
                 with self._lock:
                     settle_all(self._window, message)
                     if self._window.can_send:
@@ -251,7 +247,7 @@ class _Stream:
             self._nesting.heard(self)
             with self._lock:
                 self._end = ended(error)
-                self._contact.stream_ended(self._end)
+                self._health.stream_ended(self._end)
                 settle_broken(self._window, self._end)
                 self._news.notify()
                 self._quiet.notify_all()
@@ -280,9 +276,9 @@ class Replies:
         self._until = call.deadline
 
     @property
-    def goes_on(self) -> bool:
+    def has_more(self) -> bool:
         """Whether more responses are buffered or expected."""
-        return self._stream.goes_on(self._call) or not self._came.empty()
+        return self._stream.has_more(self._call) or not self._came.empty()
 
     def end_in(self, limit_s: float | None) -> None:
         """Set a deadline for all further responses, `limit_s` seconds from now. None means no

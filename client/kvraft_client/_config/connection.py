@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, Protocol
 
 import grpc
 
-from kvraft_client._arguments.conversions import as_switch, plain_seconds, shown, way_to_duration
+from kvraft_client._arguments.conversions import as_switch, duration_hint, plain_seconds, shown
 from kvraft_client._arguments.misuse import warn, warn_of_ms
 from kvraft_client._config.credential import ANONYMOUS, Credential
 from kvraft_client._config.endpoint_syntax import endpoint_problem, has_host_and_port
@@ -262,9 +262,7 @@ def check_timeout(timeout: float, what: str = "timeout") -> float:
         raise TypeError(f"{what} must be a number of seconds, not {type(timeout).__name__}")
     if not 0 < plain <= TIMEOUT_MAX_S:
         bound = f"a positive number of seconds, at most {TIMEOUT_MAX_S:g}"
-        raise InvalidRequest(
-            f"{what} must be {bound}, not {shown(timeout)}{way_to_duration(plain)}"
-        )
+        raise InvalidRequest(f"{what} must be {bound}, not {shown(timeout)}{duration_hint(plain)}")
     warn_of_ms(what, plain)
     return plain
 

@@ -120,6 +120,57 @@ class Acquisition:
         self._was_queued = False
         self._known_at = now
         self._begun = now
+        self.new_request(now)
+
+    def new_request(self, now: float) -> None:
+        """Record that the client starts over with a new request ID."""
+        self._attempts = 0
+        self._deliveries = 0
+        """The number of attempts that may have delivered the request to the store."""
+        self._has_unanswered_call = False
+        self._requested_at = now
+        self.lease_start = now
+        """The earliest time at which the store can have created the request's own lease."""
+
+    def attempt_started(self) -> None:
+        """Record that the client tries to send the request."""
+        self._attempts += 1
+
+    def maybe_delivered(self) -> None:
+        """Record that an attempt was answered, or has failed with an unknown outcome."""
+        self._deliveries += 1
+
+    def call_failed(self, now: float) -> None:
+        """Record that all attempts of a call have failed, and that the client repeats the call."""
+        self._has_unanswered_call = self._deliveries > 0
+        self.asks_again(now)
+
+    def call_answered(self, sent_at: float) -> None:
+        """Record the send time of the answered call's first attempt that may have taken effect."""
+        # The request keeps its ID, so its lease may date from a call that has failed.
+        earliest = min(sent_at, self._requested_at)
+        self.lease_start = earliest if self._has_unanswered_call else sent_at
+
+    def stream_reopened(self) -> None:
+        """Record that the client resends the request on a new stream."""
+        self._deliveries += 1
+        self.lease_start = self._requested_at  # Any earlier attempt may have created the lease.
+
+    def must_cancel(self, *, not_applied: bool) -> bool:
+        """Return whether a failed request may be queued in the store, or still in transit.
+        `not_applied` says whether the final error rules that out for its own call.
+        """
+        return self._deliveries > 0 or self._attempts > 1 or not not_applied
+
+    @property
+    def may_hold_unconfirmed(self) -> bool:
+        """Whether the program may get the lock before the client has confirmed the grant.
+
+        The store cancels an unconfirmed grant after a deadline, or when a node reports an earlier,
+        broken stream of the request. If either can happen, the confirmation must come first,
+        because the program may stall this process as soon as it has the lock.
+        """
+        return self._deliveries < 2 and not self.needs_confirm
 
     def wait_ms(self, now: float) -> int | None:
         """Return the milliseconds for which the lock request may still wait in the store's queue,
@@ -183,7 +234,7 @@ class Acquisition:
 
     @property
     def needs_confirm(self) -> bool:
-        """Whether the client must confirm the grant before it hands the lock to the program.
+        """Whether the store's confirmation deadline can pass while the lock's lease is valid.
 
         Renewing the lock's own lease also confirms the grant. If that lease's TTL is within the
         confirmation deadline, the store therefore cannot cancel the grant before the lease ends.

@@ -27,13 +27,13 @@ from kvraft_client.errors import ClientClosed
 class Inherited(Protocol):
     """An object that belongs to the process that created it."""
 
-    def leave(self) -> None:
+    def before_fork(self) -> None:
         """Disconnect before a fork, and block new gRPC calls until the fork has finished."""
 
-    def go_on(self) -> None:
+    def after_fork_in_parent(self) -> None:
         """Let calls continue in the parent after a fork."""
 
-    def disown(self) -> bool:
+    def after_fork_in_child(self) -> bool:
         """Disable this object in the child process after a fork.
 
         Return whether the object had an open connection at the time of the fork.
@@ -62,12 +62,12 @@ class _Forks:
         self._lock().acquire()
         self._left = list(self.objects)
         for each in self._left:
-            each.leave()
+            each.before_fork()
 
     def in_parent(self) -> None:
         left, self._left = self._left, []
         for each in left:
-            each.go_on()
+            each.after_fork_in_parent()
         self._lock().release()
 
     def in_child(self, *, ran_hooks: bool = True) -> None:
@@ -76,7 +76,7 @@ class _Forks:
                 return
             self._left = []
             for each in list(self.objects):
-                if each.disown() and not ran_hooks:
+                if each.after_fork_in_child() and not ran_hooks:
                     self.is_grpc_broken = True
             for reset in self.resets:
                 reset()
@@ -98,7 +98,7 @@ def detect_fork() -> None:
         _forks.in_child(ran_hooks=False)
 
 
-def belongs_here(made: Inherited) -> None:
+def notify_of_forks(made: Inherited) -> None:
     """Register an object to be notified of forks."""
     detect_fork()
     _forks.objects.add(made)

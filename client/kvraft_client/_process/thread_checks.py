@@ -20,7 +20,7 @@ NO_THREAD = (
 )
 
 
-def check_room(threads: int = THREADS_OF_A_CALL) -> None:
+def check_thread_limit(threads: int = THREADS_OF_A_CALL) -> None:
     """Raise Exhausted unless the process can start the given number of threads."""
     gate, ended = threading.Lock(), threading.Semaphore(0)
 
@@ -44,13 +44,13 @@ def check_room(threads: int = THREADS_OF_A_CALL) -> None:
 
 
 @cache
-def check_room_for_grpc() -> None:
+def check_thread_limit_for_grpc() -> None:
     """Raise Exhausted unless the process can start the threads that gRPC needs for its first
     channel.
     """
     # gRPC sizes its thread pool with this formula, in `MakeThreadPool`.
     pool = min(max(os.cpu_count() or 1, 4), 16)
-    check_room(pool + 2 + THREADS_OF_A_CALL)
+    check_thread_limit(pool + 2 + THREADS_OF_A_CALL)
 
 
 # -- Monkey patching: gRPC may hang if gevent, eventlet or a mock has replaced Python's threads
@@ -63,7 +63,7 @@ class since then, which would break communication between this package's threads
 """
 
 
-def check_python() -> None:
+def check_not_finalizing() -> None:
     """Raise ClientClosed if the interpreter is shutting down."""
     if sys.is_finalizing():
         raise ClientClosed("cannot make a call: the Python interpreter is shutting down")

@@ -6,44 +6,20 @@ This module does the I/O; `_policy.discovery` makes the decisions.
 
 import logging
 import weakref
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from functools import partial
-from typing import Protocol
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client._sync.member_watches import MemberWatches
-from kvraft_client._sync.recovery import Recovering, Recovery
+from kvraft_client._sync.monitor import EndpointMonitor
 from kvraft_client._backends import threads as backend
 from kvraft_client._config.connection import is_endpoint
 from kvraft_client._policy import discovery as policy
-from kvraft_client._policy.retry import Endpoints, Failure
+from kvraft_client._policy.retry import Failure
 from kvraft_client._process.uwsgi import is_uwsgi_master
-from kvraft_client._wire.rpc import MEMBERS, STATUS, Method, Request, Response
+from kvraft_client._wire.rpc import MEMBERS, STATUS
 
 _LOG = logging.getLogger("kvraft_client")
-
-
-class Connections(Recovering, Protocol):
-    """The client internals that endpoint discovery needs. Implemented by `Caller`."""
-
-    recovery: Recovery
-
-    @property
-    def cluster_id(self) -> int:
-        """The ID of the client's cluster; 0 while it is unknown."""
-
-    def channel(self, address: str) -> backend.Channel:
-        """Return the channel that calls to an endpoint use."""
-
-    def ask(
-        self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
-    ) -> Response | Failure:
-        """Send a request to one specific endpoint. The request is retried only if the node rejects
-        the client's token.
-        """
-
-    def close_all_but(self, kept: Collection[str]) -> None:
-        """Close the connections to all addresses that are neither in `kept` nor in use."""
 
 
 class Discovery:
@@ -51,15 +27,14 @@ class Discovery:
     announced a change.
     """
 
-    def __init__(self, caller: Connections, endpoints: Endpoints) -> None:
+    def __init__(self, monitor: EndpointMonitor) -> None:
         # A weak reference, so that polling does not keep an unused client alive.
-        self._caller = weakref.ref(caller)
-        self.endpoints = endpoints
-        self._nesting, self._uniform = caller.nesting, caller.uniform
+        self._monitor = weakref.ref(monitor)
+        self._nesting, self._uniform = monitor.channels.nesting, monitor.state.uniform
         self._task: backend.Task | None = None
         self._is_running = False
         self._due, self._stopped = backend.Event(), backend.Event()
-        self._watches = MemberWatches(caller.nesting, self._announced, self._due.set)
+        self._watches = MemberWatches(monitor.channels.nesting, self._announced, self._due.set)
         self._listed: dict[str, None] = {}
         """The addresses in the last member list that a quorum confirmed, and in all member lists
         that nodes have pushed since. The client tries them if none of its endpoints has a quorum.
@@ -94,9 +69,9 @@ class Discovery:
         self._due.set()
 
     def _remember(self, addresses: Iterable[str], cluster_id: int) -> None:
-        caller = self._caller()
-        if caller is not None and cluster_id == caller.cluster_id:
-            with caller.lock:
+        monitor = self._monitor()
+        if monitor is not None and cluster_id == monitor.state.cluster_id:
+            with monitor.state.lock:
                 self._listed.update(dict.fromkeys(filter(is_endpoint, addresses)))
 
     def _run(self) -> None:
@@ -116,67 +91,67 @@ class Discovery:
         garbage-collected.
         """
         self._due.clear()
-        caller = self._caller()
-        if caller is None or caller.is_closed:
+        monitor = self._monitor()
+        if monitor is None or monitor.state.is_closed:
             return False
         try:
-            if not caller.recovery.defers_poll(caller):
-                self._look(caller)
+            if not monitor.recovery.defers_poll():
+                self._refresh(monitor)
         except Exception as failed:  # noqa: BLE001 - the next poll may succeed
             _LOG.debug("could not refresh the member list: %s", failed)
-        return not caller.is_closed
+        return not monitor.state.is_closed
 
-    def _look(self, caller: Connections) -> None:
-        given, endpoints = caller.config.endpoints, self.endpoints
-        with caller.lock:  # During an outage, the recovery checks these endpoints.
-            down = caller.recovery.outage.unreached(endpoints.addresses)
+    def _refresh(self, monitor: EndpointMonitor) -> None:
+        given, endpoints = monitor.state.config.endpoints, monitor.state.endpoints
+        with monitor.state.lock:  # During an outage, the recovery checks these endpoints.
+            down = monitor.recovery.outage.unreached(endpoints.addresses)
         for address in given:
-            if not caller.cluster_id and address not in down:
-                caller.greet(address)
-        cluster_id = caller.cluster_id
+            if not monitor.state.cluster_id and address not in down:
+                monitor.probe(address)
+        cluster_id = monitor.state.cluster_id
         if not cluster_id:
             return
-        heard = self._report(caller, cluster_id, down)
-        with caller.lock:
+        heard = self._report(monitor, cluster_id, down)
+        with monitor.state.lock:
             asked = [
                 it for it in policy.to_check(given, endpoints.names(), heard) if it not in down
             ]
-        questions = [partial(_name_at, caller, each, cluster_id) for each in asked]
+        questions = [partial(_name_at, monitor, each, cluster_id) for each in asked]
         names = backend.gather(questions) if questions else []
         checked = {address: name for address, name in zip(asked, names, strict=True) if name}
-        with caller.lock:
+        with monitor.state.lock:
             before = endpoints.addresses
-            if caller.cluster_id == cluster_id:
+            if monitor.state.cluster_id == cluster_id:
                 endpoints.use(policy.to_use(given, endpoints.names(), heard, checked))
             now = endpoints.addresses
         if now != before:
             _LOG.info("the endpoints in use are now %s", ", ".join(now))
         # Endpoints that were just dropped stay connected until the next poll, so that calls in
         # progress can finish.
-        caller.close_all_but({*before, *now})
+        monitor.channels.close_all_but({*before, *now})
         if not is_uwsgi_master():  # That process must not keep a stream open.
-            self._watches.listen(caller.channel(each) for each in now if each not in down)
+            self._watches.listen(monitor.channels.get(each) for each in now if each not in down)
 
     def _report(
-        self, caller: Connections, cluster_id: int, down: list[str]
+        self, monitor: EndpointMonitor, cluster_id: int, down: list[str]
     ) -> policy.MemberReport:
         """Fetch the member list. If no node can confirm the list with a quorum, return all
         unconfirmed member addresses that the client has heard of instead.
         """
-        with caller.lock:
+        with monitor.state.lock:
             listed, self._listed = list(self._listed), {}
         try:
-            heard = self._hear(caller, cluster_id, down)
+            heard = self._ask_for_members(monitor, cluster_id, down)
             if heard.confirmed is None:
-                with caller.lock:
+                with monitor.state.lock:
                     return policy.MemberReport(hearsay=[*heard.hearsay, *listed, *self._listed])
             listed = list(heard.confirmed.values())
             return heard
         finally:
             self._remember(listed, cluster_id)
 
-    def _hear(
-        self, caller: Connections, cluster_id: int, down: list[str]
+    def _ask_for_members(
+        self, monitor: EndpointMonitor, cluster_id: int, down: list[str]
     ) -> policy.MemberReport:
         """Ask each endpoint in turn for the member list, until one returns a list confirmed by a
         quorum. The endpoints in `down` are skipped.
@@ -184,17 +159,19 @@ class Discovery:
         tried = list(down)
         hearsay: list[str] = []
         while True:
-            with caller.lock:
-                address = self.endpoints.choose(caller.now(), tried)
+            with monitor.state.lock:
+                address = monitor.state.endpoints.choose(monitor.state.now(), tried)
             if address is None:
                 return policy.MemberReport(hearsay=hearsay)
             tried.append(address)
             for linearizable in (True, False):
                 request = cluster_pb2.MembersRequest(linearizable=linearizable, no_linger=True)
-                answer = caller.ask(address, MEMBERS, request, caller.config.retry.attempt_s)
+                answer = monitor.ask(
+                    address, MEMBERS, request, monitor.state.config.retry.attempt_s
+                )
                 if isinstance(answer, Failure):
-                    with caller.lock:
-                        caller.recovery.failed(answer, caller.now())
+                    with monitor.state.lock:
+                        monitor.recovery.failed(answer, monitor.state.now())
                     if answer.reason is not None:
                         # The node is up but has no quorum. Its local member list may still be
                         # useful.
@@ -212,12 +189,12 @@ def _advertised(answer: cluster_pb2.MembersResponse) -> dict[str, str]:
     }
 
 
-def _name_at(caller: Connections, address: str, cluster_id: int) -> str | None:
+def _name_at(monitor: EndpointMonitor, address: str, cluster_id: int) -> str | None:
     """Return the name of the node at an address, or None if no node of this cluster responds
     there.
     """
     request = cluster_pb2.StatusRequest()
-    answer = caller.ask(address, STATUS, request, caller.config.retry.probe_s)
+    answer = monitor.ask(address, STATUS, request, monitor.state.config.retry.probe_s)
     if isinstance(answer, Failure) or answer.header.cluster_id != cluster_id:
         return None
     return answer.header.node

@@ -38,7 +38,7 @@ class PipelinedCall:
     response, or an error.
     """
 
-    __slots__ = ("call_id", "deadline", "field", "goes_on", "request", "settle", "size")
+    __slots__ = ("call_id", "deadline", "field", "has_more", "request", "settle", "size")
 
     def __init__(
         self, field: str, request: Any, size: int, deadline: float, settle: Callable[[Any], None]
@@ -54,7 +54,7 @@ class PipelinedCall:
         self.deadline = deadline
         self.settle: Callable[[Any], None] | None = settle
         """The callback for responses. None once the caller has stopped waiting."""
-        self.goes_on = False
+        self.has_more = False
         """Whether more responses will follow."""
 
 
@@ -244,7 +244,7 @@ def settle_all(window: Window, message: kv_pb2.PipelineResponse) -> None:
         call = window.answered(reply.id, more=more)
         if call is None or call.settle is None:
             continue
-        call.goes_on = more
+        call.has_more = more
         field = call.field
         if reply.HasField(field):
             call.settle(getattr(reply, field))

@@ -16,12 +16,12 @@ from kvraft_client._arguments.conversions import (
     INT64_MAX,
     INT64_MIN,
     as_switch,
+    duration_hint,
     plain_bytes,
     plain_int,
     plain_seconds,
     shown,
-    way_to_duration,
-    way_to_text,
+    text_hint,
 )
 from kvraft_client._arguments.misuse import warn, warn_of_ms, warn_of_pattern
 from kvraft_client._config.connection import MESSAGE_MAX_BYTES, TIMEOUT_MAX_S
@@ -92,7 +92,7 @@ def as_bytes(what: str, data: Data) -> bytes:
     elif what in ("key", "prefix") and isinstance(data, list | tuple | set):
         way = ": make a separate call for each item"
     else:
-        way = way_to_text(data)
+        way = text_hint(data)
     raise TypeError(f"{what} must be bytes or str, not {type(data).__name__}{way}")
 
 
@@ -156,7 +156,7 @@ def as_ms(what: str, seconds: float) -> int:
     if plain is None:
         raise TypeError(f"{what} must be a number of seconds, not {type(seconds).__name__}")
     if not 0 < plain < TIMEOUT_MAX_S:
-        given = shown(seconds) + way_to_duration(plain)
+        given = shown(seconds) + duration_hint(plain)
         raise InvalidRequest(
             f"{what} must be a positive number of seconds, below {TIMEOUT_MAX_S:g}, not {given}"
         )
@@ -186,7 +186,7 @@ def as_wait_s(wait: float | None) -> float | None:
             f"wait must be 0 or more seconds, or None for no limit, not {shown(wait)}"
         )
     warn_of_ms("wait", plain)
-    if way := way_to_duration(plain):
+    if way := duration_hint(plain):
         warn(f"wait={shown(wait)} effectively waits forever{way}")
     return plain if plain <= TIMEOUT_MAX_S else None
 

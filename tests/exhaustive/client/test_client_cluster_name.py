@@ -90,7 +90,7 @@ def test_a_stream_to_an_older_node_carries_no_request(start, connect, monkeypatc
     node = start()
     kv = connect(node, cluster="shop", timeout=1.0)
     caller = kv.kv._caller
-    monkeypatch.setattr(type(caller._endpoints), "wants_probe", lambda *_, **__: False)
+    monkeypatch.setattr(type(caller.endpoints), "wants_probe", lambda *_, **__: False)
     with pytest.raises(Unavailable):
         kv.put("k", "v")
     assert (node.streams > 0, node.named("Put"), node.named("Open")) == (True, [], [])

@@ -86,7 +86,13 @@ def test_an_idle_client_outlives_all_nodes_that_it_was_given(cluster, connect):
     assert kv.put("k", "2").version == 2
     assert cluster.store.session_count == 1
     assert sorted(each.name for each in kv.status(timeout=30)) == ["n4", "n5", "n6"]
-    idle_until(kv, lambda: kv.kv._caller._channels.keys() == {*kv.kv._caller.addresses})
+    idle_until(
+        kv,
+        lambda: (
+            sorted(it.address for it in kv.kv._caller.channels.all())
+            == sorted(kv.kv._caller.addresses)
+        ),
+    )
 
 
 def test_an_idle_client_outlives_a_replacement_between_two_polls(cluster, connect, monkeypatch):
@@ -173,7 +179,7 @@ def test_a_failure_makes_it_look_at_once(cluster, connect, monkeypatch):
     monkeypatch.setattr(discovery, "REFRESH_S", 3_600.0)
     kv = connect(*cluster.nodes.values(), discover=True)
     kv.put("k", "v")
-    idle_until(kv, lambda: all(kv.kv._caller._endpoints.names().values()))
+    idle_until(kv, lambda: all(kv.kv._caller.endpoints.names().values()))
     cluster.join("n4")
     for name in ("n1", "n2", "n3"):
         cluster.nodes[name].cut_off()

@@ -84,7 +84,9 @@ def test_the_sync_client_logs_in_again_without_disturbing_its_streams(node, expi
 
     assert len(tokens) == 6
     assert (kv.metrics().watch_resumes, kv.metrics().unknown) == (0, 0)
-    assert len(kv._caller._channels) <= 3  # the streams' channel, the last one and the present one
+    assert (
+        len(kv._caller.channels.all()) <= 3
+    )  # the streams' channel, the last one and the present one
 
 
 def test_the_asyncio_client_logs_in_again_without_a_failed_call(node, expire):

@@ -11,6 +11,7 @@ import grpc
 import grpc.aio
 import pytest
 import trustme
+from kvraft_client._sync.attempts import AttemptError
 
 from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Client, ClientClosed, KvraftError, NoQuorum, Unreachable
@@ -18,7 +19,6 @@ from kvraft_client._backends import aio, threads
 from kvraft_client._policy import outage
 from kvraft_client._policy.locks import Phase
 from kvraft_client._policy.retry import Failure
-from kvraft_client._sync.caller import AttemptError
 from tests.harness.relay import Relay
 from tests.harness.waiting import until
 from tests.support.client.fake_node import NO_QUORUM, FakeNode
@@ -119,7 +119,7 @@ def test_an_outage_closes_the_failed_channels(connect, endpoint):
     def has_no_channel():
         with pytest.raises(Unreachable):
             kv.get("k", timeout=0.1)
-        return not kv.kv._caller._channels
+        return not kv.kv._caller.channels.all()
 
     until(has_no_channel, 10.0)
 
@@ -202,7 +202,7 @@ def test_a_lock_request_without_a_time_limit_outlasts_a_silent_endpoint(start, m
         Client(node.endpoint) as other,
         Client(node.endpoint) as kv,
     ):
-        real = kv._caller._probes._ask
+        real = kv._caller.monitor.probes._ask
         timeouts = [Failure("DEADLINE_EXCEEDED", "late", node.endpoint, sent=False)]
 
         def ask(address, limit_s):
@@ -214,8 +214,8 @@ def test_a_lock_request_without_a_time_limit_outlasts_a_silent_endpoint(start, m
             lock = kv.lock("job", ttl=600)
             waiter = pool.submit(lambda: lock.acquire().release())
             until(lambda: lock.phase is Phase.QUEUED)
-            kv._caller._probes._ask = ask
-            kv._caller._close(node.endpoint, "the connection broke")
+            kv._caller.monitor.probes._ask = ask
+            kv._caller.channels.close_main(node.endpoint, "the connection broke")
             until(lambda: not timeouts)
 
         waiter.result(30)
@@ -306,7 +306,7 @@ def test_a_port_is_down_unless_a_server_responds(check, tls, start, closed_port,
 async def test_the_checks_resume_after_their_task_was_cancelled_before_its_start(start):
     async with AsyncClient(start().endpoint, timeout=10) as kv:
         begin_outage(kv)
-        kv._caller.recovery.defers_poll(kv._caller)
+        kv._caller.recovery.defers_poll()
         (task,) = (each for each in asyncio.all_tasks() if each.get_name() == "kvraft recovery")
         task.cancel()
         await asyncio.wait([task])

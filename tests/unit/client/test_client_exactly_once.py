@@ -214,7 +214,7 @@ def replace_cluster(node, kv):
     """
     node.script["Get"] = [node.cut]
     with pytest.raises(grpc.RpcError):
-        kv._caller.channel(node.endpoint).unary(GET, GET.request(), 30)
+        kv._caller.channels.get(node.endpoint).unary(GET, GET.request(), 30)
     node.store.cluster_id += 1
     node.store.wipe()
     assert node.store.execute(session_pb2.OpenRequest()).session_id == 1

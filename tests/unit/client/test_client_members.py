@@ -122,8 +122,8 @@ def test_a_poll_that_began_before_a_redirection_does_not_close_the_new_connectio
     with Client(kvraft_store.endpoints) as kv:
         kv.put("k", "v")
         caller = kv._caller
-        channel = caller.channel(address := caller.preferred)
+        channel = caller.channels.get(address := caller.preferred)
 
-        caller.close_all_but({"the earlier cluster:4379"})
+        caller.channels.close_all_but({"the earlier cluster:4379"})
 
-        assert caller.channel(address) is channel
+        assert caller.channels.get(address) is channel

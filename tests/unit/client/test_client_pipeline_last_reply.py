@@ -19,7 +19,7 @@ REQUEST = lock_pb2.AcquireRequest()
 
 def test_no_reply_is_skipped_on_threads():
     class Connection:
-        contact, metadata, now = ChannelHealth(boot_time), None, staticmethod(boot_time)
+        health, metadata, now = ChannelHealth(boot_time), None, staticmethod(boot_time)
 
         def __init__(self):
             self.channel = self
@@ -34,8 +34,8 @@ def test_no_reply_is_skipped_on_threads():
 
     replies = threads.Pipeline(Connection).follow("acquire", REQUEST, 5.0)
     found = [replies.read()]
-    until(lambda: not replies._call.goes_on)
-    assert replies.goes_on
+    until(lambda: not replies._call.has_more)
+    assert replies.has_more
     found.append(replies.read())
     assert [each.ended for each in found] == [1, 2]
 
@@ -60,7 +60,7 @@ def test_no_reply_is_skipped_on_an_event_loop():
             pass
 
     class Connection:
-        contact, metadata, now = ChannelHealth(boot_time), None, staticmethod(boot_time)
+        health, metadata, now = ChannelHealth(boot_time), None, staticmethod(boot_time)
 
         def __init__(self):
             self.channel = self
@@ -71,7 +71,7 @@ def test_no_reply_is_skipped_on_an_event_loop():
     async def run():
         replies = aio.Pipeline(Connection).stream().follow("acquire", REQUEST, 5.0)
         found = [await replies.read()]
-        assert replies.goes_on
+        assert replies.has_more
         found.append(await replies.read())
         assert [each.ended for each in found] == [1, 2]
 

@@ -46,7 +46,7 @@ def test_each_reply_is_delivered_up_to_the_last():
     for more, answer in ((True, QUEUED), (True, QUEUED), (False, GRANTED), (False, GRANTED)):
         reply(window, waiting, answer, more=more)
     assert waiting.told == [QUEUED, QUEUED, GRANTED]
-    assert not waiting.call.goes_on
+    assert not waiting.call.has_more
     settle_broken(window, ended(None))
     assert len(waiting.told) == 3
 

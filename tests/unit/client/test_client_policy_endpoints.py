@@ -184,6 +184,6 @@ def test_terms_start_anew_with_another_cluster():
     with Client(ALL) as kv:
         for cluster_id, term, leader in ((7, 9, "na"), (8, 1, "nb")):
             header = kv_pb2.ResponseHeader(cluster_id=cluster_id, node="nc", raft_term=term)
-            kv._caller.learn("c:1", header)
-            kv._caller._endpoints.leader_is(leader, term)
-        assert kv._caller._endpoints.leader == "nb"
+            kv._caller.monitor.learn("c:1", header)
+            kv._caller.endpoints.leader_is(leader, term)
+        assert kv._caller.endpoints.leader == "nb"

@@ -177,3 +177,45 @@ def test_the_store_says_how_soon_a_grant_is_to_be_confirmed():
     one.answered(replace(GRANTED, attach_s=3.0), 103.0)
 
     assert one.needs_confirm
+
+
+def attempted(*delivered):
+    one = acquisition()
+    for is_delivered in delivered:
+        one.attempt_started()
+        if is_delivered:
+            one.maybe_delivered()
+    return one
+
+
+@pytest.mark.parametrize(
+    ("delivered", "must_cancel", "may_hold"),
+    [
+        ([False], False, True),
+        ([False, False], True, True),
+        ([True], True, True),
+        ([False, True], True, True),
+        ([True, True], True, False),
+    ],
+)
+def test_the_attempts_of_a_request_decide_on_cancelling_and_confirming(
+    delivered, must_cancel, may_hold
+):
+    one = attempted(*delivered)
+    assert one.must_cancel(not_applied=False)
+    assert (one.must_cancel(not_applied=True), one.may_hold_unconfirmed) == (must_cancel, may_hold)
+
+    one.new_request(101.0)
+    assert (one.must_cancel(not_applied=True), one.may_hold_unconfirmed) == (False, True)
+
+
+@pytest.mark.parametrize(("is_delivered", "start"), [(True, 100.0), (False, 106.0)])
+def test_a_lease_counts_from_the_first_call_that_may_have_created_it(is_delivered, start):
+    one = attempted(is_delivered)
+    one.call_failed(105.0)
+    one.maybe_delivered()
+    one.call_answered(106.0)
+    assert one.lease_start == start
+
+    one.stream_reopened()
+    assert (one.lease_start, one.may_hold_unconfirmed) == (100.0, False)

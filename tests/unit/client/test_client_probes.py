@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvraft_client import AsyncClient, Client, Unreachable
-from kvraft_client._async.caller import AttemptError, Probes
+from kvraft_client._async.attempts import AttemptError, SharedAttempts
 from kvraft_client._backends import aio
 from kvraft_client._policy.retry import Attempts, Failure, RetrySettings
 from tests.harness.waiting import until
@@ -51,7 +51,7 @@ async def begun(probes, *limits):
 @pytest.mark.asyncio
 async def test_all_callers_get_the_error_of_a_shared_probe():
     endpoint = Endpoint()
-    calls = await begun(Probes(endpoint.ask), 1.0, 1.0, 0.9)
+    calls = await begun(SharedAttempts(endpoint.ask), 1.0, 1.0, 0.9)
     endpoint.answers.put_nowait(DOWN)
     found = await asyncio.gather(*calls, return_exceptions=True)
 
@@ -62,7 +62,7 @@ async def test_all_callers_get_the_error_of_a_shared_probe():
 @pytest.mark.asyncio
 async def test_the_error_of_a_short_probe_does_not_count_for_other_callers():
     endpoint = Endpoint()
-    calls = await begun(Probes(endpoint.ask), 0.1, 1.0)
+    calls = await begun(SharedAttempts(endpoint.ask), 0.1, 1.0)
     endpoint.answers.put_nowait(DOWN)
 
     with pytest.raises(AttemptError):
@@ -73,7 +73,7 @@ async def test_the_error_of_a_short_probe_does_not_count_for_other_callers():
 @pytest.mark.asyncio
 async def test_cancelling_the_first_caller_leaves_the_others_without_an_answer():
     endpoint = Endpoint()
-    probes = Probes(endpoint.ask)
+    probes = SharedAttempts(endpoint.ask)
     first, second = await begun(probes, 1.0, 1.0)
     first.cancel()
 
@@ -85,7 +85,7 @@ async def test_cancelling_the_first_caller_leaves_the_others_without_an_answer()
 
 @pytest.mark.asyncio
 async def test_each_caller_waits_for_the_probe_until_its_own_deadline():
-    (first, second) = await begun(Probes(Endpoint().ask), 5.0, 0.01)
+    (first, second) = await begun(SharedAttempts(Endpoint().ask), 5.0, 0.01)
 
     with pytest.raises(AttemptError, match="in time"):
         await second
@@ -122,7 +122,7 @@ def test_a_write_after_the_last_node_has_died_is_not_applied(start):
     with Client(node.endpoint) as kv:
         kv.put("k", "v")
         node.stop()
-        until(lambda: not kv._caller.channel(node.endpoint).is_ready())
+        until(lambda: not kv._caller.channels.get(node.endpoint).is_ready())
 
         with pytest.raises(Unreachable):
             kv.put("k", "w", timeout=0.2)

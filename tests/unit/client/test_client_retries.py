@@ -159,7 +159,7 @@ def test_a_hint_is_followed_by_name_and_its_address_is_not_dialled(start, connec
     kv.put("k", "v")
 
     assert puts(nodes) == [1, 0, 1]
-    assert set(kv.kv._caller._channels) == {node.endpoint for node in nodes}
+    assert set(kv.kv._caller.channels.main) == {node.endpoint for node in nodes}
 
 
 def test_a_new_client_dials_one_node_and_the_leader(start, connect):
@@ -168,7 +168,7 @@ def test_a_new_client_dials_one_node_and_the_leader(start, connect):
     kv = connect(*nodes)
     kv.put("k", "v")
 
-    assert set(kv.kv._caller._channels) == {nodes[0].endpoint, nodes[2].endpoint}
+    assert set(kv.kv._caller.channels.main) == {nodes[0].endpoint, nodes[2].endpoint}
 
 
 def test_the_leader_is_found_and_followed_from_one_term_to_the_next(start, connect):

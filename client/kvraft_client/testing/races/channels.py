@@ -47,7 +47,7 @@ class _Stream:
     def __init__(self, call: Call) -> None:
         self._call = call
         self.cancel = self.interrupt = call.cancel
-        self.goes_on = True
+        self.has_more = True
 
     def end_in(self, limit_s: float | None) -> None:
         """Do nothing, because the store itself ends the wait for a lock."""
@@ -131,7 +131,7 @@ class _Channel(Generic[Stream]):
     def stream(self, *_: object) -> NoReturn:
         raise self._scheduler.refuse("the race finder does not support kv.snapshot()")
 
-    def leave(self, _until: float) -> None:
+    def close_before_fork(self, _until: float) -> None:
         self._scheduler.refuse("the scenario forks, but the race finder controls only one process")
 
     def _close(self) -> None:

@@ -1,0 +1,110 @@
+"""The error of one attempt of a call, and attempts that concurrent calls share."""
+
+from collections.abc import Awaitable, Callable
+
+import grpc
+
+from kvraft_client._backends import aio as backend
+from kvraft_client._policy.retry import (
+    Failure,
+    Outcome,
+)
+from kvraft_client._wire.pipeline import CallFailed
+from kvraft_client._wire.responses import failure_from
+
+
+class AttemptError(Exception):
+    """One attempt of a call failed. The call may still be retried."""
+
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(failure.message)
+        self.failure = failure
+
+
+def attempt_failed(error: grpc.RpcError, address: str) -> AttemptError:
+    """Convert a gRPC error to an AttemptError."""
+    sent = not isinstance(error, CallFailed) or error.sent
+    failed = AttemptError(failure_from(error, address, sent=sent))
+    failed.__cause__ = error
+    return failed
+
+
+def session_expired(address: str) -> AttemptError:
+    """Return the error for a request whose session was opened before the cluster was restored or
+    recreated.
+
+    The request must not be sent, because the new cluster may give the same session ID to another
+    client.
+    """
+    text = "the session belongs to a cluster that has since been restored or recreated"
+    return AttemptError(
+        Failure(
+            "FAILED_PRECONDITION",
+            text,
+            address,
+            sent=True,
+            reason="SESSION_EXPIRED",
+            outcome=Outcome.NOT_APPLIED,
+        )
+    )
+
+
+class _PendingAttempt:
+    """A request in flight to one endpoint, whose result other calls can wait for."""
+
+    def __init__(self, limit_s: float) -> None:
+        self.limit_s = limit_s
+        self.over = backend.Event()
+        self.answered = False
+        self.error: AttemptError | None = None
+
+
+class SharedAttempts:
+    """Lets concurrent calls share one probe or one login per endpoint, because hundreds of calls
+    may start at once.
+    """
+
+    def __init__(self, ask: Callable[[str, float], Awaitable[None]]) -> None:
+        """`ask(address, timeout)` must send a request to an endpoint, and raise AttemptError
+        on failure.
+        """
+        self._ask = ask
+        self._lock = backend.Lock()
+        self._under_way: dict[str, _PendingAttempt] = {}
+
+    async def ask(self, address: str, limit_s: float) -> bool:
+        """Send the request to an endpoint. Concurrent callers share one request.
+
+        Raises AttemptError if the attempt fails. Returns False if the endpoint must be asked again,
+        because the caller that sent the request was cancelled or had a shorter timeout.
+        """
+        with self._lock:
+            question = self._under_way.get(address)
+            if question is None:
+                mine = self._under_way[address] = _PendingAttempt(limit_s)
+        if question is not None:
+            return await self._wait_for(question, address, limit_s)
+        try:
+            await self._ask(address, limit_s)
+            mine.answered = True
+        except AttemptError as error:
+            mine.error = error
+            raise
+        finally:
+            with self._lock:
+                del self._under_way[address]
+            mine.over.set()
+        return True
+
+    def is_asking(self, address: str) -> bool:
+        """Return whether a request to an endpoint is in flight."""
+        return address in self._under_way
+
+    async def _wait_for(self, question: _PendingAttempt, address: str, limit_s: float) -> bool:
+        if not await backend.wait(question.over, limit_s):
+            text = "no node responded in time"
+            raise AttemptError(Failure("DEADLINE_EXCEEDED", text, address, sent=False))
+        error = question.error
+        if error is None or question.limit_s < limit_s / 2:
+            return question.answered
+        raise AttemptError(error.failure) from error.__cause__

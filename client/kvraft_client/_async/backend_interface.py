@@ -1,0 +1,165 @@
+"""The interface of the modules in `_backends`.
+
+No code imports this module. Through it and its twin, mypy checks each backend against the same
+declaration. A method that differs between the backends is documented in each of them.
+"""
+
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from typing import Any, Protocol, TypeVar
+
+from kvraft_client._backends import aio as backend
+from kvraft_client._backends.base import Pool
+from kvraft_client._config.connection import ClientConfig
+from kvraft_client._policy.retry import Effect
+from kvraft_client._wire.pipeline import CallFailed
+from kvraft_client._wire.rpc import Method, Request, Response
+
+Result = TypeVar("Result")
+
+
+class Replies(Protocol):
+    """The responses to a call on the shared gRPC stream."""
+
+    @property
+    def has_more(self) -> bool: ...
+    def end_in(self, limit_s: float | None) -> None: ...
+    async def read(self) -> Any: ...
+    def interrupt(self) -> None: ...
+    def cancel(self) -> None: ...
+
+
+class Stream(Protocol):
+    """The responses to a call with its own gRPC stream."""
+
+    async def arrives(self, timeout_s: float) -> bool:
+        """Wait up to `timeout_s` seconds for a response or an error. Return False on timeout."""
+
+    async def read(self) -> Any: ...
+    def cancel(self) -> None: ...
+
+
+class Channel(Protocol):
+    """The methods that a backend adds to `BaseChannel`."""
+
+    def is_ready(self) -> bool:
+        """Return whether the channel appears to be connected."""
+
+    def needs_idle_check(self, effect: Effect) -> bool: ...
+    @property
+    def is_in_use(self) -> bool:
+        """Whether a call, a watch or a lock request expects a response."""
+
+    async def unary(
+        self, method: Method[Request, Response], request: Request, timeout_s: float
+    ) -> Response:
+        """Make a call and return its first response. Raises grpc.RpcError.
+
+        If the server supports multiplexing, the call shares one gRPC stream with other calls.
+        """
+
+    async def together(
+        self, method: Method[Request, Response], requests: Sequence[Request], timeout_s: float
+    ) -> list[Response]:
+        """Send several requests in as few messages as possible, and return all responses.
+
+        Raises grpc.RpcError if any request fails.
+        """
+
+    def stream(
+        self, method: Method[Request, Response], request: Request, timeout_s: float
+    ) -> AsyncGenerator[Response]:
+        """Make a call and yield the responses. Raises grpc.RpcError."""
+
+    def follow(
+        self, method: Method[Request, Response], request: Request, timeout_s: float | None = None
+    ) -> Stream:
+        """Start a server-streaming call and return its stream. By default, there is no timeout."""
+
+    async def close(self, why: CallFailed | None = None) -> None: ...
+
+
+class Task(Protocol):
+    """A function that runs in the background."""
+
+    @property
+    def is_done(self) -> bool: ...
+    def forget(self) -> None: ...
+    async def stop(self) -> None: ...
+
+
+class TimedLock(Protocol):
+    """A mutex that may be held while waiting for the network."""
+
+    async def acquire(self, timeout_s: float) -> bool:
+        """Acquire the lock. Return False on timeout."""
+
+    def release(self) -> None: ...
+
+
+class Nesting(Protocol):
+    """Detects a call that starts inside another call, as from a signal handler."""
+
+    def enter(self) -> bool: ...
+    def leave(self, before: bool) -> None: ...  # noqa: FBT001 - the result of `enter`
+
+
+class LockTaker(Protocol):
+    """The thread or task that acquires a lock."""
+
+    def deadlock_reason(self) -> str | None: ...
+    def ended(self) -> str | None: ...
+
+
+class CancelScope(Protocol):
+    """Cancels a `with` block whose lock is lost."""
+
+    def cancel(self) -> None: ...
+    async def absorb(self, error: BaseException | None) -> bool: ...
+
+
+class Backend(Protocol):
+    """The constants and functions of a backend's module."""
+
+    QUIET_S: float
+    CHANGES_MAX: int
+    INTERRUPTS: type[BaseException]
+
+    def open_channel(
+        self, address: str, config: ClientConfig, nested: backend.Nesting, *, shuffle: bool = False
+    ) -> Channel:
+        """Create the channel to an endpoint, or to the race finder's store."""
+
+    async def is_port_down(self, address: str, timeout_s: float, *, tls: bool) -> bool:
+        """Return True if none of an endpoint's IP addresses responds to the first bytes of a TLS or
+        HTTP/2 handshake. This port check uses plain sockets, which are cheaper than gRPC.
+
+        The result is False for an unknown host name, because gRPC has its own resolver.
+        """
+
+    async def wait(self, event: backend.Event, timeout_s: float) -> bool:
+        """Wait for the event with a time limit; return whether it is set."""
+
+    async def gather(self, functions: Sequence[Callable[[], Awaitable[Result]]]) -> list[Result]:
+        """Run the functions concurrently, and return their results in order."""
+
+    async def sleep(self, seconds: float) -> None: ...
+    async def run_blocking(self, function: Callable[[], Result]) -> Result: ...
+    async def shielded(self, function: Callable[[], Awaitable[Result]]) -> Result: ...
+    def owner(self) -> bytes: ...
+    def max_block_s(self, given: float | None) -> float: ...
+    def later(
+        self,
+        functions: Sequence[Callable[[], Awaitable[None]]],
+        channels: Sequence[backend.Channel],
+    ) -> None: ...
+    def close_before_fork(self, lock: Any, pool: Pool, nested: backend.Nesting) -> bool: ...
+    def disconnect_if_idle(self, lock: Any, pool: Pool, nested: backend.Nesting) -> None: ...
+
+
+_module: Backend = backend
+_replies: type[Replies] = backend.Replies
+_task: type[Task] = backend.Task
+_timed_lock: type[TimedLock] = backend.TimedLock
+_nesting: type[Nesting] = backend.Nesting
+_lock_taker: type[LockTaker] = backend.LockTaker
+_cancel_scope: type[CancelScope] = backend.CancelScope

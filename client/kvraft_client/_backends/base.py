@@ -1,0 +1,91 @@
+"""The parts of a channel that are the same in both backends."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence, Sized
+from functools import partial
+from typing import Any, Generic, Protocol, TypeVar
+
+import grpc
+
+from kvraft_client._backends.channel_health import ChannelHealth
+from kvraft_client._config.connection import CHANNEL_OPTIONS, SHUFFLED_OPTIONS, ClientConfig
+from kvraft_client._config.metadata import metadata_of
+from kvraft_client._wire.pipeline import CallFailed, NoPipeline
+from kvraft_client._wire.rpc import Method, Request, Response
+
+GrpcChannel = TypeVar("GrpcChannel")
+Connection = TypeVar("Connection", bound="BaseConnection[Any]")
+Replies = TypeVar("Replies")
+Options = Sequence[tuple[str, Any]]
+
+
+class BaseConnection(ABC, Generic[GrpcChannel]):
+    """A gRPC channel with its health state and call metadata."""
+
+    def __init__(self, address: str, config: ClientConfig, *, shuffle: bool = False) -> None:
+        """With `shuffle`, the channel tries the addresses of a host name in random order."""
+        target = config.target(address)
+        self.channel: GrpcChannel = (
+            self._dial(target, config, SHUFFLED_OPTIONS if shuffle else CHANNEL_OPTIONS)
+            if config.network is None
+            else config.network(target, config.credentials, CHANNEL_OPTIONS)
+        )
+        self.now = config.clock
+        self.health, self.metadata = ChannelHealth(self.now), metadata_of(config, address)
+
+    @abstractmethod
+    def _dial(self, address: str, config: ClientConfig, options: Options) -> GrpcChannel:
+        """Create the gRPC channel to a node or to an in-memory store, without connecting."""
+
+
+class BaseChannel(ABC, Generic[Connection, Replies]):
+    """The channel to one endpoint. It connects on the first call."""
+
+    _pipeline: Any
+    """The backend's `Pipeline`, or None if the server cannot multiplex calls."""
+    _lone_calls: Sized | int
+    """The calls in flight that use their own gRPC stream instead of the shared pipeline stream.
+    Watches and lock requests are not included.
+    """
+
+    def __init__(
+        self, kind: type[Connection], address: str, config: ClientConfig, *, shuffle: bool
+    ) -> None:
+        self.address = address
+        self._new_connection: Callable[[], Connection]
+        self._new_connection = partial(kind, address, config, shuffle=shuffle)
+        self._connection = self._new_connection()
+
+    @abstractmethod
+    def _check_usable(self) -> None:
+        """Raise an error if the current thread or task cannot start a call on this channel."""
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether a call is in flight. Watches and queued lock requests do not count."""
+        return bool(self._lone_calls) or (self._pipeline is not None and self._pipeline.has_calls)
+
+    def replies(
+        self, method: Method[Request, Response], request: Request, timeout_s: float
+    ) -> Replies:
+        """Make a streaming call over the shared gRPC stream. `timeout_s` limits the first response.
+
+        If the server cannot multiplex calls, this method or the first `read` raises NoPipeline.
+        """
+        self._check_usable()
+        if self._pipeline is None:
+            raise NoPipeline
+        replies: Replies = self._pipeline.follow(method.field, request, timeout_s)
+        return replies
+
+
+def no_response() -> CallFailed:
+    """Return the error for a stream that closed normally without sending a response."""
+    return CallFailed(grpc.StatusCode.UNKNOWN, "the stream closed without a response")
+
+
+class Pool(Protocol):
+    """The open channels of a client."""
+
+    def all(self) -> Sequence[Any]: ...
+    def remove_all(self) -> object: ...

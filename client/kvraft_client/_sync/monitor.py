@@ -1,0 +1,167 @@
+# Generated from _async/monitor.py by scripts/generate_sync_client.py: do not edit.
+"""Learns the health of each endpoint, and the leader, from probes and from response headers.
+
+A probe is a status request. The client sends one before a call uses an idle endpoint.
+"""
+
+import logging
+from sys import modules
+
+import grpc
+
+from kvraft.v1 import cluster_pb2, kv_pb2
+from kvraft_client._sync.attempts import AttemptError, SharedAttempts
+from kvraft_client._sync.channel_pool import ChannelPool
+from kvraft_client._sync.login import Login
+from kvraft_client._sync.recovery import Recovery
+from kvraft_client._sync.redial import NodeSearch
+from kvraft_client._backends.client_state import ClientState
+from kvraft_client._policy.retry import (
+    OLDER_NODE,
+    OTHER_CLUSTER,
+    Failure,
+)
+from kvraft_client._process import telemetry
+from kvraft_client._wire.responses import failure_from
+from kvraft_client._wire.rpc import STATUS, Method, Request, Response
+
+_LOG = logging.getLogger("kvraft_client")
+
+_NOT_HEARD = frozenset({"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"})
+"""The gRPC status codes that mean that no node responded to a probe."""
+
+
+def _without_quorum(address: str) -> Failure:
+    """Return the failure for a node whose status shows that it has no quorum."""
+    text = "the node cannot reach a majority of the cluster"
+    return Failure("UNAVAILABLE", text, address, sent=False, reason="NO_QUORUM")
+
+
+class EndpointMonitor:
+    """Sends requests to specific endpoints, and records what their responses show."""
+
+    def __init__(self, state: ClientState, channels: ChannelPool, login: Login) -> None:
+        self.state, self.channels, self._login = state, channels, login
+        self.probes = SharedAttempts(self._send_probe)
+        self.recovery = Recovery(state, channels.nesting, self.probe, self._disconnect)
+        self._strangers = ""  # The last logged warning about endpoints of other clusters.
+
+    def probe(self, address: str, patience: float = 1.0) -> None:
+        """Ask an endpoint for its node name and cluster ID, and remember both. A failure is
+        recorded for outage detection, and not raised. The usual timeout is multiplied by
+        `patience`.
+        """
+        try:
+            self._login.ensure(address)
+            self.probes.ask(address, self.state.config.retry.probe_s * patience)
+        except AttemptError as failed:
+            with self.state.lock:
+                self.recovery.failed(failed.failure, self.state.now())
+
+    def _send_probe(self, address: str, limit_s: float) -> None:
+        """Ask an endpoint for its node name and the leader's name. A node responds even without a
+        quorum. If a call to the endpoint has failed, also try new connections, because the address
+        may be a load balancer with a healthier node behind it.
+        """
+        redials = self.state.endpoints.redials(address)
+        try:
+            if redials.is_suspect and address in self.channels.main:
+                status = NodeSearch(self.state, self.channels, address, redials).run(limit_s)
+            else:
+                request = cluster_pb2.StatusRequest()
+                status = self.channels.get(address).unary(STATUS, request, limit_s)
+        except grpc.RpcError as error:
+            failure = failure_from(error, address, sent=False)
+            if failure.code in _NOT_HEARD or failure.reason == OTHER_CLUSTER:
+                raise AttemptError(failure) from error
+            # The node is reachable, although it rejected the status request.
+            self.learn(address, kv_pb2.ResponseHeader())
+            with self.state.lock:
+                redials.trust()
+            return
+        wanted = self.state.config.cluster
+        # Up-to-date nodes reject a status request that names the wrong cluster. This node accepted
+        # the request, so a name mismatch means that it is too old to check cluster names.
+        if wanted and status.cluster_name != wanted:
+            text = (
+                f"cannot verify that {address} belongs to cluster {wanted}, because the node is "
+                "too old to report its cluster name: upgrade that node first"
+            )
+            older = Failure("FAILED_PRECONDITION", text, address, sent=False, reason=OLDER_NODE)
+            raise AttemptError(older)
+        self.learn(address, status.header, sent=False)
+        with self.state.lock:
+            if status.quorum_reachable:
+                redials.trust()
+                self.recovery.served()
+            else:
+                self.recovery.failed(_without_quorum(address), self.state.now())
+            leader = status.leader if status.HasField("leader") else None
+            self.state.endpoints.leader_is(
+                leader or None, status.header.raft_term, status.leader_endpoint
+            )
+
+    def learn(self, address: str, header: kv_pb2.ResponseHeader, *, sent: bool = True) -> None:
+        """Update the endpoint's state from a response header. Raises AttemptError if the endpoint
+        belongs to a different cluster. `sent` is false for the response to a health check.
+        """
+        if telemetry.API in modules and (observation := telemetry.current.get()) is not None:
+            observation.attempted(address)
+        with self.state.lock:
+            if self.state.endpoints.is_of(address, header.cluster_id):
+                self.state.endpoints.answered(
+                    address, header.node, header.raft_term, self.state.now()
+                )
+                self.state.metrics.replayed += header.replayed
+                if sent and self.recovery.outage.failures:
+                    self.recovery.served()
+                return
+            strangers, before = self.state.endpoints.strangers(), self._strangers
+            self._strangers = strangers
+        if strangers != before:
+            _LOG.warning("ignoring endpoints: %s", strangers)
+        text = (
+            f"{strangers}: list the endpoints of only one cluster. If the cluster was recreated, "
+            "create a new client"
+        )
+        failure = Failure("UNAVAILABLE", text, address, sent=sent, reason=OTHER_CLUSTER)
+        raise AttemptError(failure)
+
+    def ask(
+        self,
+        address: str,
+        method: Method[Request, Response],
+        request: Request,
+        timeout_s: float,
+    ) -> Response | Failure:
+        """Send a request to one specific endpoint. The request is retried only if the node rejects
+        the client's token.
+        """
+        if problem := self.state.config.cleartext_problem(
+            address
+        ):  # A member advertised the address.
+            return Failure("UNAUTHENTICATED", problem, address, sent=False)
+        answer = self._ask_once(address, method, request, timeout_s)
+        is_refused = isinstance(answer, Failure) and answer.sent and answer.is_unauthenticated
+        if is_refused and self._login.renew():
+            return self._ask_once(address, method, request, timeout_s)
+        return answer
+
+    def _ask_once(
+        self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
+    ) -> Response | Failure:
+        try:
+            self._login.ensure(address)
+            return self.channels.get(address).unary(method, request, timeout_s)
+        except AttemptError as failed:
+            return failed.failure
+        except grpc.RpcError as error:
+            return failure_from(error, address, sent=True)
+
+    def _disconnect(self, address: str) -> None:
+        """Close the channel to an endpoint, unless it is connected or a call is using it."""
+        channel = self.channels.main.get(address)
+        if channel is None or self.probes.is_asking(address):
+            return
+        if not (channel.is_ready() or channel.has_calls):
+            self.channels.close_main(address, "the connection failed")
