@@ -6,7 +6,7 @@ and do not say whether a method can be retried.
 
 import math
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
@@ -67,86 +67,71 @@ def transmittable(timeout_s: float) -> float:
     return max(math.floor(on_grid_s / unit) * unit, min(timeout_s, 0.001))
 
 
-_KV = "/kvraft.v1.KVService/"
-_LEASE = "/kvraft.v1.LeaseService/"
-_LOCK = "/kvraft.v1.LockService/"
-_CLUSTER = "/kvraft.v1.ClusterService/"
-_SESSION = "/kvraft.v1.SessionService/"
-_ACCESS = "/kvraft.v1.AccessService/"
+class _Service:
+    """Defines the methods of one gRPC service. By default, `XRequest` belongs to the method `X`."""
 
-PIPELINE = Method(
-    _KV + "Pipeline",
+    def __init__(self, name: str) -> None:
+        self._prefix = f"/kvraft.v1.{name}Service/"
+
+    def __call__(
+        self,
+        request: type[Request],
+        response: type[Response],
+        effect: Effect,
+        name: str = "",
+        **options: Any,
+    ) -> Method[Request, Response]:
+        path = self._prefix + (name or request.__name__.removesuffix("Request"))
+        return Method(path, request, response, effect, **options)
+
+
+_kv = _Service("KV")
+_watch = _Service("Watch")
+_backlog = _Service("Backlog")
+_session = _Service("Session")
+_lease = _Service("Lease")
+_lock = _Service("Lock")
+_cluster = _Service("Cluster")
+_access = _Service("Access")
+
+PIPELINE = _kv(
     kv_pb2.PipelineRequest,
     kv_pb2.PipelineResponse,
     Effect.MUTATION,
     requests_stream=True,
     responses_stream=True,
 )
-GET = Method(_KV + "Get", kv_pb2.GetRequest, kv_pb2.GetResponse, Effect.READ, field="get")
-LIST = Method(_KV + "List", kv_pb2.ListRequest, kv_pb2.ListResponse, Effect.READ, field="list")
-PUT = Method(_KV + "Put", kv_pb2.PutRequest, kv_pb2.PutResponse, Effect.MUTATION, field="put")
-DELETE = Method(
-    _KV + "Delete", kv_pb2.DeleteRequest, kv_pb2.DeleteResponse, Effect.MUTATION, field="delete"
-)
-COMPARE_AND_SET = Method(
-    _KV + "CompareAndSet",
+GET = _kv(kv_pb2.GetRequest, kv_pb2.GetResponse, Effect.READ, field="get")
+LIST = _kv(kv_pb2.ListRequest, kv_pb2.ListResponse, Effect.READ, field="list")
+PUT = _kv(kv_pb2.PutRequest, kv_pb2.PutResponse, Effect.MUTATION, field="put")
+DELETE = _kv(kv_pb2.DeleteRequest, kv_pb2.DeleteResponse, Effect.MUTATION, field="delete")
+COMPARE_AND_SET = _kv(
     kv_pb2.CompareAndSetRequest,
     kv_pb2.CompareAndSetResponse,
     Effect.MUTATION,
     field="compare_and_set",
 )
-UPDATE = Method(
-    _KV + "Update", kv_pb2.UpdateRequest, kv_pb2.UpdateResponse, Effect.MUTATION, field="update"
-)
-TXN = Method(_KV + "Txn", kv_pb2.TxnRequest, kv_pb2.TxnResponse, Effect.MUTATION, field="txn")
-WATCH = Method(
-    "/kvraft.v1.WatchService/Watch",
-    watch_pb2.WatchRequest,
-    watch_pb2.WatchResponse,
-    Effect.READ,
-    responses_stream=True,
-)
-HISTORY = Method(
-    "/kvraft.v1.WatchService/History",
-    watch_pb2.HistoryRequest,
-    watch_pb2.HistoryResponse,
-    Effect.READ,
-)
-LIST_DEAD_LETTERS = Method(
-    "/kvraft.v1.BacklogService/ListDeadLetters",
-    backlog_pb2.ListDeadLettersRequest,
-    backlog_pb2.ListDeadLettersResponse,
-    Effect.READ,
+UPDATE = _kv(kv_pb2.UpdateRequest, kv_pb2.UpdateResponse, Effect.MUTATION, field="update")
+TXN = _kv(kv_pb2.TxnRequest, kv_pb2.TxnResponse, Effect.MUTATION, field="txn")
+WATCH = _watch(watch_pb2.WatchRequest, watch_pb2.WatchResponse, Effect.READ, responses_stream=True)
+HISTORY = _watch(watch_pb2.HistoryRequest, watch_pb2.HistoryResponse, Effect.READ)
+LIST_DEAD_LETTERS = _backlog(
+    backlog_pb2.ListDeadLettersRequest, backlog_pb2.ListDeadLettersResponse, Effect.READ
 )
 
 # Opening a session is retried like a read, because an extra session is harmless and expires.
-OPEN_SESSION = Method(
-    _SESSION + "Open", session_pb2.OpenRequest, session_pb2.OpenResponse, Effect.READ, field="open"
+OPEN_SESSION = _session(
+    session_pb2.OpenRequest, session_pb2.OpenResponse, Effect.READ, field="open"
 )
-CLOSE_SESSION = Method(
-    _SESSION + "Close",
-    session_pb2.CloseRequest,
-    session_pb2.CloseResponse,
-    Effect.REPEATABLE,
-    field="close",
+CLOSE_SESSION = _session(
+    session_pb2.CloseRequest, session_pb2.CloseResponse, Effect.REPEATABLE, field="close"
 )
-RESOLVE = Method(
-    _SESSION + "Resolve",
-    session_pb2.ResolveRequest,
-    session_pb2.ResolveResponse,
-    Effect.REPEATABLE,
-    field="resolve",
+RESOLVE = _session(
+    session_pb2.ResolveRequest, session_pb2.ResolveResponse, Effect.REPEATABLE, field="resolve"
 )
 
-GRANT = Method(
-    _LEASE + "Grant",
-    lease_pb2.GrantRequest,
-    lease_pb2.GrantResponse,
-    Effect.MUTATION,
-    field="grant",
-)
-KEEP_ALIVE = Method(
-    _LEASE + "KeepAlive",
+GRANT = _lease(lease_pb2.GrantRequest, lease_pb2.GrantResponse, Effect.MUTATION, field="grant")
+KEEP_ALIVE = _lease(
     lease_pb2.KeepAliveRequest,
     lease_pb2.KeepAliveResponse,
     Effect.REPEATABLE,
@@ -154,74 +139,42 @@ KEEP_ALIVE = Method(
     responses_stream=True,
     field="keep_alive",
 )
-REVOKE = Method(
-    _LEASE + "Revoke",
-    lease_pb2.RevokeRequest,
-    lease_pb2.RevokeResponse,
-    Effect.MUTATION,
-    field="revoke",
-)
-DESCRIBE = Method(
-    _LEASE + "Describe", lease_pb2.DescribeRequest, lease_pb2.DescribeResponse, Effect.READ
-)
-LIST_LEASES = Method(
-    _LEASE + "List",
-    lease_pb2.LeaseServiceListRequest,
-    lease_pb2.LeaseServiceListResponse,
-    Effect.READ,
+REVOKE = _lease(lease_pb2.RevokeRequest, lease_pb2.RevokeResponse, Effect.MUTATION, field="revoke")
+DESCRIBE = _lease(lease_pb2.DescribeRequest, lease_pb2.DescribeResponse, Effect.READ)
+LIST_LEASES = _lease(
+    lease_pb2.LeaseServiceListRequest, lease_pb2.LeaseServiceListResponse, Effect.READ, name="List"
 )
 
 # A lock request carries a random ID, so the store recognises a retried acquire or release.
-ACQUIRE = Method(
-    _LOCK + "Acquire",
+ACQUIRE = _lock(
     lock_pb2.AcquireRequest,
     lock_pb2.AcquireResponse,
     Effect.IDENTIFIED,
     responses_stream=True,
     field="acquire",
 )
-CONFIRM = Method(
-    _LOCK + "Confirm",
-    lock_pb2.ConfirmRequest,
-    lock_pb2.ConfirmResponse,
-    Effect.REPEATABLE,
-    field="confirm",
+CONFIRM = _lock(
+    lock_pb2.ConfirmRequest, lock_pb2.ConfirmResponse, Effect.REPEATABLE, field="confirm"
 )
-RELEASE = Method(
-    _LOCK + "Release",
-    lock_pb2.ReleaseRequest,
-    lock_pb2.ReleaseResponse,
-    Effect.REPEATABLE,
-    field="release",
+RELEASE = _lock(
+    lock_pb2.ReleaseRequest, lock_pb2.ReleaseResponse, Effect.REPEATABLE, field="release"
 )
-CHECK_FENCE = Method(
-    _LOCK + "CheckFence",
-    lock_pb2.CheckFenceRequest,
-    lock_pb2.CheckFenceResponse,
-    Effect.READ,
-    field="check_fence",
+CHECK_FENCE = _lock(
+    lock_pb2.CheckFenceRequest, lock_pb2.CheckFenceResponse, Effect.READ, field="check_fence"
 )
-DESCRIBE_LOCK = Method(
-    _LOCK + "Describe",
+DESCRIBE_LOCK = _lock(
     lock_pb2.LockServiceDescribeRequest,
     lock_pb2.LockServiceDescribeResponse,
     Effect.READ,
+    name="Describe",
 )
-LIST_LOCKS = Method(
-    _LOCK + "List",
-    lock_pb2.LockServiceListRequest,
-    lock_pb2.LockServiceListResponse,
-    Effect.READ,
+LIST_LOCKS = _lock(
+    lock_pb2.LockServiceListRequest, lock_pb2.LockServiceListResponse, Effect.READ, name="List"
 )
 
-STATUS = Method(
-    _CLUSTER + "Status", cluster_pb2.StatusRequest, cluster_pb2.StatusResponse, Effect.READ
-)
-MEMBERS = Method(
-    _CLUSTER + "Members", cluster_pb2.MembersRequest, cluster_pb2.MembersResponse, Effect.READ
-)
-WATCH_MEMBERS = Method(
-    _CLUSTER + "WatchMembers",
+STATUS = _cluster(cluster_pb2.StatusRequest, cluster_pb2.StatusResponse, Effect.READ)
+MEMBERS = _cluster(cluster_pb2.MembersRequest, cluster_pb2.MembersResponse, Effect.READ)
+WATCH_MEMBERS = _cluster(
     cluster_pb2.WatchMembersRequest,
     cluster_pb2.WatchMembersResponse,
     Effect.READ,
@@ -229,196 +182,78 @@ WATCH_MEMBERS = Method(
 )
 # AddMembers is safe to retry, because adding the same member twice has no effect. It is still
 # classified as a write, because an earlier attempt may have succeeded even if a retry is rejected.
-ADD_MEMBERS = Method(
-    _CLUSTER + "AddMembers",
-    cluster_pb2.AddMembersRequest,
-    cluster_pb2.AddMembersResponse,
-    Effect.IDENTIFIED,
+ADD_MEMBERS = _cluster(
+    cluster_pb2.AddMembersRequest, cluster_pb2.AddMembersResponse, Effect.IDENTIFIED
 )
-REMOVE_MEMBER = Method(
-    _CLUSTER + "RemoveMember",
-    cluster_pb2.RemoveMemberRequest,
-    cluster_pb2.RemoveMemberResponse,
-    Effect.MUTATION,
+REMOVE_MEMBER = _cluster(
+    cluster_pb2.RemoveMemberRequest, cluster_pb2.RemoveMemberResponse, Effect.MUTATION
 )
 # ReplaceMember is safe to retry, for the same reason as AddMembers.
-REPLACE_MEMBER = Method(
-    _CLUSTER + "ReplaceMember",
-    cluster_pb2.ReplaceMemberRequest,
-    cluster_pb2.ReplaceMemberResponse,
-    Effect.IDENTIFIED,
+REPLACE_MEMBER = _cluster(
+    cluster_pb2.ReplaceMemberRequest, cluster_pb2.ReplaceMemberResponse, Effect.IDENTIFIED
 )
-TRANSFER_LEADERSHIP = Method(
-    _CLUSTER + "TransferLeadership",
-    cluster_pb2.TransferLeadershipRequest,
-    cluster_pb2.TransferLeadershipResponse,
-    Effect.MUTATION,
+TRANSFER_LEADERSHIP = _cluster(
+    cluster_pb2.TransferLeadershipRequest, cluster_pb2.TransferLeadershipResponse, Effect.MUTATION
 )
-BEGIN = Method(
-    _CLUSTER + "Begin", cluster_pb2.BeginRequest, cluster_pb2.BeginResponse, Effect.MUTATION
+BEGIN = _cluster(cluster_pb2.BeginRequest, cluster_pb2.BeginResponse, Effect.MUTATION)
+CONFIRM_MOVE = _cluster(
+    cluster_pb2.ConfirmMoveRequest, cluster_pb2.ConfirmMoveResponse, Effect.MUTATION
 )
-CONFIRM_MOVE = Method(
-    _CLUSTER + "ConfirmMove",
-    cluster_pb2.ConfirmMoveRequest,
-    cluster_pb2.ConfirmMoveResponse,
-    Effect.MUTATION,
+LIMITS = _cluster(cluster_pb2.LimitsRequest, cluster_pb2.LimitsResponse, Effect.READ)
+SET_LIMITS = _cluster(cluster_pb2.SetLimitsRequest, cluster_pb2.SetLimitsResponse, Effect.MUTATION)
+RAISE_REVISION = _cluster(
+    cluster_pb2.RaiseRevisionRequest, cluster_pb2.RaiseRevisionResponse, Effect.REPEATABLE
 )
-LIMITS = Method(
-    _CLUSTER + "Limits", cluster_pb2.LimitsRequest, cluster_pb2.LimitsResponse, Effect.READ
+HOLD_UPGRADE = _cluster(
+    cluster_pb2.HoldUpgradeRequest, cluster_pb2.HoldUpgradeResponse, Effect.MUTATION
 )
-SET_LIMITS = Method(
-    _CLUSTER + "SetLimits",
-    cluster_pb2.SetLimitsRequest,
-    cluster_pb2.SetLimitsResponse,
-    Effect.MUTATION,
+SNAPSHOT = _cluster(
+    cluster_pb2.SnapshotRequest, cluster_pb2.SnapshotResponse, Effect.READ, responses_stream=True
 )
-RAISE_REVISION = Method(
-    _CLUSTER + "RaiseRevision",
-    cluster_pb2.RaiseRevisionRequest,
-    cluster_pb2.RaiseRevisionResponse,
-    Effect.REPEATABLE,
+STATE_HASH = _cluster(cluster_pb2.StateHashRequest, cluster_pb2.StateHashResponse, Effect.READ)
+SET_INVARIANT = _cluster(
+    cluster_pb2.SetInvariantRequest, cluster_pb2.SetInvariantResponse, Effect.MUTATION
 )
-HOLD_UPGRADE = Method(
-    _CLUSTER + "HoldUpgrade",
-    cluster_pb2.HoldUpgradeRequest,
-    cluster_pb2.HoldUpgradeResponse,
-    Effect.MUTATION,
+LIST_INVARIANTS = _cluster(
+    cluster_pb2.ListInvariantsRequest, cluster_pb2.ListInvariantsResponse, Effect.READ
 )
-SNAPSHOT = Method(
-    _CLUSTER + "Snapshot",
-    cluster_pb2.SnapshotRequest,
-    cluster_pb2.SnapshotResponse,
-    Effect.READ,
-    responses_stream=True,
+GUARD_PREFIX = _cluster(
+    cluster_pb2.GuardPrefixRequest, cluster_pb2.GuardPrefixResponse, Effect.MUTATION
 )
-STATE_HASH = Method(
-    _CLUSTER + "StateHash",
-    cluster_pb2.StateHashRequest,
-    cluster_pb2.StateHashResponse,
-    Effect.READ,
-)
-SET_INVARIANT = Method(
-    _CLUSTER + "SetInvariant",
-    cluster_pb2.SetInvariantRequest,
-    cluster_pb2.SetInvariantResponse,
-    Effect.MUTATION,
-)
-LIST_INVARIANTS = Method(
-    _CLUSTER + "ListInvariants",
-    cluster_pb2.ListInvariantsRequest,
-    cluster_pb2.ListInvariantsResponse,
-    Effect.READ,
-)
-GUARD_PREFIX = Method(
-    _CLUSTER + "GuardPrefix",
-    cluster_pb2.GuardPrefixRequest,
-    cluster_pb2.GuardPrefixResponse,
-    Effect.MUTATION,
-)
-LIST_GUARDS = Method(
-    _CLUSTER + "ListGuards",
-    cluster_pb2.ListGuardsRequest,
-    cluster_pb2.ListGuardsResponse,
-    Effect.READ,
-)
-CONTENTION = Method(
-    _CLUSTER + "Contention",
-    cluster_pb2.ContentionRequest,
-    cluster_pb2.ContentionResponse,
-    Effect.READ,
-)
+LIST_GUARDS = _cluster(cluster_pb2.ListGuardsRequest, cluster_pb2.ListGuardsResponse, Effect.READ)
+CONTENTION = _cluster(cluster_pb2.ContentionRequest, cluster_pb2.ContentionResponse, Effect.READ)
 
-LOGIN = Method(_ACCESS + "Login", access_pb2.LoginRequest, access_pb2.LoginResponse, Effect.READ)
-WHO_AM_I = Method(
-    _ACCESS + "WhoAmI", access_pb2.WhoAmIRequest, access_pb2.WhoAmIResponse, Effect.READ
+LOGIN = _access(access_pb2.LoginRequest, access_pb2.LoginResponse, Effect.READ)
+WHO_AM_I = _access(access_pb2.WhoAmIRequest, access_pb2.WhoAmIResponse, Effect.READ)
+ADD_USER = _access(access_pb2.AddUserRequest, access_pb2.AddUserResponse, Effect.MUTATION)
+UPDATE_USER = _access(access_pb2.UpdateUserRequest, access_pb2.UpdateUserResponse, Effect.MUTATION)
+SET_PASSWORD = _access(
+    access_pb2.SetPasswordRequest, access_pb2.SetPasswordResponse, Effect.MUTATION
 )
-ADD_USER = Method(
-    _ACCESS + "AddUser", access_pb2.AddUserRequest, access_pb2.AddUserResponse, Effect.MUTATION
+REMOVE_USER = _access(access_pb2.RemoveUserRequest, access_pb2.RemoveUserResponse, Effect.MUTATION)
+LIST_USERS = _access(access_pb2.ListUsersRequest, access_pb2.ListUsersResponse, Effect.READ)
+SET_ROLE = _access(access_pb2.SetRoleRequest, access_pb2.SetRoleResponse, Effect.MUTATION)
+UPDATE_ROLE = _access(access_pb2.UpdateRoleRequest, access_pb2.UpdateRoleResponse, Effect.MUTATION)
+REMOVE_ROLE = _access(access_pb2.RemoveRoleRequest, access_pb2.RemoveRoleResponse, Effect.MUTATION)
+LIST_ROLES = _access(access_pb2.ListRolesRequest, access_pb2.ListRolesResponse, Effect.READ)
+CREATE_TOKEN = _access(
+    access_pb2.CreateTokenRequest, access_pb2.CreateTokenResponse, Effect.MUTATION
 )
-UPDATE_USER = Method(
-    _ACCESS + "UpdateUser",
-    access_pb2.UpdateUserRequest,
-    access_pb2.UpdateUserResponse,
-    Effect.MUTATION,
+REVOKE_TOKEN = _access(
+    access_pb2.RevokeTokenRequest, access_pb2.RevokeTokenResponse, Effect.MUTATION
 )
-SET_PASSWORD = Method(
-    _ACCESS + "SetPassword",
-    access_pb2.SetPasswordRequest,
-    access_pb2.SetPasswordResponse,
-    Effect.MUTATION,
+SET_ACCESS_MODE = _access(
+    access_pb2.SetAccessModeRequest, access_pb2.SetAccessModeResponse, Effect.MUTATION
 )
-REMOVE_USER = Method(
-    _ACCESS + "RemoveUser",
-    access_pb2.RemoveUserRequest,
-    access_pb2.RemoveUserResponse,
-    Effect.MUTATION,
+ACCESS_STATUS = _access(
+    access_pb2.AccessStatusRequest, access_pb2.AccessStatusResponse, Effect.READ
 )
-LIST_USERS = Method(
-    _ACCESS + "ListUsers", access_pb2.ListUsersRequest, access_pb2.ListUsersResponse, Effect.READ
+LIST_REFUSALS = _access(
+    access_pb2.ListRefusalsRequest, access_pb2.ListRefusalsResponse, Effect.READ
 )
-SET_ROLE = Method(
-    _ACCESS + "SetRole", access_pb2.SetRoleRequest, access_pb2.SetRoleResponse, Effect.MUTATION
+CHECK_ACCESS = _access(access_pb2.CheckAccessRequest, access_pb2.CheckAccessResponse, Effect.READ)
+SET_QUOTA = _access(access_pb2.SetQuotaRequest, access_pb2.SetQuotaResponse, Effect.MUTATION)
+SET_LEASE_QUOTA = _access(
+    access_pb2.SetLeaseQuotaRequest, access_pb2.SetLeaseQuotaResponse, Effect.MUTATION
 )
-UPDATE_ROLE = Method(
-    _ACCESS + "UpdateRole",
-    access_pb2.UpdateRoleRequest,
-    access_pb2.UpdateRoleResponse,
-    Effect.MUTATION,
-)
-REMOVE_ROLE = Method(
-    _ACCESS + "RemoveRole",
-    access_pb2.RemoveRoleRequest,
-    access_pb2.RemoveRoleResponse,
-    Effect.MUTATION,
-)
-LIST_ROLES = Method(
-    _ACCESS + "ListRoles", access_pb2.ListRolesRequest, access_pb2.ListRolesResponse, Effect.READ
-)
-CREATE_TOKEN = Method(
-    _ACCESS + "CreateToken",
-    access_pb2.CreateTokenRequest,
-    access_pb2.CreateTokenResponse,
-    Effect.MUTATION,
-)
-REVOKE_TOKEN = Method(
-    _ACCESS + "RevokeToken",
-    access_pb2.RevokeTokenRequest,
-    access_pb2.RevokeTokenResponse,
-    Effect.MUTATION,
-)
-SET_ACCESS_MODE = Method(
-    _ACCESS + "SetAccessMode",
-    access_pb2.SetAccessModeRequest,
-    access_pb2.SetAccessModeResponse,
-    Effect.MUTATION,
-)
-ACCESS_STATUS = Method(
-    _ACCESS + "AccessStatus",
-    access_pb2.AccessStatusRequest,
-    access_pb2.AccessStatusResponse,
-    Effect.READ,
-)
-LIST_REFUSALS = Method(
-    _ACCESS + "ListRefusals",
-    access_pb2.ListRefusalsRequest,
-    access_pb2.ListRefusalsResponse,
-    Effect.READ,
-)
-CHECK_ACCESS = Method(
-    _ACCESS + "CheckAccess",
-    access_pb2.CheckAccessRequest,
-    access_pb2.CheckAccessResponse,
-    Effect.READ,
-)
-SET_QUOTA = Method(
-    _ACCESS + "SetQuota", access_pb2.SetQuotaRequest, access_pb2.SetQuotaResponse, Effect.MUTATION
-)
-SET_LEASE_QUOTA = Method(
-    _ACCESS + "SetLeaseQuota",
-    access_pb2.SetLeaseQuotaRequest,
-    access_pb2.SetLeaseQuotaResponse,
-    Effect.MUTATION,
-)
-LIST_QUOTAS = Method(
-    _ACCESS + "ListQuotas", access_pb2.ListQuotasRequest, access_pb2.ListQuotasResponse, Effect.READ
-)
+LIST_QUOTAS = _access(access_pb2.ListQuotasRequest, access_pb2.ListQuotasResponse, Effect.READ)
