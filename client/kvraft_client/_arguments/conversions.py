@@ -201,6 +201,11 @@ def as_switch(what: str, given: object, *, usual: bool = False) -> bool:
 
     Two values cause a warning: a string such as "false", which converts to True, and None for a
     flag that defaults to True (`usual=True`).
+
+    Args:
+        what: The argument's name, for messages.
+        given: The flag's value.
+        usual: The flag's default.
     """
     if (given is None and usual) or (
         isinstance(given, str) and SWITCH_WORDS.get(given.lower()) is False
@@ -223,6 +228,10 @@ class NotRunError(TypeError):
 
 def check_has_run(function: object, result: object) -> None:
     """Raise an error if a callback returned a generator or coroutine that the client will not run.
+
+    Args:
+        function: The callback.
+        result: The value that the callback returned.
 
     Raises:
         NotRunError: The callback is itself a generator or coroutine function, so none of its code

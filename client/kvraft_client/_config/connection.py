@@ -256,6 +256,10 @@ def _cluster(name: str | None) -> str:
 def check_timeout(timeout: float, what: str = "timeout") -> float:
     """Return a timeout as a float in seconds. Raises InvalidRequest or TypeError if it is
     invalid.
+
+    Args:
+        timeout: A positive duration.
+        what: The argument's name, for messages.
     """
     plain = plain_seconds(timeout)
     if plain is None:

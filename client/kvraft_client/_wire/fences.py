@@ -94,6 +94,9 @@ def fence_of(name: Data, token: int) -> Fence:
 def fences_of(fence: FenceLike | None) -> tuple[Fence, ...]:
     """Convert a `fence=` argument to a flat tuple of `(name, token)` pairs. Raises LockLost if one
     of the locks is no longer held.
+
+    Args:
+        fence: The argument.
     """
     found = [each for part in _parts(fence) for each in _fences(part)]
     if len(found) > FENCES_MAX:
@@ -105,7 +108,10 @@ def tell_stale(fence: FenceLike | None, token: int | None = None) -> None:
     """Mark a lock as lost after the store rejected a write with its fencing token.
 
     If the write carried several tokens, no lock is marked, because the rejected token is unknown.
-    `token` is the first token that was sent. An election that was won again has a different one.
+
+    Args:
+        fence: The write's `fence=` argument.
+        token: The first token that was sent. An election that was won again has a different one.
     """
     parts = _parts(fence)
     if len(parts) == 1 and isinstance(parts[0], Fencing):

@@ -79,8 +79,11 @@ def check_size(request: Message) -> None:
 
 
 def as_bytes(what: str, data: Data) -> bytes:
-    """Return bytes, encoding a `str` as UTF-8. Other types raise a TypeError that names the
-    argument `what`.
+    """Return bytes, encoding a `str` as UTF-8. Other types raise a TypeError.
+
+    Args:
+        what: The argument's name, for messages.
+        data: The key or value.
     """
     if type(data) is bytes:
         return data
@@ -128,6 +131,10 @@ def as_int64(what: str, number: Number) -> Number:
 def as_counter(what: str, number: int) -> str:
     """Format the initial value of a counter. Non-integers such as 2.0 are rejected, because the
     store could not add to them.
+
+    Args:
+        what: The argument's name, for messages.
+        number: The initial value.
     """
     text = str(number)
     if not re.fullmatch("-?[0-9]+", text):

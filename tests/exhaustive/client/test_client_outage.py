@@ -11,7 +11,6 @@ import grpc
 import grpc.aio
 import pytest
 import trustme
-from kvraft_client._sync.attempts import AttemptError
 
 from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Client, ClientClosed, KvraftError, NoQuorum, Unreachable
@@ -19,6 +18,7 @@ from kvraft_client._backends import aio, threads
 from kvraft_client._policy import outage
 from kvraft_client._policy.locks import Phase
 from kvraft_client._policy.retry import Failure
+from kvraft_client._sync.attempts import AttemptError
 from tests.harness.relay import Relay
 from tests.harness.waiting import until
 from tests.support.client.fake_node import NO_QUORUM, FakeNode

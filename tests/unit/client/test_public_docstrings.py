@@ -3,6 +3,7 @@
 import dataclasses
 import inspect
 import re
+from contextlib import suppress
 
 import pytest
 
@@ -24,6 +25,7 @@ from kvraft_client import (
 from kvraft_client._async import leases as async_leases
 from kvraft_client._sync import leases
 from kvraft_client.idempotency import asgi, wsgi
+from kvraft_client.recipes import toolkit
 
 MODULES = [
     kvraft_client,
@@ -34,6 +36,7 @@ MODULES = [
     kvraft_chaos.testing,
     testing,
     recipes,
+    toolkit,
     idempotency,
     asgi,
     wsgi,
@@ -98,7 +101,8 @@ def parameter_problems(name, function, docstring):
 
 def field_problems(cls):
     described = documented(cls.__doc__, "Attributes") | documented(cls.__doc__, "Args")
-    described |= set(re.findall(r'^    (\w+): .*\n    """', inspect.getsource(cls), re.MULTILINE))
+    with suppress(OSError, TypeError):  # a class that sets `__module__` must use its docstring
+        described |= set(re.findall(r'(?m)^    (\w+): .*\n    """', inspect.getsource(cls)))
     return [
         f"{cls.__name__} does not document {field.name}"
         for field in dataclasses.fields(cls)
