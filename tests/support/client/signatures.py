@@ -36,8 +36,8 @@ def _public(module):
 
 
 def _shown(default):
-    """Return the repr without memory addresses, which differ between processes."""
-    return re.sub(r" at 0x[0-9a-f]+", "", repr(default))
+    """Return the repr without memory addresses and module paths, on which no call depends."""
+    return re.sub(r" at 0x[0-9a-f]+|kvraft_client[\w.]*\.", "", repr(default))
 
 
 def _parameters(function):
