@@ -150,6 +150,7 @@ def test_cas_without_a_condition_is_a_usage_error_with_status_1(kvraft, node):
 
 
 def test_a_put_can_attach_a_lease_or_a_ttl(kvraft, node):
+    node.store.grant(9, 60_000)
     kvraft("put", "k", "v", "--ttl", "1.5")
     kvraft("put", "k", "v", "--lease", "9")
     kvraft("put", "k", "v", "--keep-lease")
