@@ -79,7 +79,8 @@ from kvraft.datadir.open_disk import open_contents, restore
 from kvraft.replica.replica import OwnCommand
 from kvraft.storage.directory import DataDirectory
 from kvraft_chaos.simulation.cluster.application import Store
-from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.mutants.registry import replaced
 from kvraft_chaos.simulation.runtime.disk import SimulatedDisk

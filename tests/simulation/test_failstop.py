@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis
-from kvraft_chaos.simulation.cluster.node import DATA
+from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World
 
 

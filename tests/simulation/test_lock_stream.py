@@ -6,7 +6,8 @@ from kvraft.core.format.commands import Acquire, LeaseGrant, Release
 from kvraft.core.format.results import Ending, LockRequestState, Refused
 from kvraft.replica.outcomes import RequestFailure
 from kvraft_chaos.simulation.clients.locks import SILENCE_S, acquiring, following, hanging_up
-from kvraft_chaos.simulation.cluster.client_process import NoAnswer, Reply, mutate
+from kvraft_chaos.simulation.cluster.client_network import NoAnswer
+from kvraft_chaos.simulation.cluster.handlers import Reply, mutate
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import World
 

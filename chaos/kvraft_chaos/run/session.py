@@ -5,7 +5,7 @@ import shutil
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from pathlib import Path
 
 from kvraft_chaos.cluster.access import Access
@@ -16,9 +16,10 @@ from kvraft_chaos.history.run_directory import Mark, Marks, RunDirectory, RunErr
 from kvraft_chaos.negatives.catalogue import NEGATIVES
 from kvraft_chaos.nemesis.plan import HealError, Plan, instrumentation_for, write_plan
 from kvraft_chaos.proxy.toxiproxy_client import Proxies, ToxiproxyError, found_server
+from kvraft_chaos.run.event_loops import Loops
 from kvraft_chaos.run.external_cluster import Commands, ExternalCluster, operated
 from kvraft_chaos.run.progress import Scoreboard
-from kvraft_chaos.run.runner import Runner, loops, pauses_clients
+from kvraft_chaos.run.runner import Runner, pauses_clients
 from kvraft_chaos.verdict.repeat_command import save_options
 from kvraft_chaos.workloads.scope import Scope
 
@@ -123,7 +124,7 @@ def _play(
         view(Scoreboard(recorder)) as on_mark,
         Marks(directory.faults, on_mark) as marks,
         nodes as cluster,
-        loops(own=pauses_clients(plan)) as clients,
+        closing(Loops(own=pauses_clients(plan))) as clients,
     ):
         Runner(plan, cluster, recorder, marks, clients, stop, scope).run()
 

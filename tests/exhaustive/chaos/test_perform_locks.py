@@ -12,7 +12,7 @@ from kvraft.replica.outcomes import RequestFailure
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.cluster.http_channel import HttpNodes
 from kvraft_chaos.history.events import Recorder
-from kvraft_chaos.run.runner import Process
+from kvraft_chaos.run.clients import Process
 from kvraft_chaos.workloads import perform
 from kvraft_chaos.workloads.keys import Watch
 from kvraft_chaos.workloads.locks import Lease

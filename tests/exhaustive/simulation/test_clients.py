@@ -24,16 +24,9 @@ from kvraft_chaos.simulation.clients.mutations import Notebook, Sending
 from kvraft_chaos.simulation.clients.random_operations import ACCOUNTS, DEPOSIT
 from kvraft_chaos.simulation.clients.real_client import ShippedProcess
 from kvraft_chaos.simulation.cluster.applied_log import bare
-from kvraft_chaos.simulation.cluster.client_process import (
-    DELAY,
-    Answered,
-    ClientProcess,
-    Failed,
-    NoAnswer,
-    hash_state,
-    mutate,
-    view,
-)
+from kvraft_chaos.simulation.cluster.client_network import DELAY, NoAnswer
+from kvraft_chaos.simulation.cluster.client_process import Answered, ClientProcess, Failed
+from kvraft_chaos.simulation.cluster.handlers import hash_state, mutate, view
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World

@@ -12,7 +12,8 @@ from kvraft.storage.errors import StorageError
 from kvraft.storage.record import replace_file
 from kvraft.storage.segment import frames, salt_of
 from kvraft_chaos.simulation.cluster.nemesis import CURRENT, SNAPSHOTS, WAL
-from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import Loss, SimulatedDisk
 from kvraft_chaos.simulation.schedules.damage import rot

@@ -10,7 +10,8 @@ from kvraft.consensus.raft.repair import REPAIRED
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.storage.errors import DiskFailed
 from kvraft.storage.snapshot_file import verify_backup
-from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runs import run_seed
 from kvraft_chaos.simulation.runtime.disk import Loss

@@ -49,7 +49,8 @@ def test_the_shrunk_plan_is_a_part_of_the_plan_and_still_fails(failure):
 def test_a_replay_repeats_exactly_whatever_the_hash_seed(path):
     other = "4242" if os.environ.get("PYTHONHASHSEED") == "0" else "0"
     program = (
-        "import sys; from kvraft_chaos.simulation import __main__, campaign;"
+        "import sys; from kvraft_chaos.simulation import __main__;"
+        "from kvraft_chaos.simulation.scenarios import campaign;"
         f"campaign.HORIZON = {campaign.HORIZON}; sys.exit(__main__.main(sys.argv[1:]))"
     )
     done = run_python(

@@ -13,7 +13,8 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
 from kvraft.replica.writes import catch_up
 from kvraft_chaos.simulation.cluster.application import Bounds
-from kvraft_chaos.simulation.cluster.node import DATA, ENTRY_BYTES, Settings
+from kvraft_chaos.simulation.cluster.node import ENTRY_BYTES, Settings
+from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World
 
 MIB = 1 << 20

@@ -18,8 +18,9 @@ from kvraft_chaos.simulation.scenarios.members.availability import (
     SUSPEND_S,
     AvailabilityCheck,
 )
+from kvraft_chaos.simulation.scenarios.members.cluster import Cluster
 from kvraft_chaos.simulation.scenarios.members.old_machines import OldMachineNemesis
-from kvraft_chaos.simulation.scenarios.members.scenario import MEMBERS, Cluster
+from kvraft_chaos.simulation.scenarios.members.scenario import MEMBERS
 from kvraft_chaos.workloads.keys import Register
 
 CALLERS = 16

@@ -7,7 +7,7 @@ import pytest
 from kvraft.consensus.log.journal import RecordError
 from kvraft.consensus.settings import Flow
 from kvraft_chaos.simulation.clients.lifecycle import Clients
-from kvraft_chaos.simulation.cluster.client_process import DELAY
+from kvraft_chaos.simulation.cluster.client_network import DELAY
 from kvraft_chaos.simulation.cluster.nemesis import (
     CLIENTS,
     WEIGHTS,

@@ -3,7 +3,7 @@
 from contextlib import contextmanager
 
 from kvraft_chaos.simulation.clients.real_client import ShippedProcess
-from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World

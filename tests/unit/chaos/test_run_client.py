@@ -2,12 +2,14 @@
 
 import asyncio
 import threading
+from contextlib import closing
 
 import pytest
 
 from kvraft_chaos.history.events import Recorder, operations
 from kvraft_chaos.history.run_directory import RunError
-from kvraft_chaos.run.runner import Client, loops
+from kvraft_chaos.run.clients import Client
+from kvraft_chaos.run.event_loops import Loops
 from kvraft_chaos.workloads.script import Answer, Call
 from tests.harness.waiting import until
 
@@ -57,7 +59,7 @@ def recorder():
 
 @pytest.fixture
 def loop():
-    with loops(own=False) as made:
+    with closing(Loops(own=False)) as made:
         yield made.get()
 
 
@@ -105,7 +107,7 @@ def test_a_client_stops_between_two_calls(recorder, loop):
 
 def test_a_call_that_hangs_is_cancelled_and_unknown(recorder):
     performer = Performer()
-    with loops(own=False) as made:
+    with closing(Loops(own=False)) as made:
         asked = client(puts(1, []), recorder, performer)
         asked.begin(made.get())
         assert performer.asked.wait(PATIENCE_S)
@@ -127,6 +129,6 @@ def test_an_unexpected_error_fails_the_run(recorder, loop):
 
 
 def test_only_pausable_clients_have_their_own_event_loops():
-    with loops(own=True) as own, loops(own=False) as shared:
+    with closing(Loops(own=True)) as own, closing(Loops(own=False)) as shared:
         assert own.get() is not own.get()
         assert shared.get() is shared.get()

@@ -3,8 +3,7 @@
 import pytest
 
 from kvraft_chaos.cluster.observer import NodeError, NodeStatus
-from kvraft_chaos.run import runner
-from kvraft_chaos.run.runner import Recovery
+from kvraft_chaos.run.recovery import Recovery
 from kvraft_client._policy.retry import Effect, Failure
 
 NAMES = ("n1", "n2", "n3")
@@ -60,12 +59,12 @@ class FakeCluster:
 
 @pytest.fixture
 def impatient(monkeypatch):
-    monkeypatch.setattr(runner, "PATIENCE_SECONDS", 0.3)
+    monkeypatch.setattr("kvraft_chaos.run.recovery.PATIENCE_SECONDS", 0.3)
 
 
 @pytest.fixture
 def measured(monkeypatch):
-    monkeypatch.setattr(runner, "START_SECONDS", 0.3)
+    monkeypatch.setattr("kvraft_chaos.run.recovery.START_SECONDS", 0.3)
 
     def of(statuses, refusals=None):
         cluster = FakeCluster(dict(zip(NAMES, statuses, strict=True)), refusals)

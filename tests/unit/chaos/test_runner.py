@@ -13,7 +13,8 @@ from kvraft_chaos.history.events import Recorder
 from kvraft_chaos.history.run_directory import Marks, RunError, load_marks
 from kvraft_chaos.nemesis.plan import Plan, Step
 from kvraft_chaos.run import runner
-from kvraft_chaos.run.runner import Runner, loops, pauses_clients
+from kvraft_chaos.run.event_loops import Loops
+from kvraft_chaos.run.runner import Runner, pauses_clients
 from kvraft_chaos.workloads.script import Answer, Call, Workload
 from tests.harness.waiting import until
 
@@ -111,7 +112,7 @@ class Run:
         self._plan = Plan("fake", 1, duration_ms, NAMES, steps)
 
     def run(self):
-        clients = loops(own=pauses_clients(self._plan))
+        clients = contextlib.closing(Loops(own=pauses_clients(self._plan)))
         with Marks(self._path) as marks, clients as made:
             Runner(self._plan, self.cluster, self.recorder, marks, made, self.stop).run()
 

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from kvraft.storage.directory import DataDirectory
-from kvraft_chaos.simulation.cluster.node import DATA
+from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.schedules.scripting import ledger, process
 from tests.support.consensus.engines import ask, status, write
 

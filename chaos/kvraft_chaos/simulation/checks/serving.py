@@ -28,7 +28,7 @@ from kvraft_chaos.simulation.checks.serving_reads import (
     SECRET,
     Read,
 )
-from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.rpc import ServedNode
 from kvraft_chaos.simulation.cluster.world import World

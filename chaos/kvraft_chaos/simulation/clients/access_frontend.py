@@ -22,7 +22,7 @@ from kvraft.v1 import kv_pb2
 from kvraft_chaos.simulation.checks.access import DENIALS, AccessChecks, Asking, Secret
 from kvraft_chaos.simulation.checks.model import ModelWatch
 from kvraft_chaos.simulation.clients.watches import PROGRESS_MS, Subscription
-from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.rpc import ServedNode
 from kvraft_chaos.simulation.cluster.world import World

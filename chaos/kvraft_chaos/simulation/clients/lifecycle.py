@@ -18,7 +18,8 @@ from kvraft_chaos.simulation.clients.random_operations import (
 )
 from kvraft_chaos.simulation.clients.watches import Bookmark, ClientWatch
 from kvraft_chaos.simulation.cluster.applied_log import AppliedEntry, MutationTally
-from kvraft_chaos.simulation.cluster.client_process import ClientProcess, application
+from kvraft_chaos.simulation.cluster.client_process import ClientProcess
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.nemesis import CLIENTS
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.randomness import Chance

@@ -33,16 +33,9 @@ from kvraft.replica.streams.locks import Waiter
 from kvraft_chaos.simulation.checks.leases import Holder, LeaseWatch
 from kvraft_chaos.simulation.checks.model import ModelWatch
 from kvraft_chaos.simulation.clients.mutations import Sending, Sent
-from kvraft_chaos.simulation.cluster.client_process import (
-    Answered,
-    Answering,
-    CallResult,
-    ClientProcess,
-    Reply,
-    Serve,
-    application,
-    view,
-)
+from kvraft_chaos.simulation.cluster.client_network import Answering, Serve
+from kvraft_chaos.simulation.cluster.client_process import Answered, ClientProcess
+from kvraft_chaos.simulation.cluster.handlers import CallResult, Reply, application, view
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_client._policy.leases import LeaseClock, LeaseState
 from kvraft_client._policy.locks import Acquisition, Ending, Granted, Queued, Step

@@ -11,7 +11,7 @@ from random import Random
 from kvraft.core.format.limits import ApplyLimits
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history.events import Recorder
-from kvraft_chaos.run.runner import Process
+from kvraft_chaos.run.clients import Process
 from kvraft_chaos.simulation.checks.leases import SAMPLE, Availability, LeaseWatch
 from kvraft_chaos.simulation.checks.model import ModelWatch
 from kvraft_chaos.simulation.clients.lifecycle import level

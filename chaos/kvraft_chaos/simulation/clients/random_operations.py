@@ -35,13 +35,8 @@ from kvraft_chaos.simulation.checks.past_reads import get_at, page_at
 from kvraft_chaos.simulation.clients.mutations import Sending, Sent
 from kvraft_chaos.simulation.cluster.application import Bounds
 from kvraft_chaos.simulation.cluster.applied_log import MutationTally, effects
-from kvraft_chaos.simulation.cluster.client_process import (
-    Answered,
-    ClientProcess,
-    Failed,
-    hash_state,
-    view,
-)
+from kvraft_chaos.simulation.cluster.client_process import Answered, ClientProcess, Failed
+from kvraft_chaos.simulation.cluster.handlers import hash_state, view
 from kvraft_chaos.simulation.runtime.randomness import Chance
 from kvraft_chaos.simulation.runtime.scheduler import Promise
 from kvraft_client._policy.leases import LeaseClock, LeaseState

@@ -12,14 +12,9 @@ from kvraft.replica.streams.watches import Change, Kind, Message, WatchEnd, Watc
 from kvraft_chaos.simulation.checks.model import ModelWatch
 from kvraft_chaos.simulation.clients.random_operations import BANK, KEYS
 from kvraft_chaos.simulation.cluster.application import Bounds, Store
-from kvraft_chaos.simulation.cluster.client_process import (
-    Answering,
-    CallResult,
-    ClientProcess,
-    Reply,
-    Serve,
-    application,
-)
+from kvraft_chaos.simulation.cluster.client_network import Answering, Serve
+from kvraft_chaos.simulation.cluster.client_process import ClientProcess
+from kvraft_chaos.simulation.cluster.handlers import CallResult, Reply, application
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_client._policy.retry import Attempts, Effect, Failure
 from kvraft_client._policy.watches import OUTAGE_S, WATCH_RETRY, WatchPosition

@@ -6,8 +6,10 @@ from typing import NamedTuple
 
 from kvraft.storage.errors import DiskFailed
 from kvraft.storage.segment import read_segment, segment_names, segment_path
-from kvraft_chaos.simulation.cluster.client_process import DELAY, ClientLink, application
-from kvraft_chaos.simulation.cluster.node import DATA, Process, SimulatedNode
+from kvraft_chaos.simulation.cluster.client_network import DELAY, ClientLink
+from kvraft_chaos.simulation.cluster.handlers import application
+from kvraft_chaos.simulation.cluster.node import Process, SimulatedNode
+from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import UNLIMITED_BYTES, SimulatedDisk, Step
 from kvraft_chaos.simulation.runtime.network import UNLIMITED

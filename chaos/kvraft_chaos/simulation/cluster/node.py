@@ -44,8 +44,7 @@ from kvraft.storage.wal import WriteAheadLog
 from kvraft_chaos.simulation.cluster.application import WIDE, Bounds, Ledger, Release, Store
 from kvraft_chaos.simulation.cluster.applied_log import AppliedLog
 from kvraft_chaos.simulation.cluster.invariants import Invariants, LogView, Observed
-from kvraft_chaos.simulation.cluster.node_log import DATA as DATA  # noqa: PLC0414 - a released import path
-from kvraft_chaos.simulation.cluster.node_log import LiveLog, stored_log
+from kvraft_chaos.simulation.cluster.node_log import DATA, LiveLog, stored_log
 from kvraft_chaos.simulation.runtime.disk import (
     Crash,
     DiskSpeed,
@@ -59,10 +58,8 @@ from kvraft_chaos.simulation.runtime.network import NodeNetwork, Reach
 from kvraft_chaos.simulation.runtime.processor import Processor
 from kvraft_chaos.simulation.runtime.randomness import Chance
 from kvraft_chaos.simulation.runtime.scheduler import NodeClock, Scheduler
-from kvraft_chaos.simulation.runtime.syncobj_globals import Running as Running  # noqa: PLC0414 - as `DATA`
-from kvraft_chaos.simulation.runtime.syncobj_globals import run_as
 from kvraft_chaos.simulation.runtime.syncobj_globals import (
-    world_of_nodes as world_of_nodes,  # noqa: PLC0414 - as `DATA`
+    run_as,
 )
 
 # -- The process of a node, with simulated disk and network

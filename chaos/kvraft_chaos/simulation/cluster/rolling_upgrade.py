@@ -12,7 +12,7 @@ from kvraft.core.format.results import Refused
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.simulation.cluster.application import Release
-from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.randomness import Chance

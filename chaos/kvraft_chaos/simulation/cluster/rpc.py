@@ -16,14 +16,14 @@ from kvraft.api.services import Services
 from kvraft.frontends.in_process import InProcessCall
 from kvraft.frontends.metadata import Metadata
 from kvraft.scheduling.scheduler import Origin
-from kvraft_chaos.simulation.cluster.client_process import (
+from kvraft_chaos.simulation.cluster.client_network import (
     GIVE_UP,
     RESEND,
     SILENCE,
     ClientLink,
     ClientNetwork,
-    application,
 )
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.node import Process, SimulatedNode
 from kvraft_chaos.simulation.runtime.event_loop import SimulatedLoop
 from kvraft_chaos.simulation.runtime.scheduler import Scheduler

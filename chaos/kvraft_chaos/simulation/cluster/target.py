@@ -6,7 +6,7 @@ from functools import partial
 from typing import Literal
 
 from kvraft_chaos.cluster.target import Pausable, Target, Unsupported
-from kvraft_chaos.simulation.cluster.client_process import DELAY
+from kvraft_chaos.simulation.cluster.client_network import DELAY
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import UNLIMITED_BYTES

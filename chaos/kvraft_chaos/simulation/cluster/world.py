@@ -8,7 +8,7 @@ from typing import Self
 from kvraft.consensus.interface import Applied, Failure, Role
 from kvraft_chaos.simulation.cluster.application import Command
 from kvraft_chaos.simulation.cluster.applied_log import AppliedLog
-from kvraft_chaos.simulation.cluster.client_process import ClientNetwork
+from kvraft_chaos.simulation.cluster.client_network import ClientNetwork
 from kvraft_chaos.simulation.cluster.invariants import Invariants
 from kvraft_chaos.simulation.cluster.node import ClusterEnvironment, Settings, SimulatedNode
 from kvraft_chaos.simulation.runtime.disk import SimulatedDisk

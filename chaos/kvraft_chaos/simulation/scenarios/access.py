@@ -22,7 +22,7 @@ from kvraft_chaos.simulation.clients.etcd.traffic import EtcdCommands
 from kvraft_chaos.simulation.clients.etcd.workload import LEASE_IDS
 from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients
-from kvraft_chaos.simulation.cluster.client_process import Answering
+from kvraft_chaos.simulation.cluster.client_network import Answering
 from kvraft_chaos.simulation.cluster.nemesis import CLIENTS, Fault, draw_plan
 from kvraft_chaos.simulation.cluster.node import Settings, SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World

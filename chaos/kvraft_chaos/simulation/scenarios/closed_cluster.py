@@ -27,7 +27,7 @@ from kvraft_chaos.model.store import Model
 from kvraft_chaos.simulation.checks.serving import ADMIN_TOKEN, RECOVERY, ServingChecks
 from kvraft_chaos.simulation.checks.serving_reads import BACKUP, LEASE_ID, SECRET
 from kvraft_chaos.simulation.cluster.applied_log import AppliedEntry
-from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.node import Settings, SimulatedNode
 from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World

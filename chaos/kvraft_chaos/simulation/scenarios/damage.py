@@ -25,7 +25,8 @@ from kvraft_chaos.simulation.cluster.nemesis import (
     draw_plan,
     guarded_spots,
 )
-from kvraft_chaos.simulation.cluster.node import DATA, Settings, SimulatedNode
+from kvraft_chaos.simulation.cluster.node import Settings, SimulatedNode
+from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import SimulatedDisk
 from kvraft_chaos.simulation.runtime.randomness import Chance

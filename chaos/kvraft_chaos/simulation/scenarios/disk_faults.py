@@ -17,7 +17,7 @@ from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.storage.errors import DiskFull
 from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients
-from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis, draw_plan
 from kvraft_chaos.simulation.cluster.node import ENTRY_BYTES, Settings, SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World

@@ -27,13 +27,8 @@ from kvraft.storage.directory import DataDirectory
 from kvraft.storage.snapshots import SnapshotStore
 from kvraft_chaos.simulation.cluster.application import Command, State, decode
 from kvraft_chaos.simulation.cluster.invariants import Invariants
-from kvraft_chaos.simulation.cluster.node import (
-    DATA,
-    ClusterEnvironment,
-    Settings,
-    SimulatedNode,
-)
-from kvraft_chaos.simulation.cluster.node_log import stored_log
+from kvraft_chaos.simulation.cluster.node import ClusterEnvironment, Settings, SimulatedNode
+from kvraft_chaos.simulation.cluster.node_log import DATA, stored_log
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import SimulatedDisk
 from kvraft_chaos.simulation.runtime.network import Network, Reach

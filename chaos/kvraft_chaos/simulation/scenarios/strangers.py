@@ -12,7 +12,7 @@ from kvraft.core.format.access_commands import Mode
 from kvraft_chaos.simulation.checks.serving import ADMIN, INVALID, RECOVERY, ServingChecks
 from kvraft_chaos.simulation.checks.serving_reads import BACKUP, ETCD_RANGE, GET, READS
 from kvraft_chaos.simulation.clients.lifecycle import Clients
-from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.runtime.randomness import Chance

@@ -8,9 +8,10 @@ from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.problems import Code
 from kvraft.storage.set_aside import is_set_aside
 from kvraft_chaos.simulation.cluster.nemesis import WAL
-from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.scenarios.members.scenario import Cluster
+from kvraft_chaos.simulation.scenarios.members.cluster import Cluster
 from kvraft_chaos.simulation.schedules.clients import machine
 from kvraft_chaos.simulation.schedules.damage import rot
 from kvraft_chaos.simulation.schedules.scripting import Findings, findings, process, schedule

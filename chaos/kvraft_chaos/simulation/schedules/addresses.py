@@ -9,7 +9,7 @@ from kvraft.problems import Code, Problem
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import SimulatedDisk
-from kvraft_chaos.simulation.scenarios.members.scenario import Cluster
+from kvraft_chaos.simulation.scenarios.members.cluster import Cluster
 from kvraft_chaos.simulation.schedules.members import REAL, SETTLE_S, bootstrapped, serves
 from kvraft_chaos.simulation.schedules.scripting import Findings, findings, process, schedule
 

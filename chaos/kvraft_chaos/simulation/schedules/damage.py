@@ -6,7 +6,8 @@ from kvraft.consensus.messages import VoteAnswer, VoteRequest, encode
 from kvraft.consensus.raft.repair import REPAIRED
 from kvraft.storage.set_aside import is_set_aside
 from kvraft_chaos.simulation.cluster.nemesis import SNAPSHOT, SNAPSHOTS, WAL
-from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.scenarios.damage import TIMING, damaged_files
 from kvraft_chaos.simulation.schedules.log import write_all

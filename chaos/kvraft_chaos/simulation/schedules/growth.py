@@ -6,7 +6,7 @@ from kvraft.core.format.commands import Reason
 from kvraft.problems import Code
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.scenarios.members.scenario import Cluster
+from kvraft_chaos.simulation.scenarios.members.cluster import Cluster
 from kvraft_chaos.simulation.schedules.members import serves
 from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 

@@ -4,7 +4,8 @@ from dataclasses import replace
 
 from kvraft.consensus.messages import Append, AppendAck, SnapshotChunk
 from kvraft.storage.errors import DiskFailed
-from kvraft_chaos.simulation.cluster.node import DATA, Settings
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import Outcome, World
 from kvraft_chaos.simulation.runtime.disk import Loss, Step
 from kvraft_chaos.simulation.scenarios.crashes import (

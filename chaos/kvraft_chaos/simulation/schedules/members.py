@@ -11,11 +11,11 @@ from kvraft.core.checks.members import replacing, without
 from kvraft.core.format.commands import Reason
 from kvraft.problems import Code
 from kvraft.storage.errors import DiskFailed
-from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import Step
-from kvraft_chaos.simulation.scenarios.members.scenario import Cluster
+from kvraft_chaos.simulation.scenarios.members.cluster import Cluster
 from kvraft_chaos.simulation.schedules.scripting import (
     Findings,
     findings,

@@ -6,7 +6,7 @@ from dataclasses import replace
 from kvraft.problems import Code
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import SimulatedDisk
-from kvraft_chaos.simulation.scenarios.members.scenario import Cluster
+from kvraft_chaos.simulation.scenarios.members.cluster import Cluster
 from kvraft_chaos.simulation.schedules.members import REAL, SETTLE_S, bootstrapped, serves
 from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 

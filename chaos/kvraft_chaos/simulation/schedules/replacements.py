@@ -7,9 +7,9 @@ from kvraft.core.checks.members import replacing, voters, without
 from kvraft.core.format.commands import Configure, Reason
 from kvraft.problems import Code
 from kvraft_chaos.simulation.cluster.applied_log import AppliedEntry
-from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.scenarios.members.scenario import Cluster
+from kvraft_chaos.simulation.scenarios.members.cluster import Cluster
 from kvraft_chaos.simulation.schedules.members import (
     REAL,
     SETTLE_S,

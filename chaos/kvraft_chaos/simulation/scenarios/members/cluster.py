@@ -15,7 +15,7 @@ from kvraft.storage.errors import StorageError
 from kvraft.storage.node_metadata import read_metadata
 from kvraft_chaos.simulation.cluster.application import PATIENCE as DEADLINE
 from kvraft_chaos.simulation.cluster.applied_log import AppliedEntry
-from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.node_log import DATA, stored_log
 from kvraft_chaos.simulation.cluster.world import World

@@ -10,14 +10,13 @@ from kvraft.problems import Code, Problem
 from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients
 from kvraft_chaos.simulation.cluster.application import PATIENCE as DEADLINE
-from kvraft_chaos.simulation.cluster.client_process import application
+from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.nemesis import CLIENTS, Fault, Nemesis
 from kvraft_chaos.simulation.cluster.node import Settings, SimulatedNode
 from kvraft_chaos.simulation.cluster.world import STEP, World
 from kvraft_chaos.simulation.runtime.randomness import Chance
 from kvraft_chaos.simulation.scenarios.campaign import FINAL_IDENTITY, PATIENCE, Campaign
-from kvraft_chaos.simulation.scenarios.members.cluster import Cluster as Cluster  # noqa: PLC0414 - as released
-from kvraft_chaos.simulation.scenarios.members.cluster import disk_ids
+from kvraft_chaos.simulation.scenarios.members.cluster import Cluster, disk_ids
 from kvraft_chaos.simulation.scenarios.members.nemesis import MACHINES, MemberNemesis
 from kvraft_chaos.simulation.scenarios.members.replacements import ReplacementNemesis
 
