@@ -44,7 +44,7 @@ def test_every_control_is_listed_with_its_checker():
 )
 def test_each_negative_control_is_found_invalid(name, http, tmp_path, proxies, progress):
     progress(f"{name}: {NEGATIVES[name].sentence}")
-    plan = Request(negative=name, seed=1, http=http).plan_asked()
+    plan = Request(negative=name, seed=1, http=http).build_plan()
     directory = run(plan, tmp_path / "run", Event(), unseen, proxies=lambda: nullcontext(proxies))
     judgement = judge(directory)
     judged = [each for each in judgement.findings if each.checker == CHECKERS[name]]

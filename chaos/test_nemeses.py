@@ -41,7 +41,7 @@ def injected(nodes, name, **arguments):
         yield fault
     finally:
         fault.heal(nodes)
-    assert nodes.holds.things() == []
+    assert nodes.holds.active() == []
     assert [
         toxic for link in nodes.names for toxic in nodes.proxies.toxics(client(nodes, link))
     ] == []

@@ -89,7 +89,7 @@ def test_every_node_is_probed_and_minorities_refuse(run, tmp_path):
 @five_times
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_minority_bug_is_convicted(run, tmp_path, bug):
-    plan = Request(faults=["partition"]).plan_asked()
+    plan = Request(faults=["partition"]).build_plan()
     write_plan(replace(plan, negative=bug), tmp_path / "plan.json")
 
     partitions = run("invalid", "--plan=plan.json")

@@ -11,11 +11,11 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from types import FrameType
 
-from kvraft_chaos.simulation.clients.real_client import ShippedProcess
+from kvraft_chaos.simulation.clients.real_client import RealClientProcess
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_client import AsyncClient
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -95,7 +95,7 @@ def main() -> None:
         world.boot("A")
         world.front.add_client("client")
         grpc = Grpc(world.scheduler, world.front, world.nodes)
-        process = ShippedProcess("client", grpc, Chance(1, "client"))
+        process = RealClientProcess("client", grpc, RandomStream(1, "client"))
 
         async def run() -> dict[str, int]:
             async with process.client() as kv:

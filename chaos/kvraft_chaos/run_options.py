@@ -53,7 +53,7 @@ class Request:
     """The node names of an external cluster, or None for a local cluster."""
     possible: Mapping[str, type[Fault]] = field(default_factory=lambda: FAULTS)
 
-    def plan_asked(self) -> Plan:
+    def build_plan(self) -> Plan:
         """Return the fault plan that the options ask for, either generated or read from a file.
 
         Raises RunError if an option is invalid.

@@ -149,7 +149,7 @@ def check_cycle(model, request, message):
         lock = lock.encode()
         assert waiting == last, message
         there = model.holders(lock) if how == "held by" else model.queue(lock)
-        waited_for = [each for place in places for each in model.in_the_way(place)]
+        waited_for = [each for place in places for each in model.blockers(place)]
         assert any(called(each) == other for each in there if each in waited_for), message
         places = [each for each in model.places if called(each) == other and not each.tokens]
         last = other

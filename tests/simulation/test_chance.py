@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import kvraft_chaos.simulation
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 MODULES = sorted(Path(kvraft_chaos.simulation.__path__[0]).rglob("*.py"))
 SOURCES_OF_CHANCE = {"random", "secrets", "uuid", "os.urandom"}
@@ -18,7 +18,7 @@ ALLOWED = {
 
 def drawn():
     """Some of each kind, one after the other: a draw more or less moves all that follow."""
-    chance = Chance(7, "golden")
+    chance = RandomStream(7, "golden")
     return [
         [chance.random() for _ in range(3)],
         [chance.below(1000) for _ in range(4)],
@@ -47,12 +47,12 @@ def test_the_draws_of_a_seed_are_fixed():
 
 
 def test_bytes_are_as_many_as_asked():
-    chance = Chance(1, "bytes")
+    chance = RandomStream(1, "bytes")
     assert [len(chance.bytes(count)) for count in range(20)] == list(range(20))
 
 
 def test_integers_reach_both_ends():
-    chance = Chance(1, "integers")
+    chance = RandomStream(1, "integers")
     assert {chance.integer(3, 5) for _ in range(100)} == {3, 4, 5}
 
 
@@ -73,7 +73,7 @@ def sources_used(path):
 
 
 def test_spread_draws_every_order_of_magnitude():
-    chance = Chance(1, "spread")
+    chance = RandomStream(1, "spread")
     drawn = [chance.spread(0.001, 1.0) for _ in range(3_000)]
     assert all(0.001 <= each < 1.0 for each in drawn)
     for power in range(3):
@@ -83,13 +83,13 @@ def test_spread_draws_every_order_of_magnitude():
 
 def test_each_run_has_its_own_mix_of_options():
     weights = {"one": 1, "two": 2, "three": 3}
-    mixes = [Chance(seed, "mix").mix(weights) for seed in range(200)]
+    mixes = [RandomStream(seed, "mix").mix(weights) for seed in range(200)]
     assert {len(set(mix)) for mix in mixes} == {1, 2, 3}
     assert {mix.count("two") for mix in mixes} == {0, 2, 8}
 
 
 def test_a_mix_is_never_empty():
-    assert all(Chance(seed, "mix").mix({"one": 1}) for seed in range(20))
+    assert all(RandomStream(seed, "mix").mix({"one": 1}) for seed in range(20))
 
 
 def test_the_simulator_draws_random_numbers_only_from_chance():

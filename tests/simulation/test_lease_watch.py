@@ -24,7 +24,7 @@ def judged(run):
 
 def test_a_lease_that_ends_in_time_is_no_finding(run):
     run.at(0.1, LeaseGrant(TTL_MS, 5))
-    run.leases.told(5, TTL_MS, 0.0, run.machine.index)
+    run.leases.acknowledged(5, TTL_MS, 0.0, run.machine.index)
     run.at(1.2)
     assert judged(run) == []
     assert run.leases.expired == 1
@@ -32,7 +32,7 @@ def test_a_lease_that_ends_in_time_is_no_finding(run):
 
 def test_a_lease_that_ends_before_its_ttl_is_reported(run):
     run.at(0.1, LeaseGrant(TTL_MS, 5))
-    run.leases.told(5, TTL_MS, 0.05, run.machine.index)
+    run.leases.acknowledged(5, TTL_MS, 0.05, run.machine.index)
     run.at(0.9, stamp_ms=1100)
     assert judged(run) == ["lease-early"]
 
@@ -41,7 +41,7 @@ def test_an_acknowledgement_after_the_expiry_is_no_finding(run):
     run.at(0.1, LeaseGrant(TTL_MS, 5))
     run.at(1.2)
     run.at(1.3, LeaseGrant(TTL_MS, 5))
-    run.leases.told(5, TTL_MS, 1.25, run.machine.index)
+    run.leases.acknowledged(5, TTL_MS, 1.25, run.machine.index)
     assert judged(run) == []
 
 
@@ -103,7 +103,7 @@ def cluster(monkeypatch):
     monkeypatch.setattr("kvraft_chaos.simulation.checks.leases._period", lambda _: 0.25)
     nodes = {"A": leader()}
     availability = Availability(nodes)
-    availability.look(0.0)
+    availability.sample(0.0)
     assert availability.excused == pytest.approx(0.25 + COMMIT)
     availability.excused = 0.0
     return nodes, availability
@@ -111,8 +111,8 @@ def cluster(monkeypatch):
 
 def test_time_with_a_working_leader_is_not_excused(cluster):
     _, availability = cluster
-    availability.look(SAMPLE)
-    availability.look(2 * SAMPLE)
+    availability.sample(SAMPLE)
+    availability.sample(2 * SAMPLE)
     assert availability.excused == 0.0
 
 
@@ -129,13 +129,13 @@ def test_time_without_a_working_leader_is_excused(cluster, change):
         nodes["A"].log.last_index = 6
     else:
         nodes["A"].ledger.leading = []
-    availability.look(1.0)
+    availability.sample(1.0)
     assert availability.excused == pytest.approx(1.0)
 
 
 def test_a_change_of_leader_is_excused_once(cluster):
     nodes, availability = cluster
     nodes["A"] = leader(term=2)
-    availability.look(SAMPLE)
-    availability.look(2 * SAMPLE)
+    availability.sample(SAMPLE)
+    availability.sample(2 * SAMPLE)
     assert availability.excused == pytest.approx(0.25 + COMMIT)

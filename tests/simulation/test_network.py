@@ -6,7 +6,7 @@ from kvraft.consensus.interface import Hello, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.problems import Code
 from kvraft_chaos.simulation.runtime.network import Network, Reach
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import Scheduler
 
 TIMING = Timing()
@@ -91,7 +91,7 @@ class Pair:
         self.scheduler = Scheduler()
         self.network = Network(
             self.scheduler,
-            Chance(1, "network"),
+            RandomStream(1, "network"),
             ["A", "B"],
             delay=delay,
             timing=TIMING,

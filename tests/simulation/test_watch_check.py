@@ -4,7 +4,7 @@ import pytest
 
 from kvraft.core.tables.history import Cause, Event, Revision
 from kvraft.replica.streams.watches import Change, Kind, WatchSpec
-from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.clients.watches import Subscription
 from kvraft_chaos.simulation.cluster.applied_log import AppliedLog
 
@@ -21,7 +21,7 @@ class Watched:
     def __init__(self):
         self.reported = []
         applied_log = AppliedLog(lambda kind, _: self.reported.append(kind), lambda: 0.0, [])
-        self.model = ModelWatch(applied_log)
+        self.model = ModelChecks(applied_log)
         self.changes = []
         for number, keys in ((2, [b"k"]), (3, [b"k", b"l"]), (4, [b"k"])):
             events = tuple(event(number, key) for key in keys)

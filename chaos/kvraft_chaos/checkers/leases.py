@@ -52,14 +52,14 @@ class ObservedLease:
         return int(self.grant.argument["ttl_ms"]) * MS
 
     @property
-    def sure(self) -> TimedCall:
+    def last_renewal(self) -> TimedCall:
         """The most recently sent lease renewal that the store acknowledged."""
         return max(self.renewals, key=lambda each: each.sent_ns)
 
     @property
     def earliest_ns(self) -> int:
         """The earliest time at which the lease may expire."""
-        return self.sure.sent_ns + int(self.ttl_ns * (1 - RATE_ERROR))
+        return self.last_renewal.sent_ns + int(self.ttl_ns * (1 - RATE_ERROR))
 
     @property
     def latest_ns(self) -> int | None:
@@ -111,7 +111,7 @@ def _wrong_times(lease: ObservedLease, healed: str) -> Iterator[Finding | None]:
     if first is not None and first.ended_ns < lease.earliest_ns:
         early_ms = (lease.earliest_ns - first.ended_ns) / MS
         ended = f"expired {early_ms:.0f} ms early (event {first.ended_index})"
-        yield _invalid(TIMES, lease, ended, lease.sure, first)
+        yield _invalid(TIMES, lease, ended, lease.last_renewal, first)
     if revoke is not None and revoke.is_ok:
         signs = [each for each in (*lease.alive, *lease.renewals) if each.follows(revoke)]
         for sign in signs[:1]:
@@ -126,7 +126,7 @@ def _wrong_times(lease: ObservedLease, healed: str) -> Iterator[Finding | None]:
     is_healed = any(key.startswith(healed) for key in lease.written)
     if is_healed and last is not None and lease.late_ms > LATE_MS:
         lived = f"expired {lease.late_ms:.0f} ms late, although no fault was active"
-        yield _invalid(TIMES, lease, lived, lease.sure, last)
+        yield _invalid(TIMES, lease, lived, lease.last_renewal, last)
 
 
 def _figures(leases: Sequence[ObservedLease]) -> Finding:

@@ -35,7 +35,7 @@ the lock. The store revokes the lock if the confirmation does not arrive in time
 
 
 @dataclass(frozen=True, slots=True)
-class Holding:
+class HoldPeriod:
     """The period after one successful acquire in which the client certainly held the lock."""
 
     acquire: TimedCall
@@ -55,7 +55,7 @@ class Holding:
     def from_ns(self) -> int:
         return self.acquire.ended_ns
 
-    def given(self) -> str:
+    def describe_grant(self) -> str:
         """Describe the lock grant for a message.
 
         A negative fencing token is omitted, because it is a placeholder for an unrecorded token.
@@ -63,7 +63,7 @@ class Holding:
         event = f"event {self.acquire.ended_index}"
         return f"token {self.token} ({event})" if self.token >= 0 else f"since {event}"
 
-    def meets(self, earlier: "Holding") -> bool:
+    def overlaps(self, earlier: "HoldPeriod") -> bool:
         """Whether this period of holding the lock overlaps the period `earlier`.
 
         If this period has zero length, the client still held the lock at some moment during its
@@ -75,7 +75,7 @@ class Holding:
         return self.from_ns < earlier.until_ns and (lasts or within)
 
 
-def holdings(calls: Sequence[TimedCall]) -> list[Holding]:
+def holdings(calls: Sequence[TimedCall]) -> list[HoldPeriod]:
     """Return the periods in which locks were certainly held, sorted by their start."""
     by_token: dict[tuple[str, int], list[TimedCall]] = {}
     renewals: dict[int, list[TimedCall]] = {}
@@ -94,22 +94,22 @@ def holdings(calls: Sequence[TimedCall]) -> list[Holding]:
         lease = renewals.get(acquire.argument.get("lease_id", 0), [])
         sure = [*_shown(uses), *_by_lease(acquire, uses, lease)]
         until_ns, witness = max(sure, key=lambda each: each[0], default=(0, acquire))
-        found.append(Holding(acquire, max(until_ns, acquire.ended_ns), witness))
+        found.append(HoldPeriod(acquire, max(until_ns, acquire.ended_ns), witness))
     return sorted(found, key=lambda each: each.from_ns)
 
 
 def check_exclusion(events: Iterable[Event]) -> Finding:
     """Check that no two clients certainly held one lock at the same time."""
     found = holdings(timed_calls(events))
-    longest: dict[str, Holding] = {}
+    longest: dict[str, HoldPeriod] = {}
     for holding in found:
         other = longest.get(holding.name)
-        if other is not None and holding.meets(other):
+        if other is not None and holding.overlaps(other):
             overlap_ms = (min(holding.until_ns, other.until_ns) - holding.from_ns) / MS
             long = f" for at least {overlap_ms:.0f} ms" if overlap_ms >= 1 else ""
             sentence = (
                 f"two clients held {holding.name} at the same time{long}: "
-                f"{other.given()} and {holding.given()}"
+                f"{other.describe_grant()} and {holding.describe_grant()}"
             )
             shown = (other.acquire, other.witness, holding.acquire, holding.witness)
             indexes = tuple(dict.fromkeys(index for each in shown for index in each.indexes))
@@ -315,7 +315,7 @@ def _accepted_beside_the_holder(calls: Sequence[TimedCall]) -> Finding | None:
     """Check that while a client certainly holds a lock, the store accepts only that client's
     token.
     """
-    held: dict[str, list[Holding]] = {}
+    held: dict[str, list[HoldPeriod]] = {}
     for holding in holdings(calls):
         held.setdefault(holding.name, []).append(holding)
     for call in calls:

@@ -226,9 +226,9 @@ class Versions:
             self._values[change.key].append(change.value)
         self._keys = sorted(self._revisions)
 
-    def at(self, revision: int) -> "At":
+    def at(self, revision: int) -> "RevisionView":
         """Return a view of the store at a revision."""
-        return At(self, revision)
+        return RevisionView(self, revision)
 
     def version(self, key: str, revision: int) -> Version | None:
         """Return the version of a key at a revision."""
@@ -258,7 +258,7 @@ class Versions:
         return found
 
 
-class At:
+class RevisionView:
     """A `View` of the store at one revision."""
 
     def __init__(self, versions: Versions, revision: int) -> None:
@@ -416,7 +416,7 @@ class _Replay:
             owner = self._behind(open_calls, revision, group)
             if owner is None:
                 self._points = [point for point in self._points if point[0] < revision]
-                raise self._nobodys(revision, group, calls)
+                raise self._unexplained_write(revision, group, calls)
             self._owners[revision] = owner
             self.settled += 1
             for key in written_keys(owner):
@@ -503,7 +503,9 @@ class _Replay:
                 return call
         return None
 
-    def _nobodys(self, revision: int, group: Writes, calls: Sequence[TimedCall]) -> _Contradiction:
+    def _unexplained_write(
+        self, revision: int, group: Writes, calls: Sequence[TimedCall]
+    ) -> _Contradiction:
         words = f"revision {revision} wrote {_shown(group)}"
         owners = {call.invoke.index: call for call in self._owners.values()}
         others = [c for c in calls if c.invoke.index not in owners and not c.is_unknown]

@@ -76,7 +76,7 @@ missing because its result is ignored.
 REFUSED_CAS = frozenset({"succeeded", "current"})
 
 
-class Unread(NamedTuple):
+class IgnoredField(NamedTuple):
     """A field of a recorded operation that the checker ignores, for example because of a typo."""
 
     f: str
@@ -94,7 +94,7 @@ def unread_fields(events: Iterable[Event], words: Collection[str]) -> list[Findi
 
     Only the operations whose names are in `words` are examined.
     """
-    found: dict[Unread, list[int]] = {}
+    found: dict[IgnoredField, list[int]] = {}
     for event in events:
         if event.f in words:
             for unread in _unread(event):
@@ -129,7 +129,7 @@ def _values_of(said: Any) -> Iterator[Any]:
             yield from _values_of(said.get(part))
 
 
-def _unread(event: Event) -> Iterator[Unread]:
+def _unread(event: Event) -> Iterator[IgnoredField]:
     said = event.value
     if not isinstance(said, dict):
         return
@@ -144,15 +144,15 @@ def _unread(event: Event) -> Iterator[Unread]:
 
 def _beyond(
     f: str, part: str, said: dict[str, Any], known: frozenset[str] | None
-) -> Iterator[Unread]:
+) -> Iterator[IgnoredField]:
     """Yield the fields of an object that the checker does not know. Null fields are skipped."""
     if known is not None:
         for name, value in said.items():
             if name not in known and value is not None:
-                yield Unread(f, part, name, known)
+                yield IgnoredField(f, part, name, known)
 
 
-def _finding(unread: Unread, indexes: Sequence[int]) -> Finding:
+def _finding(unread: IgnoredField, indexes: Sequence[int]) -> Finding:
     f, part, name, known = unread
     close = difflib.get_close_matches(_snake_case(name), known, n=1)
     has = f"the {part} of {f} has {', '.join(sorted(known)) or 'no fields'}"

@@ -65,14 +65,14 @@ NOTED_MS = 100
 """The nodes' CPU wait time in an interval is recorded only if it is at least this long."""
 
 
-class Waits:
+class CpuWaitRecorder:
     """Records in `faults.jsonl` how long the nodes waited for a CPU while faults were active."""
 
     def __init__(self, cluster: ObservedCluster, marks: Marks) -> None:
         self._cluster, self._marks = cluster, marks
         self._begin()
 
-    def look(self) -> None:
+    def sample(self) -> None:
         """Record how long the nodes waited for a CPU, if a measurement interval has passed.
 
         Call this method several times per second.

@@ -8,7 +8,7 @@ from typing import Literal, Protocol
 # -- Reference counting for overlapping faults
 
 
-class Holds:
+class SharedEffects:
     """Thread-safe reference counts for effects that overlapping faults share.
 
     For example, if two faults keep the same node down, it restarts only when both are healed.
@@ -23,7 +23,7 @@ class Holds:
         with self._lock:
             self._holders.setdefault(thing, set()).add(holder)
 
-    def let_go(self, thing: str, holder: object) -> bool:
+    def release(self, thing: str, holder: object) -> bool:
         """Record that a fault no longer needs an effect, such as a stopped node.
 
         Returns True if it was the last such fault, in which case the caller must undo the effect.
@@ -42,7 +42,7 @@ class Holds:
         with self._lock:
             return thing in self._holders
 
-    def things(self) -> list[str]:
+    def active(self) -> list[str]:
         """Return the effects, such as stopped nodes, that at least one active fault still needs."""
         with self._lock:
             return sorted(self._holders)
@@ -118,7 +118,7 @@ class Target(ABC):
 
     def __init__(self, names: Sequence[str]) -> None:
         self.names = tuple(names)
-        self.holds = Holds()
+        self.holds = SharedEffects()
         self.clients: list[Pausable] = []
         """The clients that faults can pause. The code that runs the clients registers them here."""
 

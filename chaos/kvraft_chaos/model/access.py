@@ -50,7 +50,7 @@ class Proof(NamedTuple):
         return isinstance(self.secret, bytes) and not self.is_password
 
 
-class Person(NamedTuple):
+class Account(NamedTuple):
     """A user account, with its roles and credentials."""
 
     user_id: int
@@ -59,7 +59,7 @@ class Person(NamedTuple):
     proofs: tuple[Proof, ...] = ()
 
 
-class Occasion(NamedTuple):
+class CommandContext(NamedTuple):
     """The context in which an access control command runs, such as its caller and the time."""
 
     caller: Caller
@@ -108,7 +108,7 @@ def _within(name: bytes, start: bytes, end: bytes | None) -> bool:
     return start <= name and (end is None or name < end)
 
 
-def _is_usable(user: Person, unix_ms: int) -> bool:
+def _is_usable(user: Account, unix_ms: int) -> bool:
     return user.enabled and any(not proof.is_expired(unix_ms) for proof in user.proofs)
 
 
@@ -122,7 +122,7 @@ class Directory:
     """The access control state: users, roles, and the mode (off, dry run or on)."""
 
     mode: Mode = Mode.OFF
-    users: Mapping[str, Person] = field(default_factory=dict)
+    users: Mapping[str, Account] = field(default_factory=dict)
     roles: Mapping[str, frozenset[Grant]] = field(default_factory=dict)
     next_id: int = 1
     revision: int = 0
@@ -162,12 +162,12 @@ class Directory:
             return Reason.UNAUTHENTICATED
         return None if all(map(principal.may, needs)) else Reason.PERMISSION_DENIED
 
-    def _with_rights(self, caller: Caller, user: Person) -> Principal:
+    def _with_rights(self, caller: Caller, user: Account) -> Principal:
         roles = {**BUILT_IN, **self.roles, ROOT: BUILT_IN["admin"]}
         grants = tuple(grant for role in user.roles for grant in roles[role])
         return Principal(caller, user.user_id, grants)
 
-    def _is_admin(self, user: Person) -> bool:
+    def _is_admin(self, user: Account) -> bool:
         return self._with_rights(a.ANONYMOUS, user).is_admin
 
     # -- Changes
@@ -189,7 +189,7 @@ class Directory:
         """Return the credentials of all users, by ID."""
         return {it.credential_id: it for user in self.users.values() for it in user.proofs}
 
-    def changed(self, command: a.RightsCommand, now: Occasion) -> "Directory":
+    def changed(self, command: a.RightsCommand, now: CommandContext) -> "Directory":
         """Return the access control state that results from a command.
 
         Raises Refusal if the command is rejected.
@@ -199,7 +199,7 @@ class Directory:
         _require(len(set(secrets)) == len(secrets), Reason.CREDENTIAL_EXISTS)
         if now.version >= LIFE_CYCLES_SINCE:
             after = after.without(
-                [it for user in after.users.values() for it in self._spent(user, now)]
+                [it for user in after.users.values() for it in self._expired_tokens(user, now)]
             )
         users, roles = after.users.values(), after.roles.values()
         sizes = [(len(users), limits.USERS), (len(roles), limits.ROLES)]
@@ -219,7 +219,7 @@ class Directory:
         admins = filter(self._is_admin, self.users.values())
         return self.mode == Mode.ON and not any(_is_usable(user, unix_ms) for user in admins)
 
-    def _spent(self, user: Person, now: Occasion) -> list[int]:
+    def _expired_tokens(self, user: Account, now: CommandContext) -> list[int]:
         """Return the IDs of the user's expired tokens that the current command should delete.
 
         If the command gives the user a new token, the tokens that have expired by both the wall
@@ -234,19 +234,19 @@ class Directory:
         count = max(len(outlived), len(user.proofs) - limits.CREDENTIALS_PER_USER)
         return [it.credential_id for it in expired[:count]]
 
-    def _planned(self, command: a.RightsCommand, now: Occasion) -> "Directory":  # noqa: PLR0911 - one for each command
+    def _planned(self, command: a.RightsCommand, now: CommandContext) -> "Directory":  # noqa: PLR0911 - one for each command
         match command:
             case a.AddEtcdUser(name, password):
                 _require(name not in self.users, Reason.USER_EXISTS)
                 proof = Proof(self.next_id + 1, name, is_common_name=True)
-                added = self._with_user(name, Person(self.next_id, proofs=(proof,)), 2)
+                added = self._with_user(name, Account(self.next_id, proofs=(proof,)), 2)
                 return added._change_user(a.ChangeUser(name, password=password))  # noqa: SLF001 - same class
             case a.GrantEtcdRole() | a.RevokeEtcdRole():
-                return self._change_user(self._in_own_terms(command))
+                return self._change_user(self._as_native_command(command))
             case a.AddUser(name, roles, certificates, password):
                 _require(name not in self.users, Reason.USER_EXISTS)
                 change = a.ChangeUser(name, None, roles, (), certificates, password=password)
-                added = self._with_user(name, Person(self.next_id), 1)
+                added = self._with_user(name, Account(self.next_id), 1)
                 return added._change_user(change)  # noqa: SLF001 - same class
             case a.ChangeUser():
                 return self._change_user(command)
@@ -262,7 +262,7 @@ class Directory:
             case _:
                 return self._change_role(command)
 
-    def _in_own_terms(self, command: a.GrantEtcdRole | a.RevokeEtcdRole) -> a.ChangeUser:
+    def _as_native_command(self, command: a.GrantEtcdRole | a.RevokeEtcdRole) -> a.ChangeUser:
         name, role = command.user, command.role
         stored = ETCD_PREFIX + role if role in BUILT_IN else role
         if isinstance(command, a.GrantEtcdRole):
@@ -272,11 +272,11 @@ class Directory:
         _require(held, Reason.ROLE_NOT_GRANTED)
         return a.ChangeUser(name, revoke_roles=tuple(held))
 
-    def _user(self, name: str) -> Person:
+    def _user(self, name: str) -> Account:
         _require(name in self.users, Reason.USER_NOT_FOUND)
         return self.users[name]
 
-    def _with_user(self, name: str, user: Person, new_ids: int = 0) -> "Directory":
+    def _with_user(self, name: str, user: Account, new_ids: int = 0) -> "Directory":
         return replace(self, users={**self.users, name: user}, next_id=self.next_id + new_ids)
 
     def _change_user(self, command: a.ChangeUser) -> "Directory":
@@ -302,7 +302,7 @@ class Directory:
             next_id += 1
         roles = user.roles - set(command.revoke_roles) | set(command.grant_roles)
         enabled = user.enabled if command.enabled is None else command.enabled
-        changed = Person(user.user_id, enabled, roles, tuple(proofs))
+        changed = Account(user.user_id, enabled, roles, tuple(proofs))
         return self._with_user(command.name, changed, next_id - self.next_id)
 
     def _change_tokens(
@@ -339,7 +339,7 @@ class Directory:
         users = {n: user._replace(roles=user.roles - {name}) for n, user in self.users.items()}
         return replace(self, roles=roles, users=users)
 
-    def _check_switch(self, now: Occasion, *, for_root: bool) -> None:
+    def _check_switch(self, now: CommandContext, *, for_root: bool) -> None:
         if for_root:
             root = self._user(ROOT)
             _require(self._is_admin(root), Reason.ROLE_NOT_GRANTED)

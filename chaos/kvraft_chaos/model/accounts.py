@@ -7,9 +7,9 @@ from kvraft.core.format import limits
 from kvraft.core.format.commands import Reason
 from kvraft.core.format.results import AccessResult, RemovalResult, TokenResult
 from kvraft.core.format.versions import LIFE_CYCLES_SINCE
-from kvraft_chaos.model.access import Directory, Occasion
+from kvraft_chaos.model.access import CommandContext, Directory
 from kvraft_chaos.model.callers import Callers
-from kvraft_chaos.model.state import Audited, Login
+from kvraft_chaos.model.state import AuditRecord, Login
 from kvraft_chaos.model.values import Refusal
 
 
@@ -27,9 +27,9 @@ class Accounts(Callers):
             else:
                 self._change_rights(command)
         except Refusal as refusal:
-            self.audit.append(Audited(position, refusal.reason))
+            self.audit.append(AuditRecord(position, refusal.reason))
             raise
-        self.audit.append(Audited(position, None))
+        self.audit.append(AuditRecord(position, None))
         revision = self.access.revision
         match command:
             case a.AddToken():
@@ -54,7 +54,7 @@ class Accounts(Callers):
     def _change_rights(self, command: a.RightsCommand) -> None:
         caller = self.caller.caller if self.caller else a.ANONYMOUS
         outlived = frozenset(it for it, at in self.token_deadlines.items() if at <= self.now_ms)
-        now = Occasion(caller, self.unix_ms, self.version, outlived, self.logins)
+        now = CommandContext(caller, self.unix_ms, self.version, outlived, self.logins)
         self.install(self.access.changed(command, now))
         if self.version >= LIFE_CYCLES_SINCE:
             self.time_tokens()

@@ -47,7 +47,7 @@ class Session:
 
 
 @dataclass(slots=True)
-class Identities:
+class Deduplication:
     """The deduplication state: all client sessions and idempotency keys, with stored responses."""
 
     next_session_id: int = 1
@@ -162,12 +162,12 @@ class Identities:
                 return refused(Reason.OVERLOAD)
             found = session.outcomes.get(identity.sequence)
         else:
-            found = self._of_key(identity.key, content)
+            found = self._stored_response(identity.key, content)
         if found is None and self.count() >= limits.outcome_records:
             return refused(Reason.OVERLOAD)
         return found
 
-    def _of_key(self, key: bytes, content: object) -> Outcome | None:
+    def _stored_response(self, key: bytes, content: object) -> Outcome | None:
         """Return the response that is stored under an idempotency key, or None.
 
         An authenticated request finds its own user's response, or else an anonymous request's

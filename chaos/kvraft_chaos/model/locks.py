@@ -410,7 +410,7 @@ class Locks(State):
         if ended is not None:
             return ended
         self.check_memory()
-        self.check_carrier(command)
+        self.check_lease_of_request(command)
         self.check_locks(command)
         free = all(not self.queue(name) and self.admits(name, command) for name in command.names)
         if not free and command.wait_ms == 0:
@@ -470,7 +470,7 @@ class Locks(State):
         if len(self.places) + len(self.ended) >= self.limits.ended_places:
             raise Refusal(Reason.OVERLOAD)
 
-    def check_carrier(self, command: Acquire) -> None:
+    def check_lease_of_request(self, command: Acquire) -> None:
         """Reject a lock request if its lease does not exist, cannot be created, or has too many
         locks.
         """
@@ -512,7 +512,7 @@ class Locks(State):
         seen: set[Place] = set()
         following = [Place(NEVER, command, 0, NEVER, NEVER, self.now_ms)]
         while following:
-            for other in self.in_the_way(following.pop()):
+            for other in self.blockers(following.pop()):
                 owner = other.request.owner
                 if owner == command.owner:
                     return True
@@ -522,7 +522,7 @@ class Locks(State):
                 following += more
         return False
 
-    def in_the_way(self, place: Place) -> Iterable[Place]:
+    def blockers(self, place: Place) -> Iterable[Place]:
         """Return the lock requests that must finish before this one can be granted.
 
         For a semaphore the result is empty, because a release by any holder frees a slot.

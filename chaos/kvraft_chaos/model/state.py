@@ -20,7 +20,7 @@ from kvraft.core.tables.history import Cause, Event, Revision
 from kvraft.core.tables.keyspace import Record
 from kvraft.core.tables.locks import LockChange
 from kvraft_chaos.model.access import Directory, Principal
-from kvraft_chaos.model.identities import Identities
+from kvraft_chaos.model.identities import Deduplication
 from kvraft_chaos.model.quotas import Quotas
 from kvraft_chaos.model.values import Documents
 
@@ -113,7 +113,7 @@ class EtcdStep(NamedTuple):
     """The key-value pairs that the operation read (range), overwrote (put) or removed (delete)."""
 
 
-class Audited(NamedTuple):
+class AuditRecord(NamedTuple):
     """An audit record of a command that was denied, or that tried to change users, roles, the
     access control mode or quotas.
     """
@@ -144,7 +144,7 @@ class State:
     limits: ApplyLimits = field(default_factory=ApplyLimits)
     entries: dict[bytes, KeyValue] = field(default_factory=dict)
     invariants: dict[tuple[bytes, bool], SetInvariant] = field(default_factory=dict)
-    identities: Identities = field(default_factory=Identities)
+    identities: Deduplication = field(default_factory=Deduplication)
     access: Directory = field(default_factory=Directory)
     directories: list[Directory] = field(default_factory=lambda: [Directory()])
     """Every version of the access control state, indexed by that state's own revision number."""
@@ -191,7 +191,7 @@ class State:
     lock_changes: list[LockChange] = field(default_factory=list)
     expired: list[int] = field(default_factory=list)
     """The IDs of the leases that expired while the last log entry was applied."""
-    audit: list[Audited] = field(default_factory=list)
+    audit: list[AuditRecord] = field(default_factory=list)
     unix_ms: int = 0
     grants_left: int = 0
     ending_leases: set[int] = field(default_factory=set)

@@ -33,9 +33,9 @@ from kvraft.core.tables.history import Cause
 from kvraft_chaos.model.access import Principal
 from kvraft_chaos.model.accounts import Accounts
 from kvraft_chaos.model.callers import concealed
-from kvraft_chaos.model.identities import Identities, Outcome, refused
+from kvraft_chaos.model.identities import Deduplication, Outcome, refused
 from kvraft_chaos.model.replies import trimmed
-from kvraft_chaos.model.state import Audited, bytes_of
+from kvraft_chaos.model.state import AuditRecord, bytes_of
 from kvraft_chaos.model.values import Documents, Refusal
 
 
@@ -79,7 +79,7 @@ class Model(Accounts):
         self.next_token += REVISION_LEAP
         self.places, self.grantable = [], set()
         known = self.identities
-        self.identities = Identities(known.next_session_id + REVISION_LEAP, keys=known.keys)
+        self.identities = Deduplication(known.next_session_id + REVISION_LEAP, keys=known.keys)
         self.forgotten, self.history_bytes = len(self.history), 0
         self.compacted, self.floor = self.revision, -1
         self.logins, access = {}, self.access
@@ -117,7 +117,7 @@ class Model(Accounts):
         except Refusal as refusal:
             if mode != Mode.OFF:
                 position, is_dry_run = len(self.revisions), mode == Mode.DRY_RUN
-                self.audit.append(Audited(position, refusal.reason, True, is_dry_run))
+                self.audit.append(AuditRecord(position, refusal.reason, True, is_dry_run))
             return refused(refusal.reason) if mode == Mode.ON else None
         return None
 

@@ -157,7 +157,7 @@ class Documents:
             raise otherwise
         self._budget -= size
 
-    def look(self, raw: bytes, over_budget: Exception, malformed: Exception) -> Any:
+    def parse(self, raw: bytes, over_budget: Exception, malformed: Exception) -> Any:
         """Parse a JSON value for read-only use. Repeated reads of a value are charged only once."""
         if raw not in self._seen:
             self.spend(len(raw), over_budget)
@@ -176,7 +176,7 @@ class Documents:
         limit on the JSON bytes that one command may process.
         """
         try:
-            return deepcopy(self.look(raw, Refusal(Reason.TOO_LARGE), Refusal(malformed)))
+            return deepcopy(self.parse(raw, Refusal(Reason.TOO_LARGE), Refusal(malformed)))
         finally:
             self._seen.pop(raw, None)
 
@@ -300,7 +300,7 @@ class Evaluation:
             return number
         if clause.target == Target.VALUE or (clause.target == Target.EXISTS and not clause.pointer):
             return entry.value
-        document = self._documents.look(entry.value, Mismatch(), Mismatch())
+        document = self._documents.parse(entry.value, Mismatch(), Mismatch())
         return place(document, tokens_of(clause.pointer))
 
 

@@ -238,7 +238,7 @@ class Writes(Locks):
         self.revision += before != self.invariants.get(place)
         return InvariantResult(*place)
 
-    def demands_on(self, key: bytes) -> list[c.SetInvariant]:
+    def invariants_on(self, key: bytes) -> list[c.SetInvariant]:
         """Return the constraints that apply to a key, including those set on a prefix of the
         key.
         """
@@ -250,14 +250,14 @@ class Writes(Locks):
 
     def check_deletion(self, key: bytes) -> None:
         """Reject the deletion of an immutable key."""
-        if any(demand.immutable for demand in self.demands_on(key)):
+        if any(demand.immutable for demand in self.invariants_on(key)):
             raise Refusal(Reason.INVARIANT)
 
     def check_invariants(self, key: bytes, value: bytes) -> None:
         """Reject a write that would change an immutable key or leave the key's allowed numeric
         range.
         """
-        for demand in self.demands_on(key):
+        for demand in self.invariants_on(key):
             low, high, number = demand.minimum, demand.maximum, number_of(value)
             if demand.immutable and key in self.entries:
                 raise Refusal(Reason.INVARIANT)

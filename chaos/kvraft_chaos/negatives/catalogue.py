@@ -22,7 +22,7 @@ def ordinary(access: Access, endpoints: Sequence[str], _number: int) -> AsyncCli
     return access.async_client(endpoints)
 
 
-def nameless(access: Access, endpoints: Sequence[str], _number: int) -> AsyncClient:
+def without_request_ids(access: Access, endpoints: Sequence[str], _number: int) -> AsyncClient:
     """Create a client that sends no request IDs, so the store cannot detect duplicates."""
     return access.async_client(endpoints, exactly_once=False)
 
@@ -135,7 +135,7 @@ _ALL = (
         workload="append",
         duration_ms=4_000,
         steps=(Step(700, 2_500, "half-open", {"node": "all", "where": "clients"}),),
-        connect=nameless,
+        connect=without_request_ids,
         performer=BlindRetries,
     ),
     Negative(

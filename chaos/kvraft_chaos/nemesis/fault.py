@@ -287,7 +287,7 @@ class ReversibleFault(Fault):
         cluster.proxies.set_enabled(cluster.link(link), enabled=False)
 
     def switch_on(self, cluster: Target, link: str) -> None:
-        if cluster.holds.let_go(f"off {link}", self):
+        if cluster.holds.release(f"off {link}", self):
             cluster.proxies.set_enabled(cluster.link(link), enabled=True)
 
     def take_down(self, cluster: Target, node: str) -> None:
@@ -305,18 +305,18 @@ class ReversibleFault(Fault):
 
     def bring_up(self, cluster: Target, node: str) -> None:
         """Restart a node, unless another active fault requires it to stay stopped."""
-        if cluster.holds.let_go(f"down {node}", self) and not cluster.running(node):
+        if cluster.holds.release(f"down {node}", self) and not cluster.running(node):
             cluster.start(node)
 
     def suspend(self, cluster: Target, node: str) -> None:
         """Suspend a node's process until this fault is healed."""
         cluster.holds.take(f"paused {node}", self)
-        self.undo(self._go_on, cluster, node)
+        self.undo(self._resume_node, cluster, node)
         if cluster.running(node):
             cluster.pause(node)
 
-    def _go_on(self, cluster: Target, node: str) -> None:
-        if cluster.holds.let_go(f"paused {node}", self) and cluster.running(node):
+    def _resume_node(self, cluster: Target, node: str) -> None:
+        if cluster.holds.release(f"paused {node}", self) and cluster.running(node):
             cluster.resume(node)
 
 

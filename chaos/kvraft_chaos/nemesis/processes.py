@@ -115,14 +115,14 @@ class LoopClient:
     def __init__(self, name: str, loop: asyncio.AbstractEventLoop) -> None:
         self.name = name
         self._loop = loop
-        self._go_on = threading.Event()
+        self._resumed = threading.Event()
 
     def pause(self) -> None:
-        self._go_on.clear()
-        self._loop.call_soon_threadsafe(self._go_on.wait, LONGEST_PAUSE_SECONDS)
+        self._resumed.clear()
+        self._loop.call_soon_threadsafe(self._resumed.wait, LONGEST_PAUSE_SECONDS)
 
     def resume(self) -> None:
-        self._go_on.set()
+        self._resumed.set()
 
 
 class PauseClient(ReversibleFault):
@@ -143,7 +143,7 @@ class PauseClient(ReversibleFault):
         return client.name
 
     def _resume(self, cluster: Target, thing: str, client: Pausable) -> None:
-        if cluster.holds.let_go(thing, self):
+        if cluster.holds.release(thing, self):
             client.resume()
 
 
@@ -174,11 +174,11 @@ class ClockJump(ReversibleFault):
         self.affected = (node,)
         cluster.set_clock(node, by_s)
         cluster.holds.take(f"clock {node}", self)
-        self.undo(self._set_right, cluster, node)
+        self.undo(self._reset_clock, cluster, node)
         return f"{node}: {by_s:+d} s"
 
-    def _set_right(self, cluster: Target, node: str) -> None:
-        if cluster.holds.let_go(f"clock {node}", self):
+    def _reset_clock(self, cluster: Target, node: str) -> None:
+        if cluster.holds.release(f"clock {node}", self):
             cluster.set_clock(node, 0)
 
 
@@ -208,7 +208,7 @@ class SlowDisk(ReversibleFault):
         return f"{node}: {sync_ms} ms"
 
     def _speed_up(self, cluster: Target, node: str, disk: NodeDisk) -> None:
-        if cluster.holds.let_go(f"slow {node}", self):
+        if cluster.holds.release(f"slow {node}", self):
             disk.slow(0)
 
 
@@ -236,7 +236,7 @@ class FullDisk(ReversibleFault):
         """Free the disk space. If the node is still running, kill it to lift its file size
         limit.
         """
-        if cluster.holds.let_go(f"full {node}", self):
+        if cluster.holds.release(f"full {node}", self):
             disk.free()
             if cluster.running(node):
                 cluster.kill(node)

@@ -103,7 +103,7 @@ class FaultProxy(ObservedCluster):
 
 
 @contextlib.contextmanager
-def open_front(
+def open_proxy(
     endpoints: Sequence[str], first_port: int | None, calls: CallFaults, seed: int
 ) -> Iterator[FaultProxy]:
     """Start a fault proxy for these endpoints, and remove it when the block exits."""
@@ -432,7 +432,7 @@ PORTS_MAX = 65_535
 
 
 @dataclass(frozen=True, slots=True)
-class FrontOptions:
+class ProxyOptions:
     """The options of `kvraft chaos proxy`."""
 
     endpoints: Sequence[str]
@@ -456,7 +456,7 @@ class FrontOptions:
 
 
 def play(
-    options: FrontOptions,
+    options: ProxyOptions,
     stop: threading.Event,
     opening: Callable[[FaultProxy], None],
     say: Callable[[str], None],
@@ -473,12 +473,12 @@ def play(
 
 
 def _play(
-    options: FrontOptions,
+    options: ProxyOptions,
     stop: threading.Event,
     opening: Callable[[FaultProxy], None],
     say: Callable[[str], None],
 ) -> None:
-    with open_front(options.endpoints, options.first_port, options.calls, options.seed) as front:
+    with open_proxy(options.endpoints, options.first_port, options.calls, options.seed) as front:
         opening(front)
         if options.seconds is not None:
             timer = threading.Timer(options.seconds, stop.set)
@@ -494,7 +494,7 @@ def _play(
 
 
 def _by_seed(
-    front: FaultProxy, options: FrontOptions, stop: threading.Event, say: Callable[[str], None]
+    front: FaultProxy, options: ProxyOptions, stop: threading.Event, say: Callable[[str], None]
 ) -> None:
     begun = time.monotonic_ns()
 

@@ -61,7 +61,7 @@ class Scoreboard:
         self._recent: deque[int] = deque()
         """The completion times of recent operations, for computing the current throughput."""
 
-    def saw(self, mark: Mark) -> None:
+    def on_mark(self, mark: Mark) -> None:
         """Update the state from a `faults.jsonl` record."""
         with self._lock:
             if mark.type in SHOWN:
@@ -134,7 +134,7 @@ DRAWN_A_SECOND = 5
 """Redraws of the panel per second. Each redraw takes 1 to 2 ms of CPU time."""
 
 
-class Watching:
+class ProgressDisplay:
     """Shows the progress of a chaos run in the terminal."""
 
     def __init__(self, console: Console, plan: Plan, lines: bool) -> None:  # noqa: FBT001
@@ -152,11 +152,11 @@ class Watching:
                 refresh_per_second=DRAWN_A_SECOND,
                 transient=True,
             ):
-                yield board.saw
+                yield board.on_mark
             return
 
         def on_mark(mark: Mark) -> None:
-            board.saw(mark)
+            board.on_mark(mark)
             if self._verbose or mark.type in SHOWN:
                 self._console.print(Text(line(mark, board.score(mark.time_ns))))
 

@@ -18,7 +18,7 @@ from random import Random
 from typing import Any
 
 from kvraft_chaos.checkers.leaders import LeaderFact
-from kvraft_chaos.cluster.cpu_wait import Waits
+from kvraft_chaos.cluster.cpu_wait import CpuWaitRecorder
 from kvraft_chaos.cluster.observer import (
     CHANNEL_OPTIONS,
     ObservedCluster,
@@ -95,7 +95,7 @@ class Runner:
         timing = self.marks.add("timing", "election", value=self.cluster.election_timeout_ms())
         is_local = self.cluster.operated_at is None
         with self._observed(), stalls_recorded(self.marks, of_disk=is_local):
-            if not self._alone("setup", workload.setup(), SETUP_SECONDS):
+            if not self._run_script("setup", workload.setup(), SETUP_SECONDS):
                 raise RunError(f"setup: not done within {SETUP_SECONDS:g} s")
             scripts = [
                 workload.script(number, Random(f"{self.plan.seed}-client-{number}"))
@@ -131,7 +131,10 @@ class Runner:
     def _read_finally(self, finals: Script) -> None:
         """Make the final reads, and record if one of them hangs or keeps failing."""
         unread: list[Call] = []
-        if not self._alone("finals", _insisting(finals, unread), FINALS_SECONDS) or unread:
+        if (
+            not self._run_script("finals", _retrying_reads(finals, unread), FINALS_SECONDS)
+            or unread
+        ):
             self.marks.add("unread", "finals")
 
     def _phase(self, name: str) -> None:
@@ -184,7 +187,7 @@ class Runner:
         scope = self.scope
         return performer if scope is None else lambda client: Scoped(performer(client), scope)
 
-    def _alone(self, what: str, script: Script, within_s: float) -> bool:
+    def _run_script(self, what: str, script: Script, within_s: float) -> bool:
         """Run a script with one client, and return whether it finished in time."""
         client = self._client(what, 0, script)
         client.begin(self.loops.get())
@@ -225,17 +228,19 @@ class Runner:
         """Execute the fault plan and heal all faults. Return False if the run had to end first."""
 
         def on_mark(mark: Mark) -> None:
-            sweeps.saw(mark)
+            sweeps.on_mark(mark)
             self.marks.write(mark)
 
         heal = threading.Event()
         errors: list[BaseException] = []
         faults = partial(execute_plan, self.plan, self.cluster, on_mark, heal)
-        nemesis = threading.Thread(target=_kept, args=(faults, errors), name="nemesis", daemon=True)
+        nemesis = threading.Thread(
+            target=_collect_error, args=(faults, errors), name="nemesis", daemon=True
+        )
         nemesis.start()
-        waits = Waits(self.cluster, self.marks)
-        while nemesis.is_alive() and not self._ends(clients):
-            waits.look()
+        waits = CpuWaitRecorder(self.cluster, self.marks)
+        while nemesis.is_alive() and not self._must_end(clients):
+            waits.sample()
         is_whole = not nemesis.is_alive()
         if not is_whole:
             self.marks.add("stopped", "early")
@@ -255,10 +260,10 @@ class Runner:
         self.marks.add("recovered", "", nodes=tuple(silent), value=recovery.measure())
 
     def _work_until(self, over: float, clients: list[Client]) -> None:
-        while time.monotonic() < over and not self._ends(clients):
+        while time.monotonic() < over and not self._must_end(clients):
             pass
 
-    def _ends(self, clients: list[Client]) -> bool:
+    def _must_end(self, clients: list[Client]) -> bool:
         """Wait briefly, then return whether the run has to end early.
 
         A run ends early if it was stopped, its history is full, or one of its clients failed.
@@ -267,7 +272,7 @@ class Runner:
         return stopped or any(client.failed for client in clients)
 
 
-def _insisting(script: Script, unread: list[Call]) -> Script:
+def _retrying_reads(script: Script, unread: list[Call]) -> Script:
     """Repeat a script's failed reads, and collect those that keep failing in `unread`.
 
     After the first such read, the others get one attempt each, which limits the total time.
@@ -289,7 +294,7 @@ def pauses_clients(plan: Plan) -> bool:
     return any(step.fault == PauseClient.name for step in plan.steps)
 
 
-def _kept(run: Callable[[], object], errors: list[BaseException]) -> None:
+def _collect_error(run: Callable[[], object], errors: list[BaseException]) -> None:
     """Run a function, and append its exception to `errors` for another thread to raise."""
     try:
         run()

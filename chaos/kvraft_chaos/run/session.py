@@ -60,7 +60,7 @@ def run(
     proxies: Callable[[], AbstractContextManager[Proxies]] = found_proxies,
 ) -> RunDirectory:
     """Run a plan on a new local cluster. Raise RunError if the run cannot be executed."""
-    with told_as_run_error(), proxies() as server:
+    with as_run_error(), proxies() as server:
         directory = make_directory(path)
         _play(plan, directory, stop, view, _cluster(plan, server, directory))
     return directory
@@ -72,7 +72,7 @@ def opened(
 ) -> Iterator[ExternalCluster]:
     """Create proxies for an external cluster. Raise RunError if the cluster is unhealthy."""
     with (
-        told_as_run_error(),
+        as_run_error(),
         found_proxies() as server,
         operated(server, endpoints, commands, access) as cluster,
     ):
@@ -94,13 +94,13 @@ def run_on(
     """
     directory = make_directory(path)
     save_options(directory, options)
-    with told_as_run_error(), cluster.scope() as scope:
+    with as_run_error(), cluster.scope() as scope:
         _play(plan, directory, stop, view, nullcontext(cluster), scope=scope)
     return directory
 
 
 @contextmanager
-def told_as_run_error() -> Iterator[None]:
+def as_run_error() -> Iterator[None]:
     """Convert errors from the cluster, from Toxiproxy and from fault removal to RunError."""
     try:
         yield

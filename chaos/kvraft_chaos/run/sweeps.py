@@ -209,7 +209,7 @@ class Sweeps:
     def __exit__(self, *_exc: object) -> None:
         asyncio.run_coroutine_threadsafe(self._stop(), self._loop).result()
 
-    def saw(self, mark: Mark) -> None:
+    def on_mark(self, mark: Mark) -> None:
         """Follow the records of cut links."""
         if mark.type == "links":
             groups = minorities(self._cluster.names, self._voters, mark.value)

@@ -260,7 +260,7 @@ def _campaign(options: argparse.Namespace) -> int:
     with closing(shown(runs, len(seeds), "seeds")) as following:
         for run in following:
             told = run.violations or (options.trace and not done)
-            done.append(run if told else run.in_figures())
+            done.append(run if told else run.without_details())
             if options.mutant and run.violations:
                 break
     figures = report.figures(done, time.perf_counter() - begun, options.jobs)
@@ -300,7 +300,7 @@ def _keep(run: Run, options: argparse.Namespace) -> str:
 
 def _explain(run: Run) -> None:
     _out(f"first failing seed: {run.seed}\n")
-    _out("".join(f"    {line}\n" for line in run.leading_up(TRACE_LINES)))
+    _out("".join(f"    {line}\n" for line in run.last_log_lines(TRACE_LINES)))
     for violation in run.violations:
         _out(f"  {violation.time:9.4f} {violation.kind}: {violation.detail}\n")
 

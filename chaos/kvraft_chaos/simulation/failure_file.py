@@ -142,7 +142,7 @@ def describe(
         shrunk=shrunk,
         trace=run.trace,
         shrunk_trace=small.trace,
-        log=small.leading_up(TRACE_LINES),
+        log=small.last_log_lines(TRACE_LINES),
         note=note,
         versions=versions(),
         workload=run.workload,

@@ -654,27 +654,31 @@ class _Recipes:
         self._client = resources.client
 
     async def seats_open(self, call: Call) -> bool:
-        return await self._asked_again(lambda: self._seats(call).open(call.argument["seats"]))
+        return await self._with_retries(lambda: self._seats(call).open(call.argument["seats"]))
 
     async def seats_take(self, call: Call) -> bool:
-        return await self._asked_again(lambda: self._seats(call).take(call.argument["guest"]))
+        return await self._with_retries(lambda: self._seats(call).take(call.argument["guest"]))
 
     async def seats_give_back(self, call: Call) -> bool:
-        return await self._told(lambda: self._seats(call).give_back(call.argument["guest"]))
+        return await self._condition_held(
+            lambda: self._seats(call).give_back(call.argument["guest"])
+        )
 
     async def quota_open(self, call: Call) -> bool:
-        return await self._asked_again(lambda: self._quota(call).open(call.argument["total"]))
+        return await self._with_retries(lambda: self._quota(call).open(call.argument["total"]))
 
     async def quota_spend(self, call: Call) -> bool:
         amount, request = call.argument["amount"], call.argument["request"]
-        return await self._asked_again(lambda: self._quota(call).spend(amount, request=request))
+        return await self._with_retries(lambda: self._quota(call).spend(amount, request=request))
 
     async def quota_give_back(self, call: Call) -> bool:
-        return await self._told(lambda: self._quota(call).give_back(call.argument["amount"]))
+        return await self._condition_held(
+            lambda: self._quota(call).give_back(call.argument["amount"])
+        )
 
     async def queue_add(self, call: Call) -> None:
         of, item = call.argument["of"], call.argument["item"]
-        await self._asked_again(lambda: self._queue(call).add(of, item.encode(), item))
+        await self._with_retries(lambda: self._queue(call).add(of, item.encode(), item))
 
     async def queue_work(self, call: Call) -> int:
         """Process queue items. The transaction that removes an item also marks it as processed."""
@@ -688,7 +692,7 @@ class _Recipes:
         except OutcomeUnknown as unknown:
             raise _open(unknown) from unknown
 
-    async def _asked_again(self, ask: Callable[[], Awaitable[Result]]) -> Result:
+    async def _with_retries(self, ask: Callable[[], Awaitable[Result]]) -> Result:
         """Make an idempotent request. If it times out, ask the store for its outcome and retry
         once.
         """
@@ -707,7 +711,7 @@ class _Recipes:
                 raise OutcomeUnknown(str(error), reason=error.reason) from error
             raise
 
-    async def _told(self, ask: Callable[[], Awaitable[bool]]) -> bool:
+    async def _condition_held(self, ask: Callable[[], Awaitable[bool]]) -> bool:
         """Run one transaction, and return whether its condition was true.
 
         If the call times out, ask the store whether the transaction was applied.

@@ -231,7 +231,8 @@ def run(
         )
 
         def view(plan: "Plan") -> Any:
-            return chaos_module("run.progress").Watching(console(to_stderr=as_json), plan, verbose)
+            progress = chaos_module("run.progress")
+            return progress.ProgressDisplay(console(to_stderr=as_json), plan, verbose)
 
         directory = _run(asked, out, view, endpoints, on or (), settings)
         status = conclude(directory, as_json=as_json, verbose=verbose)
@@ -264,7 +265,7 @@ def _run(
                     raise chaos_module("history.run_directory").RunError(
                         f"--{name} needs --endpoints"
                     )
-            plan = asked.plan_asked()
+            plan = asked.build_plan()
             directory = session.run(plan, path(plan), stop, view(plan))
         else:
             commands = chaos_module("run.external_cluster").Commands(on)
@@ -273,7 +274,7 @@ def _run(
             )
             with session.opened(_parsed(endpoints), commands, access) as cluster:
                 there = replace(asked, names=cluster.names, possible=cluster.possible())
-                plan = there.plan_asked()
+                plan = there.build_plan()
                 options = ["--endpoints", endpoints, *_connection_options(settings)]
                 options += [word for each in on for word in ("--on", each)]
                 directory = session.run_on(
@@ -400,7 +401,7 @@ def proxy(
         if show:
             _print_faults(front.FAULTS, as_json=as_json)
             return
-        asked = front.FrontOptions(
+        asked = front.ProxyOptions(
             endpoints=_parsed(endpoints),
             first_port=listen or None,
             faults=list(front.FAULTS) if faults is None else names_in(faults),

@@ -11,7 +11,7 @@ from kvraft.datadir import open_disk
 from kvraft.storage.errors import StorageError, WrongDirectory
 from kvraft.storage.record import write_new
 from kvraft_chaos.simulation.runtime.disk import Crash, SimulatedDisk, crash_at
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from tests.support.core.backup_files import backup_of
 from tests.support.core.states import full
 
@@ -59,7 +59,7 @@ def interrupted(start, disk, *flags):
         crashed.on_step = None
         crashed.kill()
         yield crashed.clone()
-        crashed.power_loss(Chance(step, "disk"))
+        crashed.power_loss(RandomStream(step, "disk"))
         yield crashed
 
 

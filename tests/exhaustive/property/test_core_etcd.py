@@ -13,7 +13,7 @@ from kvraft.core.format.etcd_commands import Compare, EtcdDelete, EtcdPut, EtcdR
 from kvraft.core.format.limits import ApplyLimits
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.mutants.etcd import COMMANDS
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from tests.support.core.etcd import EtcdPair
 from tests.support.core_campaign import SMALL_PIECES, EtcdCampaign
 
@@ -60,7 +60,7 @@ def test_the_largest_value_is_kept_compared_and_read_from_the_history():
     assert [result.changed for _, result, _ in pair.replies] == [1, 1, 1]
     while pair.replies or pair.reads:
         pair.apply([])
-        pair.continue_replies(Chance(pair.model.index, "replies"))
+        pair.continue_replies(RandomStream(pair.model.index, "replies"))
 
 
 @pytest.mark.long

@@ -83,7 +83,7 @@ def test_an_exception_in_the_simulator_is_a_violation(monkeypatch):
 
 def test_a_campaign_keeps_no_log_of_a_valid_run(played):
     run = played(3)
-    small = run.in_figures()
+    small = run.without_details()
     assert (small.log, small.plan) == ([], [])
     assert (small.operations, small.trace) == (run.operations, run.trace)
 
@@ -91,7 +91,7 @@ def test_a_campaign_keeps_no_log_of_a_valid_run(played):
 def test_the_log_of_a_failed_run_ends_at_the_violation(played):
     run = played(1, mutant="hold_acks_for_disk")
     end = run.violations[0].time
-    lines = run.leading_up(40)
+    lines = run.last_log_lines(40)
     assert lines
     assert all(float(line.split()[0]) <= end for line in lines)
     assert float(run.log[-1].split()[0]) > end

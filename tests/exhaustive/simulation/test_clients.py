@@ -20,9 +20,9 @@ from kvraft.core.format.results import (
 from kvraft.replica.writes.forwarding import Forwarder
 from kvraft_chaos.simulation.clients.lifecycle import Clients, check_sums
 from kvraft_chaos.simulation.clients.locks import COUNTER
-from kvraft_chaos.simulation.clients.mutations import Notebook, Sending
+from kvraft_chaos.simulation.clients.mutations import MutationSender, UnresolvedRequests
 from kvraft_chaos.simulation.clients.random_operations import ACCOUNTS, DEPOSIT
-from kvraft_chaos.simulation.clients.real_client import ShippedProcess
+from kvraft_chaos.simulation.clients.real_client import RealClientProcess
 from kvraft_chaos.simulation.cluster.applied_log import bare
 from kvraft_chaos.simulation.cluster.client_network import DELAY, NoAnswer
 from kvraft_chaos.simulation.cluster.client_process import Answered, ClientProcess, Failed
@@ -30,7 +30,7 @@ from kvraft_chaos.simulation.cluster.handlers import hash_state, mutate, view
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import Promise, Task
 from kvraft_chaos.simulation.scenarios.campaign import draw_settings
 from kvraft_client._policy.retry import Effect, Outcome
@@ -50,7 +50,7 @@ def world():
 
 @pytest.fixture
 def client(world):
-    return ClientProcess("c", world.scheduler, world.front, Chance(0, "client"))
+    return ClientProcess("c", world.scheduler, world.front, RandomStream(0, "client"))
 
 
 def call(world, client, effect, serve, seconds=3.0, limit=10.0):
@@ -172,8 +172,8 @@ def test_a_connection_to_a_restarted_process_breaks_on_first_use(world):
 
 def test_a_stream_to_a_restarted_machine_breaks_on_first_use(world):
     """Even if the client has another connection there by now."""
-    process = ShippedProcess(
-        "c", Grpc(world.scheduler, world.front, world.nodes), Chance(0, "client")
+    process = RealClientProcess(
+        "c", Grpc(world.scheduler, world.front, world.nodes), RandomStream(0, "client")
     )
     encode, decode = PIPELINE.request.SerializeToString, PIPELINE.response.FromString
     stream = process.dial("B:1").stream_stream(PIPELINE.path, encode, decode)()
@@ -369,7 +369,7 @@ def test_a_duplicate_that_precedes_its_original_sets_the_send_time(world, client
         return await reach(attempts)
 
     monkeypatch.setattr(client, "reach", reach_slowly)
-    sending = Sending(client, Mock(), Notebook(), now=lambda: world.now, window=8)
+    sending = MutationSender(client, Mock(), UnresolvedRequests(), now=lambda: world.now, window=8)
     results = []
 
     async def grant():

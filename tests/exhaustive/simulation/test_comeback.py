@@ -5,11 +5,11 @@ from collections import deque
 
 import pytest
 
-from kvraft_chaos.simulation.clients.real_client import ShippedProcess
+from kvraft_chaos.simulation.clients.real_client import RealClientProcess
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_client import KvraftError
 
 CLIENTS = 50
@@ -62,7 +62,9 @@ class Client:
 
     def __init__(self, world, grpc, number):
         self._world, self._key = world, f"key/{number}"
-        self._process = ShippedProcess(f"c{number}", grpc, Chance(world.shared.seed, self._key))
+        self._process = RealClientProcess(
+            f"c{number}", grpc, RandomStream(world.shared.seed, self._key)
+        )
         self._back = asyncio.Event()
         self.lock = self.written_at = self.seen_at = None
         self.is_over = False

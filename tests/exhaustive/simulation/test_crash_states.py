@@ -15,7 +15,7 @@ from kvraft.storage.errors import DamagedLog, DiskFailed, DiskFull
 from kvraft.storage.record import FRAME_BYTES, Frame, Record, encode
 from kvraft.storage.wal import WriteAheadLog
 from kvraft_chaos.simulation.runtime.disk import Crash, SimulatedDisk, SimulatedFile
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios.crashes import (
     DATA,
     SEGMENT_BYTES,
@@ -74,11 +74,11 @@ def test_a_disk_that_fills_up_loses_nothing(subject):
     for capacity in range(0, 12_000, 97):
         disk, promised = SimulatedDisk(capacity), subject()
         with suppress(DiskFull):
-            promised.work(disk, Chance(SEED, "test"))
+            promised.work(disk, RandomStream(SEED, "test"))
         disk.kill()
         disk.capacity_bytes = 1 << 20
         promised.check(disk)
-        disk.power_loss(Chance(capacity, "test"))
+        disk.power_loss(RandomStream(capacity, "test"))
         promised.check(disk)
 
 
@@ -314,7 +314,7 @@ def losses(disk, promised, seeds=200):
     disk.on_step = lambda _: None
     for seed in range(seeds):
         lost, owed = disk.clone(), promised.copy()
-        lost.power_loss(Chance(seed, "test"))
+        lost.power_loss(RandomStream(seed, "test"))
         yield lost, owed
 
 
@@ -351,7 +351,7 @@ def half_a_preamble():
         log.append(DATA, 1, b"x")
         owed.write(log)
         owed.drop_before(log, owed.durable)
-        lost.power_loss(Chance(0, "test"))
+        lost.power_loss(RandomStream(0, "test"))
         owed.check(lost)
 
 

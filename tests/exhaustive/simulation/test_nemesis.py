@@ -21,7 +21,7 @@ from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.runtime.disk import UNLIMITED_BYTES
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 SETTINGS = Settings(
     replica=True,
@@ -138,7 +138,7 @@ def test_a_flipped_bit_in_checked_data_is_always_detected(world, nemesis, seed):
     disk_id = node.process.directory.identity.disk_id
     node.crash()
     assert len(guarded_spots(node.disk, disk_id)) > 1
-    assert flip(node.disk, disk_id, Chance(seed, "rot")) is not None
+    assert flip(node.disk, disk_id, RandomStream(seed, "rot")) is not None
     node.wiped = True
     assert not node.start()
     assert "damaged" in node.refusal

@@ -5,7 +5,7 @@ import pytest
 from kvraft.core.tables.leases import Leases
 from kvraft.replica.streams.watches import WatchHub
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios import overload
 from kvraft_chaos.simulation.scenarios.overload import SETTINGS, Crowd, Overload
 
@@ -23,7 +23,7 @@ def violations(crowd, seed=0):
 
 @pytest.mark.parametrize("seed", range(1, 17))
 def test_a_cluster_keeps_its_promises_under_any_mix_of_overloads(seed):
-    pick = Chance(seed, "crowd").pick
+    pick = RandomStream(seed, "crowd").pick
     crowd = Crowd(
         writers=pick((30, 100, 400)),
         holders=pick((10, 40)),

@@ -5,13 +5,13 @@ import pytest
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runs import run_seed
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from tests.support.consensus.engines import ask, status, without, write
 
 
 def lost_by_a_single_node(seed, switches):
     """Write, read and take snapshots while the node is killed or loses power at any moment."""
-    chance = Chance(seed, "moments")
+    chance = RandomStream(seed, "moments")
     settings = Settings(switches=switches, snapshot_every=7, segment_bytes=1_000)
     with World(1, seed, settings) as world:
         node = world["A"]

@@ -155,7 +155,7 @@ def test_repairing_restores_everything_except_a_node_that_ended_by_itself(sleepe
     sleepers.repair()
     until(lambda: state(stopped) in "SRD", what="n1 runs")
     assert [name for name in NODES if sleepers.running(name)] == ["n1", "n2"]
-    assert sleepers.holds.things() == []
+    assert sleepers.holds.active() == []
     assert all(proxies.show(name)["enabled"] for name in proxies.names())
     assert not any(proxies.toxics(name) for name in proxies.names())
     with pytest.raises(ClusterError, match="n3 exited with status -9"):

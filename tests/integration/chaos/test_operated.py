@@ -167,12 +167,12 @@ def test_only_faults_that_are_possible_are_drawn_and_accepted(tmp_path):
     there = possible(Commands(["kill=x", "start=x"]))
     asked = {"workload": "mix", "names": ("a", "b", "c"), "possible": there}
     for seed in range(30):
-        plan = Request(**asked, seed=seed).plan_asked()
+        plan = Request(**asked, seed=seed).build_plan()
         assert plan.nodes == ("a", "b", "c")
         assert {step.fault for step in plan.steps} <= {"kill", "delay", "resets"}
         assert {step.arguments.get("where", "clients") for step in plan.steps} == {"clients"}
     with pytest.raises(RunError, match="isolate-leader is not possible with these --on commands"):
-        Request(**asked, faults=["isolate-leader"]).plan_asked()
+        Request(**asked, faults=["isolate-leader"]).build_plan()
     peers = {"node": "a", "where": "peers", "after_ms": 100}
     for step, says in (
         (Step(0, 100, "pause", {"node": "a"}), "pause is not possible with"),
@@ -180,7 +180,7 @@ def test_only_faults_that_are_possible_are_drawn_and_accepted(tmp_path):
     ):
         write_plan(Plan("mix", 1, 1_000, ("a", "b", "c"), (step,)), tmp_path / "plan.json")
         with pytest.raises(RunError, match=says):
-            Request(plan=tmp_path / "plan.json", names=("a", "b", "c"), possible=there).plan_asked()
+            Request(plan=tmp_path / "plan.json", names=("a", "b", "c"), possible=there).build_plan()
 
 
 # -- The cluster before the first fault

@@ -96,5 +96,5 @@ class FakeTarget(Target):
             set(self.proxies.disabled),
             set(self.up),
             set(self.paused),
-            self.holds.things(),
+            self.holds.active(),
         )

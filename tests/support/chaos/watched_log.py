@@ -4,8 +4,8 @@ from kvraft.core.format.commands import Bootstrap, Entry, encode_entry
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.replica.writes.batcher import AppliedBatch
-from kvraft_chaos.simulation.checks.leases import Availability, LeaseWatch
-from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.checks.leases import Availability, LeaseChecks
+from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.cluster.applied_log import AppliedLog, MutationTally
 
 
@@ -17,8 +17,8 @@ class WatchedLog:
         )
         self.tally = MutationTally(self.applied_log)
         self.availability = Availability({})
-        self.model = ModelWatch(self.applied_log)
-        self.leases = LeaseWatch(self.applied_log, self.availability, self.model.model)
+        self.model = ModelChecks(self.applied_log)
+        self.leases = LeaseChecks(self.applied_log, self.availability, self.model.model)
         self.applied_log.listeners += [self.model.on_applied, self.leases.on_applied]
         self.machine = StateMachine()
         self.at(0.0, Bootstrap(1, (), ApplyLimits(**limits)))

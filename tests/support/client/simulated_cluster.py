@@ -2,12 +2,12 @@
 
 from contextlib import contextmanager
 
-from kvraft_chaos.simulation.clients.real_client import ShippedProcess
+from kvraft_chaos.simulation.clients.real_client import RealClientProcess
 from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 
 class ShippedCluster:
@@ -20,7 +20,7 @@ class ShippedCluster:
         """Return a new process and its client."""
         name = f"c{len(self.processes)}"
         self.world.front.add_client(name)
-        process = ShippedProcess(name, self.grpc, Chance(0, name))
+        process = RealClientProcess(name, self.grpc, RandomStream(0, name))
         self.processes.append(process)
         return process, process.loop.run(process.client)
 

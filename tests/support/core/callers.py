@@ -32,7 +32,7 @@ from kvraft_chaos.simulation.clients.access_traffic import (
     AccessCommands,
 )
 from kvraft_chaos.simulation.cluster.applied_log import bare
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from tests.support.core.etcd import EtcdPair, EtcdTraffic
 from tests.support.core.pair import name_of
 from tests.support.core.traffic import KEYS
@@ -99,7 +99,9 @@ class CallerTraffic(EtcdTraffic):
         return c.Resolve(old.identity) if self.random.random() < 0.4 else old
 
     def change(self):
-        commands = AccessCommands(Chance(self.random.getrandbits(32), ""), self.model, KEYS, LOCKS)
+        commands = AccessCommands(
+            RandomStream(self.random.getrandbits(32), ""), self.model, KEYS, LOCKS
+        )
         if self.random.random() < 0.2:
             commands.users, commands.roles = [ADMIN, ROOT, *USERS], [ROOT, "viewer", *ROLES]
         command = self.life_cycle() if self.random.random() < 0.4 else commands.change()
@@ -214,7 +216,7 @@ class CallerPair(EtcdPair):
         ]
         self.check_directory()
         self.check_life_cycles()
-        self.check_reads(Chance(chosen, str(model.index)))
+        self.check_reads(RandomStream(chosen, str(model.index)))
 
     def check_life_cycles(self):
         machine, model, access = self.machine, self.model, self.machine.access

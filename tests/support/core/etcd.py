@@ -14,7 +14,7 @@ from kvraft_chaos.model.etcd import selected, writes_twice
 from kvraft_chaos.model.store import without_messages
 from kvraft_chaos.simulation.clients.etcd.traffic import EtcdCommands
 from kvraft_chaos.simulation.cluster.applied_log import bare
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from tests.support.core.etcd_reads import CheckedRead, check_reply
 from tests.support.core.pair import Pair, name_of
 from tests.support.core.states import MEMBERS, encoding, knowing, loaded
@@ -40,7 +40,7 @@ class EtcdTraffic(Traffic):
     def mutation(self):
         if self.model.version < NEWEST_VERSION or self.random.random() < 0.35:
             return super().mutation()
-        chance = Chance(self.random.getrandbits(32), "etcd")
+        chance = RandomStream(self.random.getrandbits(32), "etcd")
         commands = etcd_commands(chance, self.model, self.value)
         if chance.happens(0.04):
             costly = b"\xff" * (COMPARED_BYTES * chance.integer(7, 20) - chance.below(2))
@@ -85,7 +85,7 @@ class EtcdPair(Pair):
     def check(self, chosen=0):
         super().check(chosen)
         machine, model = self.machine, self.model
-        chance = Chance(chosen, str(model.index))
+        chance = RandomStream(chosen, str(model.index))
         commands = etcd_commands(chance, model)
         assert machine.etcd_floor == model.floor
         self.begin_read(commands.range())

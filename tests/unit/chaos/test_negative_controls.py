@@ -22,7 +22,7 @@ UNKNOWN = Answer("info", error="no answer")
 
 @pytest.mark.parametrize("name", NEGATIVES)
 def test_the_plan_of_each_control_can_be_read_again(name):
-    plan = Request(negative=name, seed=3).plan_asked()
+    plan = Request(negative=name, seed=3).build_plan()
     assert plan.negative == name
     assert plan.workload in WORKLOADS
     as_read = json.loads(json.dumps(asdict(plan)))

@@ -17,23 +17,23 @@ STEP = Step(2_000, 1_000, "kill", {"node": "n1"})
 
 def refused(**given):
     with pytest.raises(RunError) as caught:
-        Request(**given).plan_asked()
+        Request(**given).build_plan()
     assert "\n" not in str(caught.value)
     return str(caught.value)
 
 
 def test_the_same_options_give_the_same_plan():
     asked = Request(workload="bank", faults=["kill", "delay"], seconds=30, seed=7)
-    plan = asked.plan_asked()
+    plan = asked.build_plan()
 
-    assert plan == asked.plan_asked()
+    assert plan == asked.build_plan()
     assert (plan.workload, plan.seed, plan.duration_ms, plan.negative) == ("bank", 7, 30_000, None)
     assert {step.fault for step in plan.steps} == {"kill", "delay"}
     assert plan.nodes == ("n1", "n2", "n3")
 
 
 def test_by_default_there_is_a_mix_of_faults_and_a_random_seed():
-    first, second = (Request(workload="register").plan_asked() for _ in range(2))
+    first, second = (Request(workload="register").build_plan() for _ in range(2))
 
     assert first.duration_ms == 20_000
     assert {step.fault for step in first.steps} <= set(DEFAULT_FAULTS) - set(
@@ -45,7 +45,7 @@ def test_by_default_there_is_a_mix_of_faults_and_a_random_seed():
 
 
 def test_a_storm_has_all_faults_of_the_mix_at_once():
-    plan = Request(workload="register", storm=True).plan_asked()
+    plan = Request(workload="register", storm=True).build_plan()
     mix = set(DEFAULT_FAULTS) - set(unsupported(DEFAULT_FAULTS))
 
     assert {step.fault for step in plan.steps} == mix
@@ -55,16 +55,16 @@ def test_a_storm_has_all_faults_of_the_mix_at_once():
 
 
 def test_no_fault_at_all_can_be_asked_for():
-    assert Request(workload="register", faults=[], seconds=1).plan_asked().steps == ()
+    assert Request(workload="register", faults=[], seconds=1).build_plan().steps == ()
 
 
 def test_five_nodes_can_be_asked_for():
-    assert Request(workload="register", nodes=5).plan_asked().nodes == FIVE
+    assert Request(workload="register", nodes=5).build_plan().nodes == FIVE
 
 
 def test_a_negative_control_brings_its_plan():
     negative = NEGATIVES["local-reads"]
-    plan = Request(negative="local-reads", seed=3).plan_asked()
+    plan = Request(negative="local-reads", seed=3).build_plan()
 
     assert (plan.workload, plan.negative, plan.seed) == (negative.workload, "local-reads", 3)
     assert plan.steps == negative.steps
@@ -76,13 +76,13 @@ def test_a_saved_plan_runs_again(tmp_path):
     plan = Plan("bank", 3, 9_000, ("n1", "n2", "n3"), (STEP,), http=True)
     write_plan(plan, path)
 
-    assert Request(plan=path).plan_asked() == plan
+    assert Request(plan=path).build_plan() == plan
 
 
 @pytest.mark.parametrize("given", [{"workload": "bank"}, {"negative": "no-identity"}])
 def test_clients_use_http_if_asked(given):
-    assert not Request(**given).plan_asked().http
-    assert Request(**given, http=True).plan_asked().http
+    assert not Request(**given).build_plan().http
+    assert Request(**given, http=True).build_plan().http
     there = {**given, "names": ("a", "b", "c")}
     assert "--http cannot be combined with" in refused(**there, http=True)
 
@@ -92,7 +92,7 @@ def test_a_plan_for_five_nodes_needs_five_nodes(tmp_path):
     write_plan(Plan("bank", 3, 9_000, FIVE, (STEP,)), path)
 
     assert "for 5 nodes (n1, n2, n3, n4, n5), but the cluster has 3" in refused(plan=path)
-    assert Request(plan=path, nodes=5).plan_asked().nodes == FIVE
+    assert Request(plan=path, nodes=5).build_plan().nodes == FIVE
 
 
 @pytest.mark.parametrize(
@@ -122,7 +122,7 @@ def test_a_mistake_is_named(given, what):
 
 
 def test_a_run_needs_no_option():
-    plan = Request().plan_asked()
+    plan = Request().build_plan()
 
     assert plan.workload == "register"
     assert plan.steps
@@ -130,8 +130,8 @@ def test_a_run_needs_no_option():
 
 def test_partition_isolates_the_leader_and_lasts_long_enough():
     for seed in range(30):
-        whole = Request(faults=["partition"], seed=seed).plan_asked().steps
-        short = Request(faults=["partition"], seed=seed, seconds=8).plan_asked().steps
+        whole = Request(faults=["partition"], seed=seed).build_plan().steps
+        short = Request(faults=["partition"], seed=seed, seconds=8).build_plan().steps
 
         assert sorted((step.fault, step.for_ms) for step in whole) == [
             ("halves", 3_500),
@@ -143,7 +143,7 @@ def test_partition_isolates_the_leader_and_lasts_long_enough():
 
 
 def test_a_storm_of_partitions_keeps_its_duration():
-    assert Request(faults=["partition"], storm=True).plan_asked().duration_ms == 20_000
+    assert Request(faults=["partition"], storm=True).build_plan().duration_ms == 20_000
 
 
 def test_partition_is_refused_if_links_cannot_be_cut():

@@ -8,7 +8,7 @@ from rich.console import Console
 from kvraft_chaos.history.events import Recorder
 from kvraft_chaos.history.run_directory import Mark
 from kvraft_chaos.nemesis.plan import Plan
-from kvraft_chaos.run.progress import RATE_SECONDS, Scoreboard, Watching, words
+from kvraft_chaos.run.progress import RATE_SECONDS, ProgressDisplay, Scoreboard, words
 
 S = 1_000_000_000
 PLAN = Plan("register", 7, 20_000, ("n1", "n2", "n3"), ())
@@ -37,7 +37,7 @@ def test_marks_update_the_leader_and_the_active_faults():
         Mark(clock.now, "strike", "delay", 1, "all", ("n1",)),
         Mark(clock.now, "heal", "kill", 0),
     ):
-        seen.saw(mark)
+        seen.on_mark(mark)
     score = seen.score()
 
     assert (score.seconds, score.leader, score.term) == (2.0, "n2", 3)
@@ -66,7 +66,7 @@ def test_answers_are_counted_and_the_rate_covers_the_last_seconds():
 def test_the_view_has_the_times_and_the_calls_of_the_timeline():
     clock = Clock()
     recorder, seen = board(clock)
-    seen.saw(Mark(clock.now + 8 * S, "phase", "setup"))
+    seen.on_mark(Mark(clock.now + 8 * S, "phase", "setup"))
     clock.now += 10 * S
     recorder.record(0, "fail", "get", key="~probe/key-0")
 
@@ -83,7 +83,7 @@ def shown(*more, terminal, lines=False):
     out, clock = StringIO(), Clock()
     _, seen = board(clock)
     console = Console(file=out, force_terminal=terminal, width=100, color_system=None)
-    with Watching(console, PLAN, lines)(seen) as told:
+    with ProgressDisplay(console, PLAN, lines)(seen) as told:
         told(Mark(clock.now + S, "strike", "kill", 0, "n1", ("n1",)))
         for mark in more:
             told(mark)

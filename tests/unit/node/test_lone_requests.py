@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from kvraft_chaos.simulation.clients.real_client import ShippedProcess
+from kvraft_chaos.simulation.clients.real_client import RealClientProcess
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from tests.support.consensus.engines import write_at_once
 
 REQUESTS = 30
@@ -46,7 +46,7 @@ def iterations():
             write_at_once(world[name].process)
         world.front.add_client("client")
         grpc = Grpc(world.scheduler, world.front, world.nodes)
-        process = ShippedProcess("client", grpc, Chance(1, "client"))
+        process = RealClientProcess("client", grpc, RandomStream(1, "client"))
         meters = {"leader": Meter(world["A"]), "follower": Meter(world["B"])}
 
         async def least(request):

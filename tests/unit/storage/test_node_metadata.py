@@ -8,7 +8,7 @@ from kvraft.storage.errors import DamagedFile
 from kvraft.storage.node_metadata import MetadataFiles, NodeMetadata
 from kvraft.storage.record import read_file
 from kvraft_chaos.simulation.runtime.disk import Crash, Loss, SimulatedDisk
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ def test_a_power_loss_takes_marks_back_and_nothing_else(disk):
     files = opened(disk)
     files.save(NodeMetadata(members={"a": 1}))
     files.remember((9, 2, 3))
-    disk.power_loss(Chance(1, "power"), Loss.EVERYTHING)
+    disk.power_loss(RandomStream(1, "power"), Loss.EVERYTHING)
     assert opened(disk).committed is None
     assert opened(disk).metadata.members == {"a": 1}
 

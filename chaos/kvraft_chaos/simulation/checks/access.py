@@ -24,7 +24,7 @@ DENIALS: Final = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
 
 
 @dataclass(frozen=True, slots=True)
-class Asking:
+class ArrivedRequest:
     """A request at the moment when it arrives at a node."""
 
     secret: Secret
@@ -56,11 +56,15 @@ class AccessChecks:
         """
         self._log.listeners.append(self._on_applied)
 
-    def begin(self, secret: Secret, what: object, needs: Sequence[Grant], local: int) -> Asking:
+    def begin(
+        self, secret: Secret, what: object, needs: Sequence[Grant], local: int
+    ) -> ArrivedRequest:
         """Record that a request arrives at a node whose access control state is at revision
         `local`. `needs` lists the permissions that the request requires.
         """
-        return Asking(secret, what, needs, self._log.moment(), self._model.access.revision, local)
+        return ArrivedRequest(
+            secret, what, needs, self._log.moment(), self._model.access.revision, local
+        )
 
     # -- Commands
 
@@ -83,7 +87,7 @@ class AccessChecks:
             if isinstance(result, Refused) and result.reason is Reason.PERMISSION_DENIED:
                 self._denied_at[bare(command)] = applied.moment
 
-    def command_refused(self, asking: Asking, command: Command, reason: Reason) -> None:
+    def command_refused(self, asking: ArrivedRequest, command: Command, reason: Reason) -> None:
         """Check that the rights justify the denial of a command."""
         self._count("commands_denied")
         if reason is Reason.PERMISSION_DENIED:
@@ -99,7 +103,9 @@ class AccessChecks:
 
     # -- Reads and streams
 
-    def served(self, asking: Asking, first: int, last: int, kind: str = "forbidden-read") -> None:
+    def served(
+        self, asking: ArrivedRequest, first: int, last: int, kind: str = "forbidden-read"
+    ) -> None:
         """Check that a served request was permitted at some revision of the access control state
         from `first` to `last`.
         """
@@ -107,7 +113,7 @@ class AccessChecks:
         if all(_refusal(each, asking) for each in states):
             self._report(kind, asking, f"was served, but the rights {first} to {last} refuse it")
 
-    def refused(self, asking: Asking, first: int, reason: Reason) -> None:
+    def refused(self, asking: ArrivedRequest, first: int, reason: Reason) -> None:
         """Check that a refused request deserved the refusal at some revision of the access control
         state from `first` on.
 
@@ -118,13 +124,13 @@ class AccessChecks:
         if all(_refusal(each, asking) is not reason for each in states):
             self._report("wrongly-refused", asking, f"got {reason.name} since the rights {first}")
 
-    def _report(self, kind: str, asking: Asking, detail: str) -> None:
+    def _report(self, kind: str, asking: ArrivedRequest, detail: str) -> None:
         self._log.report(kind, f"{asking.what} with the credential {asking.secret!r} {detail}")
 
 
-def _caller(directory: Directory, asking: Asking) -> Caller:
+def _caller(directory: Directory, asking: ArrivedRequest) -> Caller:
     return directory.identify(asking.secret) or ANONYMOUS
 
 
-def _refusal(directory: Directory, asking: Asking) -> Reason | None:
+def _refusal(directory: Directory, asking: ArrivedRequest) -> Reason | None:
     return directory.read_refusal(_caller(directory, asking), asking.needs)

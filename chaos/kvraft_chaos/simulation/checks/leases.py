@@ -61,7 +61,7 @@ class Availability:
         self._leader = ("", 0)
         self._commit = 0
 
-    def look(self, now: float) -> None:
+    def sample(self, now: float) -> None:
         """Sample the cluster's availability. Call this method every `SAMPLE` seconds."""
         leader = self._leading()
         works = leader is not None and not leader.holds and not self._stuck(leader)
@@ -111,7 +111,7 @@ SLACK = 0.5
 
 
 @dataclass(slots=True)
-class Timed:
+class ExpiryTimer:
     """The timer of a lease or of a lock wait, which must expire within a time limit."""
 
     limit_ms: int
@@ -154,21 +154,21 @@ class Acked:
 
 
 @dataclass(slots=True)
-class LeaseWatch:
+class LeaseChecks:
     """Checks the timing of leases and lock waits after every applied log entry."""
 
     applied_log: AppliedLog
     availability: Availability
     model: Model
-    live: dict[int, tuple[Lease, Timed]] = field(default_factory=dict)
-    waiting: dict[int, Timed] = field(default_factory=dict)
+    live: dict[int, tuple[Lease, ExpiryTimer]] = field(default_factory=dict)
+    waiting: dict[int, ExpiryTimer] = field(default_factory=dict)
     """The timers of the waiting lock requests that have a timeout, by lock request ID."""
     ended: dict[int, list[Ended]] = field(default_factory=dict)
     holders: dict[int, Holder] = field(default_factory=dict)
     acked: dict[int, list[Acked]] = field(default_factory=dict)
     expired: int = 0
 
-    def told(self, lease_id: int, ttl_ms: int, sent_true: float, index: int) -> None:
+    def acknowledged(self, lease_id: int, ttl_ms: int, sent_true: float, index: int) -> None:
         """Record that a client's lease grant or renewal was acknowledged. `sent_true` is the
         simulated time at which the request was sent.
         """
@@ -198,8 +198,8 @@ class LeaseWatch:
             if wait_ms is not None and place.number not in self.waiting:
                 self.waiting[place.number] = self._begin(wait_ms)
 
-    def _begin(self, limit_ms: int) -> Timed:
-        return Timed(limit_ms, self.applied_log.now(), self.availability.excused)
+    def _begin(self, limit_ms: int) -> ExpiryTimer:
+        return ExpiryTimer(limit_ms, self.applied_log.now(), self.availability.excused)
 
     def _check_end(self, lease_id: int, applied: AppliedEntry) -> None:
         lease, timed = self.live[lease_id]
@@ -210,7 +210,7 @@ class LeaseWatch:
             detail = f"lease {lease_id} expired while its client counted on it"
             self.applied_log.report("lease-lost-while-held", detail)
 
-    def _check_late(self, kind: str, name: object, timed: Timed) -> None:
+    def _check_late(self, kind: str, name: object, timed: ExpiryTimer) -> None:
         """Report a violation if a lease or a lock wait has outlasted its timeout by more than the
         allowed delay.
         """

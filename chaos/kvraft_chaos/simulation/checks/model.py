@@ -15,7 +15,7 @@ ALL = 1 << 20
 
 
 @dataclass(slots=True)
-class ModelWatch:
+class ModelChecks:
     """Applies each log entry to the reference model of the store. It must be the first listener for
     applied entries, because the other listeners read the updated model.
     """

@@ -19,14 +19,14 @@ from kvraft.replica.access.credentials import ABSENT, Credential
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.streams.watches import Kind, Watcher, WatchSpec
 from kvraft.v1 import kv_pb2
-from kvraft_chaos.simulation.checks.access import DENIALS, AccessChecks, Asking, Secret
-from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.checks.access import DENIALS, AccessChecks, ArrivedRequest, Secret
+from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.clients.watches import PROGRESS_MS, Subscription
 from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.rpc import ServedNode
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 COUNTED: Final = (
     "rights_changes",
@@ -48,7 +48,7 @@ Read = kv_pb2.GetRequest | kv_pb2.ListRequest
 @dataclass(slots=True)
 class _OpenWatch:
     node: SimulatedNode
-    asking: Asking
+    asking: ArrivedRequest
     watcher: Watcher
     until: float
     told: Subscription | None = None
@@ -61,10 +61,10 @@ def _rights_at(node: SimulatedNode) -> int:
 class AccessFrontend:
     """The client frontend of all nodes. Create it after the listener that updates `model`."""
 
-    def __init__(self, world: World, model: ModelWatch) -> None:
+    def __init__(self, world: World, model: ModelChecks) -> None:
         self._world, self._model, self._count = world, model, world.shared.count
         self._checks = AccessChecks(world.shared, model.model)
-        self._chance = Chance(world.shared.seed, "access frontend")
+        self._chance = RandomStream(world.shared.seed, "access frontend")
         self._served: dict[str, ServedNode] = {}
         world.shared.process_ended.append(self._on_process_end)
 
@@ -182,7 +182,7 @@ class AccessFrontend:
     def _begin(
         self,
         served: ServedNode,
-        asking: Asking,
+        asking: ArrivedRequest,
         first: int,
         run: Callable[[], Coroutine[Any, Any, None]],
     ) -> None:

@@ -8,7 +8,7 @@ from kvraft.core.format import access_commands as a
 from kvraft.core.format.access_commands import AccessCommand, Grant, Mode, Verb
 from kvraft_chaos.model.access import BUILT_IN
 from kvraft_chaos.model.store import Model
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 ADMIN = "admin"
 """The administrator's user name, which is also its role name and its certificate name."""
@@ -27,7 +27,7 @@ SECRETS = 40
 class AccessCommands:
     """Draws valid commands that are likely to concern the users and roles of `model`."""
 
-    chance: Chance
+    chance: RandomStream
     model: Model
     keys: Sequence[bytes]
     locks: Sequence[bytes]

@@ -4,10 +4,16 @@ from collections.abc import Sequence
 from functools import partial
 
 from kvraft.core.machine import StateMachine
-from kvraft_chaos.simulation.checks.leases import SAMPLE, Availability, LeaseWatch
-from kvraft_chaos.simulation.checks.model import ModelWatch
-from kvraft_chaos.simulation.clients.locks import COUNTER, MIX, LockHolder, Locking, LockNotebook
-from kvraft_chaos.simulation.clients.mutations import Notebook, Sending
+from kvraft_chaos.simulation.checks.leases import SAMPLE, Availability, LeaseChecks
+from kvraft_chaos.simulation.checks.model import ModelChecks
+from kvraft_chaos.simulation.clients.locks import (
+    COUNTER,
+    MIX,
+    LockHolder,
+    LockWorkload,
+    UnreleasedLocks,
+)
+from kvraft_chaos.simulation.clients.mutations import MutationSender, UnresolvedRequests
 from kvraft_chaos.simulation.clients.random_operations import (
     ACCOUNTS,
     DEPOSIT,
@@ -22,7 +28,7 @@ from kvraft_chaos.simulation.cluster.client_process import ClientProcess
 from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.nemesis import CLIENTS
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 LEVEL = 10.0
 """Seconds within which all nodes of an idle cluster must reach the same applied index."""
@@ -49,21 +55,21 @@ class Clients:
         applied_log = world.shared.applied_log
         self.tally = MutationTally(applied_log)
         self._availability = Availability(world.nodes)
-        self.model = ModelWatch(applied_log)
-        self.watch = LeaseWatch(applied_log, self._availability, self.model.model)
+        self.model = ModelChecks(applied_log)
+        self.watch = LeaseChecks(applied_log, self._availability, self.model.model)
         applied_log.listeners += [self.model.on_applied, self.watch.on_applied]
         applied_log.listeners.append(partial(check_sums, self.model))
         bounds = world.settings.bounds
         profile = draw_profile(seed)
-        self._lock_kinds = Chance(seed, "locking").mix(MIX)
-        numbers = Numbers(Chance(seed, "values"), profile.large)
+        self._lock_kinds = RandomStream(seed, "locking").mix(MIX)
+        numbers = Numbers(RandomStream(seed, "values"), profile.large)
         self._records = RunRecords(self.tally, self.watch, self.model, numbers, bounds, profile)
-        self._notebooks = {name: Notebook() for name in CLIENTS}
+        self._notebooks = {name: UnresolvedRequests() for name in CLIENTS}
         self._bookmarks = {name: Bookmark() for name in CLIENTS}
         self._watching: dict[str, ClientWatch] = {}
         self._running: dict[str, Workload] = {}
-        self._lock_notes = {name: (Notebook(), LockNotebook()) for name in CLIENTS}
-        self._locking: dict[str, tuple[Locking, Sending]] = {}
+        self._lock_notes = {name: (UnresolvedRequests(), UnreleasedLocks()) for name in CLIENTS}
+        self._locking: dict[str, tuple[LockWorkload, MutationSender]] = {}
         self.crashes = 0
         for name in CLIENTS:
             world.front.add_client(name)
@@ -88,17 +94,17 @@ class Clients:
         world = self._world
         for name in self._names:
             self._start(name)
-        self._look()
+        self._sample_availability()
         world.front.crash_client = self.crash
         world.scheduler.after(self._horizon, self._stop)
 
     def _start(self, name: str) -> None:
         world = self._world
         self._lives += 1
-        chance = Chance(self._seed, f"client {name} {self._lives}")
+        chance = RandomStream(self._seed, f"client {name} {self._lives}")
         process = ClientProcess(name, world.scheduler, world.front, chance)
         window = self._records.bounds.apply.session_window
-        sending = Sending(
+        sending = MutationSender(
             process, self.tally, self._notebooks[name], now=lambda: world.now, window=window
         )
         workload = Workload(process, self._records, sending)
@@ -115,15 +121,15 @@ class Clients:
         random number stream.
         """
         world = self._world
-        chance = Chance(self._seed, f"locks {name} {self._lives}")
+        chance = RandomStream(self._seed, f"locks {name} {self._lives}")
         process = ClientProcess(name, world.scheduler, world.front, chance)
         window = self._records.bounds.apply.session_window
         kept, open_locks = self._lock_notes[name]
-        sending = Sending(
+        sending = MutationSender(
             process, self.tally, kept, now=lambda: world.now, window=window, task="/locks"
         )
         holder = LockHolder(process, sending, open_locks, (self.model, self.watch))
-        locking = Locking(holder, self._lives, self._lock_kinds)
+        locking = LockWorkload(holder, self._lives, self._lock_kinds)
         self._locking[name] = locking, sending
         locking.start()
 
@@ -152,9 +158,9 @@ class Clients:
         for watching in self._watching.values():
             watching.stopped = True
 
-    def _look(self) -> None:
-        self._availability.look(self._world.now)
-        self._world.scheduler.after(SAMPLE, self._look)
+    def _sample_availability(self) -> None:
+        self._availability.sample(self._world.now)
+        self._world.scheduler.after(SAMPLE, self._sample_availability)
 
     def judge(self) -> None:
         """Compare the responses that clients received with the state of the recovered cluster."""
@@ -192,7 +198,7 @@ class Clients:
         return mark.told is not None and through is not None and through >= self.model.newest
 
 
-def check_sums(model: ModelWatch, applied: AppliedEntry) -> None:
+def check_sums(model: ModelChecks, applied: AppliedEntry) -> None:
     """Check the application-level invariants: transfers preserve the total balance, no account is
     overdrawn, and no increment made under a lock is lost.
     """

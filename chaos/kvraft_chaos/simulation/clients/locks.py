@@ -30,9 +30,9 @@ from kvraft.core.format.results import (
 )
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.streams.locks import Waiter
-from kvraft_chaos.simulation.checks.leases import Holder, LeaseWatch
-from kvraft_chaos.simulation.checks.model import ModelWatch
-from kvraft_chaos.simulation.clients.mutations import Sending, Sent
+from kvraft_chaos.simulation.checks.leases import Holder, LeaseChecks
+from kvraft_chaos.simulation.checks.model import ModelChecks
+from kvraft_chaos.simulation.clients.mutations import MutationSender, Sent
 from kvraft_chaos.simulation.cluster.client_network import Answering, Serve
 from kvraft_chaos.simulation.cluster.client_process import Answered, ClientProcess
 from kvraft_chaos.simulation.cluster.handlers import CallResult, Reply, application, view
@@ -200,7 +200,7 @@ needs the lease.
 
 
 @dataclass(slots=True)
-class LockNotebook:
+class UnreleasedLocks:
     """A client's unreleased lock requests. This record survives a crash of the client."""
 
     open: dict[bytes, Acquire] = field(default_factory=dict)
@@ -221,9 +221,9 @@ class LockHolder:
     def __init__(
         self,
         process: ClientProcess,
-        sending: Sending,
-        notebook: LockNotebook,
-        watches: tuple[ModelWatch, LeaseWatch],
+        sending: MutationSender,
+        notebook: UnreleasedLocks,
+        watches: tuple[ModelChecks, LeaseChecks],
     ) -> None:
         self.process = process
         self._sending = sending
@@ -344,7 +344,7 @@ class LockHolder:
         if sent is None or not isinstance(sent.result, LeaseResult):
             return None
         lease_id = sent.result.lease_id
-        self._leases.told(lease_id, ttl_ms, sent.sent_true, sent.index)
+        self._leases.acknowledged(lease_id, ttl_ms, sent.sent_true, sent.index)
         self._begin_keeping(lease_id, ttl_ms, sent.sent_at)
         return lease_id
 
@@ -390,7 +390,7 @@ class LockHolder:
         elif isinstance(came.result, LeaseResult):
             ttl_ms = came.result.ttl_ms
             clock.renewed(came.sent_at, ttl_ms / 1000.0, now())
-            self._leases.told(lease_id, ttl_ms, came.sent_true, came.index)
+            self._leases.acknowledged(lease_id, ttl_ms, came.sent_true, came.index)
         else:
             clock.ended()
 
@@ -473,7 +473,7 @@ NO_OWNER, TRIES, SHARED_LEASE, STREAMED, FORGETFUL = 0.2, 0.15, 0.4, 0.5, 0.12
 """
 
 
-class Locking:
+class LockWorkload:
     """Runs the random lock operations of one client process."""
 
     def __init__(self, holder: LockHolder, life: int, kinds: Sequence[str]) -> None:

@@ -68,7 +68,7 @@ class UnresolvedMutation:
 
 
 @dataclass(slots=True)
-class Notebook:
+class UnresolvedRequests:
     """A client's requests whose outcome is still unknown, by idempotency key. This record survives
     a client crash.
     """
@@ -89,14 +89,14 @@ class Sent:
     is_replay: bool
 
 
-class Sending:
+class MutationSender:
     """Sends the mutations of one client process."""
 
     def __init__(
         self,
         process: ClientProcess,
         tally: MutationTally,
-        notebook: Notebook,
+        notebook: UnresolvedRequests,
         *,
         now: Callable[[], float],
         window: int,

@@ -12,15 +12,15 @@ from kvraft.core.format.limits import ApplyLimits
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history.events import Recorder
 from kvraft_chaos.run.clients import Process
-from kvraft_chaos.simulation.checks.leases import SAMPLE, Availability, LeaseWatch
-from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.checks.leases import SAMPLE, Availability, LeaseChecks
+from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.clients.lifecycle import level
-from kvraft_chaos.simulation.clients.real_client import ShippedProcess
+from kvraft_chaos.simulation.clients.real_client import RealClientProcess
 from kvraft_chaos.simulation.cluster.application import Bounds
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_chaos.workloads.perform import Performer
 from kvraft_chaos.workloads.script import Answer, Script
@@ -79,14 +79,14 @@ class WorkloadClient:
         self._script, self._recorder = script, recorder
         self._starts = 0
         self._stopped = False
-        self._process: ShippedProcess | None = None
+        self._process: RealClientProcess | None = None
         world.network.add_client(name)
 
     def start(self) -> None:
         """Start the client's workload script, or continue the script after a crash."""
         self._starts += 1
-        chance = Chance(self._seed, f"player {self.name} {self._starts}")
-        self._process = ShippedProcess(self.name, self._world, chance)
+        chance = RandomStream(self._seed, f"player {self.name} {self._starts}")
+        self._process = RealClientProcess(self.name, self._world, chance)
         self._process.begin(self._run)
 
     def stop(self) -> None:
@@ -146,8 +146,8 @@ class WorkloadClients:
         self._workload = WORKLOADS[workload]()
         self._availability = Availability(world.nodes)
         applied_log = world.shared.applied_log
-        model = ModelWatch(applied_log)
-        self.watch = LeaseWatch(applied_log, self._availability, model.model)
+        model = ModelChecks(applied_log)
+        self.watch = LeaseChecks(applied_log, self._availability, model.model)
         applied_log.listeners += [model.on_applied, self.watch.on_applied]
         self.recorder = Recorder(now_ns=lambda: round(world.now * 1e9))
         self._grpc = Grpc(world.scheduler, world.front, world.nodes)
@@ -164,7 +164,7 @@ class WorkloadClients:
 
     def prepare(self) -> None:
         """Run the workload's setup before the first fault."""
-        self._look()
+        self._sample_availability()
         self._alone("setup", self._workload.setup(), SETUP_SECONDS)
 
     def start(self) -> None:
@@ -214,6 +214,6 @@ class WorkloadClients:
         for client in self._clients.values():
             client.stop()
 
-    def _look(self) -> None:
-        self._availability.look(self._world.now)
-        self._world.scheduler.after(SAMPLE, self._look)
+    def _sample_availability(self) -> None:
+        self._availability.sample(self._world.now)
+        self._world.scheduler.after(SAMPLE, self._sample_availability)

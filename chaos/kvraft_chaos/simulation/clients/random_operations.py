@@ -29,15 +29,15 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.conditions import All, AnyOf, Clause, Condition, Not, Operator, Target
 from kvraft.core.format.results import KeyValue, LeaseResult, Page, Refused, Result
 from kvraft.core.machine import StateMachine
-from kvraft_chaos.simulation.checks.leases import Holder, LeaseWatch, granted_by
-from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.checks.leases import Holder, LeaseChecks, granted_by
+from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.checks.past_reads import get_at, page_at
-from kvraft_chaos.simulation.clients.mutations import Sending, Sent
+from kvraft_chaos.simulation.clients.mutations import MutationSender, Sent
 from kvraft_chaos.simulation.cluster.application import Bounds
 from kvraft_chaos.simulation.cluster.applied_log import MutationTally, effects
 from kvraft_chaos.simulation.cluster.client_process import Answered, ClientProcess, Failed
 from kvraft_chaos.simulation.cluster.handlers import hash_state, view
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import Promise
 from kvraft_client._policy.leases import LeaseClock, LeaseState
 from kvraft_client._policy.retry import Effect
@@ -114,7 +114,7 @@ class ClientProfile:
 
 def draw_profile(seed: int) -> ClientProfile:
     """Return the random operation mix for a seed."""
-    chance = Chance(seed, "habits")
+    chance = RandomStream(seed, "habits")
     return ClientProfile(
         chance.mix(MIX), chance.pick(ANY_NODE), chance.pick(READ_ANYWHERE), chance.pick(LARGE)
     )
@@ -123,7 +123,7 @@ def draw_profile(seed: int) -> ClientProfile:
 class Numbers:
     """Generates unique numeric values for writes."""
 
-    def __init__(self, chance: Chance, large: float) -> None:
+    def __init__(self, chance: RandomStream, large: float) -> None:
         """Create a generator of values. `large` is the fraction of values that are made large by
         padding them with leading zeros.
         """
@@ -172,7 +172,11 @@ class Changes:
     """Generates updates, conditional writes and transactions."""
 
     def __init__(
-        self, chance: Chance, numbers: Numbers, seen: Mapping[bytes, KeyValue | None], send: Send
+        self,
+        chance: RandomStream,
+        numbers: Numbers,
+        seen: Mapping[bytes, KeyValue | None],
+        send: Send,
     ) -> None:
         """Create a generator of writes. `seen` holds the latest value and revision that the client
         has seen for each key.
@@ -336,7 +340,7 @@ class Reads:
         self,
         process: ClientProcess,
         tally: MutationTally,
-        model: ModelWatch,
+        model: ModelChecks,
         seen: dict[bytes, KeyValue | None],
         *,
         anywhere: float,
@@ -475,8 +479,8 @@ class RunRecords:
     """The checkers and settings that all clients of a run share."""
 
     tally: MutationTally
-    watch: LeaseWatch
-    model: ModelWatch
+    watch: LeaseChecks
+    model: ModelChecks
     numbers: Numbers
     bounds: Bounds
     profile: ClientProfile
@@ -493,7 +497,9 @@ class _Burst:
 class Workload:
     """Runs the random operations of one client process."""
 
-    def __init__(self, process: ClientProcess, records: RunRecords, sending: Sending) -> None:
+    def __init__(
+        self, process: ClientProcess, records: RunRecords, sending: MutationSender
+    ) -> None:
         self.process = process
         self._records = records
         self._tally = records.tally
@@ -570,7 +576,7 @@ class Workload:
             return None
         granted = granted_by(command, sent.result)
         if granted is not None and not sent.is_replay:
-            self._watch.told(*granted, sent.sent_true, sent.index)
+            self._watch.acknowledged(*granted, sent.sent_true, sent.index)
         for _, told in effects(command, sent.result):
             entry = getattr(told, "entry", None)
             if entry is not None:

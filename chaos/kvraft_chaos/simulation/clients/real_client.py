@@ -9,7 +9,7 @@ from typing import Any
 
 from kvraft_chaos.simulation.cluster.rpc import Grpc, SimulatedChannel
 from kvraft_chaos.simulation.runtime.event_loop import SimulatedLoop
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import NodeClock
 from kvraft_client import AsyncClient, AsyncLock
 from kvraft_client._async.locks import Names
@@ -18,10 +18,10 @@ from kvraft_client._wire.requests import Data
 OWNER_BYTES = 16
 
 
-class ShippedProcess:
+class RealClientProcess:
     """A client process, which may be killed at any time."""
 
-    def __init__(self, name: str, world: Grpc, chance: Chance) -> None:
+    def __init__(self, name: str, world: Grpc, chance: RandomStream) -> None:
         self.name, self._world, self.chance = name, world, chance
         scheduler = world.scheduler
         clock = NodeClock(scheduler, chance.between(0.0, 50.0), chance.between(0.99, 1.01))
@@ -72,5 +72,5 @@ class _Client(AsyncClient):
 
 
 class _Random:
-    def __init__(self, chance: Chance) -> None:
+    def __init__(self, chance: RandomStream) -> None:
         self.random, self.randbytes = chance.random, chance.bytes

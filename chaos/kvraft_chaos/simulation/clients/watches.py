@@ -9,7 +9,7 @@ from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.tables.history import Event, Revision
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.streams.watches import Change, Kind, Message, WatchEnd, Watcher, WatchSpec
-from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.clients.random_operations import BANK, KEYS
 from kvraft_chaos.simulation.cluster.application import Bounds, Store
 from kvraft_chaos.simulation.cluster.client_network import Answering, Serve
@@ -171,7 +171,7 @@ class Subscription:
     the client reconnects.
     """
 
-    model: ModelWatch
+    model: ModelChecks
     name: str
     spec: WatchSpec
     after: int
@@ -290,7 +290,7 @@ class ClientWatch:
     """Runs the watch of one simulated client process, and resumes the watch after failures."""
 
     def __init__(
-        self, process: ClientProcess, model: ModelWatch, bookmark: Bookmark, bounds: Bounds
+        self, process: ClientProcess, model: ModelChecks, bookmark: Bookmark, bounds: Bounds
     ) -> None:
         self._process = process
         self._model = model

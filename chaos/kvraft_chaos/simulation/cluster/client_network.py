@@ -12,7 +12,7 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from kvraft_chaos.simulation.cluster.node import Process, SimulatedNode
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import Promise, Scheduler
 
 T = TypeVar("T")
@@ -107,7 +107,7 @@ class ClientNetwork:
     def __init__(
         self,
         scheduler: Scheduler,
-        chance: Chance,
+        chance: RandomStream,
         nodes: Mapping[str, SimulatedNode],
         report: Callable[[str, str], None],
     ) -> None:

@@ -13,7 +13,7 @@ from kvraft.core.format.commands import Reason
 from kvraft.replica.outcomes import RequestFailure
 from kvraft_chaos.simulation.cluster.client_network import ClientNetwork, NoAnswer, Serve
 from kvraft_chaos.simulation.cluster.handlers import CallResult, Reply, serve_status
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import NodeClock, Promise, Scheduler, Task
 from kvraft_client._policy.retry import Attempts, Effect, Endpoints, Failure, Outcome, RetrySettings
 
@@ -53,7 +53,7 @@ class ClientProcess:
     """The endpoints, clock and tasks of one client process."""
 
     def __init__(
-        self, name: str, scheduler: Scheduler, network: ClientNetwork, chance: Chance
+        self, name: str, scheduler: Scheduler, network: ClientNetwork, chance: RandomStream
     ) -> None:
         self.name = name
         self.chance = chance

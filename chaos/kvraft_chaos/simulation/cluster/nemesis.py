@@ -13,7 +13,7 @@ from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import UNLIMITED_BYTES, SimulatedDisk, Step
 from kvraft_chaos.simulation.runtime.network import UNLIMITED
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 # -- Fault plans: lists of (time, kind, nodes, duration)
 #
@@ -110,7 +110,7 @@ SAME_NODE = 0.6
 
 def draw_plan(seed: int, names: Sequence[str], horizon: float) -> list[Fault]:
     """Return the fault plan for a seed. All faults start within `horizon` seconds."""
-    chance = Chance(seed, "faults")
+    chance = RandomStream(seed, "faults")
     kinds = chance.mix(WEIGHTS)
     plan: list[Fault] = []
     pause = chance.pick(PAUSES)
@@ -135,7 +135,7 @@ def draw_plan(seed: int, names: Sequence[str], horizon: float) -> list[Fault]:
     return plan
 
 
-def _draw(chance: Chance, bounds: tuple[float, float]) -> float:
+def _draw(chance: RandomStream, bounds: tuple[float, float]) -> float:
     """Return a random value within `bounds`, from a uniform or log-uniform distribution."""
     low, _ = bounds
     if low > 0.0 and chance.happens(0.5):
@@ -176,7 +176,7 @@ def guarded_spots(disk: SimulatedDisk, disk_id: int) -> list[tuple[str, int]]:
     return [(path, size) for path, size in spots if size]
 
 
-def flip(disk: SimulatedDisk, disk_id: int, chance: Chance) -> str | None:
+def flip(disk: SimulatedDisk, disk_id: int, chance: RandomStream) -> str | None:
     """Flip a bit at a position where the node must detect the corruption. Return the file and
     offset, or None if there is no such position.
     """

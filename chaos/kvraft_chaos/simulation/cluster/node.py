@@ -56,7 +56,7 @@ from kvraft_chaos.simulation.runtime.disk import (
 from kvraft_chaos.simulation.runtime.load import Load
 from kvraft_chaos.simulation.runtime.network import NodeNetwork, Reach
 from kvraft_chaos.simulation.runtime.processor import Processor
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import NodeClock, Scheduler
 from kvraft_chaos.simulation.runtime.syncobj_globals import (
     run_as,
@@ -116,7 +116,7 @@ class FatalError(BaseException):
     """
 
 
-class StartsAgainError(BaseException):
+class SelfRestartError(BaseException):
     """Raised when a node restarts its own process. It derives from BaseException so that the node's
     own code does not catch it.
     """
@@ -338,7 +338,7 @@ class Process:
     def start_again(self) -> NoReturn:
         """Restart this process with the same data directory."""
         self._node.own_restarts += 1
-        raise StartsAgainError
+        raise SelfRestartError
 
     def begin(self) -> None:
         self.engine.tick()
@@ -556,10 +556,10 @@ class SimulatedNode:
         self.clock = NodeClock(shared.scheduler)
         self.processor = Processor(shared.scheduler, self.clock)
         self.speed = DiskSpeed()
-        self.chance = Chance(shared.seed, f"node {self.machine}")
+        self.chance = RandomStream(shared.seed, f"node {self.machine}")
         self.local_time = self.clock.read
         self.random = self.chance.random
-        self.disk_chance = Chance(shared.seed, f"disk {self.machine}")
+        self.disk_chance = RandomStream(shared.seed, f"disk {self.machine}")
         self.process: Process | None = None
         self.powered = True
         self.paused = False
@@ -649,7 +649,7 @@ class SimulatedNode:
         assert process is not None
         try:
             run_as(self, action)
-        except StartsAgainError:
+        except SelfRestartError:
             self.crash()
             self.start()
             return

@@ -15,7 +15,7 @@ from kvraft_chaos.simulation.cluster.application import Release
 from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 ETCD_SINCE = version_of(EtcdPut(b"key", b""))
 """The first cluster version with etcd's API."""
@@ -51,7 +51,7 @@ class RollingUpgrade:
         self._world, self._release = world, release
         position = (seed // UPGRADE_EVERY - 1) % len(OLD_VERSIONS)
         self._old_version = release.version if release else OLD_VERSIONS[position]
-        self._chance = Chance(seed, "upgrade")
+        self._chance = RandomStream(seed, "upgrade")
         self._last = self._chance.pick(world.names)
         self.changed = 0
         """Number of requests to change a cluster limit that have succeeded."""

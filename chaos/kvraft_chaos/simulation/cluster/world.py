@@ -14,7 +14,7 @@ from kvraft_chaos.simulation.cluster.node import ClusterEnvironment, Settings, S
 from kvraft_chaos.simulation.runtime.disk import SimulatedDisk
 from kvraft_chaos.simulation.runtime.load import Load
 from kvraft_chaos.simulation.runtime.network import Network
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import Scheduler
 from kvraft_chaos.simulation.runtime.syncobj_globals import world_of_nodes
 
@@ -72,7 +72,7 @@ class World:
         self.invariants = Invariants(lambda: self.scheduler.now)
         self.network = Network(
             self.scheduler,
-            Chance(seed, "network"),
+            RandomStream(seed, "network"),
             [*self.names, *spares],
             delay=self.settings.delay,
             timing=self.settings.timing,
@@ -93,13 +93,13 @@ class World:
             seed,
             self._trace,
             AppliedLog(self.invariants.report, lambda: self.scheduler.now, self.invariants.order),
-            Load(Chance(seed, "load")),
+            Load(RandomStream(seed, "load")),
         )
         for name in self.names:
             self.nodes[name] = SimulatedNode(name, self.shared)
         self.network.hosts.update(self.nodes)
         self.front = ClientNetwork(
-            self.scheduler, Chance(seed, "front"), self.nodes, self.invariants.report
+            self.scheduler, RandomStream(seed, "front"), self.nodes, self.invariants.report
         )
         self.shared.process_ended.append(self.front.on_process_end)
         self.acknowledged: list[int] = []

@@ -11,7 +11,7 @@ from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageEr
 from kvraft.storage.set_aside import is_set_aside
 from kvraft.storage.wal import Batch, WriteAheadLog
 from kvraft.storage.worker import Call
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 # -- Files and directories, with cached and durable state
 #
@@ -81,7 +81,7 @@ class FileNode:
         del self.cached[size:]
         del self.durable[size:]
 
-    def lose(self, chance: Chance, loss: Loss) -> None:
+    def lose(self, chance: RandomStream, loss: Loss) -> None:
         """Simulate a power loss."""
         if self.pending and loss is not Loss.EVERYTHING:
             if loss is Loss.PREFIX:
@@ -97,7 +97,7 @@ class FileNode:
         contents = bytearray(self.cached), bytearray(self.durable), list(self.pending)
         return FileNode(*contents, self.unreadable, dict(self.rotten))
 
-    def _keep_prefix(self, chance: Chance) -> None:
+    def _keep_prefix(self, chance: RandomStream) -> None:
         left = chance.below(sum(len(data) for _, data in self.pending) + 1)
         kept: list[tuple[int, bytes]] = []
         for offset, data in self.pending:
@@ -105,7 +105,7 @@ class FileNode:
             left -= len(kept[-1][1])
         self.pending = [write for write in kept if write[1]]
 
-    def _keep_sectors(self, chance: Chance) -> None:
+    def _keep_sectors(self, chance: RandomStream) -> None:
         """Simulate a torn write: each unsynced sector keeps a random number of its pending writes,
         and the file keeps one of the sizes that it has had since the last fsync.
         """
@@ -151,7 +151,7 @@ class DirectoryNode:
             _bind(self.durable, change)
         self.pending.clear()
 
-    def lose(self, chance: Chance, choose: Choose) -> None:
+    def lose(self, chance: RandomStream, choose: Choose) -> None:
         """Simulate a power loss for this directory and everything in it."""
         loss = choose()
         if loss is Loss.NOTHING:
@@ -275,7 +275,7 @@ class SimulatedDisk:
         self.boot += 1
         self._locks.clear()
 
-    def power_loss(self, chance: Chance, loss: Loss | None = None) -> None:
+    def power_loss(self, chance: RandomStream, loss: Loss | None = None) -> None:
         """Simulate a power loss. `loss` selects which unsynced data is lost. By default, this is
         chosen randomly for each file and directory.
         """
@@ -599,7 +599,7 @@ class DiskSpeed:
     is_frozen: bool = False
     """Injected fault: disk operations wait until this flag is cleared."""
 
-    def draw(self, chance: Chance, bounds: tuple[float, float]) -> float:
+    def draw(self, chance: RandomStream, bounds: tuple[float, float]) -> float:
         """Return a random disk latency within `bounds`, plus any injected latency or stall."""
         seconds = chance.between(*bounds) + self.extra
         if self.stall and chance.happens(STALL_PROBABILITY):
@@ -615,7 +615,7 @@ class SimulatedWriter:
         wal: WriteAheadLog,
         *,
         speed: DiskSpeed,
-        chance: Chance,
+        chance: RandomStream,
         after: Callable[[float, Callable[[], None]], None],
         on_durable: Callable[[int], None],
         on_error: Callable[[StorageError], None],
@@ -731,7 +731,7 @@ def crash_at(steps: int, written: int) -> Callable[[Step], None]:
     return on_step
 
 
-def _half_done(disk: SimulatedDisk, chance: Chance, work: Callable[[], object]) -> None:
+def _half_done(disk: SimulatedDisk, chance: RandomStream, work: Callable[[], object]) -> None:
     before = disk.on_step
     disk.on_step = crash_at(chance.below(8), chance.below(3000))
     try:

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 LONG_WORK_S: Final = 0.004
 """Duration of one expensive step, in seconds. It uses up the time slice that the node's scheduler
@@ -17,7 +17,7 @@ STALL_S: Final = (0.001, 1.0)
 class Load:
     """Randomly delays a node's request handlers. If `fraction` is 0, work takes no time."""
 
-    def __init__(self, chance: Chance, fraction: float = 0.0) -> None:
+    def __init__(self, chance: RandomStream, fraction: float = 0.0) -> None:
         self._chance = chance
         self.fraction = fraction
         """The probability that work is expensive, that the loop lags, and that a send blocks."""

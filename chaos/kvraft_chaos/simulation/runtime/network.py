@@ -11,7 +11,7 @@ from kvraft.consensus.interface import ANY_MEMBER, Hello, LinkListener, Protocol
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.consensus.transport.framing import HelloReader, LinkReceiver, LinkSender, encode_refused
 from kvraft.problems import Code, Problem
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import Scheduler
 
 
@@ -235,7 +235,7 @@ class Streams:
     """Delivers data on all connections, simulating latency, bandwidth and socket buffers."""
 
     def __init__(
-        self, scheduler: Scheduler, chance: Chance, on_malformed: Callable[[Connection], None]
+        self, scheduler: Scheduler, chance: RandomStream, on_malformed: Callable[[Connection], None]
     ) -> None:
         self._scheduler = scheduler
         self._random = chance.random
@@ -288,7 +288,7 @@ class Streams:
     def _on_departed(self, connection: Connection) -> None:
         connection.pumping = False
         if connection.is_up:
-            self._go_on(connection)
+            self._resume_sending(connection)
 
     def _arrive(self, connection: Connection) -> None:
         if not connection.target_open:
@@ -301,7 +301,7 @@ class Streams:
             return
         self.hand_over(connection, data)
         if connection.is_up and connection.sender:
-            self._go_on(connection)
+            self._resume_sending(connection)
 
     def _on_bytes(self, connection: Connection, host: NodeHost, data: bytes) -> None:
         if not connection.target_open:
@@ -327,7 +327,7 @@ class Streams:
             host.note(f"closes {source}: {error}")
             self._on_malformed(connection)
 
-    def _go_on(self, connection: Connection) -> None:
+    def _resume_sending(self, connection: Connection) -> None:
         """Resume sending after buffer space has become available."""
         if connection.sender:
             self.pump(connection)
@@ -355,7 +355,7 @@ class Network:
     def __init__(
         self,
         scheduler: Scheduler,
-        chance: Chance,
+        chance: RandomStream,
         names: list[str],
         *,
         delay: tuple[float, float],

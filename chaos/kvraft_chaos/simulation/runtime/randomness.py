@@ -20,7 +20,7 @@ PIECE_BYTES: Final = 6
 """Number of random bytes to extract from each random float, which has 53 random bits."""
 
 
-class Chance:
+class RandomStream:
     """One stream of random numbers."""
 
     __slots__ = ("random",)

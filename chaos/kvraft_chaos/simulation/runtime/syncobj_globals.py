@@ -14,7 +14,7 @@ from pysyncobj import syncobj
 T = TypeVar("T")
 
 
-class Running(Protocol):
+class CurrentNode(Protocol):
     """The clock and random source of the node whose code is currently executing."""
 
     local_time: Callable[[], float]
@@ -27,7 +27,7 @@ def _nobody() -> float:
     raise AssertionError("PySyncObj asks for time or chance outside any node's step")
 
 
-class _Nobody:
+class _NoCurrentNode:
     """A placeholder clock and random source, which fail if PySyncObj uses them while no simulated
     node is executing.
     """
@@ -45,14 +45,14 @@ _globals = vars(syncobj)
 def world_of_nodes() -> Iterator[None]:
     """While this context is active, PySyncObj uses the running node's clock and random numbers."""
     before = syncobj.monotonicTime, syncobj.random
-    syncobj.monotonicTime, syncobj.random = _nobody, _Nobody()
+    syncobj.monotonicTime, syncobj.random = _nobody, _NoCurrentNode()
     try:
         yield
     finally:
         syncobj.monotonicTime, syncobj.random = before
 
 
-def run_as(node: Running, action: Callable[[], T]) -> T:
+def run_as(node: CurrentNode, action: Callable[[], T]) -> T:
     """Run `action` while PySyncObj uses the clock and random source of `node`."""
     seen = _globals
     before = seen["random"]

@@ -26,7 +26,7 @@ from kvraft_chaos.simulation.cluster.client_network import Answering
 from kvraft_chaos.simulation.cluster.nemesis import CLIENTS, Fault, draw_plan
 from kvraft_chaos.simulation.cluster.node import Settings, SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios import campaign
 from kvraft_chaos.simulation.scenarios.campaign import Campaign
 
@@ -49,7 +49,7 @@ class AccessClients(Clients):
 
     def __init__(self, world: World, seed: int, horizon: float) -> None:
         super().__init__(world, seed, horizon, ())
-        model, self._chance = self.model.model, Chance(seed, "access clients")
+        model, self._chance = self.model.model, RandomStream(seed, "access clients")
         self._frontend = AccessFrontend(world, self.model)
         self._number = self._records.numbers.next
         self._changes = AccessCommands(self._chance, model, KEYS, LOCKS)
@@ -136,7 +136,7 @@ class AccessClients(Clients):
         def done(outcome: Answer | RequestFailure) -> None:
             self.tally.done += 1
             if isinstance(outcome, Answer) and isinstance(lease := outcome.result, LeaseResult):
-                self.watch.told(lease.lease_id, lease.ttl_ms, sent_at, outcome.index)
+                self.watch.acknowledged(lease.lease_id, lease.ttl_ms, sent_at, outcome.index)
 
         self._send(lambda node: self._frontend.write(node, secret, command, done))
 

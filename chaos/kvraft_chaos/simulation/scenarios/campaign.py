@@ -23,7 +23,7 @@ from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis, draw_plan
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rolling_upgrade import RollingUpgrade
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 HORIZON = 20.0
 """Duration of the fault injection phase, in seconds."""
@@ -108,17 +108,17 @@ class Run:
     run.
     """
 
-    def in_figures(self) -> "Run":
+    def without_details(self) -> "Run":
         """Return a copy without the log and fault plan, to save memory when running many seeds."""
         return replace(self, log=[], plan=[])
 
-    def leading_up(self, lines: int) -> list[str]:
+    def last_log_lines(self, lines: int) -> list[str]:
         """Return the last log lines before the first violation, or before the end of the run."""
         end = min((each.time for each in self.violations), default=self.simulated_seconds)
         return [line for line in self.log if float(line.split(maxsplit=1)[0]) <= end][-lines:]
 
 
-def _draw_bounds(chance: Chance) -> Bounds:
+def _draw_bounds(chance: RandomStream) -> Bounds:
     """Choose random server limits.
 
     If the server retains few revisions, watches run into compaction. If it allows many uncommitted
@@ -132,7 +132,7 @@ def _draw_bounds(chance: Chance) -> Bounds:
 
 def draw_settings(seed: int, switches: Switches) -> Settings:
     """Return the cluster settings for a seed, including randomly chosen limits."""
-    chance = Chance(seed, "settings")
+    chance = RandomStream(seed, "settings")
     plain = Settings()
     flow = replace(
         plain.flow,
@@ -183,7 +183,7 @@ class Campaign:
         self._scheduler = self._world.scheduler
         self._trace = 0
         self._world.network.streams.taps.append(self._tap)
-        chance = Chance(seed, "machines")
+        chance = RandomStream(seed, "machines")
         for node in self._world.nodes.values():
             node.clock.offset = chance.between(0.0, 50.0)
             node.speed.fsync = (0.0005, 0.010)

@@ -13,7 +13,7 @@ from kvraft.storage.segment import SEGMENT
 from kvraft.storage.snapshots import SnapshotStore
 from kvraft.storage.wal import WriteAheadLog
 from kvraft_chaos.simulation.runtime.disk import Loss, SimulatedDisk, Step
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 # -- The storage components under test
 
@@ -40,7 +40,7 @@ class LogSubject:
     def check(self, disk: SimulatedDisk) -> None:
         self.open(disk)
 
-    def work(self, disk: SimulatedDisk, chance: Chance) -> None:
+    def work(self, disk: SimulatedDisk, chance: RandomStream) -> None:
         log = self.open(disk)
         for _ in range(chance.integer(3, 6)):
             for _ in range(chance.integer(1, 5)):
@@ -107,7 +107,7 @@ class SnapshotSubject:
     def check(self, disk: SimulatedDisk) -> None:
         self._open(disk)
 
-    def work(self, disk: SimulatedDisk, chance: Chance) -> None:
+    def work(self, disk: SimulatedDisk, chance: RandomStream) -> None:
         store = self._open(disk)
         for _ in range(3):
             index = (self.committed or (0, b""))[0] + chance.integer(0, 5)
@@ -147,7 +147,7 @@ class IdentitySubject:
     def check(self, disk: SimulatedDisk) -> None:
         self._open(disk)
 
-    def work(self, disk: SimulatedDisk, chance: Chance) -> None:
+    def work(self, disk: SimulatedDisk, chance: RandomStream) -> None:
         directory = self._open(disk)
         directory.ensure_ballast(chance.pick((2_000, 3_000)))
         for _ in range(3):
@@ -209,7 +209,7 @@ class Subject(Protocol):
         that was recovered here to be durable.
         """
 
-    def work(self, disk: SimulatedDisk, chance: Chance) -> None:
+    def work(self, disk: SimulatedDisk, chance: RandomStream) -> None:
         """Open the storage and check that no durable data was lost, and then write more data."""
 
 
@@ -234,7 +234,7 @@ class Explorer:
     """
 
     def __init__(self, seed: int, *, deeper: float = DEEPER) -> None:
-        self._chance = Chance(seed, "crash states")
+        self._chance = RandomStream(seed, "crash states")
         self._deeper = deeper
         self.states = 0
 
@@ -257,7 +257,7 @@ class Explorer:
         while failed:
             number += 1
             disk, subject = SimulatedDisk(), new_subject()
-            failed = _fails(disk, subject, number, fail, Chance(schedule, "failing steps"))
+            failed = _fails(disk, subject, number, fail, RandomStream(schedule, "failing steps"))
             story = f"step {number} failed"
             for loss in (None, *LOSSES):
                 state = State(disk.clone(), subject.copy(), f"{story}; {loss}")
@@ -318,7 +318,7 @@ def _fails(
     subject: Subject,
     number: int,
     fail: Callable[[Step], StorageError],
-    chance: Chance,
+    chance: RandomStream,
 ) -> bool:
     """Run the workload with an I/O error injected at step `number`. Return False if the workload
     finished without failing.

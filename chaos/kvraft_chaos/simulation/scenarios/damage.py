@@ -29,7 +29,7 @@ from kvraft_chaos.simulation.cluster.node import Settings, SimulatedNode
 from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import SimulatedDisk
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios.campaign import PATIENCE, Campaign
 
 DAMAGE: Final = "damage"
@@ -63,7 +63,7 @@ def draw_damage(seed: int, names: list[str], horizon: float) -> list[Fault]:
     """Return the seed's normal fault plan, extended with faults that corrupt files on one or
     several nodes at a time.
     """
-    chance = Chance(seed, "damage")
+    chance = RandomStream(seed, "damage")
     plan = [each for each in draw_plan(seed, names, horizon) if each.kind not in BY_HAND]
     time = chance.waiting_time(PAUSE)
     while time < horizon:

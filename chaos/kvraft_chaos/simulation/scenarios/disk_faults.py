@@ -22,7 +22,7 @@ from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis, draw_plan
 from kvraft_chaos.simulation.cluster.node import ENTRY_BYTES, Settings, SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import UNLIMITED_BYTES
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios.campaign import PATIENCE, Campaign
 
 DISKS: Final = "disks"
@@ -73,7 +73,7 @@ def with_small_reserves(settings: Settings) -> Settings:
 
 def draw_disk_faults(seed: int, names: list[str], horizon: float) -> list[Fault]:
     """Return some of the seed's usual faults, and disk faults on one, two or all nodes."""
-    chance = Chance(seed, "disks")
+    chance = RandomStream(seed, "disks")
 
     def some() -> tuple[str, ...]:
         return tuple(chance.sample(names, chance.pick((1, 1, 2, len(names), len(names)))))

@@ -10,7 +10,7 @@ from kvraft.consensus.settings import Switches
 from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.cluster.nemesis import Fault
 from kvraft_chaos.simulation.cluster.node import Settings
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios.campaign import Campaign
 
 DISTANCE = "distance"
@@ -27,7 +27,7 @@ class DistanceCampaign(Campaign):
         super().__init__(seed, size, switches, plan, DISTANCE)
 
     def _settings(self, drawn: Settings) -> Settings:
-        chance = Chance(self._seed, DISTANCE)
+        chance = RandomStream(self._seed, DISTANCE)
         shortest = chance.pick(SHORTEST_DELAYS)
         return replace(drawn, delay=(shortest, shortest * chance.pick(SPREADS)), has_pauses=True)
 

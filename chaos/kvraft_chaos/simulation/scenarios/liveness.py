@@ -11,7 +11,7 @@ from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients
 from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis, draw_plan
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios import campaign
 from kvraft_chaos.simulation.scenarios.campaign import QUIET, Campaign
 from kvraft_chaos.verdict.availability import SILENT_MS
@@ -42,7 +42,7 @@ class LivenessCampaign(Campaign):
         super().__init__(seed, size, switches, plan, workload, horizon=campaign.HORIZON + ALONE)
         if plan is None:
             self._plan = draw_plan(seed, self._world.names, campaign.HORIZON)
-        self._lasting = Chance(seed, "liveness")
+        self._lasting = RandomStream(seed, "liveness")
 
     def _let_faults_strike(self, nemesis: Nemesis, clients: Clients | WorkloadClients) -> None:
         world = self._world

@@ -32,7 +32,7 @@ from kvraft_chaos.simulation.cluster.node_log import DATA, stored_log
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import SimulatedDisk
 from kvraft_chaos.simulation.runtime.network import Network, Reach
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios.campaign import Run, draw_settings
 
 # -- Machines with arbitrary disks, `--peers` lists and duplicate node names
@@ -47,10 +47,10 @@ generate different random IDs.
 """
 
 
-class Names:
+class SimulatedDns:
     """A simulated DNS server that resolves a member name to any machine that runs that member."""
 
-    def __init__(self, chance: Chance) -> None:
+    def __init__(self, chance: RandomStream) -> None:
         self._chance = chance
         self._machines: dict[str, list[Machine]] = {}
         self._copies: Sequence[Machine] = ()
@@ -91,7 +91,7 @@ class Machine:
     """
 
     def __init__(
-        self, name: str, member: str, number: int, shared: ClusterEnvironment, names: Names
+        self, name: str, member: str, number: int, shared: ClusterEnvironment, names: SimulatedDns
     ) -> None:
         """Create a machine called `name` that runs the node called `member`. `number` selects the
         random seed, and must be unique per machine.
@@ -304,7 +304,9 @@ def draw_lean_settings(seed: int, switches: Switches) -> Settings:
     mistakes test only consensus.
     """
     settings = draw_settings(seed, switches)
-    return replace(settings, replica=False, snapshot_every=Chance(seed, "lean").pick((0, 15, 40)))
+    return replace(
+        settings, replica=False, snapshot_every=RandomStream(seed, "lean").pick((0, 15, 40))
+    )
 
 
 class Operators:
@@ -317,10 +319,10 @@ class Operators:
         self._seed = seed
         self._kinds = [kind for kind in kinds if kind != OLD_COPIES]
         self._ends_with_old_copies = OLD_COPIES in kinds
-        self._chance = Chance(seed, "operator")
+        self._chance = RandomStream(seed, "operator")
         settings = draw_lean_settings(seed, switches)
         self._world = world = World(size, seed, settings, spares=SPARES)
-        self._names = Names(Chance(seed, "names"))
+        self._names = SimulatedDns(RandomStream(seed, "names"))
         self._machines: dict[str, Machine] = {}
         for number, name in enumerate(world.names, 1):
             self._machines[name] = machine = Machine(name, name, number, world.shared, self._names)

@@ -25,7 +25,7 @@ from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.processor import Costs
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 COSTS: Final = Costs(entry_s=0.008, command_s=0.003, renewal_s=0.0002, response_s=0.003)
 FOLLOWER_COSTS: Final = COSTS._replace(entry_s=0.004, command_s=0.0015)
@@ -68,7 +68,7 @@ class Overload:
 
     def __init__(self, world: World, crowd: Crowd) -> None:
         self._world, self._crowd, self._report = world, crowd, world.invariants.report
-        self._chance = Chance(world.shared.seed, "overload")
+        self._chance = RandomStream(world.shared.seed, "overload")
         self._network = Grpc(world.scheduler, world.front, world.nodes, etcd=EtcdServices)
         self._network.separates_clients = True
         self._clients = [self._connect(name) for name in ("writer", "holder", "eager", "watcher")]

@@ -19,7 +19,7 @@ from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import DiskSpeed
 from kvraft_chaos.simulation.runtime.processor import Costs
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios.campaign import Campaign
 
 SLOW: Final = "slow"
@@ -67,7 +67,7 @@ class SlowCampaign(Campaign):
         self, seed: int, size: int, switches: Switches, plan: list[Fault] | None = None
     ) -> None:
         super().__init__(seed, size, switches, plan, SLOW, horizon=FAULTS_S)
-        chance = Chance(seed, "slowness")
+        chance = RandomStream(seed, "slowness")
         self._fsync_s = chance.pick(FSYNCS_S) if chance.happens(0.7) else 0.0
         """The latency of a slow disk, or 0 if `apply` is slow instead."""
         self._victims = chance.pick(("leader", "follower", "all", "all"))

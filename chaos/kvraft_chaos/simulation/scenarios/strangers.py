@@ -15,7 +15,7 @@ from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios import closed_cluster
 from kvraft_chaos.simulation.scenarios.members.cluster import Cluster
 from kvraft_chaos.simulation.scenarios.members.nemesis import MemberNemesis
@@ -80,7 +80,7 @@ class Strangers(Clients):
     def __init__(self, cluster: Cluster, checks: ServingChecks, seed: int) -> None:
         super().__init__(cluster.world, seed, HORIZON, ())
         self._cluster, self._checks = cluster, checks
-        self._chance = Chance(seed, "strangers")
+        self._chance = RandomStream(seed, "strangers")
         self._machines = list(cluster.world.nodes.values())
         self._seen: dict[str, tuple[object, int]] = {}
         """The process and the applied index of each node at the last poll."""

@@ -59,7 +59,7 @@ def an_upgrade_skips_an_absent_learner(world: World) -> Findings:
     """The cluster upgrades without the learner D, which later starts with the older release."""
     cluster = _mixed(world, "ABC", C=WITH_LEARNERS, D=WITH_LEARNERS)
     cluster.join("D", "A")
-    cluster.insist(lambda at: cluster.add(at, "D"), lambda: "D" in cluster.members)
+    cluster.repeat_until(lambda at: cluster.add(at, "D"), lambda: "D" in cluster.members)
     _install_newest(world, "C")
     if machine(world, "A").version != NEWEST_VERSION:
         return {"blocked"}
@@ -120,7 +120,7 @@ def a_repair_skips_an_absent_learner(world: World) -> Findings:
     """B discards its corrupt data and rejoins, although the learner D has never started."""
     cluster = _mixed(world, "ABC")
     cluster.join("D", "A")
-    cluster.insist(lambda at: cluster.add(at, "D"), lambda: "D" in cluster.members)
+    cluster.repeat_until(lambda at: cluster.add(at, "D"), lambda: "D" in cluster.members)
     world.run(1.0)
     if not _restart_damaged(world, "B"):
         return {"blocked"}
@@ -135,7 +135,7 @@ def a_repair_waits_for_a_voter_that_one_member_takes_for_a_learner(world: World)
     """
     cluster = _mixed(world, "ABCDE")
     cluster.join("F", "A")
-    cluster.insist(lambda at: cluster.add(at, "F"), lambda: "F" in cluster.members)
+    cluster.repeat_until(lambda at: cluster.add(at, "F"), lambda: "F" in cluster.members)
     world.run(1.0)
     world.cut("A", "C")
     world.restart("F")

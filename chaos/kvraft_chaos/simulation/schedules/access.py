@@ -24,7 +24,7 @@ from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.streams.watches import Kind, WatchSpec
 from kvraft.v1 import kv_pb2
 from kvraft_chaos.simulation.checks.access import Secret
-from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.clients.access_frontend import AccessFrontend
 from kvraft_chaos.simulation.clients.access_traffic import ADMIN
 from kvraft_chaos.simulation.cluster.world import World
@@ -76,7 +76,7 @@ class Store:
 
     def __init__(self, world: World) -> None:
         self._world = world
-        watch = ModelWatch(world.shared.applied_log)
+        watch = ModelChecks(world.shared.applied_log)
         world.shared.applied_log.listeners.append(watch.on_applied)
         self.frontend, self.model = AccessFrontend(world, watch), watch.model
         world.boot("A")

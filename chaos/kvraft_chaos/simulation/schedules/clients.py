@@ -51,14 +51,14 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.replica import Replica
 from kvraft.replica.streams.watches import Kind, Message, Watcher, WatchSpec
-from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.clients.random_operations import read_at
 from kvraft_chaos.simulation.clients.watches import Bookmark, ClientWatch
 from kvraft_chaos.simulation.cluster.application import Bounds
 from kvraft_chaos.simulation.cluster.client_process import ClientProcess
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import TOLD_S, World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.schedules.scripting import Findings, findings, leader, schedule
 from kvraft_client._policy.watches import WatchPosition
 
@@ -652,13 +652,13 @@ def a_mark_of_progress_promises_what_was_handed_out(world: World) -> Findings:
     return findings(mark_ahead=ahead, one_message=len(said) < 3)
 
 
-def _user(world: World) -> tuple[ModelWatch, Bookmark]:
+def _user(world: World) -> tuple[ModelChecks, Bookmark]:
     """Start a client that watches all keys from the first revision, and checks every event."""
-    model = ModelWatch(world.shared.applied_log)
+    model = ModelChecks(world.shared.applied_log)
     world.shared.applied_log.listeners.append(model.on_applied)
     world.boot("A")
     world.front.add_client("c")
-    process = ClientProcess("c", world.scheduler, world.front, Chance(0, "client c"))
+    process = ClientProcess("c", world.scheduler, world.front, RandomStream(0, "client c"))
     bookmark = Bookmark(spec=ALL, position=WatchPosition(2))
     watching = ClientWatch(process, model, bookmark, world.settings.bounds)
     watching.stopped = True  # This flag disables the client's random pauses.
@@ -666,7 +666,7 @@ def _user(world: World) -> tuple[ModelWatch, Bookmark]:
     return model, bookmark
 
 
-def _has_all(model: ModelWatch, bookmark: Bookmark) -> bool:
+def _has_all(model: ModelChecks, bookmark: Bookmark) -> bool:
     through = bookmark.position.through if bookmark.position else None
     return through is not None and through >= model.newest
 
@@ -688,7 +688,8 @@ def a_watch_goes_on_through_failovers_and_restarts(world: World) -> Findings:
     world.until(lambda: _has_all(model, bookmark))
     assert bookmark.told is not None
     return findings(
-        never_interrupted=bookmark.resumes == 0, not_all_came=bookmark.told.events != written
+        never_interrupted=bookmark.resumes == 0,
+        not_all_came=bookmark.told.events != written,
     )
 
 

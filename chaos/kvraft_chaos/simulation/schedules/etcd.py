@@ -20,7 +20,7 @@ from kvraft.core.format.etcd_commands import (
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.etcd.watch_pb2 import WatchCreateRequest
 from kvraft.replica.limits import ReplicaLimits
-from kvraft_chaos.simulation.checks.model import ModelWatch
+from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.clients.etcd.calls import MAYBE_APPLIED, EtcdClient, Failed, Route
 from kvraft_chaos.simulation.clients.etcd.checks import EtcdChecks
 from kvraft_chaos.simulation.clients.etcd.messages import request_of
@@ -34,7 +34,7 @@ from kvraft_chaos.simulation.cluster.application import Bounds
 from kvraft_chaos.simulation.cluster.rolling_upgrade import ETCD_SINCE
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.schedules.clients import DEADLINE, REPLICA, machine, restarted
 from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 
@@ -81,7 +81,7 @@ class Store:
 
     def __init__(self, world: World, version: int = NEWEST_VERSION) -> None:
         self._world, applied_log = world, world.shared.applied_log
-        watch = ModelWatch(applied_log)
+        watch = ModelChecks(applied_log)
         applied_log.listeners.append(watch.on_applied)
         self.model, self.checks = watch.model, EtcdChecks(world.shared, watch.model)
         self.queue = Queue(self.checks, applied_log)
@@ -89,7 +89,7 @@ class Store:
         self._network = Grpc(
             world.scheduler, world.front, world.nodes, etcd=EtcdServices, limits=LIMITS
         )
-        self.client = EtcdClient(CLIENT, self._network, Chance(world.shared.seed, CLIENT))
+        self.client = EtcdClient(CLIENT, self._network, RandomStream(world.shared.seed, CLIENT))
         world["C"].command_version = version
         world.boot("A")
         self.await_version(version)

@@ -48,7 +48,7 @@ def _learners(cluster: Cluster, names: str) -> None:
     world = cluster.world
     for name in names:
         cluster.join(name, "A")
-    cluster.insist(lambda at: cluster.add(at, *names), lambda: {*names} <= {*cluster.members})
+    cluster.repeat_until(lambda at: cluster.add(at, *names), lambda: {*names} <= {*cluster.members})
     world.restart(*names)
     world.until(lambda: all(process(world, name).is_member() for name in names))
 
@@ -57,7 +57,7 @@ def _swap(cluster: Cluster, old: str, new: str) -> None:
     """Replace a healthy member, even if another member is down."""
     change = partial(replacing, old=old, name=new, address=cluster.join(new, "A"), force=True)
     cluster.world.restart(new)
-    cluster.insist(lambda at: cluster.ask(at, change), lambda: old not in cluster.members)
+    cluster.repeat_until(lambda at: cluster.ask(at, change), lambda: old not in cluster.members)
 
 
 def _split(world: World, side: Iterable[str], other: Iterable[str]) -> None:

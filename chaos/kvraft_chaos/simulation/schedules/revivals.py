@@ -91,7 +91,7 @@ def a_node_is_copied_before_it_has_joined(world: World) -> Findings:
     cluster.join("D", "A")
     world.restart("D")
     old = _copy(cluster, "D")
-    cluster.insist(lambda at: cluster.add(at, "D"), lambda: "D" in cluster.voters)
+    cluster.repeat_until(lambda at: cluster.add(at, "D"), lambda: "D" in cluster.voters)
     return findings(shares_a_disk_id=cluster.disks["D"] in disk_ids(old.disk))
 
 
@@ -170,7 +170,7 @@ def a_move_is_confirmed_beside_an_empty_learner(world: World) -> Findings:
     """
     cluster = bootstrapped(world, "A")
     cluster.join("B", "A")
-    cluster.insist(lambda at: cluster.add(at, "B"), lambda: "B" in cluster.members)
+    cluster.repeat_until(lambda at: cluster.add(at, "B"), lambda: "B" in cluster.members)
     _copy(cluster, "A")
     world.restart("B")
     world.until(lambda: world["A"].refused_by("B"))

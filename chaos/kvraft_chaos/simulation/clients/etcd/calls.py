@@ -13,7 +13,7 @@ from kvraft.etcd import election_pb2, kv_pb2, lease_pb2, lock_pb2, watch_pb2
 from kvraft_chaos.simulation.cluster.rolling_upgrade import ETCD_SINCE
 from kvraft_chaos.simulation.cluster.rpc import CONNECTION_RESET, Grpc, SimulatedCall
 from kvraft_chaos.simulation.runtime.event_loop import SimulatedLoop
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_client._wire.pipeline import CallFailed
 
 T = TypeVar("T")
@@ -90,7 +90,7 @@ class Route(NamedTuple):
 class EtcdClient:
     """One process. Like most of etcd's clients, it does not repeat a write."""
 
-    def __init__(self, name: str, network: Grpc, chance: Chance) -> None:
+    def __init__(self, name: str, network: Grpc, chance: RandomStream) -> None:
         self.name, self.chance, self._network = name, chance, network
         scheduler = network.scheduler
         self.loop = SimulatedLoop(lambda: scheduler.now, scheduler.after, self._report)

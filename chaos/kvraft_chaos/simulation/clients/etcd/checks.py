@@ -18,7 +18,7 @@ from kvraft.etcd import kv_pb2, lease_pb2
 from kvraft_chaos.model.etcd import Readable, selected
 from kvraft_chaos.model.state import EtcdStep, Lease
 from kvraft_chaos.model.store import Model
-from kvraft_chaos.simulation.checks.leases import LeaseWatch
+from kvraft_chaos.simulation.checks.leases import LeaseChecks
 from kvraft_chaos.simulation.clients.etcd.calls import (
     MAYBE_APPLIED,
     REFUSALS,
@@ -86,7 +86,7 @@ class EtcdChecks:
     """
 
     def __init__(
-        self, shared: ClusterEnvironment, model: Model, lease_watch: LeaseWatch | None = None
+        self, shared: ClusterEnvironment, model: Model, lease_watch: LeaseChecks | None = None
     ) -> None:
         """`lease_watch` learns of each acknowledged renewal, so that it detects an early expiry."""
         self.model, self.count = model, shared.count
@@ -286,7 +286,9 @@ class EtcdChecks:
 
     def _note_renewal(self, execution: _Execution, asked: Asked) -> None:
         if self._lease_watch and isinstance(lease := execution.result, LeaseResult):
-            self._lease_watch.told(lease.lease_id, lease.ttl_ms, asked.time, execution.log_index)
+            self._lease_watch.acknowledged(
+                lease.lease_id, lease.ttl_ms, asked.time, execution.log_index
+            )
 
     async def describe_lease(self, client: EtcdClient, route: Route, lease_id: int) -> None:
         """Check the granted TTL and the keys that `LeaseTimeToLive` reports."""

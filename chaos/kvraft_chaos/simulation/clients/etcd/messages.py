@@ -26,7 +26,7 @@ from kvraft.etcd import kv_pb2, lease_pb2, mvcc_pb2
 from kvraft.etcd.header_pb2 import ResponseHeader
 from kvraft.etcd.kv_pb2 import RangeRequest, TxnRequest
 from kvraft_chaos.model.state import EtcdStep
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 _TARGETS: Final = {
     Target.VERSION: ("VERSION", "version"),
@@ -125,7 +125,7 @@ def parts_of(request: Any) -> Iterator[Any]:
         yield request
 
 
-def add_options(request: RangeRequest, chance: Chance, present: int) -> None:
+def add_options(request: RangeRequest, chance: RandomStream, present: int) -> None:
     """Set random options, such as a limit or a sort order, on a range request. These options affect
     only the response, so the state machine's commands do not contain them.
     """

@@ -19,7 +19,7 @@ from kvraft.core.format.limits import ETCD_TTL_MAX_MS
 from kvraft_chaos.model.etcd import writes_twice
 from kvraft_chaos.model.store import Model
 from kvraft_chaos.model.values import FIELDS
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 YEAR_MS = 365 * 24 * 3_600_000
 TTLS_MS = (*(1_000, 1_500, 3_000) * 3, 999, YEAR_MS, ETCD_TTL_MAX_MS, ETCD_TTL_MAX_MS + 1)
@@ -35,7 +35,7 @@ class EtcdCommands:
     Every command passes validation, except for the results of `any_txn`.
     """
 
-    chance: Chance
+    chance: RandomStream
     model: Model
     keys: Sequence[bytes]
     """The keys to write, in ascending order. No delete reaches below the first key."""

@@ -33,7 +33,7 @@ from kvraft_chaos.simulation.clients.random_operations import KEYS, TIMEOUT
 from kvraft_chaos.simulation.cluster.nemesis import CLIENTS
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
 ETCD: Final = "etcd"
 """The `--workload` name that selects these clients."""
@@ -76,7 +76,7 @@ class EtcdClients(Clients):
 
     def __init__(self, world: World, seed: int, horizon: float) -> None:
         super().__init__(world, seed, horizon, () if seed % NATIVE_EVERY else CLIENTS[:1])
-        chance, model = Chance(seed, "etcd clients"), self.model.model
+        chance, model = RandomStream(seed, "etcd clients"), self.model.model
         world.shared.load.fraction = chance.pick(LOADS)
         self._network = Grpc(
             world.scheduler, world.front, world.nodes, etcd=EtcdServices, limits=LIMITS
@@ -105,7 +105,9 @@ class EtcdClients(Clients):
             super()._start(name)
             return
         self._lives += 1
-        client = EtcdClient(name, self._network, Chance(self._seed, f"etcd {name} {self._lives}"))
+        client = EtcdClient(
+            name, self._network, RandomStream(self._seed, f"etcd {name} {self._lives}")
+        )
         self._programs[name] = _Program(
             client, self._checks, self._queue, self._commands, self._pause
         )

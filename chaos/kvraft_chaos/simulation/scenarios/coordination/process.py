@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
 
-from kvraft_chaos.simulation.clients.real_client import ShippedProcess
+from kvraft_chaos.simulation.clients.real_client import RealClientProcess
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios.coordination.timeline import Timeline
 from kvraft_client import AsyncClient, AsyncLock
 from kvraft_client._async.locks import Names
@@ -52,11 +52,11 @@ class _Client(AsyncClient):
         return RunRecord("running", token, by=owner().decode())
 
 
-class Process(ShippedProcess):
+class Process(RealClientProcess):
     """A process whose tasks share one client."""
 
     def __init__(
-        self, name: str, world: World, network: Grpc, chance: Chance, records: Records
+        self, name: str, world: World, network: Grpc, chance: RandomStream, records: Records
     ) -> None:
         super().__init__(name, network, chance)
         self.world, self.records, self.timeline = world, records, records.timeline

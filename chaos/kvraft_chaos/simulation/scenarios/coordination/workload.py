@@ -13,7 +13,7 @@ from kvraft_chaos.simulation.cluster.nemesis import Fault
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios.campaign import Campaign
 from kvraft_chaos.simulation.scenarios.coordination import balances, holders, jobs
 from kvraft_chaos.simulation.scenarios.coordination.process import Process, Records
@@ -92,7 +92,7 @@ class CoordinationClients(Clients):
         self._network = Grpc(world.scheduler, world.front, world.nodes)
         self._shared = Records()
         world.shared.applied_log.listeners.append(self._shared.timeline.on_applied)
-        self._steps = (*STEPS, *Chance(seed, COORDINATION).mix(WEIGHTS))
+        self._steps = (*STEPS, *RandomStream(seed, COORDINATION).mix(WEIGHTS))
         self._programs: dict[str, _Program] = {}
 
     @property
@@ -101,7 +101,7 @@ class CoordinationClients(Clients):
 
     def _start(self, name: str) -> None:
         self._lives += 1
-        chance = Chance(self._seed, f"{COORDINATION} {name} {self._lives}")
+        chance = RandomStream(self._seed, f"{COORDINATION} {name} {self._lives}")
         process = Process(name, self._world, self._network, chance, self._shared)
         self._programs[name] = _Program(process, self._lives, self._steps)
 

@@ -222,7 +222,7 @@ class Cluster:
         """Ask node `at` to remove a member, even if only one voter would remain."""
         return self.ask(at, partial(without, name=name, allow_single=True))
 
-    def insist(self, ask: Callable[[str], object], done: Callable[[], object]) -> None:
+    def repeat_until(self, ask: Callable[[str], object], done: Callable[[], object]) -> None:
         """Send a request to the current leader repeatedly, until `done()` is true."""
         world = self.world
         end = world.now + PATIENCE
@@ -237,11 +237,11 @@ class Cluster:
         for name in names:
             self.join(name, self.world.leader() or min(self.voters))
             self.world[name].start()
-        self.insist(lambda at: self.add(at, *names), lambda: {*names} <= self.voters)
+        self.repeat_until(lambda at: self.add(at, *names), lambda: {*names} <= self.voters)
 
     def shrink(self, name: str) -> None:
         """Remove a member."""
-        self.insist(lambda at: self.remove(at, name), lambda: name not in self.members)
+        self.repeat_until(lambda at: self.remove(at, name), lambda: name not in self.members)
 
     def is_recorded(self, names: Collection[str]) -> bool:
         """Return whether the log contains the current addresses of the named members."""

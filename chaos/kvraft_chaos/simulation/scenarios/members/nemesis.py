@@ -18,7 +18,7 @@ from kvraft_chaos.simulation.cluster.application import PATIENCE as DEADLINE
 from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
-from kvraft_chaos.simulation.runtime.randomness import SHARES, Chance
+from kvraft_chaos.simulation.runtime.randomness import SHARES, RandomStream
 from kvraft_chaos.simulation.scenarios.members.availability import AvailabilityCheck
 from kvraft_chaos.simulation.scenarios.members.cluster import Cluster
 from kvraft_chaos.simulation.scenarios.members.promotions import PromotionCheck
@@ -59,7 +59,7 @@ class MemberNemesis(Nemesis):
         """All machines, including non-members. A separate copy is needed because the final checks
         remove the non-members from the simulated cluster.
         """
-        self._chance = Chance(seed, "operator")
+        self._chance = RandomStream(seed, "operator")
         self._pause_s = self._chance.pick((0.15, 0.5, 1.2))
         self._size = self._chance.pick((1, 3, 3, 5, 5, MACHINES))
         """Target cluster size. Up to this size the operator mostly adds members, and above it the

@@ -14,7 +14,7 @@ from kvraft_chaos.simulation.cluster.handlers import application
 from kvraft_chaos.simulation.cluster.nemesis import CLIENTS, Fault, Nemesis
 from kvraft_chaos.simulation.cluster.node import Settings, SimulatedNode
 from kvraft_chaos.simulation.cluster.world import STEP, World
-from kvraft_chaos.simulation.runtime.randomness import Chance
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios.campaign import FINAL_IDENTITY, PATIENCE, Campaign
 from kvraft_chaos.simulation.scenarios.members.cluster import Cluster, disk_ids
 from kvraft_chaos.simulation.scenarios.members.nemesis import MACHINES, MemberNemesis
@@ -64,9 +64,9 @@ class Probe:
 
     def __init__(self, world: World, seed: int) -> None:
         self._world = world
-        self._chance = Chance(seed, "probe")
+        self._chance = RandomStream(seed, "probe")
 
-    def go_on(self, until: float) -> None:
+    def send_until(self, until: float) -> None:
         """Send requests at random intervals until the simulated time `until`."""
         world = self._world
         running = [node for node in world.machines() if node.process is not None]
@@ -77,7 +77,9 @@ class Probe:
             else:
                 node.post(partial(self._read, node, len(world.invariants.order)))
         if world.now < until:
-            world.scheduler.after(self._chance.waiting_time(PROBE_S), partial(self.go_on, until))
+            world.scheduler.after(
+                self._chance.waiting_time(PROBE_S), partial(self.send_until, until)
+            )
 
     def _read(self, node: SimulatedNode, applied_anywhere: int) -> None:
         def confirmed(failure: object) -> None:
@@ -111,7 +113,7 @@ class MembersCampaign(Campaign):
             # After the faults end, wait just long enough for the last membership request to finish.
             # The final checks have their own wait for the cluster to recover.
             self._quiet = DEADLINE
-        first = self._world.names[: Chance(seed, "size").pick((1, 3, 3, 3, 5))]
+        first = self._world.names[: RandomStream(seed, "size").pick((1, 3, 3, 3, 5))]
         self._cluster = Cluster(self._world, first)
 
     def _settings(self, drawn: Settings) -> Settings:
@@ -130,7 +132,7 @@ class MembersCampaign(Campaign):
     def _start_probe(self) -> None:
         self._world.identity = FINAL_IDENTITY // 2  # above the IDs of the clients' writes
         if self._is_light:
-            Probe(self._world, self._seed).go_on(self._world.now + self._horizon)
+            Probe(self._world, self._seed).send_until(self._world.now + self._horizon)
 
     def _let_faults_strike(self, nemesis: Nemesis, clients: Clients | WorkloadClients) -> None:
         super()._let_faults_strike(nemesis, clients)
