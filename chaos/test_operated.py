@@ -125,17 +125,17 @@ def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
     with operated.client() as kv:
         kv.put("mine", "precious")
         kv.put("r1", "a key that a workload uses too")
-    for number in range(2):
-        faults = "kill,pause,isolate-leader"
-        out = tmp_path / f"run-{number}"
-        done = chaos(operated, out, "--workload=mix", f"--faults={faults}", "--duration=13")
+    # The second run shows only that the first run's revisions do not disturb its checkers.
+    for faults, seconds in (("kill", "pause", "isolate-leader"), 13), ((), 2):
+        out, option = tmp_path / f"run-{seconds}", f"--faults={','.join(faults)}"
+        done = chaos(operated, out, "--workload=mix", option, f"--duration={seconds}", "--seed=1")
         progress(done.stderr.strip().splitlines()[-1])
 
         assert done.returncode == 0, done.stderr
         found = {each["checker"]: each["verdict"] for each in json.loads(done.stdout)["findings"]}
         assert found.pop("crashes") == "not looked at"
         assert set(found.values()) == {"valid"}
-        assert {name for _, name in strokes(out)} == set(faults.split(","))
+        assert {name for _, name in strokes(out)} == set(faults)
         until(operated.healthy, START_S, "the cluster is healthy again")
     with operated.client() as kv:
         assert {each.key: each.value for each in kv.list("")} == {
@@ -187,11 +187,12 @@ def test_ctrl_c_heals_everything(operate, tmp_path):
     operated = operate()
     out = tmp_path / "run"
     words = [sys.executable, "-m", "kvraft", "chaos", "run", "--endpoints", operated.endpoints]
+    # A stopped run has no healed phase, so its verdict needs operations from before the faults.
     plan = {
         "workload": "register", "seed": 1, "duration_ms": 60_000, "nodes": list(NODES),
         "steps": [
-            {"at_ms": 100, "for_ms": 50_000, "fault": "kill", "arguments": {"node": "n1"}},
-            {"at_ms": 200, "for_ms": 50_000, "fault": "isolate-follower"},
+            {"at_ms": 2_000, "for_ms": 50_000, "fault": "kill", "arguments": {"node": "n1"}},
+            {"at_ms": 2_100, "for_ms": 50_000, "fault": "isolate-follower"},
         ],
     }  # fmt: skip
     (tmp_path / "plan.json").write_text(json.dumps(plan))

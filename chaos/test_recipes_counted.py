@@ -28,7 +28,8 @@ class SeatSales:
 
     async def sell(self, kv, number, stop):
         show = 0
-        while not stop.is_set() or show < 5:
+        while not stop.is_set() or show < max(5, self.rounds):  # slow workers catch up
+            self.rounds = max(self.rounds, show + 1)
             seats = AsyncSeats(kv, f"{self.prefix}/{show}")
             await until_answered(seats.open, SEATS)
             for guest in (f"{number}-a", f"{number}-b"):
@@ -37,7 +38,6 @@ class SeatSales:
                 self.seated[show] += answers[1]
                 self.refused += not answers[1]
             show += 1
-            self.rounds = max(self.rounds, show)
 
     async def sell_naively(self, kv, number, barrier):
         free = f"{self.prefix}/0/free"

@@ -166,16 +166,19 @@ class Shards:
 
     async def own(self, kv, number, stop):
         random = Random(number)
-        while not stop.is_set() or self.owners() <= PARTITIONS:
+        while not self.is_done(stop):
             self.joined += 1
             try:
                 async with AsyncPartitions(kv, self.prefix, PARTITIONS, ttl=2.0) as shards:
-                    while not stop.is_set() and random.random() > 0.05:
+                    while not self.is_done(stop) and random.random() > 0.05:
                         for part, lock in (await until_answered(shards.rebalance)).items():
                             await self.write(kv, part, lock)
                         await asyncio.sleep(0.02)
             except (LeaseLost, LockLost, Unavailable, OutcomeUnknown):
                 self.refused += 1
+
+    def is_done(self, stop):
+        return stop.is_set() and self.owners() > PARTITIONS == len(self.written)
 
     def owners(self):
         return sum(len(set(tokens)) for tokens in self.written.values())

@@ -1,27 +1,32 @@
 """Every workload under fixed faults: the run is valid, and the cluster recovers in time."""
 
-import contextlib
 import threading
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
+from functools import partial
 from random import Random
 
 import pytest
 
 from kvraft.consensus.settings import Switches
+from kvraft_chaos.checkers.locks import check_fences
+from kvraft_chaos.checkers.probes import is_probe
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.cluster.topology import NODES
 from kvraft_chaos.history.events import load
 from kvraft_chaos.history.run_directory import load_marks
 from kvraft_chaos.nemesis.plan import FAULTS, SKIPPED, Plan, Step, unsupported
 from kvraft_chaos.run.progress import words
+from kvraft_chaos.run.runner import HEALED_SECONDS
 from kvraft_chaos.run.session import run
 from kvraft_chaos.simulation.scenarios.stored_plan import PlannedCampaign
-from kvraft_chaos.verdict.judge import concluded
+from kvraft_chaos.verdict.judge import UNKNOWN_SHARE_MAX, concluded
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
-RUN_MS = 5_000
-"""With the start of a cluster, healing and the verdict about ten seconds."""
+LIMIT_MS = 90_000
+"""Only a scenario that never meets `has_enough_evidence` runs this long."""
 OPERATIONS_MIN = 100
-"""What a run does at least on a busy machine: fewer would test nothing."""
+"""A run with fewer operations would test nothing."""
 
 ALL_PEERS = {"node": "all", "where": "peers"}
 ALL_CLIENTS = {"node": "all", "where": "clients"}
@@ -103,16 +108,47 @@ SCENARIOS = {
     ),
 }  # fmt: skip
 """By workload, and a word where it has more than one."""
-LONGER_MS = {
-    **dict.fromkeys(("bank", "fenced-counter", "register", "set"), 9_000),
-    **dict.fromkeys(("append", "fenced-counter-http", "register-http"), 13_000),
-}
-"""These scenarios block the clients for most of `RUN_MS`, which leaves too few operations."""
 NOT_SIMULATED = {"clock-jump"}
 
 
 def workload_of(scenario):
     return scenario.removesuffix("-disks").removesuffix("-each").removesuffix("-http")
+
+
+def has_key_event(workload, history):
+    """Whether the history has the rare event that the workload's checker is meant to judge."""
+    events = [each for each in history if not is_probe(each)]
+    if workload == "fenced-counter":
+        return any("STALE_FENCE" in (each.error or "") for each in events)
+    return workload != "lock" or check_fences(events).verdict is not Verdict.UNKNOWN
+
+
+def has_enough_evidence(workload, history):
+    """Whether a verdict is possible, even if all open calls end with an unknown outcome."""
+    types = [each.type for each in history if not is_probe(each)]
+    unknown = types.count("invoke") - types.count("ok") - types.count("fail")
+    needed = max(OPERATIONS_MIN, unknown / UNKNOWN_SHARE_MAX)
+    return types.count("invoke") >= needed and has_key_event(workload, history)
+
+
+@contextmanager
+def stopping_view(workload, stop, progress, board):
+    """Show a run's progress. After the recovery, stop the run once it has enough evidence."""
+
+    def poll():
+        while not stop.wait(HEALED_SECONDS):
+            if has_enough_evidence(workload, board.recorder.events[:]):
+                stop.set()
+
+    def on_mark(mark):
+        progress(words(mark))
+        if mark.type == "recovered":
+            threading.Thread(target=poll).start()
+
+    try:
+        yield on_mark
+    finally:
+        stop.set()
 
 
 def test_the_scenarios_cover_every_workload():
@@ -126,26 +162,17 @@ def test_scenario(scenario, proxies, progress, tmp_path):
     plan = Plan(
         workload_of(scenario),
         seed=1,
-        duration_ms=max(
-            LONGER_MS.get(scenario, RUN_MS), *(step.at_ms + step.for_ms for step in steps)
-        ),
+        duration_ms=max(step.at_ms + step.for_ms for step in steps),
         nodes=NODES,
         steps=tuple(step for step in steps if step.fault not in missing),
         http=scenario.endswith("-http"),
     )
     progress(f"without {missing}" if missing else "all faults can be had")
 
-    @contextlib.contextmanager
-    def view(_board):
-        yield lambda mark: progress(words(mark))
-
-    directory = run(
-        plan,
-        tmp_path / "run",
-        threading.Event(),
-        view,
-        proxies=lambda: contextlib.nullcontext(proxies),
-    )
+    stop = threading.Event()
+    view = partial(stopping_view, plan.workload, stop, progress)
+    extended = replace(plan, duration_ms=LIMIT_MS)
+    directory = run(extended, tmp_path / "run", stop, view, proxies=lambda: nullcontext(proxies))
     judgement = concluded(directory)
 
     progress(f"{judgement.operations} operations, {judgement.unknown} unknown")
@@ -153,9 +180,7 @@ def test_scenario(scenario, proxies, progress, tmp_path):
     assert doubts == []
     assert judgement.operations >= OPERATIONS_MIN
     assert directory.timeline.exists()
-    if plan.workload == "fenced-counter":
-        refused = [each for each in load(directory.history) if "STALE_FENCE" in (each.error or "")]
-        assert refused, "no fence was ever stale: nothing was tested"
+    assert has_key_event(plan.workload, load(directory.history)), "nothing was tested"
     assert_played_alike(plan, load_marks(directory.faults))
 
 

@@ -50,7 +50,7 @@ class Scoreboard:
     def __init__(
         self, recorder: Recorder, *, now_ns: Callable[[], int] = time.monotonic_ns
     ) -> None:
-        self._recorder, self._now_ns = recorder, now_ns
+        self.recorder, self._now_ns = recorder, now_ns
         self._begun_ns = now_ns()
         self._lock = threading.Lock()
         self._leader, self._term = "", None
@@ -94,7 +94,7 @@ class Scoreboard:
             )
 
     def _count(self, now_ns: int) -> None:
-        events = self._recorder.events[self._counted :]
+        events = self.recorder.events[self._counted :]
         self._counted += len(events)
         for event in events:
             self._counts[event.type] += 1
