@@ -62,7 +62,7 @@ class Recipes:
 
     def audited(self, work, audit, *, workers=6):
         """Return the findings after work during which a leader was isolated and one killed."""
-        self._progress(f"{asyncio.run(under_faults(self.nodes, work, workers))}")
+        self._progress(asyncio.run(under_faults(self.nodes, work, workers)))
         return self.findings(audit)
 
     def undisturbed(self, work, *, workers=6):

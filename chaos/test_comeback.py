@@ -6,7 +6,7 @@ import time
 import pytest
 
 from kvraft_client import AsyncClient, KvraftError
-from tests.support.chaos.leader_faults import endpoints_of
+from tests.support.chaos.leader_faults import endpoints_of, logged_leaders
 
 pytestmark = pytest.mark.long
 
@@ -65,7 +65,7 @@ async def come_back(cluster, progress):
         progress(f"{CLIENTS} clients hold a lock and watch a key; killing all nodes")
         for name in cluster.names:
             cluster.kill(name)
-        before = len(cluster.logged_leaders())
+        before = len(logged_leaders(cluster))
         outage.set()
         await asyncio.sleep(OUTAGE_S)
         begun = time.monotonic()
@@ -73,7 +73,7 @@ async def come_back(cluster, progress):
             cluster.start(name)
         for client in clients:
             await client.is_served.wait()
-        leaders = len(cluster.logged_leaders()) - before
+        leaders = len(logged_leaders(cluster)) - before
         over.set()
     return sorted(client.served_at - begun for client in clients), leaders
 

@@ -1,19 +1,22 @@
 """An isolated leader: the majority continues, the minority refuses, and nothing is lost."""
 
 import dataclasses
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from kvraft_chaos.checkers.leaders import check_leaders
 from kvraft_chaos.checkers.linearizability import check, check_revisions
+from kvraft_chaos.checkers.store_log import timed_calls
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.cluster.observer import NodeError, Observer
 from kvraft_chaos.cluster.topology import around
 from kvraft_chaos.history.events import Recorder, load
+from kvraft_chaos.workloads.script import Call
 from kvraft_client._policy.retry import Outcome
-from tests.support.chaos.leader_faults import RegisterWorkload, recorded
+from tests.harness.waiting import own_time
+from tests.support.chaos.leader_faults import logged_leaders
+from tests.support.chaos.pinned_clients import PinnedClient, RegisterWorkload
 
 REFUSAL_SECONDS = 6.0
 """Without a quorum a node answers after an election timeout (1.1 s), unless the machine is busy."""
@@ -26,13 +29,10 @@ LEASE_TTL_MS = 60_000
 
 def refused(client, call):
     """The error of a call that must be refused, and after how many seconds."""
-    start = time.monotonic()
-    try:
-        with client, pytest.raises(NodeError) as caught:
-            call(client)
-    finally:
-        took = time.monotonic() - start
-    return caught.value, took
+    start = own_time()
+    with client, pytest.raises(NodeError) as caught:
+        call(client)
+    return caught.value, own_time() - start
 
 
 def minority_refuses(cluster, recorder, leader, lease_id, *, number):
@@ -40,19 +40,9 @@ def minority_refuses(cluster, recorder, leader, lease_id, *, number):
     key, value, expect = f"isolated-{number}", f"by-{leader}", {"absent": True}
 
     def cas(client):
-        argument = {"value": value, "expect": expect}
-        process = recorder.process()
-        _, error = recorded(
-            recorder,
-            process,
-            "cas",
-            key,
-            argument,
-            leader,
-            lambda: client.cas(key, value, expect, CALL_SECONDS),
-        )
-        if error is not None:
-            raise error
+        pinned = PinnedClient(client, recorder, CALL_SECONDS)
+        if not pinned.call(Call("cas", key, {"value": value, "expect": expect})).ok:
+            raise pinned.last_error
 
     calls = {
         "cas": cas,
@@ -82,20 +72,6 @@ def first_swap(recorder, names, since):
     )
 
 
-def accepted_by(recorder, node, since, until):
-    """Answers that the node gave to calls that began inside the interval of event indexes."""
-    asked = set()
-    found = []
-    for event in recorder.events[since:until]:
-        if event.node == node and event.type == "invoke":
-            asked.add(event.process)
-        elif event.process in asked:
-            asked.remove(event.process)
-            if event.type == "ok":
-                found.append(event)
-    return found
-
-
 def falsified(events):
     """The same history with one read turned back to the oldest value of its key."""
     reads = [event for event in events if event.type == "ok" and event.f == "get"]
@@ -115,7 +91,7 @@ def falsified(events):
 def test_leader_isolated(cluster, proxies, progress, tmp_path, kind):
     path = tmp_path / "history.jsonl"
     with Recorder(path) as recorder, Observer(cluster.names, cluster.client) as observer:
-        workload = RegisterWorkload(cluster.names, cluster.client, recorder, clients=6, seed=1)
+        workload = RegisterWorkload(cluster.names * 2, cluster.client, recorder)
         with workload:
             scenario(cluster, proxies, progress, workload, kind)
         with cluster.client(cluster.names[0]) as client:
@@ -130,7 +106,7 @@ def test_leader_isolated(cluster, proxies, progress, tmp_path, kind):
     order = check_revisions(events)
     progress(order.sentence())
     assert order.verdict is Verdict.VALID
-    logged = cluster.logged_leaders()
+    logged = logged_leaders(cluster)
     assert {fact.term for fact in logged} >= {fact.term for fact in observer.facts}
     leaders = check_leaders([*observer.facts, *logged])
     progress(leaders.sentence())
@@ -151,18 +127,22 @@ def scenario(cluster, proxies, progress, workload, kind):
         assert client.keep_alive(lease_id, CALL_SECONDS) == LEASE_TTL_MS
 
     links = [cluster.link(name) for name in around(leader, cluster.names)]
-    (proxies.cut_silent if kind == "silent" else proxies.cut_reset)(*links)
+    for link in links:
+        if kind == "silent":
+            proxies.cut_silent(link)
+        else:
+            proxies.set_enabled(link, enabled=False)
     cut, before = len(recorder.events), workload.accepted_cas(majority)
     progress(f"{leader} leads; its four links are cut ({kind})")
 
     outcomes = minority_refuses(cluster, recorder, leader, lease_id, number=1)
     progress(f"{leader} refuses: {outcomes}")
 
-    def goes_on():
-        workload.check()
-        return workload.accepted_cas(majority) > before
-
-    cluster.wait(goes_on, ELECTION_SECONDS, "the majority accepts a swap")
+    cluster.wait(
+        lambda: workload.accepted_cas(majority) > before,
+        ELECTION_SECONDS,
+        "the majority accepts a swap",
+    )
     new_leader = cluster.wait_for_leader(majority)
     cluster.wait(
         lambda: workload.accepted_cas(majority) >= before + 100,
@@ -181,7 +161,8 @@ def scenario(cluster, proxies, progress, workload, kind):
     progress(f"{leader} refuses: {outcomes}")
     assert all(outcome.startswith(Outcome.NOT_APPLIED) for outcome in outcomes.values())
 
-    assert accepted_by(recorder, leader, cut, len(recorder.events)) == []
+    calls = [call for call in timed_calls(recorder.events[:]) if call.invoke.index >= cut]
+    assert {call.node for call in calls if call.is_ok} == set(majority)
     proxies.heal(*links)
     heals(cluster, progress, workload, leader, lease_id)
 
@@ -191,24 +172,16 @@ def heals(cluster, progress, workload, leader, lease_id):
     recorder = workload.recorder
     after = workload.accepted_cas([leader])
 
-    def back():
-        workload.check()
-        return workload.accepted_cas([leader]) >= after + 10
-
-    took = cluster.wait(back, HEALED_SECONDS, f"{leader} accepts swaps again")
+    took = cluster.wait(
+        lambda: workload.accepted_cas([leader]) >= after + 10,
+        HEALED_SECONDS,
+        f"{leader} accepts swaps again",
+    )
     cluster.wait_ready(HEALED_SECONDS)
     progress(f"healed: {leader} accepts swaps again after {took:.2f} s")
     with cluster.client(leader) as client:
         assert client.keep_alive(lease_id, CALL_SECONDS) == LEASE_TTL_MS
     for name in cluster.names:
         with cluster.client(name) as client:
-            for key in [*workload.keys(), "isolated-1", "isolated-2"]:
-                recorded(
-                    recorder,
-                    recorder.process(),
-                    "get",
-                    key,
-                    None,
-                    name,
-                    lambda key=key, client=client: client.get(key, CALL_SECONDS),
-                )
+            for key in [*workload.register.keys(), "isolated-1", "isolated-2"]:
+                PinnedClient(client, recorder, CALL_SECONDS).call(Call("get", key))

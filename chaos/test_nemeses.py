@@ -62,14 +62,7 @@ def serves(nodes, name):
 
 def led(nodes, but):
     """Wait for a leader other than this node; its name."""
-    found = []
-
-    def leads():
-        found[:] = [nodes.leader([name for name in nodes.names if name != but])]
-        return found[0] not in (None, but)
-
-    nodes.wait(leads, WITHIN_S, f"somebody but {but} leads")
-    return found[0]
+    return nodes.wait_for_leader([name for name in nodes.names if name != but], WITHIN_S)
 
 
 def put_under(nodes, leader, value, name, **arguments):
@@ -98,7 +91,7 @@ def puts(asked, value):
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_without_its_leader_a_cluster_elects_another(nodes, name, arguments):
-    old = nodes.leader()
+    old = nodes.wait_for_leader()
     with injected(nodes, name, **arguments) as fault:
         assert fault.affected == (old,)
         assert led(nodes, but=old) != old
@@ -119,7 +112,7 @@ def test_writes_survive_a_kill_of_all_nodes(nodes):
 
 
 def test_links_can_be_delayed_slow_sliced_and_half_open(nodes):
-    leader = nodes.leader()
+    leader = nodes.wait_for_leader()
     assert put_under(nodes, leader, "v", "delay", latency_ms=200, jitter_ms=0) >= 0.4
     assert put_under(nodes, leader, "v" * 40_000, "bandwidth", kb_per_s=40) >= 0.7
     assert put_under(nodes, leader, "v" * 12_800, "slicing", bytes=64, pause_us=2_000) >= 0.2
@@ -130,7 +123,7 @@ def test_links_can_be_delayed_slow_sliced_and_half_open(nodes):
 
 
 def test_resets_break_connections_and_flapping_closes_and_opens_links(nodes):
-    leader = nodes.leader()
+    leader = nodes.wait_for_leader()
     with (
         injected(nodes, "resets", node=leader, where="clients", after_ms=0),
         nodes.client(leader) as asked,
@@ -148,7 +141,8 @@ def test_resets_break_connections_and_flapping_closes_and_opens_links(nodes):
 
 
 def test_a_slow_disk_slows_the_majority_that_needs_it(nodes):
-    leader, other, _ = sorted(nodes.names, key=lambda name: name != nodes.leader())
+    leader = nodes.wait_for_leader()
+    other = next(name for name in nodes.names if name != leader)
     with nodes.client(leader) as asked:
         with injected(nodes, "slow-disk", node=leader, sync_ms=400):
             second = FAULTS["slow-disk"]()
@@ -159,7 +153,7 @@ def test_a_slow_disk_slows_the_majority_that_needs_it(nodes):
 
 
 def test_a_node_with_a_full_disk_stops_with_a_message_and_restarts_with_space(nodes):
-    leader = nodes.leader()
+    leader = nodes.wait_for_leader()
     with injected(nodes, "full-disk", node=leader):
         with Client(",".join(map(nodes.endpoint, nodes.names)), timeout=WITHIN_S) as kv:
             for _ in range(40):  # its log may grow by what the node may still say
@@ -191,7 +185,7 @@ def test_a_small_file_system_is_filled_to_the_last_byte(tmp_path):
 
 
 def test_leadership_is_handed_over_and_a_snapshot_is_taken(nodes):
-    old = nodes.leader()
+    old = nodes.wait_for_leader()
     with injected(nodes, "transfer-leader", to="follower"):
         assert led(nodes, but=old) != old
     with Client(nodes.endpoint("n3"), timeout=CALL_S) as kv:

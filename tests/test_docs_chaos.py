@@ -14,6 +14,7 @@ from kvraft_chaos.run import probes
 from kvraft_chaos.run.external_cluster import ACTIONS, BY_COMMAND, UNDONE_BY, Commands, possible
 from kvraft_chaos.run_options import DEFAULT_FAULTS
 from kvraft_chaos.verdict import availability, judge, split_brain
+from kvraft_chaos.verdict.time_limits import DEFAULT_LIMITS
 from kvraft_chaos.workloads.perform import CALL_SECONDS
 from tests.harness.paths import ROOT
 from tests.support.manual.figures import missing_figures
@@ -91,8 +92,8 @@ def test_the_exit_statuses_are_those_of_the_command() -> None:
 def test_the_bounds_are_those_of_the_code() -> None:
     assert not missing_figures(
         PAGE,
-        ("election", f"{judge.LEADER_MS // 1_000} s"),
-        ("operations", f"{judge.OPERATIONS_MS // 1_000} s"),
+        ("election", f"{DEFAULT_LIMITS.leader_ms // 1_000} s"),
+        ("operations", f"{DEFAULT_LIMITS.operations_ms // 1_000} s"),
         ("succeed", f"{availability.SILENT_MS // 1_000} s"),
         ("deadline", f"{CALL_SECONDS:g} s"),
         ("minority", f"{split_brain.LONG_ENOUGH_MS / 1_000:g} s"),

@@ -1,14 +1,17 @@
 """Every scripted schedule passes with all guards, and fails without the guard it tests."""
 
 from dataclasses import replace
+from statistics import median
 
 import pytest
 
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.settings import Switches
 from kvraft.problems import Code, Problem
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.mutants import MUTANTS
-from kvraft_chaos.simulation.schedules import SCHEDULES, elections
+from kvraft_chaos.simulation.schedules import SCHEDULES
 
 HOLDS = [(name, seed) for name, each in SCHEDULES.items() for seed in each.seeds]
 GUARDS = [(name, off) for name, each in SCHEDULES.items() for off in each.guards]
@@ -56,11 +59,18 @@ def test_schedule_has_its_finding_without_the_guard(name, off):
     assert each.guards[off] in each.run(off)
 
 
+def failover_seconds(seed):
+    with World(3, seed, Settings()) as world:
+        world.boot("A")
+        world.crash("A")
+        return world.until(lambda: any(map(world.leads, "BC")))
+
+
 def test_median_failover_is_within_the_target():
     """At most 0.3 s in the median, 1.0 s at worst, until a leader may propose."""
-    middle, worst = elections.failover_times(range(100, 120))
-    assert middle <= 0.3
-    assert worst <= 1.0
+    times = [failover_seconds(seed) for seed in range(100, 120)]
+    assert median(times) <= 0.3
+    assert max(times) <= 1.0
 
 
 def test_every_switch_has_a_schedule_that_fails_without_it():

@@ -15,7 +15,6 @@ from typing import Self
 
 from kvraft import platforms
 from kvraft.config import SETTINGS
-from kvraft_chaos.checkers.leaders import LeaderFact, facts_in_log
 from kvraft_chaos.cluster import slow_disk, wall_clock
 from kvraft_chaos.cluster.observer import ClusterError, ObservedCluster
 from kvraft_chaos.cluster.target import NodeDisk, Unsupported
@@ -459,14 +458,3 @@ class ChaosCluster(ObservedCluster):
             if node.process is not None and node.process.poll() is not None and not kept_down:
                 status = node.process.returncode
                 raise ClusterError(f"{node.name} exited with status {status}\n{node.log_tail()}")
-
-    def logged_leaders(self) -> list[LeaderFact]:
-        """Return the leader of each term according to the nodes' log files.
-
-        The log files also show short-lived leaders that status polling missed.
-        """
-        return [
-            fact
-            for node in self.nodes.values()
-            for fact in facts_in_log(node.name, node.log.read_text(errors="replace").splitlines())
-        ]

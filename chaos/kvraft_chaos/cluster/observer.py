@@ -1,6 +1,5 @@
 """Observes a cluster by calling individual nodes and polling their status."""
 
-import contextlib
 import tempfile
 import threading
 from abc import abstractmethod
@@ -95,10 +94,6 @@ class NodeClient:
             key=key.encode(), value=value.encode(), expect=kv_pb2.Expect(**wanted)
         )
         return cas_json(self._unary(rpc.COMPARE_AND_SET, request, timeout_s))
-
-    def delete(self, key: str, timeout_s: float) -> dict[str, Any]:
-        answer = self._unary(rpc.DELETE, kv_pb2.DeleteRequest(key=key.encode()), timeout_s)
-        return {"deleted": answer.deleted > 0, "revision": answer.header.revision}
 
     def grant(self, ttl_ms: int, timeout_s: float) -> int:
         """Grant a lease; return its ID."""
@@ -319,7 +314,7 @@ class ObservedCluster(Target):
         """Query the nodes in parallel, and return the status of each node that responds."""
 
         def ask(name: str) -> NodeStatus | None:
-            with contextlib.suppress(NodeError):
+            with suppress(NodeError):
                 return self._observers[name].status(STATUS_SECONDS)
             return None
 
@@ -333,7 +328,9 @@ class ObservedCluster(Target):
         leading = [each for each in self.statuses(among).values() if each.leads]
         return max(leading, key=lambda each: each.term).node if leading else None
 
-    def wait_for_leader(self, among: Sequence[str] | None = None) -> str:
+    def wait_for_leader(
+        self, among: Sequence[str] | None = None, within_s: float = READY_SECONDS
+    ) -> str:
         """Wait until one of these nodes claims leadership, and return its name."""
         leader: str | None = None
 
@@ -342,7 +339,7 @@ class ObservedCluster(Target):
             leader = self.leader(among)
             return leader is not None
 
-        self.wait(leads, READY_SECONDS, "somebody leads")
+        self.wait(leads, within_s, f"one of {', '.join(among or self.names)} is leader")
         assert leader is not None
         return leader
 

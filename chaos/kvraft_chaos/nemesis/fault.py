@@ -196,6 +196,12 @@ class Fault(ABC):
         The call blocks for less than a second.
         """
 
+    def select(self, cluster: Target, who: str) -> str:
+        """Resolve a node's name, a role or `all`, and record the affected nodes."""
+        node = resolve(cluster, who)
+        self.affected = cluster.names if node == "all" else (node,)
+        return node
+
     def tick(self, cluster: Target, number: int) -> None:  # noqa: B027 - most faults are not periodic
         """Perform the next step of a periodic fault. `number` is the step's number, starting at
         1.

@@ -17,7 +17,6 @@ from kvraft_chaos.nemesis.fault import (
     links_in,
     links_of,
     links_out,
-    resolve,
     taking,
 )
 from kvraft_chaos.proxy.toxiproxy_client import STREAMS
@@ -48,8 +47,7 @@ class _Isolated(ReversibleFault):
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         del arguments
-        node = resolve(cluster, self.role)
-        self.affected = (node,)
+        node = self.select(cluster, self.role)
         # Cut peer by peer, so that a leader keeps its quorum until the last links. The probes then
         # reach it before it steps down, even if the cuts are slow.
         for peer in cluster.names:
@@ -90,8 +88,7 @@ class OneWay(_NodeCut):
     costs = Cost.MINORITY
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = resolve(cluster, arguments["node"])
-        self.affected = (node,)
+        node = self.select(cluster, arguments["node"])
         if arguments["direction"] == "out":
             self.cut(cluster, links_out(cluster, node))
             return f"messages from {node} are dropped"
@@ -136,8 +133,7 @@ class Disconnect(_NodeCut):
     costs = Cost.MINORITY
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = resolve(cluster, arguments["node"])
-        self.affected = (node,)
+        node = self.select(cluster, arguments["node"])
         self.cut(cluster, [client_link(node), *around(node, cluster.names)])
         return node
 
@@ -178,8 +174,7 @@ class _Toxics(_BadLinks):
     def add_toxics(
         self, cluster: Target, arguments: Mapping[str, Any], kind: str, **attributes: int
     ) -> str:
-        node, where = resolve(cluster, arguments["node"]), arguments["where"]
-        self.affected = cluster.names if node == "all" else (node,)
+        node, where = self.select(cluster, arguments["node"]), arguments["where"]
         for link in links_of(cluster, node, where):
             for stream in STREAMS:
                 self.toxic(cluster, link, kind, stream, attributes)
@@ -259,8 +254,7 @@ class HalfOpen(_BadLinks):
     takes = taking(node=ANY, where=WHERE)
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node, where = resolve(cluster, arguments["node"]), arguments["where"]
-        self.affected = cluster.names if node == "all" else (node,)
+        node, where = self.select(cluster, arguments["node"]), arguments["where"]
         for link in links_of(cluster, node, where):
             self.toxic(cluster, link, "timeout", "downstream", {"timeout": 0})
         return f"{where} of {node}"
@@ -278,8 +272,7 @@ class Flapping(ReversibleFault):
     """
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = resolve(cluster, arguments["node"])
-        self.affected = (node,)
+        node = self.select(cluster, arguments["node"])
         self._links = around(node, cluster.names)
         for link in self._links:
             self.switch_off(cluster, link)

@@ -28,8 +28,7 @@ class Kill(ReversibleFault):
     takes = taking(node=NodeOrRole())
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = resolve(cluster, arguments["node"])
-        self.affected = (node,)
+        node = self.select(cluster, arguments["node"])
         self.take_down(cluster, node)
         return node
 
@@ -62,8 +61,7 @@ class Pause(ReversibleFault):
     shortest_ms = PAUSE_MS
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = resolve(cluster, arguments["node"])
-        self.affected = (node,)
+        node = self.select(cluster, arguments["node"])
         self.suspend(cluster, node)
         return node
 
@@ -170,8 +168,7 @@ class ClockJump(ReversibleFault):
         return wall_clock.lacking()
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node, by_s = resolve(cluster, arguments["node"]), arguments["by_s"]
-        self.affected = (node,)
+        node, by_s = self.select(cluster, arguments["node"]), arguments["by_s"]
         cluster.set_clock(node, by_s)
         cluster.holds.take(f"clock {node}", self)
         self.undo(self._reset_clock, cluster, node)
@@ -199,8 +196,7 @@ class SlowDisk(ReversibleFault):
         If several slow-disk faults overlap, the most recent delay applies until all of them are
         healed.
         """
-        node, sync_ms = resolve(cluster, arguments["node"]), arguments["sync_ms"]
-        self.affected = (node,)
+        node, sync_ms = self.select(cluster, arguments["node"]), arguments["sync_ms"]
         disk = cluster.disk(node)
         cluster.holds.take(f"slow {node}", self)
         self.undo(self._speed_up, cluster, node, disk)
@@ -224,8 +220,7 @@ class FullDisk(ReversibleFault):
         return None if sys.platform == "linux" else f"prlimit, which {sys.platform} lacks"
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = resolve(cluster, arguments["node"])
-        self.affected = (node,)
+        node = self.select(cluster, arguments["node"])
         disk = cluster.disk(node)
         self.keep_down(cluster, node)
         cluster.holds.take(f"full {node}", self)
@@ -251,8 +246,7 @@ class TransferLeader(ReversibleFault):
     takes = taking(to=NodeOrRole(("follower",)))
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        to = resolve(cluster, arguments["to"])
-        self.affected = (to,)
+        to = self.select(cluster, arguments["to"])
         self.undo(cluster.transfer_leader(to))
         return f"to {to}"
 
@@ -263,8 +257,7 @@ class Snapshot(ReversibleFault):
     takes = taking(node=NodeOrRole())
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = resolve(cluster, arguments["node"])
-        self.affected = (node,)
+        node = self.select(cluster, arguments["node"])
         self.undo(cluster.snapshot(node))
         return node
 

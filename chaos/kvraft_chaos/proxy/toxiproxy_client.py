@@ -124,13 +124,6 @@ class Proxies:
             for stream in STREAMS:
                 self.add_toxic(name, "timeout", stream, {"timeout": 0})
 
-    def cut_reset(self, *names: str) -> None:
-        """Close all connections and refuse new ones, so that both sides notice the fault at
-        once.
-        """
-        for name in names:
-            self.set_enabled(name, enabled=False)
-
     def latency(self, *names: str, latency_ms: int, jitter_ms: int = 0) -> None:
         """Delay the data from the connecting side by `latency_ms`, plus or minus `jitter_ms`."""
         for name in names:
@@ -148,9 +141,6 @@ class Proxies:
                 self.remove_toxic(name, toxic["name"])
             if not shown["enabled"]:
                 self.set_enabled(name, enabled=True)
-
-    def heal_all(self) -> None:
-        self._call("post", "/reset")
 
     @staticmethod
     def _path(name: str, toxic: str | None = None) -> str:

@@ -29,7 +29,6 @@ from kvraft_chaos.nemesis.fault import (
     ReversibleFault,
     Stream,
     links_of,
-    resolve,
     taking,
 )
 from kvraft_chaos.nemesis.plan import HealError, Plan, Step, execute_plan
@@ -203,18 +202,13 @@ class _ToNode(ReversibleFault):
 
     takes = taking(node=links.ANY)
 
-    def resolve_node(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = resolve(cluster, arguments["node"])
-        self.affected = cluster.names if node == "all" else (node,)
-        return node
-
 
 class Cut(_ToNode):
     name = "cut"
     sentence = "all data is dropped: open connections stall, and new ones hang"
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = self.resolve_node(cluster, arguments)
+        node = self.select(cluster, arguments["node"])
         self.cut(cluster, _links(cluster, node))
         return node
 
@@ -225,7 +219,7 @@ class OneWay(_ToNode):
     takes = taking(node=links.ANY, lost=Choice(("requests", "answers")))
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = self.resolve_node(cluster, arguments)
+        node = self.select(cluster, arguments["node"])
         lost = arguments["lost"]
         stream: Stream = "upstream" if lost == "requests" else "downstream"
         for link in _links(cluster, node):
@@ -238,7 +232,7 @@ class Refuse(_ToNode):
     sentence = "connections are closed at once, and new ones refused"
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = self.resolve_node(cluster, arguments)
+        node = self.select(cluster, arguments["node"])
         for link in _links(cluster, node):
             self.switch_off(cluster, link)
         return node
@@ -250,7 +244,7 @@ class Flapping(_ToNode):
     tick_ms: ClassVar[int | None] = 300
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = self.resolve_node(cluster, arguments)
+        node = self.select(cluster, arguments["node"])
         self._flapping = _links(cluster, node)
         for link in self._flapping:
             self.switch_off(cluster, link)

@@ -7,12 +7,7 @@ from contextlib import ExitStack
 from functools import partial
 
 from kvraft_chaos.cluster.cpu_wait import ProcessorShare
-from kvraft_chaos.cluster.observer import (
-    NodeClient,
-    NodeError,
-    NodeStatus,
-    ObservedCluster,
-)
+from kvraft_chaos.cluster.observer import NodeClient, NodeError, NodeStatus, ObservedCluster
 from kvraft_chaos.machine import wait_until
 from kvraft_chaos.verdict.time_limits import DEFAULT_LIMITS, TimeLimits
 

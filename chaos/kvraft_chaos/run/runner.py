@@ -19,11 +19,7 @@ from typing import Any
 
 from kvraft_chaos.checkers.leaders import LeaderFact
 from kvraft_chaos.cluster.cpu_wait import CpuWaitRecorder
-from kvraft_chaos.cluster.observer import (
-    CHANNEL_OPTIONS,
-    ObservedCluster,
-    Observer,
-)
+from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS, ObservedCluster, Observer
 from kvraft_chaos.cluster.responders import Responders
 from kvraft_chaos.cluster.stalls import stalls_recorded
 from kvraft_chaos.history.events import Recorder

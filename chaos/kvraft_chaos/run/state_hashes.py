@@ -2,10 +2,7 @@
 
 import time
 
-from kvraft_chaos.cluster.observer import (
-    NodeError,
-    ObservedCluster,
-)
+from kvraft_chaos.cluster.observer import NodeError, ObservedCluster
 from kvraft_chaos.history.events import Recorder
 from kvraft_chaos.machine import POLL_SECONDS
 from kvraft_chaos.verdict.judge import STATE_HASH

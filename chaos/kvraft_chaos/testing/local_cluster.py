@@ -171,16 +171,7 @@ class LocalCluster:
             ClusterError: No leader was found within 10 seconds.
         """
         among = [name for name in self.names if name != other_than]
-        found: list[str] = []
-
-        def leads() -> bool:
-            leader = self._nodes.leader(among)
-            if leader is not None:
-                found.append(leader)
-            return bool(found)
-
-        self._nodes.wait(leads, LEADER_SECONDS, f"one of {', '.join(among)} is leader")
-        return found[-1]
+        return self._nodes.wait_for_leader(among, LEADER_SECONDS)
 
     def wait_ready(self) -> None:
         """Wait until all running nodes follow the same leader.

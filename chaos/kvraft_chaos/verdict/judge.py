@@ -37,13 +37,7 @@ from kvraft_chaos.verdict.availability import (
 )
 from kvraft_chaos.verdict.repeat_command import public_command, repeat_command
 from kvraft_chaos.verdict.split_brain import SPLIT_BRAIN, counted, split_brain
-from kvraft_chaos.verdict.time_limits import (
-    DEFAULT_LIMITS,
-    NOT_REPORTED,
-    SLOWEST,
-    limits_of,
-    recorded_timeout_ms,
-)
+from kvraft_chaos.verdict.time_limits import NOT_REPORTED, SLOWEST, limits_of, recorded_timeout_ms
 from kvraft_chaos.verdict.violations import explained
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_client import DeadlineExceeded, NoQuorum, OutcomeUnknown, Unavailable, Unreachable
@@ -177,8 +171,6 @@ def share(operations: int, unknown: int) -> Finding:
 # -- Recovery after the last heal, according to the probes and the clients' history
 
 
-LEADER_MS, OPERATIONS_MS = DEFAULT_LIMITS.leader_ms, DEFAULT_LIMITS.operations_ms
-"""The limits of a recovery with the default election timeout."""
 FINAL_READS = frozenset({"get", "list", "log", "watch"})
 """The operations of a run's last phase that must succeed."""
 LOG_EVENTS_A_MS = 2

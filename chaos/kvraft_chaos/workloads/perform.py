@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from functools import reduce
 from typing import Any, TypeVar
 
+from kvraft_chaos.cluster.observer import entry_json
 from kvraft_chaos.workloads import conditional
 from kvraft_chaos.workloads.script import Answer, Call
 from kvraft_client import (
@@ -242,13 +243,6 @@ def key_of(call: Call) -> str:
     if call.key is None:
         raise ValueError(f"a {call.f} needs a key")
     return call.key
-
-
-def entry_json(entry: Entry | None) -> dict[str, Any]:
-    """Format an entry as the result of a `get`."""
-    if entry is None:
-        return {"value": None}
-    return {"value": entry.value.decode(), "mod_revision": entry.mod_revision}
 
 
 def row_json(entry: Entry) -> list[Any]:

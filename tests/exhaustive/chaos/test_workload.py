@@ -1,6 +1,7 @@
 """How answers, refusals and timeouts are recorded in the history."""
 
 import threading
+from types import SimpleNamespace
 
 import pytest
 
@@ -8,9 +9,10 @@ from kvraft_chaos.checkers.linearizability import check
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.cluster.observer import NodeError, NodeStatus, Observer
 from kvraft_chaos.history.events import Recorder
+from kvraft_chaos.workloads.script import Call
 from kvraft_client._policy.retry import Effect, Failure, Outcome
 from tests.harness.waiting import until
-from tests.support.chaos.leader_faults import RegisterWorkload, recorded
+from tests.support.chaos.pinned_clients import PinnedClient, RegisterWorkload
 
 
 def failing(outcome, effect=Effect.MUTATION):
@@ -32,11 +34,11 @@ def failing(outcome, effect=Effect.MUTATION):
 )
 def test_an_outcome_becomes_an_event(call, kind):
     recorder = Recorder()
-    result, error = recorded(recorder, 7, "put", "k", {"value": "v"}, "n1", call)
+    client = PinnedClient(SimpleNamespace(node="n1", put=lambda *_: call()), recorder)
+    answer = client.call(Call("put", "k", {"value": "v"}))
     assert [event.type for event in recorder.events] == ["invoke", kind]
-    assert {event.node for event in recorder.events} == {"n1"}
-    assert (error is None) == (kind == "ok")
-    assert recorder.events[1].value == result
+    assert (client.last_error is None) == (kind == "ok")
+    assert (recorder.events[1].node, recorder.events[1].value) == ("n1", answer.result)
 
 
 class Store:
@@ -91,14 +93,11 @@ class Client:
 
 def run(store, *, lost=0, swaps=200):
     recorder = Recorder()
-    workload = RegisterWorkload(
-        ("n1", "n2"), lambda node: Client(store, node, lost), recorder, clients=6, seed=1
-    )
+    workload = RegisterWorkload(("n1", "n2") * 3, lambda node: Client(store, node, lost), recorder)
     with workload:
         until(lambda: workload.accepted_cas() >= swaps, what="swaps")
-        workload.check()
     assert workload.accepted_cas(["n1"]) + workload.accepted_cas(["n2"]) == workload.accepted_cas()
-    assert {event.key for event in recorder.events} <= set(workload.keys())
+    assert {event.key for event in recorder.events} <= set(workload.register.keys())
     return check(recorder.events)
 
 
@@ -118,7 +117,7 @@ def test_an_unexpected_error_of_a_client_ends_the_run():
     def connect(_node):
         raise OSError("no more sockets")
 
-    workload = RegisterWorkload(("n1",), connect, Recorder(), clients=1, seed=1)
+    workload = RegisterWorkload(("n1",), connect, Recorder())
     with pytest.raises(OSError, match="no more sockets"), workload:
         pass
 

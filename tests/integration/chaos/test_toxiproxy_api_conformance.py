@@ -178,7 +178,7 @@ def test_populate_keeps_equal_proxies_and_replaces_different_ones(proxies, upstr
 def test_reset_enables_everything_and_removes_every_toxic(proxies, upstream):
     name, address = proxied(proxies, upstream)
     proxies.add_toxic(name, "latency", "upstream", {"latency": 1})
-    proxies.cut_reset(name)
+    proxies.set_enabled(name, enabled=False)
     assert call(proxies, "POST", "/reset").status_code == 204
     assert proxies.show(name)["enabled"] is True
     assert proxies.toxics(name) == []

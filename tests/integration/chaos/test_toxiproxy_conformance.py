@@ -71,7 +71,7 @@ def test_disabled_closes_connections_and_listener_and_comes_back_on_the_same_por
     name, address = proxied(proxies, upstream)
     with connect(address) as sock:
         assert echo(sock, b"x") == b"x"
-        proxies.cut_reset(name)
+        proxies.set_enabled(name, enabled=False)
         assert ended(sock) in ("closed", "reset")
     with pytest.raises(ConnectionRefusedError):
         connect(address)

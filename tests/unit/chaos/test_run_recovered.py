@@ -5,7 +5,8 @@ import pytest
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.history.events import Event
 from kvraft_chaos.history.run_directory import Mark
-from kvraft_chaos.verdict.judge import LEADER_MS, OPERATIONS_MS, recovered, recovery
+from kvraft_chaos.verdict.judge import recovered, recovery
+from kvraft_chaos.verdict.time_limits import DEFAULT_LIMITS
 
 MS = 1_000_000
 HEALED_MS, FINALS_MS = 10_000, 18_000
@@ -45,9 +46,9 @@ def test_in_time_is_valid():
 @pytest.mark.parametrize(
     "late",
     [
-        {"leader_ms": LEADER_MS + 1},
+        {"leader_ms": DEFAULT_LIMITS.leader_ms + 1},
         {"leader_ms": None},
-        {"operations_ms": OPERATIONS_MS + 1},
+        {"operations_ms": DEFAULT_LIMITS.operations_ms + 1},
         {"operations_ms": None},
     ],
 )
@@ -56,7 +57,8 @@ def test_too_late_is_invalid(late):
 
 
 @pytest.mark.parametrize(
-    "late", [{"leader_ms": None}, {"operations_ms": OPERATIONS_MS + 1}, {"silent": ("n2",)}]
+    "late",
+    [{"leader_ms": None}, {"operations_ms": DEFAULT_LIMITS.operations_ms + 1}, {"silent": ("n2",)}],
 )
 def test_a_late_recovery_on_a_busy_machine_is_unknown(late):
     found = judged([], marks(**late, percent=5))

@@ -25,15 +25,7 @@ from kvraft.consensus.interface import (
     SnapshotSource,
 )
 from kvraft.core.format.access_commands import RECOVERY, Mode
-from kvraft.core.format.commands import (
-    As,
-    Bootstrap,
-    CompareAndSet,
-    Entry,
-    Expect,
-    Outcome,
-    Put,
-)
+from kvraft.core.format.commands import As, Bootstrap, CompareAndSet, Entry, Expect, Outcome, Put
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import CasResult, Refused, Result
 from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION

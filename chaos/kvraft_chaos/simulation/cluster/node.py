@@ -10,12 +10,7 @@ from typing import NoReturn
 from kvraft.consensus import messages as wire
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.interface import Application, Committed, Consensus, Hello, Role, TermStart
-from kvraft.consensus.log.journal import (
-    JournalError,
-    NodeDisk,
-    QueuedSnapshot,
-    payload_of,
-)
+from kvraft.consensus.log.journal import JournalError, NodeDisk, QueuedSnapshot, payload_of
 from kvraft.consensus.log.syncobj import LEADER
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.membership.identity import NodeIdentity
@@ -24,12 +19,7 @@ from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.core.checks.members import voters
 from kvraft.core.format.commands import members_in
 from kvraft.core.format.versions import NEWEST_VERSION
-from kvraft.datadir.open_disk import (
-    check_members,
-    check_name,
-    prepare_rejoin,
-    refuse_stopped,
-)
+from kvraft.datadir.open_disk import check_members, check_name, prepare_rejoin, refuse_stopped
 from kvraft.datadir.quarantine import obstacles, other_members
 from kvraft.node.iteration import LoopIteration
 from kvraft.problems import Code, Problem
@@ -58,9 +48,7 @@ from kvraft_chaos.simulation.runtime.network import NodeNetwork, Reach
 from kvraft_chaos.simulation.runtime.processor import Processor
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import NodeClock, Scheduler
-from kvraft_chaos.simulation.runtime.syncobj_globals import (
-    run_as,
-)
+from kvraft_chaos.simulation.runtime.syncobj_globals import run_as
 
 # -- The process of a node, with simulated disk and network
 

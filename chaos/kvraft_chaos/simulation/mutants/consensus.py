@@ -9,14 +9,7 @@ from typing import Any
 from kvraft.consensus.interface import BarrierDone, Committed, Failure
 from kvraft.consensus.links import Links
 from kvraft.consensus.log.disk_queue import Writer
-from kvraft.consensus.log.journal import (
-    NO_OP,
-    Entry,
-    Journal,
-    Members,
-    NodeDisk,
-    QueuedSnapshot,
-)
+from kvraft.consensus.log.journal import NO_OP, Entry, Journal, Members, NodeDisk, QueuedSnapshot
 from kvraft.consensus.log.syncobj import LEADER, SyncObjNode
 from kvraft.consensus.membership.disks import DiskTable
 from kvraft.consensus.membership.divergence import CommittedHistory

@@ -3,6 +3,7 @@ the real storage code.
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Protocol, Self
 
@@ -285,7 +286,7 @@ class Explorer:
             points.append((step, disk.clone(), subject.copy()))
 
         disk.on_step = remember
-        with _told(start.story):
+        with _described(start.story):
             subject.work(disk, self._chance)
         points.append((None, disk, subject))
         for step, before, promised in points:
@@ -309,7 +310,7 @@ class Explorer:
 
     def _check(self, state: State) -> None:
         self.states += 1
-        with _told(state.story):
+        with _described(state.story):
             state.promised.check(state.disk)
 
 
@@ -338,15 +339,10 @@ def _fails(
     return False
 
 
-class _told:  # noqa: N801 - reads as a word at the `with`
-    """Context manager that adds the description of the crash to an error message."""
-
-    def __init__(self, story: str) -> None:
-        self._story = story
-
-    def __enter__(self) -> None:
-        return None
-
-    def __exit__(self, kind: object, error: object, trace: object) -> None:
-        if isinstance(error, AssertionError | StorageError) and not isinstance(error, Violation):
-            raise Violation(f"{self._story}: {error!r}") from error
+@contextmanager
+def _described(story: str) -> Iterator[None]:
+    """Add the description of the crash to an error message."""
+    try:
+        yield
+    except (AssertionError, StorageError) as error:
+        raise Violation(f"{story}: {error!r}") from error

@@ -688,8 +688,7 @@ def a_watch_goes_on_through_failovers_and_restarts(world: World) -> Findings:
     world.until(lambda: _has_all(model, bookmark))
     assert bookmark.told is not None
     return findings(
-        never_interrupted=bookmark.resumes == 0,
-        not_all_came=bookmark.told.events != written,
+        never_interrupted=bookmark.resumes == 0, not_all_came=bookmark.told.events != written
     )
 
 

@@ -1,9 +1,6 @@
 """Scripted tests of elections, commits, and broken links between nodes."""
 
-from collections.abc import Iterable
 from dataclasses import replace
-from functools import partial
-from statistics import median
 
 from kvraft.consensus.interface import Failure
 from kvraft.consensus.messages import AppendAck, Message, SnapshotAck, VoteAnswer
@@ -453,21 +450,6 @@ def on_leading_follows_the_own_entry(world: World) -> Findings:
     return findings(
         before_own_entry=wrong, never_led=len(led) < 3, led_twice=len(led) != len(set(led))
     )
-
-
-def _led_by_another(world: World) -> bool:
-    return any(world.leads(name) for name in "BC")
-
-
-def failover_times(seeds: Iterable[int]) -> tuple[float, float]:
-    """Kill the leader once per seed, and return the median and maximum failover time in seconds."""
-    times = []
-    for seed in seeds:
-        with World(3, seed, PLAIN) as world:
-            world.boot("A")
-            world.crash("A")
-            times.append(world.until(partial(_led_by_another, world)))
-    return median(times), max(times)
 
 
 # -- Commits and linearizable reads
