@@ -1,6 +1,6 @@
 """Checks the requests that nodes allow and refuse against the permissions in the reference model.
 
-`model_watch` already compares the result of each command in the log with the model. These checks
+`ModelChecks` already compares the result of each command in the log with the model. These checks
 cover the rest: that a command enters the log under the right caller, that a denial sent to a client
 is justified, and that reads and streams, which bypass the log, are authorized.
 """

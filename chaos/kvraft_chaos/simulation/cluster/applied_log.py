@@ -49,7 +49,7 @@ from kvraft.replica.writes.batcher import AppliedBatch
 # The first node that applies an index records the results, and every other node must get the same
 # results. Each response to a mutation must match an entry that was applied between the request and
 # the response. Each read must reflect every entry that any node applied before the read was sent.
-# `model_watch` checks the contents of the responses. Together, these checks are stronger than a
+# `ModelChecks` checks the contents of the responses. Together, these checks are stronger than a
 # linearizability check, need only one lookup per response, and fail at the first wrong response.
 
 
