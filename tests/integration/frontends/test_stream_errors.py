@@ -171,8 +171,7 @@ RELEASED_CLIENT = """
 import asyncio, sys
 import grpc
 from kvraft.v1 import kv_pb2
-from kvraft_client import AsyncClient
-from kvraft_client._wire import rpc
+from kvraft_client import AsyncClient, rpc
 from kvraft_client._backends.aio import Channel
 
 async def main(address, cluster):
