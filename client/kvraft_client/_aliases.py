@@ -2,10 +2,10 @@
 
 Workers of an earlier release also load the pickles of this release. Every class that can be pickled
 therefore sets `__module__` to a path that release 0.6 has: its public path, or one of these.
+As a result, `inspect.getsource` does not find these classes.
 """
 
 import sys
-from contextlib import suppress
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -41,12 +41,17 @@ _ROOT = "kvraft_client."
 
 class _Alias(ModuleType):
     def __getattr__(self, name: str) -> Any:
+        paths = [_ROOT + path for path in MOVED[self.__name__.removeprefix(_ROOT)]]
+        if name == "__all__":
+            return [it for path in paths for it in vars(import_module(path)) if it[0] != "_"]
         # Tools that scan `sys.modules` should cause no import, and expect only an AttributeError.
-        if not name.startswith("_"):
-            for path in MOVED[self.__name__.removeprefix(_ROOT)]:
-                with suppress(AttributeError, ImportError):
-                    return getattr(import_module(_ROOT + path), name)
-        raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
+        cause = None
+        for path in [] if name.startswith("_") else paths:
+            try:
+                return getattr(import_module(path), name)
+            except (AttributeError, ImportError) as error:
+                cause = error
+        raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}") from cause
 
 
 def register(package: str) -> None:

@@ -1,4 +1,4 @@
-"""Decides whether concurrent `modify` calls on one key race or queue. Not thread-safe.
+"""Decides the pause after a conflict, and whether `modify` calls race or queue. Not thread-safe.
 
 Without contention, independent compare-and-set attempts are fastest. On a hot key, nearly all of
 them fail (98 % with 64 callers, measured on etcd), so the callers in one client form a queue.
@@ -162,3 +162,14 @@ class KeyQueues:
         line.users -= 1
         if not line.users:
             del self._lines[key]
+
+
+CONFLICT_FIRST_S = 0.002
+"""Upper bound of the first backoff after a conflict, about the duration of one competing write."""
+CONFLICT_MAX_S = 0.25
+"""Upper bound of the pause after repeated conflicts."""
+
+
+def conflict_pause(conflicts: int, uniform: float) -> float:
+    """Return the seconds to wait after this many earlier conflicts, with full jitter."""
+    return min(CONFLICT_MAX_S, CONFLICT_FIRST_S * 2.0 ** min(conflicts, 10)) * uniform

@@ -801,14 +801,3 @@ class Attempts:
         endpoints.heard(failure.endpoint, now)
         if failure.reason in _ELSEWHERE:
             endpoints.refused(failure.endpoint, failure.leader)
-
-
-CONFLICT_FIRST_S = 0.002
-"""Upper bound of the first backoff after a conflict, about the duration of one competing write."""
-CONFLICT_MAX_S = 0.25
-"""Upper bound of the pause after repeated conflicts."""
-
-
-def conflict_pause(conflicts: int, uniform: float) -> float:
-    """Return the seconds to wait after this many earlier conflicts, with full jitter."""
-    return min(CONFLICT_MAX_S, CONFLICT_FIRST_S * 2.0 ** min(conflicts, 10)) * uniform

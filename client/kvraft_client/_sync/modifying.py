@@ -8,8 +8,7 @@ from typing import Any
 from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.keys import KeyMethods
 from kvraft_client._backends import threads as backend
-from kvraft_client._policy.contention import KeyQueue, KeyQueues, Waiter
-from kvraft_client._policy.retry import conflict_pause
+from kvraft_client._policy.contention import KeyQueue, KeyQueues, Waiter, conflict_pause
 from kvraft_client._results.keys import Entry, ModifyResult
 from kvraft_client._wire.fences import FenceLike
 from kvraft_client._wire.requests import Data, as_bytes, as_key

@@ -9,11 +9,12 @@ from kvraft_client._arguments.conversions import as_switch, check_has_run
 from kvraft_client._backends.runtime import new_id, random, random_id
 from kvraft_client._backends.threads import sleep
 from kvraft_client._config.connection import DEFAULT_TIMEOUT_S, check_timeout
-from kvraft_client._wire.fences import fences_of, tell_stale
+from kvraft_client._wire.fences import OneFence, fences_of, tell_stale
 from kvraft_client._wire.requests import as_bytes, as_counter
 
 __all__ = [
     "DEFAULT_TIMEOUT_S",
+    "OneFence",
     "as_bytes",
     "as_counter",
     "as_switch",

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvraft_client._policy.contention import conflict_pause
 from kvraft_client._policy.identity import SessionIdentity, Sessions, SessionWindow
 from kvraft_client._policy.retry import (
     OWN_TRIES,
@@ -12,7 +13,6 @@ from kvraft_client._policy.retry import (
     Outcome,
     RetryBudget,
     RetrySettings,
-    conflict_pause,
 )
 
 

@@ -44,3 +44,10 @@ def test_a_new_process_imports_former_paths_in_every_way():
     program.append("assert kvraft_client.values.Member is kvraft_client.Member")
 
     subprocess.run([sys.executable, "-c", "\n".join(program)], check=True)
+
+
+def test_a_former_module_supports_a_star_import():
+    names = {}
+    exec("from kvraft_client.values import *", names)
+
+    assert {"Entry", "LeaseGrant", "NodeStatus"} <= names.keys()

@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from typing import Any
 
-from kvraft_client import AsyncClient, Fence, FenceLike
+from kvraft_client import AsyncClient, Fence
 from kvraft_client.errors import InvalidRequest, KvraftError, StaleFence, Unavailable
 from kvraft_client.recipes.rows import Database, RowNotFound, RowStatements, Statement
-from kvraft_client.recipes.toolkit import fences_of, tell_stale
+from kvraft_client.recipes.toolkit import OneFence, fences_of, tell_stale
 
 
 class AsyncFencedRow:
@@ -27,7 +27,7 @@ class AsyncFencedRow:
         table: str,
         *,
         key: Mapping[str, object],
-        fence: FenceLike,
+        fence: OneFence,
         paramstyle: str = "format",
         column: str = "fence",
     ) -> None:

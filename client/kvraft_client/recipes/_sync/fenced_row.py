@@ -4,10 +4,10 @@
 from collections.abc import Mapping
 from typing import Any
 
-from kvraft_client import Client, Fence, FenceLike
+from kvraft_client import Client, Fence
 from kvraft_client.errors import InvalidRequest, KvraftError, StaleFence, Unavailable
 from kvraft_client.recipes.rows import Database, RowNotFound, RowStatements, Statement
-from kvraft_client.recipes.toolkit import fences_of, tell_stale
+from kvraft_client.recipes.toolkit import OneFence, fences_of, tell_stale
 
 
 class FencedRow:
@@ -28,7 +28,7 @@ class FencedRow:
         table: str,
         *,
         key: Mapping[str, object],
-        fence: FenceLike,
+        fence: OneFence,
         paramstyle: str = "format",
         column: str = "fence",
     ) -> None:
