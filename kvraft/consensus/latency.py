@@ -1,6 +1,7 @@
 """Measures how long a node takes to make log records durable."""
 
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 SLOWER_FACTOR: Final = 3
@@ -18,10 +19,12 @@ class WriteLatency:
     since: float = 0.0
     last_s: float = 0.0
     """The duration of the last timed write."""
+    silent_at: float = -inf
+    """When the follower was last out of contact. Writes from before then yield no duration."""
 
     def age_s(self, now: float) -> float:
         """Return the age of the unfinished write, or 0."""
-        return now - self.since if self.awaited else 0.0
+        return now - max(self.since, self.silent_at) if self.awaited else 0.0
 
     def estimate_s(self, now: float) -> float:
         """Return the time that a write is expected to take."""

@@ -91,6 +91,21 @@ def test_a_pause_of_a_follower_does_not_count_as_its_disk_latency(world):
     assert transfer(world, "B")[0] < 1.2
 
 
+def test_the_end_of_a_pause_does_not_make_a_slow_follower_look_fast(world):
+    slow_down(world, "ABC", 3.0)
+    term = world["A"].term
+    world.write("A")
+    world.run(4.0)
+    world.write("A")
+    world.run(0.1)
+    world["B"].pause()
+    world.run(2.4)
+    world["B"].resume()
+    world.run(1.5)
+    assert world["A"].term == term
+    assert world["A"].engine()._leadership.current.replication.followers["B"].latency.last_s > 2.5
+
+
 def test_a_deposed_leader_on_a_fast_disk_has_its_usual_timeout(world):
     world.run(2.0)
     world.hold_timers("B", "C")

@@ -54,7 +54,7 @@ class LeaderState:
         """Keep partitions out of the latencies: a node with a slow disk answers heartbeats."""
         for peer, follower in self.replication.followers.items():
             if follower.latency.awaited and (self.contact.age(peer, now) or 0.0) > limit_ms / 1000:
-                follower.latency.since = now
+                follower.latency.silent_at = now
 
     def close(self) -> None:
         """Stop replicating and fail the pending proposals, because this node has stepped down."""

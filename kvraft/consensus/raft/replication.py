@@ -498,7 +498,7 @@ class Replication:
         while in_flight and in_flight[0][0] <= message.sequence:
             follower.in_flight_bytes -= in_flight.popleft()[2]
         if 0 < latency.awaited <= message.sequence:
-            if message.success:
+            if message.success and latency.since > latency.silent_at:
                 latency.last_s = shared.runtime.now() - latency.since
             latency.awaited = 0
             if in_flight and in_flight[0][2]:

@@ -75,7 +75,7 @@ class Succession:
 
     def _is_healthier(self, latency: WriteLatency, now: float, own_s: float) -> bool:
         """Until a follower has been measured, assume the usual latency of this node's disk."""
-        follower_s = latency.estimate_s(now) or self._shared.disk_latency.last_s
+        follower_s = max(latency.last_s or self._shared.disk_latency.last_s, latency.age_s(now))
         return SLOWER_FACTOR * follower_s < own_s
 
     def _successor(self, leader: LeaderState, now: float, own_s: float) -> str | None:
