@@ -17,7 +17,7 @@ COPY docker/entrypoint.sh docker/healthcheck.sh docker/recoverable.sh docker/
 RUN tr -d '\r' <docker/entrypoint.sh >/opt/kvraft/entrypoint.sh \
     && tr -d '\r' <docker/recoverable.sh >/opt/kvraft/recoverable.sh \
     && tr -d '\r' <docker/healthcheck.sh >/opt/kvraft/healthcheck.sh
-RUN printf '#!/bin/sh\nexec python -m kvraft.cli.deploy "$@"\n' >/opt/kvraft/bin/kvraft-deploy \
+RUN printf '#!/bin/sh\nexec python -P -m kvraft.cli.deploy "$@"\n' >/opt/kvraft/bin/kvraft-deploy \
     && chmod +x /opt/kvraft/bin/kvraft-deploy
 
 # Runtime stage: contains no compiler or source tree, and runs as an unprivileged user.

@@ -10,6 +10,7 @@ fail() {
 
 [ $# -eq 1 ] || fail "usage: scripts/bootstrap.sh EXTRAS (server,cli: to run a cluster; dev: to test)"
 extra=$1
+export PYTHONSAFEPATH=1  # a file such as secrets.py in the checkout must not replace a standard module
 
 # Prefer the first Python on PATH that was built with profile-guided optimisation, which runs kvraft about 25 %
 # faster. Version managers often build without it, so fall back to any Python 3.11 or newer.
@@ -61,6 +62,9 @@ if [ ! -x .venv/bin/python ]; then
         rm -rf .venv  # the next run would mistake a partial .venv for a complete one
         fail "cannot create .venv with $python; check the free disk space, and on Debian run: apt install python3-venv"
     fi
+fi
+if ! .venv/bin/python -c 'import pip' 2>/dev/null; then  # uv creates environments without pip
+    .venv/bin/python -m ensurepip >/dev/null 2>&1 || fail "cannot add pip to .venv; run 'make clean' to remove .venv, and try again"
 fi
 echo "kvraft: installing the dependencies of [$extra] into .venv (about a minute on the first run)"
 log=.venv/install.log

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 # pyenv's shims run only the selected Python versions, so select all installed versions.
 installed=$(pyenv versions --bare 2>/dev/null | paste -s -d : -)
 
-# The tests of the code that calls the libraries: grpcio and protobuf; h11 and prometheus-client; typer, rich and lark;
+# The tests of the code that calls the libraries: grpcio and protobuf; h11, prometheus-client and uvloop; typer, rich and lark;
 # and the frameworks. Pickles, fingerprints and stored logs depend on the version of Python.
 selection="
 tests/unit/client/test_client_contract.py
@@ -24,6 +24,7 @@ tests/unit/frontends/grpc/test_server.py
 tests/unit/frontends/http/test_calls.py
 tests/exhaustive/frontends/test_http_connection.py
 tests/unit/frontends/http/test_metrics.py
+tests/unit/node/loop
 tests/unit/cli/test_cli_conditions.py
 tests/unit/cli/test_cli_help.py
 tests/unit/cli/test_cli_tls_variables.py

@@ -3,7 +3,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 # Use this checkout's local cluster, even if KVRAFT_ENDPOINTS points to another cluster.
-KVRAFT_ENDPOINTS=$(.venv/bin/kvraft cluster status -o json | .venv/bin/python -c '
+KVRAFT_ENDPOINTS=$(.venv/bin/kvraft cluster status -o json | .venv/bin/python -P -c '
 import json, sys
 print(",".join(node["endpoint"] for node in json.load(sys.stdin)["nodes"]))')
 export KVRAFT_ENDPOINTS

@@ -112,6 +112,13 @@ def test_no_path_of_a_machine_and_no_registry_host() -> None:
             assert not pattern.search(path.read_text()), path.relative_to(ROOT)
 
 
+def test_no_child_process_imports_from_the_current_directory() -> None:
+    """Without `-P`, a user's file such as secrets.py would replace a standard module."""
+    shipped = [it for it in ours() if name_of(it).startswith(("kvraft", "client", "chaos/kvraft"))]
+
+    assert [it for it in shipped if re.search(r'executable,\s*"-[cm]"', it.read_text())] == []
+
+
 def test_users_text_is_never_markup() -> None:
     """A folder `[/x]` would end in an error, and `:key:` would become a picture."""
     makers = {"Console": {"markup", "emoji"}, "TextColumn": {"markup"}}

@@ -150,7 +150,7 @@ def command(settings: HistorySettings, directory: Path) -> list[str]:
 
 
 def _run(settings: HistorySettings, directory: Path, stop: threading.Event) -> Mapping[str, Any]:
-    words = [sys.executable, "-m", *command(settings, directory), "--json"]
+    words = [sys.executable, "-P", "-m", *command(settings, directory), "--json"]
     with subprocess.Popen(  # noqa: S603  (our own command)
         words,
         stdin=subprocess.DEVNULL,

@@ -35,7 +35,7 @@ class ForkedNode:
     """A child process in its own session, with the part of `Popen`'s interface that nodes need."""
 
     def __init__(self, command: Sequence[str], env: Mapping[str, str], stderr: IO[bytes]) -> None:
-        assert list(command[1:4]) == ["-m", "kvraft", "serve"], "only nodes are forked"
+        assert list(command[1:5]) == ["-P", "-m", "kvraft", "serve"], "only nodes are forked"
         kinds = (getattr(resource, name) for name in dir(resource) if name.startswith("RLIMIT_"))
         request = {
             "command": command,
@@ -156,7 +156,7 @@ def _become_node(request: dict[str, Any], log: int, response: int) -> None:
     os.environ.clear()
     os.environ.update(request["environment"])
     sys.orig_argv[:] = request["command"]
-    sys.argv[:] = request["command"][2:]
+    sys.argv[:] = request["command"][3:]  # without "python -P -m"
     import_module("kvraft.cli.main").main()
 
 

@@ -52,7 +52,7 @@ def _forked_nodes() -> Iterator[None]:
     """Also fork the nodes that the product starts from this process."""
 
     def fork(command, env, stderr, **options):
-        if tuple(command[:4]) == chaos_cluster.KVRAFT and "LD_PRELOAD" not in env:
+        if tuple(command[:5]) == chaos_cluster.KVRAFT and "LD_PRELOAD" not in env:
             return ForkedNode(command, env, stderr)
         return subprocess.Popen(command, env=env, stderr=stderr, **options)
 

@@ -19,7 +19,7 @@ from typing import BinaryIO, Generic, TypeVar, cast
 Task = TypeVar("Task")
 Result = TypeVar("Result")
 
-COMMAND = (sys.executable, "-m", "kvraft_chaos.checkers.parallel")
+COMMAND = (sys.executable, "-P", "-m", "kvraft_chaos.checkers.parallel")
 
 
 def serve(requests: BinaryIO, replies: BinaryIO) -> None:

@@ -39,9 +39,8 @@ class Instrumentation:
 
     def command(self, command: tuple[str, ...]) -> tuple[str, ...]:
         """Return the command that starts a node, using the fsync delay wrapper if it is enabled."""
-        shipped = (sys.executable, "-m", "kvraft")
-        if self.disks and command[:3] == shipped:
-            return (sys.executable, "-m", "kvraft_chaos.cluster.slow_disk", *command[3:])
+        if self.disks and command[: len(KVRAFT)] == KVRAFT:
+            return (sys.executable, "-P", "-m", "kvraft_chaos.cluster.slow_disk", *command[4:])
         return command
 
     def environment(self, directory: Path) -> Mapping[str, str]:
@@ -201,7 +200,7 @@ def fill(directory: Path) -> None:
 HOST = "127.0.0.1"
 STOP_SECONDS = 10.0
 """Time between SIGTERM and SIGKILL when a node is stopped."""
-KVRAFT = (sys.executable, "-m", "kvraft", "serve")
+KVRAFT = (sys.executable, "-P", "-m", "kvraft", "serve")
 
 
 def _inherited_variables() -> dict[str, str]:

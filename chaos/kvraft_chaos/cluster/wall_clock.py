@@ -93,7 +93,7 @@ def sound(candidate: Path) -> bool:
         clock.write_text("+3600", encoding="ascii")
         try:
             trial = subprocess.run(  # noqa: S603 - our own command
-                [sys.executable, "-c", TRIAL, str(clock.stat().st_mtime)],
+                [sys.executable, "-P", "-c", TRIAL, str(clock.stat().st_mtime)],
                 env={**os.environ, **environment(candidate, clock)},
                 stderr=subprocess.DEVNULL,
                 timeout=TRIAL_SECONDS,

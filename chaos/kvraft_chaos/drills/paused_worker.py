@@ -116,7 +116,7 @@ class _Worker:
     """Controls the child process that acts as worker 1."""
 
     def __init__(self, environment: Environment) -> None:
-        command = [sys.executable, "-m", "kvraft_chaos.drills.worker", environment.endpoints]
+        command = [sys.executable, "-P", "-m", "kvraft_chaos.drills.worker", environment.endpoints]
         self._process = environment.start(command)
 
     def take_lock(self) -> int:

@@ -86,7 +86,7 @@ PAUSE_MS = 1_600
 
 
 def _double(module: str, *arguments: str) -> tuple[str, ...]:
-    return (sys.executable, "-m", f"kvraft_chaos.negatives.{module}", *arguments)
+    return (sys.executable, "-P", "-m", f"kvraft_chaos.negatives.{module}", *arguments)
 
 
 def _paused(*clients: int, at_ms: int) -> tuple[Step, ...]:

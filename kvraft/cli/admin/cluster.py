@@ -76,7 +76,7 @@ def start(
     ] = [],  # noqa: B006 - typer needs a list as the default
 ) -> None:
     """Start all stopped nodes in the background, and wait until the cluster is ready."""
-    from kvraft.cli.admin.readiness import wait_until_ready  # noqa: PLC0415 - loads the client
+    from kvraft.cli.admin import readiness  # noqa: PLC0415 - loads the client
 
     with _reporting_errors():
         if restore is not None and rejoin:
@@ -93,10 +93,18 @@ def start(
                 started = local_cluster.start(cluster, rejoin=names_in(rejoin), http=True)
             else:
                 started = local_cluster.restore(cluster, restore, http=True)
-            wait_until_ready(cluster, started)
+            readiness.wait_until_ready(cluster, started)
         names = ", ".join(node.name for node in started) or "nothing (all nodes were running)"
         told = f"started {names} in {time.monotonic() - begun:.2f} s\n{_addresses(cluster)}"
         typer.echo(told, err=True)
+        kept = {node.name for node in cluster.nodes if node not in started}
+        if kept and (others := kept & readiness.of_other_releases(cluster)):
+            where = printable(local_cluster.dir_option(cluster.directory))
+            typer.echo(
+                f"warning: another release of kvraft still runs on {', '.join(sorted(others))}; to "
+                f"restart the nodes: kvraft cluster stop{where} && kvraft cluster start{where}",
+                err=True,
+            )
 
 
 @app.local_command("stop", "kvraft cluster stop")

@@ -459,7 +459,7 @@ def _port_owner(port: int) -> str:
                 stop = f"kvraft cluster stop --dir {shlex.quote(str(directory))}"
                 return f"the cluster in {directory}; to stop it: {stop}"
             return "another node"
-    return "another program"
+    return "another program; stop that program, or give a new cluster another --base-port"
 
 
 def _port_error(port: int) -> OSError | None:
@@ -480,7 +480,7 @@ def _http(node: LocalNode) -> Sequence[str]:
 
 def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None:
     peers = ",".join(f"{peer.name}={peer.peer}" for peer in cluster.nodes)
-    command = [sys.executable, "-m", "kvraft", "serve", "--name", node.name]
+    command = [sys.executable, "-P", "-m", "kvraft", "serve", "--name", node.name]
     command += [os.fsdecode(DATA_DIR), str(node.data.absolute()), "--listen", node.endpoint]
     # Even a single node listens for peers, so that members can be added later.
     command += ["--peer-listen", node.peer]

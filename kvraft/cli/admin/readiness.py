@@ -4,6 +4,7 @@ import os
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from importlib.metadata import version
 from pathlib import Path
 
 import grpc
@@ -19,6 +20,7 @@ from kvraft.cli.admin.local_cluster import (
     stop,
     stopped_on_failure,
 )
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.problems import Code
 from kvraft.storage.errors import REJOIN_TAG
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc
@@ -79,6 +81,19 @@ def statuses(cluster: LocalCluster) -> list[NodeStatus]:
         return found
     with Client(cluster.endpoints) as client:
         return client.status(timeout=PROBE_S)
+
+
+def of_other_releases(cluster: LocalCluster) -> set[str]:
+    """Return the names of the nodes that run another release than this command does.
+
+    A checkout keeps its release number until it is reinstalled, so the data formats are compared
+    too. Access control can hide both.
+    """
+    names = {it.name for it in statuses(cluster) if it.version not in ("", version("kvraft"))}
+    with Client(cluster.endpoints, token="") as client, suppress(KvraftError):
+        members = client.members(timeout=PROBE_S)
+        names |= {it.name for it in members if it.command_version not in (None, NEWEST_VERSION)}
+    return names
 
 
 def _bootstrap_single(cluster: LocalCluster, answer: NodeStatus) -> None:

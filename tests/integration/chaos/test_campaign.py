@@ -60,7 +60,7 @@ def says(monkeypatch):
         monkeypatch.setattr(
             campaign.subprocess,
             "Popen",
-            lambda words, **options: real([sys.executable, "-c", words[3], words[4]], **options),
+            lambda words, **options: real([sys.executable, "-c", words[4], words[5]], **options),
         )
 
     return instead

@@ -60,6 +60,7 @@ def test_nodes_start_with_the_shipped_command_unless_a_fault_needs_more():
     assert Instrumentation().command(KVRAFT) == KVRAFT
     assert Instrumentation().environment(Path("n1")) == {}
     assert Instrumentation(disks=True).command(KVRAFT)[1:] == (
+        "-P",
         "-m",
         "kvraft_chaos.cluster.slow_disk",
         "serve",

@@ -113,6 +113,13 @@ def test_nodes_on_macos_make_writes_durable_with_f_fullfsync(mac):
     assert set(mac.syncs.read_text()) == {"F"}
 
 
+@pytest.mark.long
+def test_the_partition_test_runs_on_macos(tmp_path):
+    assert "no split brain" in System("darwin", tmp_path).kvraft(
+        "chaos", "run", "--faults=partition"
+    )
+
+
 def test_a_stale_pid_file_on_macos_stops_no_other_process(tmp_path):
     (tmp_path / ".kvraft/n1").mkdir(parents=True)
     (tmp_path / ".kvraft/cluster.json").write_text('{"nodes": 1, "base_port": 4379}')

@@ -24,6 +24,7 @@ from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 from tests.harness.cluster import Cluster, Node
 from tests.harness.commands import run_python
+from tests.harness.releases import LAST_RELEASE, environment_of
 from tests.harness.waiting import own_time
 from tests.support.processes.command_line import kvraft
 from tests.support.processes.dev_clusters import kill, start
@@ -389,3 +390,21 @@ def test_a_cluster_begins_from_a_backup(dev_cluster, tmp_path) -> None:
             assert client.get("k").value == b"v"
     finally:
         kvraft("cluster", "stop", "--dir", "new", folder=tmp_path)
+
+
+def test_start_names_the_nodes_of_another_release_and_ignores_local_modules(tmp_path) -> None:
+    (tmp_path / "secrets.py").write_text("raise SystemExit('imported from the current directory')")
+    start = "start", "--nodes=1", f"--base-port={free_base_port(1, PORT_STEP)}"
+
+    def cluster(*words, **options):
+        done = run_python("-P", "-m", "kvraft", "cluster", *words, cwd=tmp_path, **options)
+        assert done.returncode == 0, done.stderr
+        return done.stderr
+
+    try:
+        cluster(*start, env=environment_of(LAST_RELEASE))
+        assert "another release" in cluster(*start)
+        cluster("stop")
+        assert "another release" not in cluster(*start) + cluster(*start)
+    finally:
+        cluster("stop")

@@ -70,6 +70,16 @@ def test_the_environment_is_recreated_if_its_python_is_gone(checkout: Path) -> N
     assert (checkout / ".venv" / "bin" / "python").exists()
 
 
+@pytest.mark.parametrize("status", [0, 1])
+def test_an_environment_without_pip_gets_pip_or_advice(checkout: Path, status: int) -> None:
+    without_pip = f"""*" pip") test -e has-pip ;;
+"-m ensurepip") touch has-pip; exit {status} ;;
+esac"""
+    (checkout.parent / "python").write_text(PRETENDER.replace("esac", without_pip))
+    found = bootstrap(checkout)
+    assert (found.returncode, "make clean" in found.stderr) == (status, bool(status))
+
+
 def test_a_copied_checkout_does_not_run_the_code_of_the_first(checkout: Path) -> None:
     bootstrap(checkout)
     copy = Path(shutil.copytree(checkout, checkout.parent / "copy"))

@@ -34,9 +34,8 @@ def test_each_control_starts_honest_nodes_or_an_existing_replacement(name):
     command = NEGATIVES[name].command
     if command == KVRAFT:
         return
-    python, option, module, *_ = command
-    assert (python, option) == (sys.executable, "-m")
-    assert importlib.util.find_spec(module) is not None
+    assert command[:3] == (sys.executable, "-P", "-m")
+    assert importlib.util.find_spec(command[3]) is not None
 
 
 def test_controls_with_a_server_bug_use_ordinary_clients():
