@@ -12,12 +12,14 @@ from benchmarks.speed import (
     mixed,
     outage,
     startup,
+    synchronous,
     throughput,
 )
 
 _SPEED = {
     "throughput": throughput.PART,
     "contention": throughput.CONTENTION,
+    "sync": synchronous.PART,
     "distance": distance.PART,
     "events": events.PART,
     "access": access.PART,

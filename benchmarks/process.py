@@ -9,6 +9,7 @@ CLOCK_OF_PROCESS = 2
 """Linux's CPUCLOCK_SCHED clock type. It is more precise than the 10 ms steps of /proc/PID/stat."""
 CPU = "CPU µs per operation"
 """The name of the detail that sums up the processor time of all nodes."""
+CLIENT_CPU = "client µs"
 
 
 def process_s(pid: int) -> float:
@@ -28,7 +29,7 @@ class Meter:
 
     def __init__(self, nodes: Sequence[int], leader: int, clients: Sequence[int] = ()) -> None:
         """The arguments are process IDs. `clients` defaults to the current process."""
-        self._groups = {CPU: nodes, "leader µs": [leader], "client µs": clients or [os.getpid()]}
+        self._groups = {CPU: nodes, "leader µs": [leader], CLIENT_CPU: clients or [os.getpid()]}
         self._marks: list[dict[str, float]] = []
 
     def mark(self) -> None:

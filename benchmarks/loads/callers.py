@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from benchmarks import one_loop
 from benchmarks.loads.programs import Program, go_program, started
@@ -85,21 +86,26 @@ async def details_of(
 
 
 async def _closed_loop(
-    measured: list[Program],
-    others: list[Program],
+    measured: list[Program], others: list[Program], seconds: float, **options: Any
+) -> Measured:
+    reports = await reports_of(others + measured, seconds, **options)
+    return added([Measured(**each) for each in reports[len(others) :]])
+
+
+async def reports_of(
+    programs: list[Program],
     seconds: float,
-    *,
+    *words: object,
     warm_s: float,
     at_edge: Callable[[], object],
-) -> Measured:
-    for program in others + measured:
-        program.send(warm_s, seconds)
+) -> list[Any]:
+    """Let all programs run their loops at the same time, and return their reports."""
+    for program in programs:
+        program.send(warm_s, seconds, *words)
     for pause_s in (warm_s, seconds):
         await asyncio.sleep(pause_s)
         at_edge()
-    for program in others:
-        program.receive()
-    return added([Measured(**program.receive()) for program in measured])
+    return [program.receive() for program in programs]
 
 
 def added(parts: Sequence[Measured]) -> Measured:

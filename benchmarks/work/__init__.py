@@ -1,1 +1,1 @@
-"""Counts the bytecodes that the nodes execute per operation, and compares them with a record."""
+"""Counts the bytecodes of nodes and the client per operation, and compares them with a record."""

@@ -2,11 +2,13 @@
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import count
 from typing import Protocol
 
 from benchmarks.work.connection import Connection
 from kvraft.etcd import kv_pb2, lease_pb2, watch_pb2
 from kvraft.v1.kv_messages_pb2 import CompareAndSetRequest, CompareAndSetResponse
+from kvraft.v1.kv_pb2 import PipelineReply, PipelineRequest, PipelineResponse
 
 CONNECTIONS = 32
 VALUE = b"v" * 256
@@ -54,6 +56,42 @@ def cas(leader: Leader) -> Iterator[int]:
         yield len(clients)
 
 
+def _pipeline(leader: Leader) -> Callable[..., PipelineReply]:
+    """Return a function that makes one call on a pipeline stream, as the Python client does."""
+    (client,), ids = leader.connect(1), count(1)
+    client.open_stream(b"/kvraft.v1.KVService/Pipeline")
+
+    def call(**request: object) -> PipelineReply:
+        client.send(PipelineRequest(calls=[{"id": next(ids), "timeout_ms": 1_500, **request}]))
+        (reply,) = PipelineResponse.FromString(*leader.responses([client], LONE_S)).replies
+        return reply
+
+    return call
+
+
+def lone_cas(leader: Leader) -> Iterator[int]:
+    call = _pipeline(leader)
+    session_id, expect = call(open={}).open.session_id, {"absent": True}
+    for number in count(1):
+        ticket = {"session_id": session_id, "sequence": number, "first_unacked": number}
+        request = {"key": b"key", "value": VALUE, "expect": expect, "identity": {"session": ticket}}
+        response = call(compare_and_set=request).compare_and_set
+        assert response.succeeded
+        expect = {"mod_revision": response.entry.mod_revision}
+        yield 1
+
+
+def lone_lock(leader: Leader) -> Iterator[int]:
+    """One operation acquires a free lock with a lease of its own, and releases both."""
+    call = _pipeline(leader)
+    request = {"names": [b"lock"], "mode": "LOCK_MODE_EXCLUSIVE", "ttl_ms": 10_000, "owner": b"one"}
+    for number in count(1):
+        key = number.to_bytes(16)
+        assert call(acquire={"key": key, **request}).acquire.HasField("granted")
+        assert call(release={"key": key, "end_lease": True}).release.released
+        yield 1
+
+
 def keepalive(leader: Leader, streams: int = CONNECTIONS, burst: int = 1) -> Iterator[int]:
     clients = leader.connect(streams)
     for client in clients * burst:
@@ -89,6 +127,8 @@ OPERATIONS: dict[str, tuple[Callable[[Leader], Iterator[int]], int]] = {
     "get": (get, 10),
     "cas": (cas, 10),
     "lone-put": (partial(put, callers=1, seconds=LONE_S), 50),
+    "lone-cas": (lone_cas, 50),
+    "lone-lock": (lone_lock, 25),
     "keepalive": (keepalive, 10),
     "keepalive-burst": (partial(keepalive, streams=1, burst=100), 10),
     "watch-event": (watch_event, 10),

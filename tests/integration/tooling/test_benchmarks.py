@@ -38,7 +38,7 @@ ROWS = {
     **{name: len(PARTS[name].cases) for name in ("throughput", "contention")},
     "distance": 14, "access": 3, "growth": 2, "failover": 2, "startup": 3, "outage": 4, "memory": 3,
     "mixed": 3, "checker": 8, "watches": 16, "leases": 9, "busy": 7, "overload": 19,
-    "large-store": 13, "churn": 11, "events": 14, "pairs": 8,
+    "large-store": 13, "churn": 11, "events": 14, "pairs": 8, "sync": 10,
 }  # fmt: skip
 
 
@@ -123,9 +123,12 @@ def test_the_go_client_checks_each_reply(store, tmp_path, capfd):
 
 @pytest.mark.long
 def test_the_counts_of_work_repeat():
-    operations = ["lone-put", "keepalive-burst"]
+    operations = ["lone-put", "lone-cas", "lone-lock", "keepalive-burst"]
 
-    assert record.count(operations, None) == record.count(operations[::-1], None)
+    first, second = (record.count(each, None) for each in (operations, operations[::-1]))
+
+    assert record.reproducible(first) == record.reproducible(second)
+    assert 0 < first["lone-cas, client"] < first["lone-lock, client"]
 
 
 @pytest.mark.long

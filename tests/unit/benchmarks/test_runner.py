@@ -6,17 +6,20 @@ import os
 import re
 import shlex
 import time
+from types import SimpleNamespace
 
 import pytest
 
 from benchmarks import __main__ as runner
 from benchmarks import machine, one_loop, process, tables
 from benchmarks.catalog import PARTS
+from benchmarks.loads import sync_client
 from benchmarks.loads.callers import added
 from benchmarks.options import cases_of, parse
 from benchmarks.part import OWN, Figure, Part, Store
 from benchmarks.work import record
 from kvraft.cli.testing.closed_loop import Measured
+from kvraft_client import LockTimeout, OutcomeUnknown
 
 END = "<!-- end of results -->"
 PAGE = f"Before\n<!-- results: memory -->\nold\n{END}\n<!-- results: mixed -->\nother\n{END}\n"
@@ -194,6 +197,28 @@ def test_work_fails_without_a_record_for_this_python_and_operation(work):
 
     work(1, "--write")
     assert json.loads(record.RECORD.read_text()) == other | {record.PYTHON: {"put": 1}}
+
+
+def test_only_the_clients_own_work_has_a_record(work, monkeypatch):
+    def run(own, total, *options):
+        counts = {"cas, client": own, f"cas, {record.WITH_LIBRARIES}": total}
+        monkeypatch.setattr(record, "count", lambda *_: counts)
+        return runner.main(["work", *options])
+
+    assert [run(100, 200, "--write"), run(100, 900), run(106, 200)] == [0, 0, 1]
+
+
+def test_a_sync_client_counts_all_calls_but_times_only_the_measured_ones(monkeypatch):
+    errors = [None, LockTimeout("busy"), None, OutcomeUnknown("late"), None]
+    monkeypatch.setattr(sync_client, "time", SimpleNamespace(monotonic=lambda: -len(errors)))
+
+    def call_for_a_second():
+        if error := errors.pop(0):
+            raise error
+
+    report = sync_client.repeat(call_for_a_second, warm_s=1.5, seconds=3)
+
+    assert report == {"took_ms": [1_000], "succeeded": 3, "gave_up": 2, "unknown": 1}
 
 
 def test_client_processes_count_together():

@@ -1,0 +1,178 @@
+"""One synchronous caller, as in a web worker: `sync_client kvraft|etcd ENDPOINT`.
+
+The program prints a line when it is ready. It then reads lines with a warm-up time, a measuring
+time, a workload and the time limit of a call, and answers each with a line of JSON.
+"""
+
+import json
+import os
+import random
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from itertools import count
+from typing import Any
+
+import grpc
+
+from kvraft.cli.testing.workloads import value_of
+from kvraft.etcd import kv_pb2, lease_pb2, lock_pb2
+from kvraft.etcd.kv_pb2_grpc import KVStub
+from kvraft.etcd.lease_pb2_grpc import LeaseStub
+from kvraft.etcd.lock_pb2_grpc import LockStub
+from kvraft_client import Client, Conflict, LockTimeout, OutcomeUnknown, Unavailable, actions
+
+TIMEOUT_S = 60.0
+"""The timeout of a request. The limit of a workload applies only to waiting for other callers."""
+WORK_S = 0.003
+SESSION_TTL_S = 86_400
+OWN, COUNTER, LOCK = b"own/%d" % os.getpid(), b"counter", b"lock"
+VALUES = map(value_of, count())
+GAVE_UP = Conflict, LockTimeout, OutcomeUnknown, Unavailable, TimeoutError
+
+
+def _incremented(value: bytes, work_s: float = 0.0) -> bytes:
+    if work_s:
+        time.sleep(work_s)
+    return b"%d" % (int(value) + 1)
+
+
+class Kvraft:
+    def __init__(self, client: Client) -> None:
+        self._kv, self._entry = client, client.put(OWN, next(VALUES))
+
+    def cas(self, _limit_s: float) -> None:
+        self._entry = self._kv.cas(OWN, next(VALUES), expect=self._entry)
+
+    def lock(self, _limit_s: float) -> None:
+        with self._kv.lock(OWN):
+            pass
+
+    def update(self, _limit_s: float) -> None:
+        self._kv.update(COUNTER, actions.add(1))
+
+    def modify(self, limit_s: float) -> None:
+        self._kv.modify(COUNTER, _incremented, timeout=limit_s)
+
+    def locked(self, limit_s: float, work_s: float = 0.0) -> None:
+        with self._kv.lock(LOCK, wait=limit_s) as lock:
+            self._kv.put(COUNTER, _incremented(self._kv.get(COUNTER).value, work_s), fence=lock)
+
+
+class Etcd:
+    """Blocking stubs. All locks share a lease, so a lock cycle has two commits, as on kvraft."""
+
+    def __init__(self, channel: grpc.Channel) -> None:
+        from kvraft_client._policy import contention  # noqa: PLC0415 - releases lack this path
+
+        self._pause_s = contention.conflict_pause
+        self._kv, self._leases, self._locks = KVStub(channel), LeaseStub(channel), LockStub(channel)
+        self._lease, self._revision = self._grant(), 0
+        self.cas(TIMEOUT_S)
+
+    def cas(self, _limit_s: float) -> None:
+        response = self._swap(OWN, next(VALUES), self._revision)
+        assert response.succeeded, "unexpected conflict on a key that has only one writer"
+        self._revision = response.header.revision
+
+    def lock(self, limit_s: float) -> None:
+        with self._holding(OWN, limit_s):
+            pass
+
+    def modify(self, limit_s: float) -> None:
+        """Retry like `Client.modify`: first at once, and then after a pause and a new read."""
+        deadline, entry, conflicts = time.monotonic() + limit_s, self._counter(), 0
+        read = kv_pb2.RequestOp(request_range=kv_pb2.RangeRequest(key=COUNTER))
+        while time.monotonic() < deadline:
+            response = self._swap(COUNTER, _incremented(entry.value), entry.mod_revision, read)
+            if response.succeeded:
+                return
+            (entry,) = response.responses[0].response_range.kvs
+            if conflicts:
+                left_s = max(0.0, deadline - time.monotonic())
+                time.sleep(min(self._pause_s(conflicts, random.random()), left_s))
+                entry = self._counter()
+            conflicts += 1
+        raise TimeoutError
+
+    update = modify  # etcd cannot compute a value
+
+    def locked(self, limit_s: float, work_s: float = 0.0) -> None:
+        with self._holding(LOCK, limit_s) as key:
+            fence = kv_pb2.Compare(target=kv_pb2.Compare.VERSION, key=key, version=1)
+            response = self._put_if(fence, COUNTER, _incremented(self._counter().value, work_s))
+            assert response.succeeded, "the lock was lost"
+
+    @contextmanager
+    def _holding(self, name: bytes, limit_s: float) -> Iterator[bytes]:
+        deadline = time.monotonic() + limit_s
+        try:
+            key = self._locks.Lock(lock_pb2.LockRequest(name=name, lease=self._lease), limit_s).key
+        except grpc.RpcError as error:
+            if time.monotonic() < deadline:  # a timeout can also arrive as CANCELLED
+                raise
+            # etcd may have granted the lock just as the call timed out.
+            self._leases.LeaseRevoke(lease_pb2.LeaseRevokeRequest(ID=self._lease), TIMEOUT_S)
+            self._lease = self._grant()
+            raise TimeoutError from error
+        yield key
+        self._locks.Unlock(lock_pb2.UnlockRequest(key=key), TIMEOUT_S)
+
+    def _grant(self) -> int:
+        return self._leases.LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=SESSION_TTL_S), TIMEOUT_S).ID
+
+    def _counter(self) -> Any:
+        return self._kv.Range(kv_pb2.RangeRequest(key=COUNTER), TIMEOUT_S).kvs[0]
+
+    def _swap(self, key: bytes, value: bytes, revision: int, *otherwise: Any) -> Any:
+        unchanged = kv_pb2.Compare(target=kv_pb2.Compare.MOD, key=key, mod_revision=revision)
+        return self._put_if(unchanged, key, value, *otherwise)
+
+    def _put_if(self, test: kv_pb2.Compare, key: bytes, value: bytes, *otherwise: Any) -> Any:
+        put = kv_pb2.RequestOp(request_put=kv_pb2.PutRequest(key=key, value=value))
+        request = kv_pb2.TxnRequest(compare=[test], success=[put], failure=otherwise)
+        return self._kv.Txn(request, TIMEOUT_S)
+
+
+def repeat(operation: Callable[[], None], warm_s: float, seconds: float) -> dict[str, Any]:
+    """Return the latencies of the calls that succeeded within the measuring time, and the numbers
+    of all calls that succeeded, that gave up, and that gave up with an unknown outcome.
+    """
+    begun, took_ms = time.monotonic() + warm_s, []
+    succeeded = gave_up = unknown = 0
+    while (sent := time.monotonic()) < begun + seconds:
+        try:
+            operation()
+        except GAVE_UP as error:
+            gave_up += 1
+            unknown += isinstance(error, OutcomeUnknown)
+        else:
+            succeeded += 1
+            if begun <= (now := time.monotonic()) < begun + seconds:
+                took_ms.append((now - sent) * 1_000)
+    return {"took_ms": took_ms, "succeeded": succeeded, "gave_up": gave_up, "unknown": unknown}
+
+
+def main(kind: str, endpoint: str) -> None:
+    if kind == "etcd":
+        store = Etcd(grpc.insecure_channel(endpoint))
+    else:
+        store = Kvraft(Client(endpoint, timeout=TIMEOUT_S))
+    operations = {
+        "cas": store.cas,
+        "lock": store.lock,
+        "update": store.update,
+        "modify": store.modify,
+        "locked": store.locked,
+        "locked-work": partial(store.locked, work_s=WORK_S),
+    }
+    print(json.dumps("ready"), flush=True)
+    for warm_s, seconds, workload, limit_s in map(str.split, sys.stdin):
+        operation = partial(operations[workload], float(limit_s))
+        print(json.dumps(repeat(operation, float(warm_s), float(seconds))), flush=True)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

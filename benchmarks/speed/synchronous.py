@@ -1,0 +1,95 @@
+"""Measures operations per second of processes that each make one blocking call at a time."""
+
+import sys
+from collections.abc import Iterator
+from statistics import mean
+from typing import Any, NamedTuple
+
+import grpc
+
+from benchmarks import one_loop
+from benchmarks.loads.callers import P99, RATE, added, details_of, meter, reports_of
+from benchmarks.loads.programs import Program, started
+from benchmarks.loads.sync_client import COUNTER, TIMEOUT_S
+from benchmarks.part import Figure, Part, Trial
+from benchmarks.process import CLIENT_CPU, CPU
+from kvraft.cli.testing.closed_loop import Measured
+from kvraft.etcd.kv_pb2 import PutRequest, RangeRequest
+from kvraft.etcd.kv_pb2_grpc import KVStub
+from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS
+from tests.harness.cluster import Cluster
+
+FAIRNESS = "fairness"
+
+
+class Case(NamedTuple):
+    workload: str
+    processes: int
+    increments: bool = False
+    """Whether all processes increment one counter. The case then runs for `shared_seconds`."""
+    is_hot: bool = False
+    """Whether calls give up after `limit_s`."""
+
+
+CASES = {
+    "CAS, 1 sync client": Case("cas", 1),
+    "CAS, 16 sync clients": Case("cas", 16),
+    "lock and unlock, 1 sync client": Case("lock", 1),
+    "locked change with 3 ms of work, 16 sync clients": Case("locked-work", 16, increments=True),
+    "hot key by update, 16 sync clients": Case("update", 16, increments=True, is_hot=True),
+    "hot key by modify, 16 sync clients": Case("modify", 16, increments=True, is_hot=True),
+    "hot key by a lock, 16 sync clients": Case("locked", 16, increments=True, is_hot=True),
+}
+
+
+def _start(trial: Trial) -> tuple[Cluster, list[Program], KVStub]:
+    """Start the nodes and clients for all rounds, because that takes longer than a round."""
+    keep = trial.kept.enter_context
+    cluster = keep(trial.store.cluster()).start()
+    kind, endpoint = "etcd" if cluster.is_etcd else "kvraft", cluster.leader().endpoint
+    command = [sys.executable, "-m", "benchmarks.loads.sync_client", kind, endpoint]
+    count = min(max(CASES[name].processes for name in trial.cases), trial.sizes["max_callers"])
+    programs = [keep(started(cluster, command)) for _ in range(count)]
+    for program in programs:
+        program.receive()
+    return cluster, programs, KVStub(keep(grpc.insecure_channel(endpoint, CHANNEL_OPTIONS)))
+
+
+def _measure_case(name: str, trial: Trial) -> Iterator[Figure]:
+    case, (cluster, programs, kv) = CASES[name], trial.kept.value
+    programs, reports = programs[: case.processes], []
+    words = case.workload, trial.sizes["limit_s"] if case.is_hot else TIMEOUT_S
+
+    async def loop(seconds: float, **options: Any) -> Measured:
+        kv.Put(PutRequest(key=COUNTER, value=b"0"), TIMEOUT_S)
+        reports[:] = await reports_of(programs, seconds, *words, **options)
+        return added([Measured(seconds, each["took_ms"]) for each in reports])
+
+    seconds = trial.sizes["shared_seconds" if case.increments else "seconds"]
+    details = one_loop.run(details_of(loop, meter(cluster, [it.pid for it in programs]), seconds))
+    successes = [each["succeeded"] for each in reports]
+    gave_up, unknown = (sum(each[key] for each in reports) for key in ("gave_up", "unknown"))
+    if case.increments:
+        counter = int(kv.Range(RangeRequest(key=COUNTER), TIMEOUT_S).kvs[0].value)
+        excess = counter - sum(successes)
+        assert 0 <= excess <= unknown, f"{name}: the counter is wrong by {excess}"
+        details[FAIRNESS] = min(successes) / mean(successes)
+    assert case.is_hot or not gave_up, f"{name}: {gave_up} calls failed"
+    yield Figure(name, details[RATE], details)
+    if case.is_hot:
+        yield Figure(f"{name}: calls that gave up, %", 100 * gave_up / (gave_up + sum(successes)))
+
+
+def _measure(trial: Trial) -> Iterator[Figure]:
+    trial.kept.value = trial.kept.value or _start(trial)
+    for name in trial.cases:
+        yield from _measure_case(name, trial)
+
+
+SIZES = {
+    "seconds": (0.5, 0.1),
+    "shared_seconds": (1.0, 0.1),
+    "limit_s": (0.5, TIMEOUT_S),
+    "max_callers": (16, 2),
+}
+PART = Part(_measure, SIZES, CASES, columns=(P99, CPU, CLIENT_CPU, FAIRNESS), rounds=15)
