@@ -449,7 +449,7 @@ def test_the_lock_of_a_process_outlives_the_thread_that_took_it(kv, caplog):
 
 def test_answers_share_leases_and_are_kept_for_a_day(define, node, kv, monkeypatch):
     for each in "_sync", "_async":
-        monkeypatch.setattr(f"kvraft_client.{each}.shelves.KEYS", 10)
+        monkeypatch.setattr(f"kvraft_client.{each}.lease_pool.KEYS", 10)
     charged = define(lambda order, cents=1: order, "charge", key="order")
     before = node.machine.lease_count
     assert [charged(each) for each in range(25)] == [*range(25)]
