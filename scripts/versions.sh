@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 # pyenv's shims run only the selected Python versions, so select all installed versions.
 installed=$(pyenv versions --bare 2>/dev/null | paste -s -d : -)
 
-# The tests of the code that calls the libraries: grpcio and protobuf; h11, prometheus-client and uvloop; typer, rich and lark;
+# The tests of the code that calls the libraries: grpcio and protobuf; h11 and prometheus-client; typer, rich and lark;
 # and the frameworks. Pickles, fingerprints and stored logs depend on the version of Python.
 selection="
 tests/unit/client/test_client_contract.py
@@ -24,7 +24,6 @@ tests/unit/frontends/grpc/test_server.py
 tests/unit/frontends/http/test_calls.py
 tests/exhaustive/frontends/test_http_connection.py
 tests/unit/frontends/http/test_metrics.py
-tests/unit/node/loop
 tests/unit/cli/test_cli_conditions.py
 tests/unit/cli/test_cli_help.py
 tests/unit/cli/test_cli_tls_variables.py
@@ -97,8 +96,9 @@ export KVRAFT_OTHER_PYTHON="$PWD/build/versions/$last-newest/bin/python"
 check "$only_oldest tests/exhaustive/simulation/test_other_python.py"
 echo "== one cluster with the oldest and the newest Python"
 "$KVRAFT_OTHER_PYTHON" -m tests.support.processes.two_pythons "$PWD/$python" || failed "the cluster of two Pythons"
-echo "== the generated code with protobuf 6, the version in between"
-uv pip install --python "$python" --upgrade 'protobuf>=6,<7' grpcio-health-checking grpcio-reflection
-"$python" -m pytest -q -p no:cacheprovider "$generated_code" || failed "the test of protobuf 6"
+echo "== the generated code with protobuf 6, the version in between, and the event loop with the oldest uvloop"
+# The oldest pytest-asyncio lacks the hook by which the tests choose uvloop.
+uv pip install --python "$python" --upgrade 'protobuf>=6,<7' grpcio-health-checking grpcio-reflection 'pytest-asyncio<2' 'pytest<10'
+"$python" -m pytest -q -p no:cacheprovider "$generated_code" tests/unit/node/loop || failed "the tests of protobuf 6 and uvloop"
 printf %s "$failures" >&2
 [ -z "$failures" ]
