@@ -89,7 +89,8 @@ def of_other_releases(cluster: LocalCluster) -> set[str]:
     A checkout keeps its release number until it is reinstalled, so the data formats are compared
     too. Access control can hide both.
     """
-    names = {it.name for it in statuses(cluster) if it.version not in ("", version("kvraft"))}
+    answers = zip(cluster.nodes, statuses(cluster), strict=True)
+    names = {node.name for node, it in answers if it.version not in ("", version("kvraft"))}
     with Client(cluster.endpoints, token="") as client, suppress(KvraftError):
         members = client.members(timeout=PROBE_S)
         names |= {it.name for it in members if it.command_version not in (None, NEWEST_VERSION)}
