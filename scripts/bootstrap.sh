@@ -10,7 +10,6 @@ fail() {
 
 [ $# -eq 1 ] || fail "usage: scripts/bootstrap.sh EXTRAS (server,cli: to run a cluster; dev: to test)"
 extra=$1
-export PYTHONSAFEPATH=1  # a file such as secrets.py in the checkout must not replace a standard module
 
 # Prefer the first Python on PATH that was built with profile-guided optimisation, which runs kvraft about 25 %
 # faster. Version managers often build without it, so fall back to any Python 3.11 or newer.
