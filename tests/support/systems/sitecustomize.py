@@ -109,3 +109,4 @@ for library in f"{LIBRARIES} {os.getenv('KVRAFT_TEST_LIBRARIES', '')}".split():
 remove(LINUX_ONLY)
 sys.platform = os.environ["KVRAFT_TEST_SYSTEM"]
 {"darwin": become_macos, "win32": become_windows}[sys.platform]()
+importlib.reload(importlib.import_module("tempfile"))  # it remembers whether O_TMPFILE exists
