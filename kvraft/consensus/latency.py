@@ -20,7 +20,7 @@ class WriteLatency:
     last_s: float = 0.0
     """The duration of the last timed write."""
     silent_at: float = -inf
-    """When the follower was last out of contact. Writes from before then yield no duration."""
+    """The last time the follower was out of contact. Earlier writes do not update `last_s`."""
 
     def age_s(self, now: float) -> float:
         """Return the age of the unfinished write, or 0."""

@@ -9,7 +9,7 @@ from tests.support.chaos.history_builder import HistoryBuilder
 from tests.support.chaos.report_samples import Sample, drawn
 
 PAGE_BYTES_PER_OPERATION = 140
-"""Of 50,000 operations the page is below 7 MB, which a browser opens at once."""
+"""This limit keeps a page of 50,000 operations below 7 MB, which a browser opens quickly."""
 BYTES_MAX = 300_000
 """GitHub shows it in a page that a phone loads too."""
 
