@@ -7,6 +7,7 @@ import sys
 from argparse import Namespace
 from contextlib import closing
 from dataclasses import asdict
+from importlib.metadata import version
 from typing import Any
 from unittest import SkipTest
 
@@ -44,7 +45,8 @@ def _measure(name: str, options: Namespace, saved: dict[str, Any]) -> list[str]:
     )
 
     chosen = f", with `{selection}`" if (selection := selection_of(options)) else ""
-    text = f"{tables.table(results, part.columns)}\n\nRounds: {count}{chosen}. Machine: {where}."
+    caption = f"Release: {version('kvraft')}. Rounds: {count}{chosen}. Machine: {where}."
+    text = f"{tables.table(results, part.columns)}\n\n{caption}"
     print(text, flush=True)
     if options.quick:
         print("A --quick run only shows that the part works. Ignore its numbers.")

@@ -6,6 +6,7 @@ import os
 import re
 import shlex
 import time
+from importlib.metadata import version
 from types import SimpleNamespace
 
 import pytest
@@ -89,12 +90,12 @@ def test_many_rounds_add_quartiles(run, capsys):
     assert dict(zip(*rows(capsys.readouterr().out), strict=True))["quartiles"] == "2.00 to 5.00"
 
 
-def test_the_page_names_the_options_that_repeat_a_partial_run(run):
+def test_the_page_names_the_release_and_the_options_that_repeat_a_partial_run(run):
     options = "--write", "--case=pu", "--size=keys=7", "--beside=0.5"
     assert run([1, 1, 1], [1, 1, 1], *options) == 0
 
     caption = "Rounds: 3, with `--beside 0.5 --case pu --size keys=7`. Machine: M."
-    assert caption in tables.PAGE.read_text()
+    assert f"Release: {version('kvraft')}. {caption}" in tables.PAGE.read_text()
 
 
 def test_an_incomplete_round_is_neither_paired_nor_published(run, capsys):
@@ -159,6 +160,15 @@ def test_each_marker_on_the_page_names_a_part_and_has_an_end():
 
     assert {"throughput", "distance", "large-store"} <= set(published) <= set(PARTS)
     assert len(published) == len(set(published)) == tables.PAGE.read_text().count(END)
+
+
+def test_each_table_on_the_page_names_its_release():
+    filled = re.findall(
+        rf"<!-- results: (\S+) -->\s+\|(.+?){END}", tables.PAGE.read_text(), re.DOTALL
+    )
+
+    assert filled
+    assert [part for part, text in filled if not re.search(r"\nRelease: \d+\.\d+", text)] == []
 
 
 @pytest.mark.parametrize("part", ["throughput", "distance"])
