@@ -38,10 +38,7 @@ def test_every_target_and_part_exists() -> None:
 @pytest.mark.parametrize("line", sorted({it for it in typed("python -m") if "protoc" not in it}))
 def test_every_module_has_the_options_shown(line: str) -> None:
     module, *words = line.split()
-    if module == "core_campaign":  # in tests/support
-        source = ROOT / "tests/support/core_campaign.py"
-    else:
-        source = Path(find_spec(module).origin)
+    source = Path(find_spec(module).origin)
     files = source.parent.glob("*.py") if source.stem == "__init__" else [source]
     text = "".join(path.read_text() for path in files)
 

@@ -1,6 +1,6 @@
-"""Long seeded runs of the state machine against its model: `python -m core_campaign --help`.
+"""Long seeded runs of the state machine against its model.
 
-From this directory: `cd tests/support && python -m core_campaign --operations 1000000`.
+In the checkout, run `python -m tests.support.core_campaign --operations 1000000`.
 """
 
 from argparse import ArgumentParser

@@ -1,6 +1,6 @@
 """Users, roles, owners and quotas against the model, with snapshots, reloads and restores.
 
-A longer run: `python -m core_campaign --access` (see there).
+A longer run: `python -m tests.support.core_campaign --access` (see there).
 """
 
 from collections import Counter

@@ -1,6 +1,6 @@
 """The commands of etcd's API against the model, with snapshots and reloads during their replies.
 
-A longer run: `python -m core_campaign --etcd` (see there).
+A longer run: `python -m tests.support.core_campaign --etcd` (see there).
 """
 
 from collections import Counter

@@ -1,7 +1,7 @@
 """The state machine against the model, with frozen states, snapshots and reloads in between.
 
 Twice: by hypothesis, which shrinks what it finds, and in long seeded runs, which go further.
-A longer one: `python -m core_campaign` (see there).
+A longer one: `python -m tests.support.core_campaign` (see there).
 """
 
 from collections import Counter

@@ -27,7 +27,7 @@ from tests.support.processes.command_line import kvraft
 from tests.support.processes.dev_clusters import start
 
 PAGE, TLS, OPERATIONS = Page("security.md"), Page("tls.md"), Page("operations.md")
-(ENDPOINTS,) = PAGE.take("Security")
+(ENDPOINTS,) = PAGE.take("Access control")
 INSTALL, RESTART, TRUST = TLS.take("Enabling TLS")
 PEER_TLS, CLIENT_TLS = TLS.take("Enabling TLS", ["toml"])
 (ADMINISTRATOR,) = PAGE.take("1. Create an administrator")
