@@ -84,7 +84,12 @@ class Task(Protocol):
 
     @property
     def is_done(self) -> bool: ...
-    def forget(self) -> None: ...
+    def hasten(self) -> None:
+        """End the delay before the start. Do not call this method after `forget`."""
+
+    def forget(self) -> None:
+        """Cancel a delayed start. A function that is already running is not interrupted."""
+
     def stop(self) -> None: ...
 
 
