@@ -3,10 +3,12 @@
 import os
 import subprocess
 import sys
+import tomllib
 
 import pytest
 
 from tests.harness.commands import run_python
+from tests.harness.paths import ROOT
 from tests.harness.releases import environment_of, folder_of
 
 WARNED = """
@@ -126,3 +128,9 @@ other.message_type.add(name="ResponseHeader")
 descriptor_pool.Default().AddSerializedFile(other.SerializeToString())
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_the_package_knows_its_release():
+    release = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+
+    assert run("from kvraft_client import __version__; print(__version__)") == f"{release}\n"
