@@ -1,5 +1,7 @@
 #!/bin/sh
 # Creates .venv and installs the given extras. Does nothing if .venv is up to date with the dependencies.
+# With -P, Python does not take a user's file such as secrets.py for a standard module. PYTHONSAFEPATH would also reach
+# the build of PySyncObj, which imports its own files.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -23,14 +25,14 @@ print("best" if optimised and find_spec("ensurepip") else "fits")'
 
 find_python() (
     if [ -n "${PYTHON:-}" ]; then
-        if "$PYTHON" -c "$judge" >/dev/null 2>&1; then echo "$PYTHON"; fi
+        if "$PYTHON" -P -c "$judge" >/dev/null 2>&1; then echo "$PYTHON"; fi
         exit
     fi
     fits=
     IFS=:
     for name in python3.11 python3.12 python3.13 python3.14 python3; do
         for directory in $PATH; do
-            case $("$directory/$name" -c "$judge" 2>/dev/null || true) in
+            case $("$directory/$name" -P -c "$judge" 2>/dev/null || true) in
                 best) echo "$directory/$name"; exit ;;
                 fits) fits=${fits:-$directory/$name} ;;
             esac
@@ -57,19 +59,22 @@ if [ ! -x .venv/bin/python ]; then
     python=$(find_python)
     [ -n "$python" ] || fail "Python 3.11 or newer is needed, but was not found at ${PYTHON:-any location on PATH}; set PYTHON to a suitable interpreter"
     echo "kvraft: creating .venv with $("$python" --version)"
-    if ! "$python" -m venv .venv >/dev/null 2>&1; then
+    if ! "$python" -P -m venv .venv >/dev/null 2>&1; then
         rm -rf .venv  # the next run would mistake a partial .venv for a complete one
         fail "cannot create .venv with $python; check the free disk space, and on Debian run: apt install python3-venv"
     fi
 fi
-if ! .venv/bin/python -c 'import pip' 2>/dev/null; then  # uv creates environments without pip
-    .venv/bin/python -m ensurepip >/dev/null 2>&1 || fail "cannot add pip to .venv; run 'make clean' to remove .venv, and try again"
+.venv/bin/python -P -c "$judge" >/dev/null 2>&1 ||
+    fail "Python 3.11 or newer is needed, but .venv has $(.venv/bin/python --version 2>&1); run 'make clean' to remove .venv, and try again"
+if ! .venv/bin/python -P -c 'import pip' 2>/dev/null; then  # uv creates environments without pip
+    # ensurepip passes -I on to the process that it starts, but not -P.
+    .venv/bin/python -I -m ensurepip >/dev/null 2>&1 || fail "cannot add pip to .venv; run 'make clean' to remove .venv, and try again"
 fi
 echo "kvraft: installing the dependencies of [$extra] into .venv (about a minute on the first run)"
 log=.venv/install.log
 # Print each package name as pip collects it. POSIX sh has no pipefail, so pip's exit status goes through a file.
 {
-    .venv/bin/python -m pip install --disable-pip-version-check --progress-bar off \
+    .venv/bin/python -P -m pip install --disable-pip-version-check --progress-bar off \
         -c constraints.txt -e ".[$extra]" 2>&1 && status=0 || status=$?
     echo "$status" >.venv/install.status
 } | tee "$log" | sed -n 's/^Collecting \([A-Za-z0-9._-]*\).*/  \1/p; s/^Installing coll.*/  .../p'

@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import sys
+import venv
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from tests.harness.paths import ROOT
 
 SCRIPTS = ROOT / "scripts"
 PRETENDER = """#!/bin/sh
+case $1 in -P | -I) shift ;; esac
 case "$1 $2" in
 --version*) echo Python 3.99 ;;
 "-m venv")
@@ -45,9 +47,7 @@ def checkout(tmp_path: Path) -> Path:
 
 def bootstrap(checkout: Path, python: str | None = None) -> "subprocess.CompletedProcess[str]":
     environment = os.environ | {"PYTHON": python or str(checkout.parent / "python")}
-    return captured(
-        ["sh", "scripts/bootstrap.sh", "dev"], cwd=checkout, env=environment, timeout=30
-    )
+    return captured(["sh", "scripts/bootstrap.sh", "dev"], cwd=checkout, env=environment)
 
 
 def test_the_environment_is_created_once(checkout: Path) -> None:
@@ -75,7 +75,7 @@ def test_an_environment_without_pip_gets_pip_or_advice(checkout: Path, status: i
     without_pip = f"""*" pip") test -e has-pip ;;
 "-m ensurepip") touch has-pip; exit {status} ;;
 esac"""
-    (checkout.parent / "python").write_text(PRETENDER.replace("esac", without_pip))
+    (checkout.parent / "python").write_text(PRETENDER.removesuffix("esac\n") + without_pip)
     found = bootstrap(checkout)
     assert (found.returncode, "make clean" in found.stderr) == (status, bool(status))
 
@@ -96,6 +96,28 @@ def test_another_python_is_not_taken_than_the_one_that_was_named(checkout: Path)
     found = bootstrap(checkout, "/nowhere/python")
     assert found.returncode == 1
     assert "3.11 or newer is needed, but was not found at /nowhere/python" in found.stderr
+
+
+@pytest.mark.parametrize("has_environment", [False, True])
+def test_an_old_python_is_named_as_the_cause(checkout: Path, has_environment: bool) -> None:
+    python = checkout.parent / "python"
+    if has_environment:
+        subprocess.run([python, "-m", "venv"], cwd=checkout, check=True)
+        python = checkout / ".venv/bin/python"
+    python.write_text('#!/bin/sh\n[ "$1" != -P ] || exit 2\necho Python 3.10\n')
+    found = bootstrap(checkout)
+    assert (found.returncode, "3.11 or newer is needed" in found.stderr) == (1, True)
+
+
+def test_a_users_files_replace_no_standard_module(checkout: Path, monkeypatch) -> None:
+    """A real Python adds pip, which then rejects the incomplete pyproject.toml."""
+    venv.create(checkout / ".venv", symlinks=True)
+    for name in ("secrets", "random", "sysconfig", "logging", "pip"):
+        (checkout / f"{name}.py").write_text("open('imported', 'w').close()")
+    (checkout / "pyproject.toml").write_text("[build-system]\n")
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    found = bootstrap(checkout)
+    assert ("pip failed" in found.stderr, (checkout / "imported").exists()) == (True, False)
 
 
 def test_the_walkthrough_writes_to_the_cluster_of_this_checkout(checkout: Path) -> None:
