@@ -31,18 +31,15 @@ partition: ## partition a temporary cluster, and check that there is no split br
 	@scripts/bootstrap.sh chaos
 	@$(BIN)/kvraft chaos run --faults partition
 
-test: ## run the linters, the in-process tests, the simulator's schedules and the README's examples (about 4 minutes)
-	@scripts/bootstrap.sh dev
-	@$(MAKE) $(RUN_ALL) -j lint test-SIMULATOR test-CLIENT test-SERVER test-REST
-
 # Each part has its own pytest process. With xdist, every worker would collect all the tests, which
 # takes half a minute in a new clone. The parts should take about equally long.
 SIMULATOR := tests/simulation
 CLIENT := tests/unit/client tests/unit/cli
 SERVER := tests/recorded tests/unit/api tests/unit/frontends
 REST := tests $(addprefix --ignore ,$(SIMULATOR) $(CLIENT) $(SERVER) $(SLOW) $(RELEASE))
-test-SIMULATOR test-CLIENT test-SERVER test-REST: test-%:
-	@$(BIN)/pytest -q -o console_output_style=classic $($*)
+test: ## run the linters, the in-process tests, the simulator's schedules and the README's examples (about 4 minutes)
+	@scripts/bootstrap.sh dev
+	@exec $(BIN)/python scripts/run_tests.py simulator="$(SIMULATOR)" client="$(CLIENT)" server="$(SERVER)" rest="$(REST)"
 
 lint: ## run ruff, mypy and the import contracts
 	@scripts/bootstrap.sh dev
@@ -54,7 +51,7 @@ lint-format:
 lint-types:
 	@$(BIN)/mypy
 lint-imports:
-	@$(BIN)/lint-imports
+	@$(BIN)/lint-imports --no-logo
 
 # Many of these tests wait, so there are more workers than cores. The directories with the longest tests start first.
 slow: ## run the tests that CI adds to `make test`: real processes, other programs, and the chaos suite
@@ -119,5 +116,7 @@ docs: ## regenerate docs/reference/ and the membership diagram, and build the si
 	@$(BIN)/python -m scripts.stage_site
 	@$(BIN)/zensical build --clean
 
-clean: ## remove .venv and all build and test artifacts, but not .kvraft/
+clean: ## remove .venv, the test tools and all build and test artifacts, but not .kvraft/
 	@rm -rf .venv build dist .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis runs
+	@rm -rf .tools .coverage .coverage.* .import_linter_cache __pycache__
+	@find $(SOURCES) -name __pycache__ -prune -exec rm -rf {} +

@@ -18,7 +18,7 @@ PROGRAMS = {
     "scripts": ("bootstrap.sh", "generate_manifest.sh", "install_toxiproxy.sh", "versions.sh"),
 }
 STEPS = {
-    "test": "lint-imports",
+    "test": "run_tests.py",
     "slow": "pytest -q -n 4",
     "manifest": "generate_manifest.sh --check",
     "work": "benchmarks work",
@@ -54,7 +54,7 @@ def steps_in(calls):
     return {name for name, part in STEPS.items() if any(part in call for call in calls)}
 
 
-@pytest.mark.parametrize("target", ["test", "lint", "slow", "chaos", "platforms"])
+@pytest.mark.parametrize("target", ["lint", "slow", "chaos", "platforms"])
 def test_a_target_runs_all_its_checks_before_it_fails(run, target):
     done, planned = run("make", target)
     checks = [call for call in planned if not call.startswith("bootstrap.sh")]
@@ -64,7 +64,7 @@ def test_a_target_runs_all_its_checks_before_it_fails(run, target):
         assert (done.returncode, sorted(calls)) == (2, sorted(planned)), check
 
 
-@pytest.mark.parametrize("failing", ["", "mypy ", "generate_manifest.sh --check"])
+@pytest.mark.parametrize("failing", ["", "versions.sh ", "generate_manifest.sh --check"])
 def test_ci_runs_every_step_by_default(run, failing):
     done, calls = run(".ci/run", failing=failing)
     assert (done.returncode, steps_in(calls)) == (bool(failing), set(STEPS))
