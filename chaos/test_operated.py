@@ -55,8 +55,11 @@ class Operated:
     def endpoints(self):
         return ",".join(self.listen.values())
 
-    def on(self):
+    def on(self, gate=None):
+        """Yield the options for all commands. With a `gate`, they wait until that file exists."""
         script = [sys.executable, operator_commands.__file__, str(self.folder)]
+        if gate:
+            script[:0] = ["sh", "-c", 'until [ -e "$0" ]; do sleep 0.1; done; exec "$@"', str(gate)]
         for action in ACTIONS:
             peer = " {peer}" if action in ("cut", "join") else ""
             yield f"--on={action}={shlex.join([*script, action])} {{node}}{peer}"
@@ -188,21 +191,28 @@ def test_ctrl_c_heals_everything(operate, tmp_path):
     out = tmp_path / "run"
     words = [sys.executable, "-m", "kvraft", "chaos", "run", "--endpoints", operated.endpoints]
     # A stopped run has no healed phase, so its verdict needs operations from before the faults.
+    gate, history = tmp_path / "gate", out / "history.jsonl"
+
+    def has_enough_operations():
+        return history.exists() and history.read_text().count('"type":"ok"') >= 1_000
+
     plan = {
         "workload": "register", "seed": 1, "duration_ms": 60_000, "nodes": list(NODES),
         "steps": [
-            {"at_ms": 2_000, "for_ms": 50_000, "fault": "kill", "arguments": {"node": "n1"}},
-            {"at_ms": 2_100, "for_ms": 50_000, "fault": "isolate-follower"},
+            {"at_ms": 0, "for_ms": 50_000, "fault": "kill", "arguments": {"node": "n1"}},
+            {"at_ms": 100, "for_ms": 50_000, "fault": "isolate-follower"},
         ],
     }  # fmt: skip
     (tmp_path / "plan.json").write_text(json.dumps(plan))
     options = ["--plan", str(tmp_path / "plan.json"), "--out", str(out)]
     with subprocess.Popen(
-        [*words, *operated.on(), *options],
+        [*words, *operated.on(gate), *options],
         env={**os.environ, "TOXIPROXY_URL": "embedded"},
         stdout=subprocess.DEVNULL,
     ) as process:
-        until(lambda: (out / "faults.jsonl").exists() and len(strokes(out)) == 2, START_S, "struck")
+        until(has_enough_operations, START_S)
+        gate.touch()
+        until(lambda: len(strokes(out)) == 2, START_S, "struck")
         process.send_signal(signal.SIGINT)
         assert process.wait(START_S) == 0
     until(operated.healthy, START_S, "all nodes are back")
