@@ -79,4 +79,5 @@ nav:
       - pysyncobj.md
       - reliability.md
       - CONTRIBUTING.md
+      - SECURITY.md
       - CHANGELOG.md

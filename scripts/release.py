@@ -1,25 +1,34 @@
-"""Run the checks that CI leaves out, and record which of them have passed on this commit.
+"""Run the checks that CI leaves out, and record the latest result of each part.
 
-    python -m scripts.release                  run every part that has not passed yet
+    python -m scripts.release                  run every part that has not passed on this hash
     python -m scripts.release fuzz 'seeds-*'   run these parts
-    python -m scripts.release status           run nothing, and fail unless all parts have passed
+    python -m scripts.release status           fail unless all parts have passed on this hash
 
-A result is recorded only if the working tree equals the commit before and after the part.
+Results and seeds belong to the source hash, which covers the working tree without the manual.
 """
 
+import fcntl
 import fnmatch
+import hashlib
+import json
 import os
+import stat
 import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from kvraft_chaos.simulation.__main__ import WORKLOAD_NAMES
 
 ROOT = Path(__file__).resolve().parents[1]
-RESULTS = Path("build/release")
+RESULTS = "release-results.json"
+NOT_HASHED = (
+    RESULTS, "*.md", "docs/*.css", "docs/*.png", "docs/*.svg", "mkdocs.yml",
+    ".ci/*", "benchmarks/work/record.json",
+)  # fmt: skip
+"""The results, the manual, and the files that only CI reads. Every other file is hashed."""
 SEEDS = 200
 """Number of seeds in each campaign of the simulator."""
 
@@ -42,6 +51,8 @@ class Part:
     arguments: Sequence[str]
     """Arguments for the Python interpreter."""
     variables: Mapping[str, str] = field(default_factory=dict)
+    seeds: str | None = None
+    """The range of a campaign's seeds."""
 
 
 def _pytest(*arguments: str, **variables: str) -> Part:
@@ -57,13 +68,14 @@ def _simulator(*options: str) -> Part:
     return Part(["-m", "kvraft_chaos.simulation", f"--jobs={os.cpu_count() or 1}", *options])
 
 
-def _campaign(commit: str, *options: str) -> Part:
-    """Return a campaign whose seeds follow from the commit, so that each commit gets new ones."""
-    first = int(commit[:6], 16) * SEEDS + 1
-    return _simulator(f"--seeds={first}-{first + SEEDS - 1}", "--keep=runs/failures", *options)
+def _campaign(source: str, *options: str) -> Part:
+    """Return a campaign whose seeds follow from the source hash, so that new code gets new ones."""
+    first = int(source[:6], 16) * SEEDS + 1
+    seeds = f"{first}-{first + SEEDS - 1}"
+    return replace(_simulator(f"--seeds={seeds}", "--keep=runs/failures", *options), seeds=seeds)
 
 
-def parts_of(commit: str) -> dict[str, Part]:
+def parts_of(source: str) -> dict[str, Part]:
     return {
         **{f"long-{name}": _long_tests(path) for name, path in LONG_TESTS.items()},
         **{
@@ -73,50 +85,100 @@ def parts_of(commit: str) -> dict[str, Part]:
         "calls": _pytest("chaos/test_idempotency.py", KVRAFT_CALLS="100000"),
         "fuzz": _pytest("tests/exhaustive/frontends/test_fuzz.py", KVRAFT_FUZZ_SECONDS="1800"),
         "mutants": _simulator("--mutants", "--seeds=1"),  # more seeds could only make it pass
-        "seeds-default": _campaign(commit),
-        "seeds-liveness": _campaign(commit, "--liveness"),
-        **{f"seeds-{name}": _campaign(commit, f"--workload={name}") for name in WORKLOAD_NAMES},
+        "seeds-default": _campaign(source),
+        "seeds-liveness": _campaign(source, "--liveness"),
+        **{f"seeds-{name}": _campaign(source, f"--workload={name}") for name in WORKLOAD_NAMES},
     }
 
 
+def source_hash(root: Path) -> str:
+    """Return a hash of the names, contents and executable bits of the files that decide results.
+
+    Committing does not change the hash. Untracked files count too, except in the top directory,
+    where people keep logs and the examples of the tutorial.
+    """
+
+    def listed(*options: str) -> set[str]:
+        output = subprocess.check_output(["git", "ls-files", "-z", *options], cwd=root)
+        return set(os.fsdecode(output).split("\0")[:-1])
+
+    untracked = {name for name in listed("--others", "--exclude-standard") if "/" in name}
+    digest = hashlib.sha256()
+    for name in sorted(listed() | untracked):
+        path = root / name
+        if path.is_file() and not any(fnmatch.fnmatchcase(name, each) for each in NOT_HASHED):
+            content, is_executable = path.read_bytes(), bool(path.stat().st_mode & stat.S_IXUSR)
+            digest.update(json.dumps([name, is_executable, len(content)]).encode() + content)
+    return digest.hexdigest()[:12]
+
+
+class ReleaseError(Exception):
+    """No further result can be recorded."""
+
+
 class Checkout:
-    """A git working tree, with the results for the commit that it had at the start."""
+    """A git working tree, with the source hash that it had at the start."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self.commit = self._git("rev-parse", "HEAD")
-        self._results = root / RESULTS / self.commit
+        self.hash = source_hash(root)
 
-    def _git(self, *arguments: str) -> str:
-        return subprocess.check_output(["git", *arguments], cwd=self._root, text=True).strip()
+    def _results(self) -> dict[str, dict[str, str | int]]:
+        try:
+            return json.loads((self._root / RESULTS).read_text())
+        except FileNotFoundError:
+            return {}
+        except ValueError as error:
+            raise ReleaseError(f"cannot read {RESULTS}: {error}; restore it from git") from None
 
-    def is_unchanged(self) -> bool:
-        modified = self._git("status", "--porcelain")
-        return not modified and self._git("rev-parse", "HEAD") == self.commit
+    def _record(self, name: str, result: dict[str, str | int]) -> None:
+        """Replace the file atomically, under a lock that excludes concurrent runs."""
+        scratch = self._root / "build/release"
+        scratch.mkdir(parents=True, exist_ok=True)
+        with (scratch / "lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            results = sorted((self._results() | {name: result}).items())
+            lines = ",\n".join(f"  {json.dumps(key)}: {json.dumps(each)}" for key, each in results)
+            (scratch / RESULTS).write_text(f"{{\n{lines}\n}}\n")
+            (scratch / RESULTS).replace(self._root / RESULTS)
 
     def has_passed(self, name: str) -> bool:
-        return (self._results / f"{name}.passed").exists()
+        latest = self._results().get(name, {})
+        return (latest.get("result"), latest.get("hash")) == ("passed", self.hash)
 
     def describe(self, name: str) -> str:
-        for path in self._results.glob(f"{name}.*"):
-            return f"{path.suffix[1:]} in {path.read_text()} s"
-        return "not run"
+        if not (latest := self._results().get(name)):
+            return "not run"
+        source = (
+            "this hash" if latest["hash"] == self.hash else f"an earlier hash ({latest['hash']})"
+        )
+        seeds = f", seeds {latest['seeds']}" if "seeds" in latest else ""
+        return f"{latest['result']} on {source} in {latest['seconds']} s{seeds}"
+
+    def _require_unchanged(self, name: str) -> None:
+        if source_hash(self._root) != self.hash:
+            raise ReleaseError(
+                f"cannot record a result of {name}, because the source changed during the run; "
+                "check `git status`, and run the part again"
+            )
 
     def run(self, name: str, part: Part) -> bool:
         """Run a part, record its result, and return whether it passed."""
+        self._require_unchanged(name)
         print(f"==== {name}: python {' '.join(part.arguments)}", flush=True)
-        was_unchanged, start = self.is_unchanged(), time.monotonic()
+        start = time.monotonic()
         environment = {**os.environ, **part.variables, "CI": "true"}  # a skipped test fails
-        command = [sys.executable, *part.arguments]
-        passed = subprocess.call(command, cwd=self._root, env=environment) == 0
-        if was_unchanged and self.is_unchanged():
-            self._results.mkdir(parents=True, exist_ok=True)
-            for earlier in self._results.glob(f"{name}.*"):
-                earlier.unlink()
-            result = self._results / f"{name}.{'passed' if passed else 'failed'}"
-            result.write_text(f"{time.monotonic() - start:.0f}")
-        else:
-            print(f"The result of {name} is not recorded, because the working tree has changes.")
+        process = subprocess.Popen(
+            [sys.executable, *part.arguments], cwd=self._root, env=environment
+        )
+        try:
+            passed = process.wait() == 0
+        finally:
+            process.wait()  # Ctrl-C also reaches the part, which then removes its clusters
+        seconds = round(time.monotonic() - start)
+        self._require_unchanged(name)
+        result = {"result": "passed" if passed else "failed", "hash": self.hash, "seconds": seconds}
+        self._record(name, result | ({"seeds": part.seeds} if part.seeds else {}))
         return passed
 
 
@@ -131,19 +193,22 @@ def release(checkout: Checkout, parts: Mapping[str, Part], patterns: Sequence[st
     else:
         named = [name for name in parts if any(fnmatch.fnmatch(name, each) for each in patterns)]
         failed = [name for name in named or pending if not checkout.run(name, parts[name])]
-    print(f"==== commit {checkout.commit[:8]}")
+    print(f"==== source hash {checkout.hash}")
     for name in parts:
-        print(f"{name:<24} {checkout.describe(name)}")
-    if not checkout.is_unchanged():
-        print("The working tree has changes that these results do not cover.")
+        print(f"{name:<28} {checkout.describe(name)}")
     return 1 if failed else 0
 
 
 def main() -> int:
     if not (ROOT / ".git").exists():
-        sys.exit("The release checks need a git clone, because their results belong to a commit.")
+        sys.exit("The release checks need a git clone, because git lists the files to hash.")
     checkout = Checkout(ROOT)
-    return release(checkout, parts_of(checkout.commit), sys.argv[1:])
+    try:
+        return release(checkout, parts_of(checkout.hash), sys.argv[1:])
+    except ReleaseError as error:
+        sys.exit(str(error))
+    except KeyboardInterrupt:
+        sys.exit(f"The run was interrupted. {RESULTS} has the results of the finished parts.")
 
 
 if __name__ == "__main__":
