@@ -32,7 +32,7 @@ class Part:
         self.log = LOGS / f"{name}.log"
         self.states: dict[str, str] = {}
         """The state of each test, as `tests/harness/outcomes.py` reports it."""
-        self.is_running = True
+        self.is_running, self.is_interrupted = True, False
         self._outcomes = outcomes_of(name).open("w+")
         self._partial_line = ""
         # Linux shares the processors between sessions, so a session for each part would starve
@@ -66,9 +66,10 @@ class Part:
         if not unfinished and status == (1 if failed else 0):
             return failed
         cause = f"signal {-status}" if status < 0 else f"status {status}"
+        ending = "interrupted" if self.is_interrupted else f"ended with {cause}"
         where = "".join(f" in {test}" for test in self.tests("running"))
         rest = f" (unfinished tests: {len(unfinished)})" if unfinished else ""
-        return [*failed, f"{self.name}: ended with {cause}{where}{rest}"]
+        return [*failed, f"{self.name}: {ending}{where}{rest}"]
 
 
 def outcomes_of(name: str) -> Path:
@@ -123,6 +124,7 @@ def watch(parts: Sequence[Part], signals: Sequence[int]) -> None:
 def stop(parts: Sequence[Part]) -> None:
     deadline = time.monotonic() + CLEANUP_S
     for part in parts:
+        part.is_interrupted = part.is_running
         part.send(signal.SIGINT)
     while any(part.is_running for part in parts):
         time.sleep(POLL_S)
@@ -135,7 +137,7 @@ def stop(parts: Sequence[Part]) -> None:
 def report(parts: Sequence[Part]) -> bool:
     """Print the failures and the total, and return whether all parts have passed."""
     for part in parts:
-        if part.failures():
+        if part.tests("failed") or (part.failures() and not part.is_interrupted):
             print(f"\n==== {part.log}\n{part.log.read_text(errors='replace').rstrip()}\n")
     failures = [each for part in parts for each in part.failures()]
     for each in failures:

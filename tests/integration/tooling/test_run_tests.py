@@ -107,6 +107,6 @@ def test_an_interrupted_run_fails_and_lets_its_parts_clean_up(tmp_path, number):
     status, lines = finish(process)
 
     assert (status, lines[-1]) == (1, "0 passed, 2 failed, 0 skipped")
-    assert any(line.startswith("Interrupted") for line in lines)
+    assert lines[-2] == "FAILED waits: interrupted in waits.py::test_waits (unfinished tests: 1)"
     assert (tmp_path / "cleaned").exists()
     until(lambda: child_has_ended(tmp_path))
