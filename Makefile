@@ -33,13 +33,15 @@ partition: ## partition a temporary cluster, and check that there is no split br
 
 # Each part has its own pytest process. With xdist, every worker would collect all the tests, which
 # takes half a minute in a new clone. The parts should take about equally long.
+MUTANTS := tests/simulation/test_mutants.py
 SIMULATOR := tests/simulation
 CLIENT := tests/unit/client tests/unit/cli
 SERVER := tests/recorded tests/unit/api tests/unit/frontends
 REST := tests $(addprefix --ignore ,$(SIMULATOR) $(CLIENT) $(SERVER) $(SLOW) $(RELEASE))
 test: ## run the linters, the in-process tests, the simulator's schedules and the README's examples (about 4 minutes)
 	@scripts/bootstrap.sh dev
-	@exec $(BIN)/python scripts/run_tests.py simulator="$(SIMULATOR)" client="$(CLIENT)" server="$(SERVER)" rest="$(REST)"
+	@exec $(BIN)/python scripts/run_tests.py mutants="$(MUTANTS)" simulator="$(SIMULATOR) --ignore $(MUTANTS)" \
+		client="$(CLIENT)" server="$(SERVER)" rest="$(REST)"
 
 lint: ## run ruff, mypy and the import contracts
 	@scripts/bootstrap.sh dev

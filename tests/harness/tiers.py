@@ -1,7 +1,7 @@
 """A pytest plugin for `tests/` and `chaos/`: it leaves out `long` tests, and fails skips in CI."""
 
 import os
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import TypeVar
@@ -19,6 +19,11 @@ ALLOWED_SKIPS = {
 """Patterns of the IDs of the tests that CI may skip, each with the reason."""
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
+
+
+def long_cases(values: Iterable[object]) -> list[object]:
+    """Return parameters that CI leaves out, such as further seeds."""
+    return [pytest.param(value, marks=pytest.mark.long) for value in values]
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -11,13 +11,14 @@ from kvraft_chaos.simulation.runs import (
     try_mutant,
 )
 from tests.harness.releases import RELEASES, folder_of
+from tests.harness.tiers import long_cases
 
 SEEDS_TO_DETECT = range(1, 13)
 """The goal is 500 seeds, but these are found far sooner."""
 
 
 @pytest.mark.usefixtures("_whole_runs")
-@pytest.mark.parametrize("seed", [1, 2, 3, 4])
+@pytest.mark.parametrize("seed", [1, 2, *long_cases([3, 4])])
 def test_three_nodes_keep_every_promise(played, seed):
     run = played(seed)
     assert run.violations == []
@@ -25,7 +26,7 @@ def test_three_nodes_keep_every_promise(played, seed):
 
 
 @pytest.mark.usefixtures("_whole_runs")
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, *long_cases([2])])
 def test_five_nodes_keep_every_promise(played, seed):
     run = played(seed, size=5)
     assert run.size == 5

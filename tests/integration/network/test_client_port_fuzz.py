@@ -15,12 +15,13 @@ from google.protobuf.message import Message
 from kvraft.api.services import Services
 from kvraft.core.format.commands import Outcome
 from kvraft.v1 import cluster_pb2, error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
+from tests.harness.tiers import long_cases
 from tests.support.nodes.grpc_wire import FRONTENDS, Wire
 from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 
-SEEDS = range(3)
+SEEDS = [0, *long_cases([1, 2])]
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 SETTINGS = b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"
 METHODS = [
