@@ -349,12 +349,12 @@ class Code(Enum):
         "{limit_mib} MiB",
         "{detail}, or give {member} more memory",
     )
-    """The data has outgrown a member's memory limit, so the cluster accepts only deletes."""
+    """The data has outgrown a member's memory limit, so the store cannot grow."""
     STATE_LIMIT = (
         "the store holds {used_bytes} bytes of keys and values, and the limit is {limit_bytes}",
         "delete keys, or raise state_bytes (`kvraft limits`)",
     )
-    """The store has reached the `state_bytes` limit, and accepts only deletes."""
+    """The store has reached the `state_bytes` limit, and cannot grow."""
     OUTCOME_LIMIT = (
         "writes with an idempotency key or a session are refused: the stored results of earlier "
         "writes take {used_bytes} bytes, and no more are allowed",

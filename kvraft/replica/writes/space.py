@@ -106,7 +106,7 @@ class SpaceGuard:
     def problems(self, machine: StateMachine) -> list[Problem]:
         """Return a warning for each limit of the store at which the leader rejects requests."""
         full = self.full(machine)
-        found = [] if full is None else [full.after("only deletes are accepted: ")]
+        found = [] if full is None else [full.after("the store cannot grow: ")]
         if machine.outcomes_are_full:
             found.append(Code.OUTCOME_LIMIT.of(used_bytes=machine.amounts().outcome_bytes))
         if machine.session_count >= machine.limits.sessions:

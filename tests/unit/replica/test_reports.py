@@ -96,7 +96,7 @@ def test_a_limit_of_memory_that_changes_counts_at_once(rig):
     rig.replica.tell_peers(4000 * MIB)
     assert rig.submit(Put(b"k", b"v"))[0].reason is Reason.NO_SPACE
     (problem,) = rig.replica.problems()
-    assert "only deletes are accepted" in problem.fact
+    assert "the store cannot grow" in problem.fact
     assert problem.code is Code.MEMORY_LIMIT
     assert (problem.fields["member"], problem.fields["limit_mib"]) == ("n2", "100")
 
