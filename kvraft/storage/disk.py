@@ -23,6 +23,10 @@ delayed the fsyncs of other files by 60 to 80 ms. Freeing it in steps delayed th
 """
 SHRINK_PAUSE_S = 0.005
 """Pause between truncation steps, which lets waiting fsyncs proceed."""
+MOST_FREE_BYTES = 1 << 53
+"""The free space of a file system that reports more, or no size at all (ramfs, some FUSE drivers).
+This number fits into the 64-bit fields of messages, and is exact in metrics and JSON.
+"""
 _NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _DAMAGE = frozenset({errno.EIO, errno.EBADMSG})
 _NO_FSYNC = frozenset({errno.EINVAL, errno.ENOTSUP, errno.ENOSYS})
@@ -264,7 +268,7 @@ class OsDisk:
 
     def free_bytes(self, path: str) -> int:
         with _explained("statvfs", path):
-            return _free_bytes(path)
+            return _free_bytes(path, unknown=MOST_FREE_BYTES)
 
     def lock(self, path: str, *, shared: bool = False) -> "OsFile":
         with _explained("lock", path):
@@ -366,13 +370,16 @@ def _reading(path: str, offset: int) -> Iterator[None]:
 
 def _storage_error(error: OSError, operation: str, path: str) -> StorageError:
     if error.errno in _NO_SPACE:
-        return DiskFull(path, _free_bytes(str(Path(path).parent)), operation)
+        return DiskFull(path, _free_bytes(str(Path(path).parent), unknown=0), operation)
     if error.errno == errno.ESPIPE:
         return DiskFailed(path, operation, "the path is a pipe; save its content to a file first")
     return DiskFailed(path, operation, error.strerror or str(error))
 
 
-def _free_bytes(path: str) -> int:
+def _free_bytes(path: str, *, unknown: int) -> int:
+    """Return the free space, or `unknown` if the file system reports no size."""
     platforms.require_unix()
     found = os.statvfs(path)
-    return found.f_bavail * found.f_frsize
+    if found.f_blocks <= 0 and found.f_bavail <= 0:  # Python makes counts from 2**63 negative
+        return unknown
+    return min(max(found.f_bavail, 0) * found.f_frsize, MOST_FREE_BYTES)

@@ -9,8 +9,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvraft.storage.disk import SHRINK_BYTES, OsDisk
+from kvraft.storage.disk import MOST_FREE_BYTES, SHRINK_BYTES, OsDisk
 from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull
+from kvraft.v1.cluster_pb2 import StatusResponse
 
 
 @pytest.fixture
@@ -213,6 +214,39 @@ def test_free_bytes_are_those_of_the_file_system(disk, tmp_path):
     assert disk.free_bytes(str(tmp_path)) == pytest.approx(
         found.f_bavail * found.f_frsize, abs=1 << 30
     )
+
+
+def report_blocks(monkeypatch, total, free):
+    monkeypatch.setattr(os, "statvfs", lambda _: Mock(f_blocks=total, f_bavail=free, f_frsize=4096))
+
+
+@pytest.mark.parametrize(
+    ("total", "free", "expected"),
+    [
+        pytest.param(100, 0, 0, id="full"),
+        pytest.param(0, 0, MOST_FREE_BYTES, id="no size"),
+        pytest.param(0, 2, 8192, id="only the free space"),
+        pytest.param(1 << 60, 1 << 60, MOST_FREE_BYTES, id="more than 64 bits"),
+        pytest.param(100, -1, 0, id="full beyond the reserve"),
+        pytest.param(-1, -1, MOST_FREE_BYTES, id="the largest unsigned count"),
+    ],
+)
+def test_the_free_bytes_of_any_file_system_fit_into_a_status(
+    disk, monkeypatch, total, free, expected
+):
+    report_blocks(monkeypatch, total, free)
+
+    assert StatusResponse(disk_free_bytes=disk.free_bytes("/")).disk_free_bytes == expected
+
+
+def test_a_full_file_system_without_a_size_reports_no_free_bytes(disk, monkeypatch):
+    report_blocks(monkeypatch, 0, 0)
+    file = disk.append("/dev/full")
+
+    with pytest.raises(DiskFull) as raised:
+        file.write(b"x")
+    file.close()
+    assert raised.value.free_bytes == 0
 
 
 def test_a_lock_is_exclusive_until_closed_and_names_its_holder(disk, tmp_path):
