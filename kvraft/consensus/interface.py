@@ -15,6 +15,8 @@ from kvraft.storage.serving_floor import ServingFloor as ServingFloor  # noqa: P
 
 ANY_MEMBER: Final = "the node of --join"
 """Placeholder name for the node at the `--join` address, until its real name is known."""
+DISK_STALL_MS: Final = 2_000
+"""Time without progress after which a disk counts as hung."""
 
 
 class Role(StrEnum):

@@ -3,6 +3,8 @@
 from dataclasses import dataclass, replace
 from typing import Final, Self
 
+from kvraft.consensus.interface import DISK_STALL_MS
+
 # -- Time limits
 
 
@@ -50,7 +52,7 @@ class Timing:
     """Leadership is transferred only to a node that acknowledged a heartbeat within this time.
     Writes wait during a transfer, so an unresponsive target would stall them.
     """
-    disk_stall_ms: int = 2_000
+    disk_stall_ms: int = DISK_STALL_MS
     """A disk counts as hung if one write or fsync takes longer than this. A leader then hands over
     to a healthier follower, if it has one.
     """

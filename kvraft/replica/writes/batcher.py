@@ -6,7 +6,7 @@ from math import inf
 from operator import attrgetter
 from typing import NamedTuple
 
-from kvraft.consensus.interface import Applied, Consensus, Failure
+from kvraft.consensus.interface import DISK_STALL_MS, Applied, Consensus, Failure
 from kvraft.core.checks.rights import AccessDenial
 from kvraft.core.format.commands import (
     Acquire,
@@ -67,7 +67,7 @@ def will_queue(command: Command, machine: StateMachine) -> bool:
 # Each caller gets exactly one response: a result, NOT_APPLIED if its command was never proposed, or
 # UNKNOWN if the command was proposed and its outcome is not known.
 
-STALL_S = 2.0
+STALL_S = DISK_STALL_MS / 1000
 """Time without a commit after which a leader with a hung disk stops cluster time."""
 
 
