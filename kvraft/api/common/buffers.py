@@ -120,14 +120,14 @@ class BufferBudget:
 class Unanswered:
     """Charges a stream's unanswered requests to the budget while its client is not reading."""
 
-    def __init__(self, budget: BufferBudget, send: Callable[[Any], Awaitable[None]]) -> None:
-        self._budget, self._send = budget, send
+    def __init__(self, budget: BufferBudget) -> None:
+        self._budget = budget
         self._size: Callable[[], int] = int
         self._writer: asyncio.Task[Any] | None = None
         self._is_evicted = False
 
-    async def send(self, response: object, size: Callable[[], int]) -> None:
-        """Send a response. Raises CallError if the stream is evicted while it waits.
+    async def send(self, send: Callable[[], Awaitable[None]], size: Callable[[], int]) -> None:
+        """Await `send`. Raises CallError if the stream is evicted while it waits.
 
         `size` returns the memory that the stream's unanswered requests occupy.
         """
@@ -135,7 +135,7 @@ class Unanswered:
         self._size = size
         self._budget.record(self, size())
         try:
-            await self._send(response)
+            await send()
             if self._is_evicted and writer is not None and writer.cancelling():
                 await asyncio.Event().wait()  # the pending cancellation ends this at once
         except asyncio.CancelledError:

@@ -82,7 +82,7 @@ class WatchStream:
         self._work = asyncio.Event()
         self._held_bytes = 0
         """Size of the events that wait for later fragments, which counts against the budget."""
-        self._unanswered = Unanswered(calls.buffers, send)
+        self._unanswered, self._send = Unanswered(calls.buffers), send
         self._send_paced = partial(_send_paced, send, self._scheduler)
 
     async def run(self, requests: AsyncIterator[watch_pb2.WatchRequest]) -> None:
@@ -407,7 +407,8 @@ class WatchStream:
     ) -> None:
         response = watch_pb2.WatchResponse(watch_id=watch_id, **fields)
         self._headers.fill(response.header, revision)
-        await self._unanswered.send(response.SerializeToString() + events, lambda: self._held_bytes)
+        send = partial(self._send, response.SerializeToString() + events)
+        await self._unanswered.send(send, lambda: self._held_bytes)
 
 
 def _are_separate(revisions: int, watch: _Watch) -> bool:

@@ -2,7 +2,7 @@
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import Any, NamedTuple, Protocol, TypeVar
 
@@ -27,6 +27,10 @@ R = TypeVar("R", bound=Result)
 T = TypeVar("T")
 Send = Callable[[T], Awaitable[None]]
 """Sends one response on a stream; blocks while the client is not reading."""
+Waits = Iterator[Callable[[], Awaitable[None]]]
+"""Work that needs a task only to wait. It runs as it is iterated, and yields a coroutine function
+wherever it must wait before it continues.
+"""
 
 
 class Responses(NamedTuple):
@@ -57,6 +61,34 @@ class Bursts(ABC):
     @abstractmethod
     async def send_all(self, responses: Responses) -> None:
         """Send one or more responses, and encode each distinct one only once."""
+
+
+class DirectStream(ABC):
+    """A frontend's request iterator that lets a handler receive and send in callbacks, which cost
+    less than waking its tasks.
+    """
+
+    __slots__ = ()
+
+    @abstractmethod
+    def may_run(self) -> bool:
+        """Return whether the call is open, and the scheduler would resume its tasks at once."""
+
+    @abstractmethod
+    def intercept(self, handle: Callable[[Any], Waits] | None) -> None:
+        """Allow the frontend to pass a request to `handle` while a task awaits the next request.
+
+        That task does not get the request. It wakes only to wait for `handle` or to raise its
+        exception, and no other request is delivered before `handle` has ended.
+        """
+
+    @abstractmethod
+    def send_now(self, response: Any) -> bool:
+        """Send a response. If this returns False, `drain` must precede the next response."""
+
+    @abstractmethod
+    async def drain(self) -> None:
+        """Wait while the client is not reading."""
 
 
 def arrived(requests: AsyncIterator[T], most: int) -> list[T]:

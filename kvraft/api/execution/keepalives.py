@@ -75,7 +75,7 @@ class KeepAliveStream:
         self._error: Exception | None = None
         self._has_news, self._was_answered = asyncio.Event(), asyncio.Event()
         self._on_room: Callable[[], None] = self._was_answered.set
-        self._unanswered = Unanswered(calls.buffers, send_all)
+        self._unanswered, self._send_all = Unanswered(calls.buffers), send_all
 
     async def run(self, requests: AsyncIterator[Any]) -> None:
         """Serve until the client closes the stream; raise CallError if a keepalive fails.
@@ -216,8 +216,8 @@ class KeepAliveStream:
             setattr(response := responses[lease_id], lease_field, lease_id)
             return response
 
-        in_order = Responses(lease_ids, message)
-        await self._unanswered.send(in_order, lambda: CALL_BYTES * (self._in_flight - 1))
+        send = partial(self._send_all, Responses(lease_ids, message))
+        await self._unanswered.send(send, lambda: CALL_BYTES * (self._in_flight - 1))
         self._in_flight -= len(lease_ids)
         self._most = self._calls.limits.keepalives_in_flight  # the caller is no stranger
         self._on_room()

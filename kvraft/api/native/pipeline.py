@@ -6,11 +6,14 @@ at the same time are sent in one message.
 
 The number of unanswered calls per stream is limited, and a client that stops reading replies is
 disconnected. A lock request gets a reply at each state change, and is answered by the first.
+
+If the frontend offers a `DirectStream`, callbacks start and answer the calls. A stream's two tasks,
+which read and write, then take over only when it must wait for the scheduler, room or its client.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 from math import inf
 from typing import Any
@@ -26,7 +29,7 @@ from kvraft.api.common.errors import (
 )
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions, Unreadable
 from kvraft.api.common.requirements import ANY_USER
-from kvraft.api.execution.calls import Calls, OpenStreams, Send
+from kvraft.api.execution.calls import Calls, DirectStream, OpenStreams, Send, Waits
 from kvraft.api.execution.executor import (
     AcquireCall,
     Call,
@@ -47,6 +50,7 @@ from kvraft.core.format.results import encode_result
 from kvraft.replica.access.credentials import Requirement
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.writes.traits import TRAITS
+from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import kv_pb2
 
 Begin = Callable[[Any], Call]
@@ -115,7 +119,8 @@ class PipelineStream:
         self._scheduler, self._slices = self._gateway.scheduler, shared.calls.slices
         self._begin, self._traffic = shared.begin, shared.traffic
         self._context, self._shared = context, shared
-        self._unanswered = Unanswered(shared.calls.buffers, send)
+        self._unanswered, self._send = Unanswered(shared.calls.buffers), send
+        self._direct: DirectStream | None = None
         self._open: set[int] = set()
         """IDs of the calls that have no reply yet."""
         self._open_bytes = self._counted = 0
@@ -133,10 +138,14 @@ class PipelineStream:
         self._refusal_message = b""
         """The overload error as an encoded reply, shared by all rejected calls."""
         self._news = asyncio.Event()
-        """Set when a reply is ready to be sent, or when the stream has stopped reading requests."""
+        """Wakes the writing task. A callback may send replies only while this event is clear."""
         self._room = asyncio.Event()
         self._reader: asyncio.Task[None] | None = None
         self._end: CallError | None = None
+        self._crash: Exception | None = None
+        """An exception in a callback, which the writing task raises."""
+        self._is_blocked = False
+        """Whether the next reply must wait until the client has read earlier ones."""
         self._loop = asyncio.get_running_loop()
         self._writer: asyncio.Task[Any] | None = None
         """The task that is blocked sending a reply, or None."""
@@ -158,34 +167,48 @@ class PipelineStream:
         self._reader = reader = self._shared.calls.spawn(partial(self._read, requests))
         # A done callback runs even if the task is cancelled before it starts.
         reader.add_done_callback(lambda _: self._news.set())
+        if isinstance(requests, DirectStream):
+            self._direct = requests
+            requests.intercept(self._handle)
         try:
             while self._has_work(reader):
                 if self._ready or self._refused:
-                    response = self._replies()
-                    if response.replies:
-                        await self._write(response)
-                    del response
+                    await self._answer()
                     if self._ready:
                         await self._scheduler.pause()
                     continue
                 if reader.done() and not reader.cancelled():
                     reader.result()  # re-raise at once if the reader task has crashed
-                self._news.clear()
-                await self._news.wait()
+                await self._idle()
             if self._end is not None:
                 raise self._end
             await reader  # propagates any gRPC exception
         finally:
             reader.cancel()
-            if self._stall_timer is not None:
-                self._stall_timer.cancel()
-            self._ready.clear()
-            self._refused.clear()
-            self._open.clear()
-            self._allowance()
-            for call in self._followed.values():
-                call.close()
-            self._followed.clear()
+            self._close()
+
+    async def _idle(self) -> None:
+        """Wait until the writing task is needed, and finish what a callback has left to it."""
+        self._news.clear()
+        await self._news.wait()
+        if self._crash is not None:
+            raise self._crash
+        if self._is_blocked and self._direct is not None:
+            await self._write(self._direct.drain)
+
+    def _close(self) -> None:
+        self._news.set()
+        if self._direct is not None:
+            self._direct.intercept(None)
+        if self._stall_timer is not None:
+            self._stall_timer.cancel()
+        self._ready.clear()
+        self._refused.clear()
+        self._open.clear()
+        self._allowance()
+        for call in self._followed.values():
+            call.close()
+        self._followed.clear()
 
     def _has_work(self, reader: asyncio.Task[None]) -> bool:
         """Return whether the stream still has replies to send, now or later.
@@ -201,9 +224,9 @@ class PipelineStream:
 
     def _on_ready(self, call: _Call) -> None:
         if not self._ready:  # the stream only needs to be woken for the first call
-            self._news.set()
+            self._answer_soon()
         self._ready.append(call)
-        if self._writer is not None and isinstance(call.outcome, Answer):
+        if self._is_blocked and isinstance(call.outcome, Answer):
             self._hold_result(call)
 
     def _hold_result(self, call: _Call) -> None:
@@ -249,25 +272,38 @@ class PipelineStream:
             self._reader.cancel()
 
     async def _read(self, requests: AsyncIterator[kv_pb2.PipelineRequest]) -> None:
-        limits = self._limits
         try:
             async for message in requests:
-                if isinstance(message, Unreadable):
-                    raise message.error()
-                await self._begin_all(message)
+                waits = self._handle(message)
                 del message  # an idle stream must not keep its last message
-                self._allowance()
-                self._unanswered.update()
-                while (
-                    len(self._open) + len(self._refused) >= limits.pipeline_calls
-                    or self._open_bytes >= limits.pipeline_bytes
-                ):
-                    self._room.clear()
-                    await self._room.wait()
+                for wait in waits:
+                    await wait()
         except CallError as error:
             self._end = self._end or error
 
-    async def _begin_all(self, message: kv_pb2.PipelineRequest) -> None:
+    def _handle(self, message: kv_pb2.PipelineRequest | Unreadable) -> Waits:
+        """Start the calls of a message, and then wait until the stream has room for more."""
+        if isinstance(message, Unreadable):
+            raise message.error()
+        yield from self._begin_all(message)
+        del message
+        self._allowance()
+        self._unanswered.update()
+        if self._is_full():
+            yield self._until_room
+
+    def _is_full(self) -> bool:
+        return (
+            len(self._open) + len(self._refused) >= self._limits.pipeline_calls
+            or self._open_bytes >= self._limits.pipeline_bytes
+        )
+
+    async def _until_room(self) -> None:
+        while self._is_full():
+            self._room.clear()
+            await self._room.wait()
+
+    def _begin_all(self, message: kv_pb2.PipelineRequest) -> Waits:
         gateway, limits, should_yield = self._gateway, self._limits, self._scheduler.should_yield
         caller = self._context.caller
         refused, overload, on_ready = self._refused, gateway.overload(caller), self._on_ready
@@ -294,7 +330,7 @@ class PipelineStream:
                 if len(self._open) >= allowance or should_yield():
                     _start_reads(reads)
                     contexts.clear()  # a login can end during the pause
-                    await self._pause()
+                    yield self._pause
                     overload, allowance = gateway.overload(caller), self._allowance()
                 if (context := contexts.get(key := (kind, given.timeout_ms))) is None:
                     context = contexts[key] = self._context_of(*key, now)
@@ -308,7 +344,7 @@ class PipelineStream:
         finally:
             _start_reads(reads)
             if refused:
-                self._news.set()
+                self._answer_soon()
 
     def _context_of(self, kind: str, timeout_ms: int, now: float) -> RequestContext:
         own, name = self._context, self._traffic.piped[kind].name
@@ -340,6 +376,30 @@ class PipelineStream:
         if isinstance(work, AcquireCall):
             self._followed[call.call_id] = call
         call.start()
+
+    def _answer_soon(self) -> None:
+        if self._direct is not None and self._scheduler.has_time():
+            self._loop.call_soon(
+                self._scheduler.run, Priority.LIGHT, self._answer_now, self._direct
+            )
+        else:
+            self._news.set()
+
+    def _answer_now(self, direct: DirectStream) -> None:
+        """Send one message of replies from a callback, and wake the writing task for the rest."""
+        if not self._news.is_set() and direct.may_run():
+            try:
+                if (response := self._replies()).replies:
+                    self._is_blocked = not direct.send_now(response)
+            except Exception as error:  # noqa: BLE001 - `run` raises it
+                self._crash = error
+        is_ending = self._crash is not None or self._reader is None or self._reader.done()
+        if self._ready or self._refused or self._is_blocked or is_ending:
+            self._news.set()
+
+    async def _answer(self) -> None:
+        if (response := self._replies()).replies:
+            await self._write(partial(self._send, response))
 
     def _replies(self) -> kv_pb2.PipelineResponse:
         response = kv_pb2.PipelineResponse()
@@ -395,7 +455,7 @@ class PipelineStream:
         """Return whether building a call's large response must pause. While the stream waits for
         its client to read, only its oldest large response may grow.
         """
-        return self._writer is not None and call_id != next(iter(self._large))
+        return self._is_blocked and call_id != next(iter(self._large))
 
     def _count(self, call: _Call, now: float) -> None:
         """Record a call's latency at its first reply, and its outcome at its last reply."""
@@ -427,21 +487,21 @@ class PipelineStream:
         del refused[:count]
         self._gateway.admission.leader.on_repeated(count)
 
-    async def _write(self, response: kv_pb2.PipelineResponse) -> None:
+    async def _write(self, send: Callable[[], Awaitable[None]]) -> None:
         stall_ms = self._limits.pipeline_stall_ms
         self._writer = writer = asyncio.current_task()
-        self._waits_since = self._loop.time()
+        self._is_blocked, self._waits_since = True, self._loop.time()
         if self._stall_timer is None:
             self._stall_timer = self._loop.call_later(stall_ms / 1000, self._check_stall)
         try:
-            await self._unanswered.send(response, self._held_bytes)
+            await self._unanswered.send(send, self._held_bytes)
         except asyncio.CancelledError:
             if not self._is_stalled or writer is None or writer.uncancel():
                 raise
             text = f"closing the stream: the client has not read any reply for {stall_ms} ms"
             raise CallError(Reason.OVERLOAD, Outcome.UNKNOWN, text, limit=stall_ms) from None
         finally:
-            self._writer = None
+            self._writer, self._is_blocked = None, False
 
     def _check_stall(self) -> None:
         self._stall_timer = None

@@ -9,12 +9,13 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain, dropwhile
 from math import inf
 from typing import Any, Final, Self
 
 from kvraft.api.common.context import FENCE_KEY, Credential, RequestContext
 from kvraft.api.common.errors import CallError, Status, StatusCode
-from kvraft.api.execution.calls import Bursts, Responses
+from kvraft.api.execution.calls import Bursts, DirectStream, Responses, Waits
 from kvraft.api.execution.long_responses import EncodedResponse
 from kvraft.api.execution.methods import Method
 from kvraft.api.execution.strangers import Reservation
@@ -408,14 +409,16 @@ class _Sending(_Call):
         self._task.cancel()
 
 
-class _TaskCall(_Call, Bursts):
+class _TaskCall(_Call, Bursts, DirectStream):
     """A call whose handler runs in an asyncio task. For a stream of requests, this object is also
     the handler's iterator.
     """
 
     _task: asyncio.Task[None] | None = None
     _timer: asyncio.TimerHandle | None = None
-    _arrival: asyncio.Future[None] | None = None
+    _arrival: asyncio.Future[Waits | None] | None = None
+    """Wakes the task that awaits a request, with any unfinished work for an intercepted one."""
+    _interceptor: Callable[[Any], Waits] | None = None
     _listener: Callable[[], None] | None = None
     _sent_in: float | None = None
     """The start time of the scheduler slice in which the handler sent its last message."""
@@ -434,9 +437,12 @@ class _TaskCall(_Call, Bursts):
             self._timer = router.loop.call_at(stream.expires_at(), stream.expire_soon)
 
     def on_messages(self, messages: Sequence[bytes]) -> None:
-        router, count, size = self._router, len(messages), sum(map(len, messages))
+        router = self._router
         if router.starter.waiting:
             router.starter.start()  # a message may release the lock of an earlier write
+        if not (messages := list(dropwhile(self._handle_now, messages))):
+            return
+        count, size = len(messages), sum(map(len, messages))
         is_awaited = self._arrival is not None or (
             self._listener is not None and not self._requests
         )
@@ -457,6 +463,22 @@ class _TaskCall(_Call, Bursts):
             if len(data := messages[0]) > SMALL_REQUEST_BYTES:
                 self._stream.retain(len(data))
             self.start(self._method.decode(data))
+
+    def _handle_now(self, data: bytes) -> bool:
+        """Pass a message to the interceptor. Return False if it must be queued instead."""
+        handle = self._interceptor
+        if handle is None or self._arrival is None or self._arrival.done() or not self.may_run():
+            return False
+        self._has_request = True
+        try:
+            waits = handle(self._method.decode(data))
+            if (first := next(waits, None)) is None:
+                return True
+            self._arrival.set_result(chain((first,), waits))
+        except Exception as error:  # noqa: BLE001 - fail this call, not its connection
+            self._arrival.set_exception(error)
+        self._arrival = None
+        return True
 
     def on_request_end(self) -> None:
         if self._method.streams_requests:
@@ -507,16 +529,20 @@ class _TaskCall(_Call, Bursts):
 
     async def _send(self, response: Any) -> None:
         self._stream.write(self._method.encode(response))
-        await self._drain()
+        await self.drain()
+
+    def send_now(self, response: Any) -> bool:
+        self._stream.write(self._method.encode(response))
+        return self._stream.flush()
 
     async def send_all(self, responses: Responses) -> None:
         keys, message = responses
         encode = self._method.encode
         encoded = {key: encode(message(key)) for key in set(keys)}
         self._stream.write_small(list(map(encoded.__getitem__, keys)))
-        await self._drain()
+        await self.drain()
 
-    async def _drain(self) -> None:
+    async def drain(self) -> None:
         scheduler = self._router.scheduler
         previous, self._sent_in = self._sent_in, scheduler.slice_start
         await self._stream.drain(is_in_burst=previous == self._sent_in)
@@ -533,6 +559,15 @@ class _TaskCall(_Call, Bursts):
 
     def __aiter__(self) -> Self:
         return self
+
+    def may_run(self) -> bool:
+        stream = self._stream
+        return self._router.scheduler.has_time() and not (
+            stream.has_ended or stream.is_over_share()
+        )
+
+    def intercept(self, handle: Callable[[Any], Waits] | None) -> None:
+        self._interceptor = handle
 
     def listen(self, on_arrival: Callable[[], None] | None) -> None:
         self._listener = on_arrival
@@ -563,7 +598,8 @@ class _TaskCall(_Call, Bursts):
         while not requests:
             self._stream.resume()
             self._arrival = self._router.loop.create_future()
-            await self._arrival
+            for wait in await self._arrival or ():
+                await wait()
         if (data := requests.popleft()) is None:
             raise StopAsyncIteration
         self._stream.retain(-len(data) - MESSAGE_OVERHEAD_BYTES)

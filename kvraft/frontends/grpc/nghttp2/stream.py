@@ -262,7 +262,7 @@ class Stream:
             self._link.flush_soon()
 
     def write(self, message: bytes) -> None:
-        """Queue a message. `end` or `drain` must follow."""
+        """Queue a message. `end`, `flush` or `drain` must follow."""
         self._write(len(message), message, ())
 
     def write_small(self, messages: Sequence[bytes]) -> None:
@@ -320,8 +320,8 @@ class Stream:
             self._link.written.append(self)
             self._largest = len(data)
 
-    async def drain(self, *, is_in_burst: bool = False) -> None:
-        """Send the queued messages, and wait while the client is not reading them.
+    def flush(self, *, is_in_burst: bool = False) -> bool:
+        """Send the queued messages, and return whether there is room for more.
 
         The messages of a burst, apart from the first, share their writes to the socket.
         """
@@ -329,7 +329,11 @@ class Stream:
             self._link.flush_soon()
         else:
             self._link.send_promptly()
-        if self._link.engine.unsent(self.id) >= QUEUED_BYTES and not self.has_ended:
+        return self._link.engine.unsent(self.id) < QUEUED_BYTES or self.has_ended
+
+    async def drain(self, *, is_in_burst: bool = False) -> None:
+        """Like `flush`, but wait while the client is not reading."""
+        if not self.flush(is_in_burst=is_in_burst):
             self.update_unsent()
             self._room = room = asyncio.get_running_loop().create_future()
             self.retain(copy := self._largest)  # the handler still holds the message
