@@ -15,6 +15,7 @@ The scheduler does no I/O, and its clock and event loop are injected.
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable, Coroutine, Generator
+from dataclasses import dataclass
 from enum import IntEnum
 from itertools import chain, filterfalse, islice
 from math import inf
@@ -108,6 +109,15 @@ class Origin(NamedTuple):
 UNKNOWN_ORIGIN: Final = Origin()
 
 
+@dataclass(slots=True)
+class Handler:
+    """The scheduler's record of one task of a client."""
+
+    origin: Origin
+    recent_s: float = 0.0
+    """The duration of the handler's recent steps, as a decaying maximum in seconds."""
+
+
 def _class_of(origin: Origin, recent_s: float) -> Priority:
     is_heavy = origin.is_heavy or recent_s >= HEAVY_STEP_S
     return Priority.HEAVY if is_heavy and not origin.is_urgent else Priority.LIGHT
@@ -160,10 +170,8 @@ class Scheduler:
         self._running: _Class | None = None
         """The class to which the time since `_since` is charged."""
         self._since = 0.0
-        self.origin = UNKNOWN_ORIGIN
-        """The origin of the running handler."""
-        self._recent_s = inf
-        """The duration of the running handler's recent steps, as a decaying maximum in seconds."""
+        self.handler = self._no_handler = Handler(UNKNOWN_ORIGIN, inf)
+        """The running handler."""
         self._handlers_s = 0.0
         """Time for which handlers have run since the last `_iterate`."""
         self._is_scheduled = self._is_stopped = False
@@ -203,6 +211,28 @@ class Scheduler:
         finally:
             self._switch(outer)
 
+    def run_for(self, handler: Handler, work: Callable[..., T], *args: Any) -> T:
+        """Call `work` now, as a step of a handler whose task is waiting."""
+        outer, self.handler, running = self.handler, handler, self._running
+        self._switch(self._light)
+        began = self._since
+        try:
+            return work(*args)
+        finally:
+            self.handler = outer
+            self._switch(running)
+            self._record_step(handler, self._since - began)
+
+    def _record_step(self, handler: Handler, took_s: float) -> None:
+        self._handlers_s += took_s
+        # One cheap step does not make a heavy handler light.
+        handler.recent_s = max(min(took_s, LONGEST_STEP_S), handler.recent_s * 3 / 4)
+
+    @property
+    def origin(self) -> Origin:
+        """The origin of the running handler."""
+        return self.handler.origin
+
     @property
     def slice_start(self) -> float:
         """The time at which the running slice began, which identifies the slice."""
@@ -240,7 +270,9 @@ class Scheduler:
         if priority is None and self.origin.is_over_share():
             priority = Priority.STRANGER
         elif priority is None:
-            priority = _class_of(self.origin, max(self._recent_s, self._clock() - self._since))
+            priority = _class_of(
+                self.origin, max(self.handler.recent_s, self._clock() - self._since)
+            )
         await self._wait(priority, self.origin)
 
     async def _wait(self, priority: Priority, origin: Origin) -> None:
@@ -285,7 +317,7 @@ class Scheduler:
         it ends, and no memory budget counts that memory.
         """
         is_over_share = origin.is_over_share
-        recent_s, awaits_turn = 0.0, False
+        own, awaits_turn = Handler(origin), False
         error: BaseException | None = None
         try:
             while True:
@@ -297,13 +329,13 @@ class Scheduler:
                     elif self.has_time():
                         self._switch(self._light)
                     else:
-                        priority = Priority.LIGHT if error else _class_of(origin, recent_s)
+                        priority = Priority.LIGHT if error else _class_of(origin, own.recent_s)
                         yield from self._wait(priority, origin).__await__()
                 except asyncio.CancelledError as cancelled:
                     error = cancelled
                     continue
                 began = self._clock() if awaits_turn else self._since
-                self.origin, self._recent_s = origin, recent_s
+                self.handler = own
                 try:
                     awaited = handler.send(None) if error is None else handler.throw(error)
                 except StopIteration as end:
@@ -311,11 +343,9 @@ class Scheduler:
                     return result
                 finally:
                     error, awaits_turn = None, self._running is None
-                    self.origin, self._recent_s = UNKNOWN_ORIGIN, inf
+                    self.handler = self._no_handler
                     self._switch(None)
-                    self._handlers_s += (took_s := self._since - began)
-                    # One cheap step does not make a heavy handler light.
-                    recent_s = max(min(took_s, LONGEST_STEP_S), recent_s * 3 / 4)
+                    self._record_step(own, self._since - began)
                 try:
                     yield awaited
                 except (Exception, asyncio.CancelledError) as thrown:  # noqa: BLE001 - passed on

@@ -11,6 +11,7 @@ from kvraft.scheduling.scheduler import (
     FEW_TASKS,
     SHARES,
     UNKNOWN_ORIGIN,
+    Handler,
     Job,
     Origin,
     Priority,
@@ -464,3 +465,17 @@ async def test_heavy_handlers_that_are_cancelled_together_do_not_block_their_cla
         await asyncio.sleep(0)
 
     assert all(task.cancelled() for task in running)
+
+
+def test_a_callback_counts_as_a_step_of_its_handler() -> None:
+    loop, handler = ManualLoop(), Handler(Origin("client"))
+
+    def work() -> Origin:
+        loop.now += 5 * MS
+        return loop.scheduler.origin
+
+    assert loop.scheduler.run_for(handler, work) is handler.origin
+    assert loop.scheduler.origin is UNKNOWN_ORIGIN
+    assert (
+        handler.recent_s == loop.scheduler.usage()[Priority.LIGHT].spent_s == pytest.approx(5 * MS)
+    )

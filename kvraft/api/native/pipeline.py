@@ -50,7 +50,6 @@ from kvraft.core.format.results import encode_result
 from kvraft.replica.access.credentials import Requirement
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.writes.traits import TRAITS
-from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import kv_pb2
 
 Begin = Callable[[Any], Call]
@@ -121,6 +120,7 @@ class PipelineStream:
         self._context, self._shared = context, shared
         self._unanswered, self._send = Unanswered(shared.calls.buffers), send
         self._direct: DirectStream | None = None
+        self._handler = self._scheduler.handler
         self._open: set[int] = set()
         """IDs of the calls that have no reply yet."""
         self._open_bytes = self._counted = 0
@@ -380,7 +380,7 @@ class PipelineStream:
     def _answer_soon(self) -> None:
         if self._direct is not None and self._scheduler.has_time():
             self._loop.call_soon(
-                self._scheduler.run, Priority.LIGHT, self._answer_now, self._direct
+                self._scheduler.run_for, self._handler, self._answer_now, self._direct
             )
         else:
             self._news.set()

@@ -45,7 +45,7 @@ from kvraft.frontends.metadata import (
     token_credential,
 )
 from kvraft.scheduling.fair_steps import FairSteps
-from kvraft.scheduling.scheduler import Priority
+from kvraft.scheduling.scheduler import Handler, Priority
 
 logger = logging.getLogger("kvraft")
 
@@ -418,6 +418,8 @@ class _TaskCall(_Call, Bursts, DirectStream):
     _timer: asyncio.TimerHandle | None = None
     _arrival: asyncio.Future[Waits | None] | None = None
     """Wakes the task that awaits a request, with any unfinished work for an intercepted one."""
+    _reader: Handler
+    """The handler that awaits `_arrival`."""
     _interceptor: Callable[[Any], Waits] | None = None
     _listener: Callable[[], None] | None = None
     _sent_in: float | None = None
@@ -472,7 +474,7 @@ class _TaskCall(_Call, Bursts, DirectStream):
         self._has_request = True
         try:
             waits = handle(self._method.decode(data))
-            if (first := next(waits, None)) is None:
+            if (first := self._router.scheduler.run_for(self._reader, next, waits, None)) is None:
                 return True
             self._arrival.set_result(chain((first,), waits))
         except Exception as error:  # noqa: BLE001 - fail this call, not its connection
@@ -598,6 +600,7 @@ class _TaskCall(_Call, Bursts, DirectStream):
         while not requests:
             self._stream.resume()
             self._arrival = self._router.loop.create_future()
+            self._reader = self._router.scheduler.handler
             for wait in await self._arrival or ():
                 await wait()
         if (data := requests.popleft()) is None:

@@ -2,7 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
-from unittest.mock import Mock
+from unittest.mock import DEFAULT, Mock
 
 import pytest
 
@@ -143,3 +143,21 @@ async def test_a_bug_in_a_callback_ends_only_its_stream(monkeypatch, method):
         assert (await client.reply(1)).status == StatusCode.UNKNOWN
         assert "a bug" in served.errors.pop()
         await client.round_trip()
+
+
+@pytest.mark.parametrize("method", ["submit", "fill_header"])
+async def test_a_callback_runs_for_the_connection_of_its_stream(monkeypatch, method):
+    """The reserves for lock requests and large responses are divided by connection."""
+    async with idle_pipeline() as (served, client):
+        gateway, seen = served.services.gateway, []
+
+        def record(*_arguments, **_options):
+            seen.append(gateway.scheduler.origin.connection)
+            return DEFAULT
+
+        monkeypatch.setattr(
+            gateway, method, Mock(wraps=getattr(gateway, method), side_effect=record)
+        )
+        client.send(batch(put(1)))
+        await client.until(lambda: answered(client) == [1])
+        assert ["127.0.0.1" in each for each in seen] == [True]
