@@ -56,7 +56,7 @@ class Part:
 
 
 def _pytest(*arguments: str, **variables: str) -> Part:
-    return Part(["-m", "pytest", "-v", *arguments], variables)
+    return Part(["-m", "pytest", "-v", "-c", "pyproject.toml", *arguments], variables)
 
 
 def _long_tests(path: str) -> Part:
@@ -168,6 +168,8 @@ class Checkout:
         print(f"==== {name}: python {' '.join(part.arguments)}", flush=True)
         start = time.monotonic()
         environment = {**os.environ, **part.variables, "CI": "true"}  # a skipped test fails
+        for variable in "PYTEST_ADDOPTS", "KVRAFT_TEST_STORE":  # these change what is tested
+            environment.pop(variable, None)
         process = subprocess.Popen(
             [sys.executable, *part.arguments], cwd=self._root, env=environment
         )

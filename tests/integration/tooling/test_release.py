@@ -173,3 +173,9 @@ def test_the_paths_of_all_parts_exist():
 
 def test_each_hash_gets_other_seeds():
     assert parts_of("abcdef")["seeds-etcd"] != parts_of("abcdee")["seeds-etcd"]
+
+
+def test_the_environment_cannot_deselect_the_tests_of_a_part(checkout, monkeypatch):
+    monkeypatch.setenv("PYTEST_ADDOPTS", "--collect-only")
+
+    assert checkout.run("a", Part(["-c", "import os; assert not os.getenv('PYTEST_ADDOPTS')"]))
