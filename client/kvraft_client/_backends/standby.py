@@ -62,6 +62,8 @@ class Standby(threading.Thread):
         """Take a function back, unless it has started."""
         if self._assigned.pop(function, None) is not None:
             _idle[self] = True
+            if self._is_awake:  # The thread has woken meanwhile, and exits.
+                self.claim()
 
     def wake(self) -> None:
         """End the sleep."""
@@ -70,9 +72,10 @@ class Standby(threading.Thread):
 
 def run_within(limit_s: float, function: Function, name: str) -> Standby:
     """Run a function on a thread of its own, after at most `limit_s` seconds."""
-    latest = boot_time() + limit_s
+    now = boot_time()
     for thread in _idle.copy():
-        if thread.wakes_at <= latest and thread.assign(function, name):
+        # After a suspend of the machine, an overdue thread may still be asleep.
+        if now < thread.wakes_at <= now + limit_s and thread.assign(function, name):
             return thread
     thread = Standby(function, name, max(0.0, limit_s))
     # If the thread cannot start, raise an error whose outcome is "unknown". The store may already

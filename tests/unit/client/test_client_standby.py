@@ -1,6 +1,7 @@
 """Short holds of locks and leases share the threads that only a long hold would wake."""
 
 import os
+import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -146,3 +147,17 @@ def test_an_event_shows_its_state():
     assert repr(event).endswith(": unset>")
     event.set()
     assert repr(event).endswith(": set>")
+
+
+def test_an_event_cannot_be_sent_to_a_process_in_which_nothing_sets_it():
+    with pytest.raises(TypeError, match="only works in the process"):
+        pickle.dumps(Event())
+
+
+def test_a_thread_that_is_overdue_after_a_suspend_is_not_reused(monkeypatch):
+    leave_idle_thread()
+    resumed_at, ran = standby.boot_time() + 2 * HOUR_S, Event()
+    monkeypatch.setattr(standby, "boot_time", lambda: resumed_at)
+    Task(ran.set, "urgent")
+
+    until(ran.is_set)
