@@ -228,15 +228,7 @@ def test_every_linked_file_exists(page: Path) -> None:
 
 
 def test_the_speed_in_the_readme_is_the_one_that_was_measured() -> None:
-    readme = " ".join((ROOT / "README.md").read_text().split())
-    (told,) = re.findall(r"(\d+) callers [^.]*? ([\d,]+) compare-and-sets", readme)
-    row = r"^\| CAS, (\d+) callers \| ([\d,]+) \("
-
-    assert told in re.findall(row, (ROOT / "docs/performance.md").read_text(), re.MULTILINE)
-
-
-def test_the_readme_compares_both_stores_through_one_client_as_measured() -> None:
-    row = r"^\| ([^|]* by clientv3[^|]*) \| ([\d,]+)[^|]* \| ([\d,]+)[^|]* \|"
+    row = r"^\| ([^|]+) \| ([\d,]+)[^|]* \| ([\d,]+)[^|]* \|"
     told, measured = (
         set(re.findall(row, (ROOT / page).read_text(), re.MULTILINE))
         for page in ("README.md", "docs/performance.md")
