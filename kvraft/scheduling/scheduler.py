@@ -151,7 +151,7 @@ class Scheduler:
     def __init__(
         self,
         clock: Callable[[], float],
-        call_soon: Callable[[Callable[[], None]], object],
+        call_soon: Callable[[Step], object],
         call_later: Callable[[float, Callable[[], None]], object],
         budget_s: float = BUDGET_S,
     ) -> None:
@@ -222,6 +222,12 @@ class Scheduler:
             self.handler = outer
             self._switch(running)
             self._record_step(handler, self._since - began)
+
+    def soon_for(self, handler: Handler, step: Step, wake: Step) -> None:
+        """Run `step` instead of waking a handler's task, in the next iteration and even after
+        `stop`. If that iteration has no time, call `wake`, so that the task waits in its class.
+        """
+        self._call_soon(lambda: self.run_for(handler, step) if self.has_time() else wake())
 
     def _record_step(self, handler: Handler, took_s: float) -> None:
         self._handlers_s += took_s

@@ -479,3 +479,18 @@ def test_a_callback_counts_as_a_step_of_its_handler() -> None:
     assert (
         handler.recent_s == loop.scheduler.usage()[Priority.LIGHT].spent_s == pytest.approx(5 * MS)
     )
+
+
+def test_callbacks_beyond_the_budget_wake_their_tasks_even_after_a_stop() -> None:
+    loop, ran = ManualLoop(), []
+
+    def step() -> None:
+        loop.now += BUDGET_S * 0.6
+        ran.append("step")
+
+    for _ in range(3):
+        loop.scheduler.soon_for(Handler(UNKNOWN_ORIGIN), step, partial(ran.append, "wake"))
+    loop.scheduler.stop()
+    loop.iterate()
+
+    assert ran == ["step", "step", "wake"]

@@ -379,9 +379,8 @@ class PipelineStream:
 
     def _answer_soon(self) -> None:
         if self._direct is not None and self._scheduler.has_time():
-            self._loop.call_soon(
-                self._scheduler.run_for, self._handler, self._answer_now, self._direct
-            )
+            answer = partial(self._answer_now, self._direct)
+            self._scheduler.soon_for(self._handler, answer, self._news.set)
         else:
             self._news.set()
 

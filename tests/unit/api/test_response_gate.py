@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.api.common.buffers import STALL_S, BufferBudget
 from kvraft.api.common.response_gate import REVIEW_S, SLOW_REVIEWS, ResponseGate
-from kvraft.scheduling.scheduler import Origin
+from kvraft.scheduling.scheduler import Handler, Origin
 from tests.support.frameworks.scheduling import ManualLoop
 
 MIB = 1 << 20
@@ -44,7 +44,7 @@ async def test_a_connection_with_many_streams_does_not_hold_up_another():
     gate = ResponseGate(BufferBudget(8 * MIB, lambda: loop.now), loop.scheduler)
 
     async def respond(connection):
-        loop.scheduler.origin = Origin(connection)
+        loop.scheduler.handler = Handler(Origin(connection))
         async with gate.turn(MIB):
             order.append(connection)
             await asyncio.sleep(0)

@@ -19,7 +19,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.streams import locks
-from kvraft.scheduling.scheduler import Origin
+from kvraft.scheduling.scheduler import Handler, Origin
 from tests.support.nodes.lock_hub_harness import (
     LOST,
     REFUSED,
@@ -328,12 +328,12 @@ def test_a_stopping_node_ends_its_streams_and_accepts_none(held: LockHubHarness)
 def test_a_connection_that_fills_the_streams_leaves_a_reserve_to_the_others() -> None:
     harness = LockHubHarness(replace(SMALL, lock_streams=256))
     harness.log(acquire(b"holder"))
-    harness.scheduler.origin = Origin("leaking")
+    harness.scheduler.handler = Handler(Origin("leaking"))
     for number in range(256):
         harness.open(acquire(b"%d" % number))
 
     assert isinstance(harness.hub.acquire(acquire(b"x"), harness.time, int), RequestFailure)
-    harness.scheduler.origin = Origin("healthy")
+    harness.scheduler.handler = Handler(Origin("healthy"))
     harness.open(acquire(b"x"))
 
 

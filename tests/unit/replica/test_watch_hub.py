@@ -14,7 +14,7 @@ from kvraft.replica.access.credentials import Permit
 from kvraft.replica.limits import LEAST_WATCHES, WATCH_BYTES, ReplicaLimits
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.streams.watches import AT_ONCE, Kind, Message, WatchEnd, Watcher, WatchSpec
-from kvraft.scheduling.scheduler import Origin
+from kvraft.scheduling.scheduler import Handler, Origin
 from tests.support.nodes.watch_hub_harness import (
     ALL,
     SMALL,
@@ -408,7 +408,7 @@ def test_the_watches_of_a_stream_are_woken_together() -> None:
         return woken.count(connection) > 1
 
     for connection in "ab" * 500:
-        harness.scheduler.origin = Origin(connection)
+        harness.scheduler.handler = Handler(Origin(connection))
         drain(harness.hub.open(ALL, None, None, partial(on_news, connection)))
     harness.write(put(b"a"))
     harness.tick()
@@ -647,7 +647,7 @@ def test_a_connection_that_leaks_watches_leaves_a_reserve_to_the_others() -> Non
     harness = WatchHubHarness(replace(SMALL, watches=512))
 
     def admitted(connection: str, count: int) -> int:
-        harness.scheduler.origin = Origin(connection)
+        harness.scheduler.handler = Handler(Origin(connection))
         opened = [harness.hub.open(ALL, None, None, Mock()) for _ in range(count)]
         return sum(not isinstance(each, RequestFailure) for each in opened)
 
