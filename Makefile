@@ -38,7 +38,7 @@ SIMULATOR := tests/simulation
 CLIENT := tests/unit/client tests/unit/cli
 SERVER := tests/recorded tests/unit/api tests/unit/frontends
 REST := tests $(addprefix --ignore ,$(SIMULATOR) $(CLIENT) $(SERVER) $(SLOW) $(RELEASE))
-test: ## run the linters, the in-process tests, the simulator's schedules and the README's examples (about 4 minutes)
+test: ## run the linters, the in-process tests, the simulator's schedules and the README's examples (4 to 6 minutes)
 	@scripts/bootstrap.sh dev
 	@exec $(BIN)/python scripts/run_tests.py mutants="$(MUTANTS)" simulator="$(SIMULATOR) --ignore $(MUTANTS)" \
 		client="$(CLIENT)" server="$(SERVER)" rest="$(REST)"
