@@ -144,10 +144,19 @@ def test_partitions_are_even_after_two_rounds(explore):
                 if race.fault in ("lost_request", "lost_response"):
                     race.sleep(3)
                     ann.rebalance(), bob.rebalance()
+                if race.fault == "crash":  # only the survivor's object is up to date
+                    with Client.from_env() as observer:
+                        held = {int(each.name[-1:]) for each in observer.list_locks("r/locks/")}
+                    assert held in (ann.owned.keys(), bob.owned.keys())
+                    return
                 assert not ann.owned.keys() & bob.owned.keys()
-                assert race.fault == "crash" or (len(ann.owned), len(bob.owned)) == (2, 1)
+                shares = len(ann.owned), len(bob.owned)
+                if race.fault == "stall":  # the stalled member has lost its lease
+                    assert 0 in shares
+                else:
+                    assert shares == (2, 1)
 
-    explore(scenario)
+    explore(scenario, "stall")
 
 
 # -- FencedRow

@@ -93,13 +93,23 @@ class Partitions:
         Raises:
             LeaseLost: This member's lease has expired. Leave the `with` block, and enter it again.
         """
+        try:
+            self._rebalance()
+        finally:
+            self._forget_lost()
+        return self.owned
+
+    def _forget_lost(self) -> None:
+        self.owned = {number: lock for number, lock in self.owned.items() if lock.held}
+
+    def _rebalance(self) -> None:
         self._lease.check()
         share, first = self._share()
-        self.owned = {number: lock for number, lock in self.owned.items() if lock.held}
+        self._forget_lost()
         while len(self.owned) > share:
             self.owned.popitem()[1].release()
         if len(self.owned) == share:
-            return self.owned
+            return
         taken = {lock.name for lock in self._kv.list_locks(self._locks)}
         for step in range(self._partitions):
             number = (first + step) % self._partitions
@@ -108,7 +118,6 @@ class Partitions:
                 lock = self._kv.try_lock(name, lease=self._lease)
                 if lock is not None:
                     self.owned[number] = lock
-        return self.owned
 
     def _share(self) -> tuple[int, int]:
         """Return how many partitions this member should own, and which partition to try first."""
