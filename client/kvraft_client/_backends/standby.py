@@ -47,7 +47,7 @@ class Standby(threading.Thread):
         function()
 
     def claim(self) -> bool:
-        """Take this thread from the idle ones. A forked process lacks its parent's threads."""
+        """Reserve this thread. Return False if it is not idle, or belongs to a parent process."""
         return _idle.pop(self, False) and self._pid == os.getpid()
 
     def assign(self, function: Function, name: str) -> bool:

@@ -3,6 +3,7 @@
 import os
 import pickle
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from unittest import mock
@@ -161,3 +162,12 @@ def test_a_thread_that_is_overdue_after_a_suspend_is_not_reused(monkeypatch):
     Task(ran.set, "urgent")
 
     until(ran.is_set)
+
+
+def test_a_cancelled_task_does_not_keep_its_owner_alive():
+    owner = Event()
+    task, reference = Task(owner.set, "cancelled", HOUR_S), weakref.ref(owner)
+    del owner
+    task.forget()
+
+    assert reference() is None
