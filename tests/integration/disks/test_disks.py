@@ -17,6 +17,7 @@ from tests.harness.cluster import Cluster, Node
 from tests.harness.waiting import until
 from tests.support.processes.command_line import kvraft
 from tests.support.processes.dev_clusters import kill, start
+from tests.support.processes.registration import until_registered
 
 LEAP = 1 << 32
 
@@ -94,7 +95,7 @@ def test_a_node_that_was_absent_at_the_start_joins_without_a_flag(machines: Clus
     late.start()
     with late.client() as client:
         client.put("k/late", b"through the late one")
-    until(lambda: late.status().role in ("follower", "leader"))
+    until_registered(late, first)
     second.kill()
     assert len(read(machines)) == 21, "it carries the majority now"
 

@@ -10,6 +10,7 @@ from kvraft_client import Client, KvraftError
 from tests.harness.cluster import Cluster
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.processes.command_line import kvraft
+from tests.support.processes.registration import until_registered
 
 
 def put(machine, key, value="x"):
@@ -109,8 +110,7 @@ def test_a_first_start_names_the_missing_member_and_can_go_on_without_it(machine
     begin(machines["n1"], "--without", "n3")
     put(machines["n2"], "k")
     machines["n3"].start()
-    machines.wait_ready()
-    until(lambda: machines["n3"].status().role in ("follower", "leader"))
+    until_registered(machines["n3"], machines["n2"])
     machines["n1"].kill()
     assert value(machines["n3"], "k") == b"x", "it carries the majority now"
 
@@ -363,7 +363,7 @@ def test_who_was_away_while_a_copy_was_in_use_comes_back_by_itself(machines):
     machines["n3"].start()
     machines["n1"].logged("WARNING", "n3 cannot vote until n1, n2 have a leader")
     machines["n2"].start()
-    machines.wait_ready(machines.of("n1 n2 n3"))
+    until_registered(machines["n3"], machines["n1"])
     machines["n2"].stop()
     put(machines["n1"], "k")
     assert value(machines["n3"], "k") == b"x"

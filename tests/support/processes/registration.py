@@ -1,0 +1,14 @@
+"""Waits for the cluster to register the disk of a member."""
+
+from tests.harness.waiting import until
+
+
+def until_registered(machine, partner):
+    """Wait until a member without a registered disk can form a majority with `partner`.
+
+    A successful read does not show that. The member can begin the read before it learns that its
+    disk is not registered.
+    """
+    with partner.client() as kv:
+        until(lambda: all(each.disk_id for each in kv.members()))
+    until(lambda: machine.is_ready() and machine.status().quorum_reachable)
