@@ -114,6 +114,7 @@ def test_permanent_roles_change_only_named_objects(objects):
         ({"settings": {"require_access_control": False}}, "settings.require_access_control"),
         ({"podLabels": {"app.kubernetes.io/name": "shop"}}, "podLabels"),
         ({"extraHosts": ["a\n- b"]}, "extraHosts"),
+        ({"apiServer": "https://api.example:6443"}, "apiServer"),
         ({"tls": {"clientCaSecret": "users"}}, "tls.clientAuth"),
         ({"tls": {"clientAuth": "optional", "clientCrl": True}}, "tls.clientCaSecret"),
         ({"tls": {"lifetimeSeconds": 10**12}}, "lifetimeSeconds"),
