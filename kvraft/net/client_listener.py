@@ -68,6 +68,9 @@ class Admission(Protocol):
         The TLS handshake of such a client waits for those of other clients.
         """
 
+    def was_evicted(self, descriptor: int) -> bool:
+        """Return whether another connection from the client's address was evicted recently."""
+
     def forget(self, descriptor: int) -> None:
         """Note that an admitted connection is closed."""
 
@@ -141,6 +144,9 @@ class ClientListener:
         self._is_reviewed = is_reviewed
         self._listener: Listener | None = None
         self._acceptor: TlsAcceptor | None = None
+        self._ordinary_queue = HandshakeQueue(scheduler, Priority.HANDSHAKE)
+        self._returning_queue = HandshakeQueue(scheduler, Priority.HANDSHAKE)
+        self._over_share_queue = HandshakeQueue(scheduler, Priority.STRANGER)
         self._reviewing: asyncio.Task[None] | None = None
         self._sockets: set[_Socket] = set()
         self._evicted: set[_Socket] = set()
@@ -174,12 +180,8 @@ class ClientListener:
             raise BindError(text) from error
         if self._tls is not None:
             context = partial(self._tls.accepting, self._alpn)
-            queues = (
-                HandshakeQueue(self._scheduler, Priority.HANDSHAKE),
-                HandshakeQueue(self._scheduler, Priority.STRANGER),
-            )
             self._acceptor = TlsAcceptor(
-                context, self._connect, self._handshake_s, queues, self._handshake_failed
+                context, self._connect, self._handshake_s, self._handshake_failed
             )
             self._reviewing = asyncio.create_task(self._review(self._tls))
         self._listener = Listener(sockets, self._admit, self._failed, BATCH, self._is_ready)
@@ -238,18 +240,26 @@ class ClientListener:
             if sock.transport is not None:
                 sock.transport.abort()
 
-    def _is_over_share(self, sock: _Socket) -> bool:
-        return self._admission is not None and self._admission.is_over_share(sock.fileno())
+    def _choose_queue(self, sock: _Socket) -> HandshakeQueue:
+        """Return the queue for the next step of a TLS handshake.
+
+        Evicted clients reconnect together, and other clients would time out behind them. Their
+        queue still has the ordinary priority, because a user can be evicted too.
+        """
+        if self._admission is not None:
+            if self._admission.is_over_share(sock.fileno()):
+                return self._over_share_queue
+            if self._admission.was_evicted(sock.fileno()):
+                return self._returning_queue
+        return self._ordinary_queue
 
     async def _attach(self, sock: _Socket) -> None:
         """Create a socket's asyncio transport, which sets TCP_NODELAY and owns the socket."""
         connect = self._connect
         if self._acceptor is not None:
-            established, is_over_share = (
-                partial(self._established, sock),
-                partial(self._is_over_share, sock),
-            )
-            connect = partial(TlsHandshake, self._acceptor, established, is_over_share)
+            established = partial(self._established, sock)
+            choose_queue = partial(self._choose_queue, sock)
+            connect = partial(TlsHandshake, self._acceptor, established, choose_queue)
         try:
             transport, _ = await asyncio.get_running_loop().connect_accepted_socket(connect, sock)
         except OSError:  # the client has disconnected

@@ -50,10 +50,6 @@ class TlsAcceptor:
     """Creates the protocol of a connection whose handshake has succeeded."""
     handshake_s: float
     """Time allowed for a handshake, excluding the time for which the client waits for the node."""
-    queues: tuple[HandshakeQueue, HandshakeQueue]
-    """Two queues of waiting handshakes: one for ordinary clients, and a lower-priority one for
-    clients from an address that has many connections without a valid credential.
-    """
     failed: Callable[[str, ssl.SSLError], None]
     """Called with the client's IP address and the error when a handshake fails."""
     buffer: memoryview = field(default_factory=lambda: memoryview(bytearray(RECEIVE_BYTES)))
@@ -68,10 +64,11 @@ class TlsHandshake(asyncio.BufferedProtocol):
         self,
         acceptor: TlsAcceptor,
         established: Callable[["TlsTransport"], None],
-        is_over_share: Callable[[], bool] = bool,
+        choose_queue: Callable[[], HandshakeQueue],
     ) -> None:
-        """While `is_over_share` returns True, the handshakes of other clients go first."""
-        self._acceptor, self._is_over_share = acceptor, is_over_share
+        """`choose_queue` returns the queue in which the handshake's next step waits."""
+        self._acceptor, self._choose_queue = acceptor, choose_queue
+        self._queue: HandshakeQueue | None = None
         self._established = established
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._session: ssl.SSLObject | None = None
@@ -110,9 +107,8 @@ class TlsHandshake(asyncio.BufferedProtocol):
             self._left_s -= asyncio.get_running_loop().time() - self._waits_since
             self._timer.cancel()
             self._timer = None
-            self._acceptor.queues[self._is_over_share()].add(
-                self._step, is_started=self._is_answered
-            )
+            self._queue = self._choose_queue()
+            self._queue.add(self._step, is_started=self._is_answered)
 
     def eof_received(self) -> bool:
         """Keep the connection open only if its queued input may complete the handshake.
@@ -132,8 +128,8 @@ class TlsHandshake(asyncio.BufferedProtocol):
 
     def _end(self) -> None:
         self._acceptor.handshakes.discard(self)
-        for queue in self._acceptor.queues:
-            queue.discard(self._step)
+        if self._queue is not None:
+            self._queue.discard(self._step)
         if self._timer is not None:
             self._timer.cancel()
 

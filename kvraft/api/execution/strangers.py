@@ -111,6 +111,10 @@ class Allowance:
     def is_over_share(self, source: str) -> bool:
         return source in self._over_share
 
+    def has_evicted(self, source: str) -> bool:
+        """Return whether this allowance has recently evicted a reservation of an address."""
+        return source in self._evicted
+
     def enforce(self) -> None:
         """Evict reservations until the use is within the limit."""
         while self.used > self.limit:
@@ -367,6 +371,10 @@ class ListenerAllowance:
 
     def is_over_share(self, descriptor: int) -> bool:
         return descriptor in self._reservations and self._reservations[descriptor].is_over_share()
+
+    def was_evicted(self, descriptor: int) -> bool:
+        reservation = self._reservations.get(descriptor)
+        return reservation is not None and self._allowance.has_evicted(reservation.source)
 
     def forget(self, descriptor: int) -> None:
         self._reservations.pop(descriptor).close()

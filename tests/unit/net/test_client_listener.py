@@ -6,12 +6,14 @@ import ssl
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from random import Random
+from select import select
+from unittest.mock import Mock
 
 import pytest
 import trustme
 
 from kvraft.net import client_listener, handshake_queue
-from kvraft.net.client_listener import ClientListener
+from kvraft.net.client_listener import Admission, ClientListener
 from kvraft.net.handshake_queue import HandshakeQueue
 from kvraft.net.protocol_switch import ALPN, ProtocolSwitch
 from kvraft.net.tls import Certificates, ClientAuth, TlsFiles
@@ -392,7 +394,7 @@ async def test_a_client_that_sends_byte_by_byte_times_out(tls):
 
 async def test_a_queued_client_holds_little_memory_and_none_after_it_left(tls):
     async with listening(tls, scheduler=ManualLoop().scheduler) as port:
-        queued = port.listener._acceptor.queues[0]._new
+        queued = port.listener._ordinary_queue._new
         flooding, leaving = port.dial(), TlsClient(port)
         flooding.send(bytes(100_000))
         await leaving.hello()
@@ -401,6 +403,21 @@ async def test_a_queued_client_holds_little_memory_and_none_after_it_left(tls):
         await eventually(lambda: port.listener.connections == 1)
         (step,) = queued
         assert step.__self__._incoming.pending == RECORD_BYTES
+
+
+async def test_a_new_client_does_not_wait_for_the_handshakes_of_evicted_clients(tls, monkeypatch):
+    loop, admission = ManualLoop(), Mock(Admission)
+    monkeypatch.setattr(loop.scheduler, "should_yield", lambda: True)
+    admission.is_over_share.return_value = False
+    async with listening(tls, scheduler=loop.scheduler, admission=admission) as port:
+        sockets = []
+        for was_evicted in True, True, True, False:
+            admission.was_evicted.return_value = was_evicted
+            await (client := TlsClient(port)).hello()
+            sockets.append(client.sock)
+            await eventually(lambda: admission.is_over_share.call_count == len(sockets))
+        loop.iterate()
+        await eventually(lambda: select(sockets, (), (), 0)[0] == [sockets[0], sockets[-1]])
 
 
 async def test_under_overload_clients_that_can_still_succeed_come_first(monkeypatch):

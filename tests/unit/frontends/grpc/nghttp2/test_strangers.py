@@ -280,6 +280,15 @@ async def test_the_address_that_holds_the_most_gives_way_and_is_audited():
     assert lines == [("refusal", "192.0.2.2", 94, True)]
 
 
+async def test_a_listener_recognizes_an_address_after_its_first_eviction():
+    async with site() as node:
+        listener = node.strangers.listener("test", 2)
+        for descriptor, host in enumerate(("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.1")):
+            assert listener.admit(descriptor, f"{host}:1", bool, is_full=descriptor >= 2)
+        assert (listener.was_evicted(2), listener.was_evicted(3)) == (False, True)
+        assert not listener.is_over_share(3)
+
+
 async def test_an_address_that_keeps_returning_gives_way_before_an_older_claim():
     """With more addresses than room, the oldest claim would be a user's login in progress."""
     async with site() as node:
