@@ -43,11 +43,17 @@ def guess_over_http():
     )
 
 
-def strangers(client, http, metrics, tls):
+def guessers(client, http, tls):
     """Yield each stranger's address, port, TLS context and input."""
+    wrong = access_pb2.LoginRequest(user="ann", password="wrong")
+    for source in GUESSERS:
+        yield source, client, tls, streams(lambda n: call(n, "AccessService/Login", wrong), 4)
+        yield source, http, tls, guess_over_http() * 4
+
+
+def holders(client, http, metrics, tls):
     reads = kv_pb2.PipelineRequest(calls=[{"id": n, "get": {"key": b"k"}} for n in range(1, 1025)])
     unfinished = message(bytes(4 << 20))[: 1 << 20]
-    wrong = access_pb2.LoginRequest(user="ann", password="wrong")
     inputs = [
         *(streams(lambda n, name=name: headers(n, name)) for name in (*METHODS, METHODS[0])),
         streams(lambda n: call(n, HEALTH_WATCH, b""), 1_100),
@@ -56,9 +62,6 @@ def strangers(client, http, metrics, tls):
     ]
     for source, content in zip(cycle(HOLDERS), inputs):
         yield source, client, tls, content
-    for source in GUESSERS:
-        yield source, client, tls, streams(lambda n: call(n, "AccessService/Login", wrong), 4)
-        yield source, http, tls, guess_over_http() * 4
     halves = cycle((b"", b"\x16\x03\x01" if tls else b"PRI * HT"))
     for source in HOLDERS * CONNECTIONS:
         for port in client, http:
@@ -82,18 +85,22 @@ async def hold(stranger, tried):
         await asyncio.sleep(RENEW_S)
 
 
-async def main(*ports, authority):
+async def main(client, http, metrics, authority):
     tls = ssl.create_default_context(cafile=authority) if authority else None
     if tls:
         tls.set_alpn_protocols(["h2"])
-    tried = {each: asyncio.Event() for each in enumerate(strangers(*map(int, ports), tls))}
-    tasks = [asyncio.create_task(hold(each, event)) for (_, each), event in tried.items()]
-    for event in tried.values():
-        await event.wait()
+    # The guessers connect while the ports have room. A guesser that is evicted before its first
+    # guess remains an unknown address, which the node cannot tell from a user's.
+    tasks = []
+    for strangers in guessers(client, http, tls), holders(client, http, metrics, tls):
+        tried = [(each, asyncio.Event()) for each in strangers]
+        tasks += [asyncio.create_task(hold(each, event)) for each, event in tried]
+        for _, event in tried:
+            await event.wait()
     sys.stdout.write("holding\n")
     sys.stdout.flush()
     await asyncio.gather(*tasks)
 
 
 if __name__ == "__main__":
-    asyncio.run(asyncio.wait_for(main(*sys.argv[1:4], authority=sys.argv[4]), LIMIT_S))
+    asyncio.run(asyncio.wait_for(main(*map(int, sys.argv[1:4]), sys.argv[4]), LIMIT_S))
