@@ -68,7 +68,7 @@ class Admission(Protocol):
         The TLS handshake of such a client waits for those of other clients.
         """
 
-    def was_evicted(self, descriptor: int) -> bool:
+    def is_returning(self, descriptor: int) -> bool:
         """Return whether another connection from the client's address was evicted recently."""
 
     def forget(self, descriptor: int) -> None:
@@ -249,7 +249,7 @@ class ClientListener:
         if self._admission is not None:
             if self._admission.is_over_share(sock.fileno()):
                 return self._over_share_queue
-            if self._admission.was_evicted(sock.fileno()):
+            if self._admission.is_returning(sock.fileno()):
                 return self._returning_queue
         return self._ordinary_queue
 

@@ -372,7 +372,7 @@ class ListenerAllowance:
     def is_over_share(self, descriptor: int) -> bool:
         return descriptor in self._reservations and self._reservations[descriptor].is_over_share()
 
-    def was_evicted(self, descriptor: int) -> bool:
+    def is_returning(self, descriptor: int) -> bool:
         reservation = self._reservations.get(descriptor)
         return reservation is not None and self._allowance.has_evicted(reservation.source)
 

@@ -7,7 +7,7 @@ def until_registered(machine, partner):
     """Wait until a member without a registered disk can form a majority with `partner`.
 
     A successful read does not show that. The member can begin the read before it learns that its
-    disk is not registered.
+    disk is not registered. The function does not suit a member whose old disk is still registered.
     """
     with partner.client() as kv:
         until(lambda: all(each.disk_id for each in kv.members()))

@@ -18,6 +18,7 @@ LIMIT_S = 120
 RENEW_S = 0.5
 HOLDERS = [f"127.0.0.{number}" for number in range(2, 6)]
 GUESSERS = [f"127.0.0.{number}" for number in range(10, 70)]
+"""The guessers must fit into the 64 connections of the smallest port under test."""
 CONNECTIONS = 40
 """Idle connections of each holder on each port."""
 STREAMS = 4_096
@@ -44,7 +45,7 @@ def guess_over_http():
 
 
 def guessers(client, http, tls):
-    """Yield each stranger's address, port, TLS context and input."""
+    """Yield each guesser's address, port, TLS context and input."""
     wrong = access_pb2.LoginRequest(user="ann", password="wrong")
     for source in GUESSERS:
         yield source, client, tls, streams(lambda n: call(n, "AccessService/Login", wrong), 4)
@@ -52,6 +53,7 @@ def guessers(client, http, tls):
 
 
 def holders(client, http, metrics, tls):
+    """Yield the strangers who hold connections, calls and buffers, in the form of `guessers`."""
     reads = kv_pb2.PipelineRequest(calls=[{"id": n, "get": {"key": b"k"}} for n in range(1, 1025)])
     unfinished = message(bytes(4 << 20))[: 1 << 20]
     inputs = [

@@ -411,8 +411,8 @@ async def test_a_new_client_does_not_wait_for_the_handshakes_of_evicted_clients(
     admission.is_over_share.return_value = False
     async with listening(tls, scheduler=loop.scheduler, admission=admission) as port:
         sockets = []
-        for was_evicted in True, True, True, False:
-            admission.was_evicted.return_value = was_evicted
+        for is_returning in True, True, True, False:
+            admission.is_returning.return_value = is_returning
             await (client := TlsClient(port)).hello()
             sockets.append(client.sock)
             await eventually(lambda: admission.is_over_share.call_count == len(sockets))

@@ -285,7 +285,7 @@ async def test_a_listener_recognizes_an_address_after_its_first_eviction():
         listener = node.strangers.listener("test", 2)
         for descriptor, host in enumerate(("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.1")):
             assert listener.admit(descriptor, f"{host}:1", bool, is_full=descriptor >= 2)
-        assert (listener.was_evicted(2), listener.was_evicted(3)) == (False, True)
+        assert (listener.is_returning(2), listener.is_returning(3)) == (False, True)
         assert not listener.is_over_share(3)
 
 
