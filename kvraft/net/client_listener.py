@@ -243,8 +243,8 @@ class ClientListener:
     def _choose_queue(self, sock: _Socket) -> HandshakeQueue:
         """Return the queue for the next step of a TLS handshake.
 
-        Evicted clients reconnect together, and other clients would time out behind them. Their
-        queue still has the ordinary priority, because a user can be evicted too.
+        Evicted clients reconnect together, and other clients would time out behind them. The queue
+        of the evicted clients has the ordinary priority, because a user can be evicted too.
         """
         if self._admission is not None:
             if self._admission.is_over_share(sock.fileno()):

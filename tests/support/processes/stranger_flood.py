@@ -53,7 +53,7 @@ def guessers(client, http, tls):
 
 
 def holders(client, http, metrics, tls):
-    """Yield the strangers who hold connections, calls and buffers, in the form of `guessers`."""
+    """Yield the same tuples as `guessers`, for strangers who hold connections and calls open."""
     reads = kv_pb2.PipelineRequest(calls=[{"id": n, "get": {"key": b"k"}} for n in range(1, 1025)])
     unfinished = message(bytes(4 << 20))[: 1 << 20]
     inputs = [
