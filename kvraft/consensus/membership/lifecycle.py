@@ -406,8 +406,18 @@ class Membership:
         if leader == self._shared.name:
             if self.is_moving:
                 self._shared.application.on_join_request(leader, disk_id, identity.command_version)
-        elif leader is not None:
+        elif leader is not None and not self._may_be_revoked(leader):
             join = Join(self._shared.term, disk_id, identity.command_version)
             # Fsync the log before sending the join request. Otherwise a crash could make this node
             # generate a second disk ID after the leader has already registered the first.
             self._links.send_durable(leader, join)
+
+    def _may_be_revoked(self, leader: str) -> bool:
+        """Return whether an entry that this node has yet to apply may have revoked its disk ID.
+
+        The node generates a new ID when it applies such an entry. An earlier join request would
+        register the old ID again, and thereby readmit every copy of this directory.
+        """
+        hello = self._links[leader].hello
+        is_behind = hello is None or self._shared.syncobj.applied < hello.members_index
+        return is_behind and not self.local.identity.rejoining

@@ -107,3 +107,9 @@ def copy_rotates_without_a_leader() -> Patch:
 def rotation_for_a_copy_refuses_members() -> Patch:
     """Bug: restarted members are refused during a rotation that a detected copy has caused."""
     return replaced(Precedence, "may_be_clone", lambda *_: True)
+
+
+@mutant("the_old_machine_of_a_revoked_member_catches_up", "reuses-a-disk-id")
+def joins_before_the_revocation() -> Patch:
+    """Bug: a node asks to join before it has applied the revocation of its member's disk ID."""
+    return replaced(Membership, "_may_be_revoked", lambda *_: False)

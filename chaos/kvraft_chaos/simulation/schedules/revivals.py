@@ -5,6 +5,7 @@ from dataclasses import replace
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.scenarios.members.cluster import Cluster, disk_ids
+from kvraft_chaos.simulation.schedules.log import write_many
 from kvraft_chaos.simulation.schedules.members import REAL, SETTLE_S, bootstrapped, serves
 from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 
@@ -204,3 +205,23 @@ def a_revoked_member_returns_while_commits_stall(world: World) -> Findings:
     world.release_timers("B", "D")
     world.until(lambda: cluster.disks["E"])
     return findings(rotates=rotates)
+
+
+@schedule(size=5, settings=replace(REAL, flow=replace(REAL.flow, append_bytes=2_000)))
+def the_old_machine_of_a_revoked_member_catches_up(world: World) -> Findings:
+    """E moves, and its new disk ID is revoked while it is down. Its old machine then applies the
+    move before it receives the revocation. It must not rejoin with its former disk ID.
+    """
+    cluster = bootstrapped(world, "ABCDE")
+    old = _copy(cluster, "E")
+    former = disk_ids(old.disk)
+    world.until(lambda: not world["E"].disk_lost)
+    world.crash("E")
+    write_many(world, "A", 100)  # the move and the revocation are sent in different messages
+    _source_runs_again(cluster)
+    world.restart("C")
+    world.until(lambda: not cluster.disks["E"])
+    world.crash("C")
+    old.start()
+    world.until(lambda: cluster.disks["E"])
+    return findings(reuses_a_disk_id=cluster.disks["E"] in former)
