@@ -76,3 +76,19 @@ def test_median_failover_is_within_the_target():
 def test_every_switch_has_a_schedule_that_fails_without_it():
     switches = {switch for _, off in GUARDS for switch in off.split("+")}
     assert switches == set(Switches.__dataclass_fields__)
+
+
+def test_an_outdated_handshake_does_not_let_an_old_machine_reuse_its_disk_id(monkeypatch):
+    """The leader may have written its handshake just before it applied the revocation."""
+    ask_to_join = Membership._ask_to_join
+
+    def with_an_outdated_handshake(self, leader):
+        with monkeypatch.context() as patch:
+            if leader:
+                link = self._links[leader]
+                patch.setattr(link, "hello", replace(link.hello, members_index=0))
+            ask_to_join(self, leader)
+
+    monkeypatch.setattr(Membership, "_ask_to_join", with_an_outdated_handshake)
+
+    assert SCHEDULES["the_old_machine_of_a_revoked_member_catches_up"].run() == set()

@@ -415,9 +415,10 @@ class Membership:
     def _may_be_revoked(self, leader: str) -> bool:
         """Return whether an entry that this node has yet to apply may have revoked its disk ID.
 
-        The node generates a new ID when it applies such an entry. An earlier join request would
-        register the old ID again, and thereby readmit every copy of this directory.
+        A join request would then register the old ID again, and readmit every clone of this disk.
+        A rejoining node does not wait, because it has never voted with its ID.
         """
-        hello = self._links[leader].hello
+        identity, hello = self.local.identity, self._links[leader].hello
+        is_replaced = self._shared.name in self.disks.stored.disks and not identity.next_disk_id
         is_behind = hello is None or self._shared.syncobj.applied < hello.members_index
-        return is_behind and not self.local.identity.rejoining
+        return (is_replaced or is_behind) and not identity.rejoining
