@@ -205,13 +205,18 @@ class Handshake:
                 self._shared.runtime.reset(peer, str(refusal), warning=True)
 
     def refused_by(self, peer: str, reason: Problem | None) -> None:
-        """Record why a peer refused our connection; `reason` is None if the peer gave no reason.
-
-        A refusal without a reason never overwrites an earlier refusal that suspended this node.
-        """
+        """Record why a peer refused our connection; `reason` is None if the peer gave no reason."""
         before = self._links[peer].refusal
-        if reason is not None or (before is not None and before.code not in _DISPUTES):
+        if reason is not None or (before is not None and not self._persists(before)):
             self._set_refusal(peer, reason)
+
+    def _persists(self, refusal: Problem) -> bool:
+        """Return whether a refusal remains in force while its sender is unreachable.
+
+        The sender may form a majority with a duplicate of this node. That is harmless for a
+        detected copy, which votes only after the cluster has locked out its source.
+        """
+        return refusal.code in _DISPUTES and not self._membership.hello().is_copy
 
     def accepted_by(self, peer: str) -> None:
         """Clear a peer's refusal, because the peer has accepted this node or was removed."""

@@ -7,6 +7,7 @@ from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.interface import Hello
 from kvraft.consensus.links import Links
 from kvraft.consensus.membership import moves
+from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.precedence import Precedence
 from kvraft.storage.directory import DataDirectory
@@ -113,3 +114,9 @@ def rotation_for_a_copy_refuses_members() -> Patch:
 def joins_before_the_revocation() -> Patch:
     """Bug: a node asks to join before it has applied the revocation of its member's disk ID."""
     return replaced(Membership, "_may_be_revoked", lambda *_: False)
+
+
+@mutant("a_member_fails_after_it_has_refused_a_copy", "stays-suspended")
+def copy_waits_for_a_dead_member() -> Patch:
+    """Bug: a copy remains suspended after the failure of the member that refused it."""
+    return replaced(Handshake, "_persists", lambda *_: True)

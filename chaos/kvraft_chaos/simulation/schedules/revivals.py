@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+from kvraft.problems import Code
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.scenarios.members.cluster import Cluster, disk_ids
@@ -225,3 +226,20 @@ def the_old_machine_of_a_revoked_member_catches_up(world: World) -> Findings:
     old.start()
     world.until(lambda: cluster.disks["E"])
     return findings(reuses_a_disk_id=cluster.disks["E"] in former)
+
+
+@schedule(size=5, settings=REAL)
+def a_member_fails_after_it_has_refused_a_copy(world: World) -> Findings:
+    """A refuses a copy of C as a duplicate. A and the original C then stop for good. The copy must
+    complete its move, although A can no longer accept it.
+    """
+    cluster = bootstrapped(world, "ABCDE")
+    world.crash("B", "D", "E")
+    old = _source_runs_again(cluster)
+    world.restart("C")
+    world.until(lambda: world["C"].refused_by("A") is Code.DUPLICATE_PROCESS)
+    world.crash("A")
+    old.crash()
+    world.restart("B", "D", "E")
+    world.run(2 * SETTLE_S)
+    return findings(stays_suspended=world["C"].disk_lost)
