@@ -234,7 +234,7 @@ class MembersCampaign(Campaign):
             node.peers, node.rejoin, node.wiped = old.peers, old.rejoin, old.wiped
             node.replaced = False
             node.start()
-        elif node.disk_lost and node.refused_by(world.leader()) is Code.DISK_MISMATCH:
+        elif node.disk_lost and self._is_unusable_copy(node):
             world.wipe(node.name)
             # An empty node is accepted only at the address that the log records for the member.
             listed = by_name(cluster.listed)[node.name].address or node.addresses.own
@@ -243,6 +243,16 @@ class MembersCampaign(Campaign):
                     old.addresses = replace(old.addresses, own=cluster.new_address(old.name))
             node.addresses, node.rejoin = replace(node.addresses, own=listed), True
             node.start()
+
+    def _is_unusable_copy(self, node: SimulatedNode) -> bool:
+        """Return whether the leader rejects a node's disk, or a voter has moved with a copy that
+        was taken before it joined. The members ignore the new address of such an empty node.
+        """
+        cluster = self._cluster
+        has_moved = node.name in cluster.voters and not cluster.is_recorded([node.name])
+        is_empty = node.process is not None and node.engine().hello().rejoining
+        is_rejected = node.refused_by(self._world.leader()) is Code.DISK_MISMATCH
+        return is_rejected or (has_moved and is_empty)
 
     def _needed_source(self, node: SimulatedNode) -> SimulatedNode | None:
         """If there is no leader and the voters reject the node's copied disk, return the machine
