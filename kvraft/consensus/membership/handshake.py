@@ -40,6 +40,7 @@ class Handshake:
         self._replacing: set[int] = set()
         """Boot IDs of the peers that have offered a snapshot to replace this node's log."""
         self._outdated: dict[str, Problem] = {}  # members refused for running an old release
+        self._lifted: set[str] = set()  # peers whose refusal no longer suspends this node
         self._reached_id = 0  # the first nonzero cluster ID that this node saw when dialling a peer
 
     def is_of_cluster(self, hello: Hello) -> bool:
@@ -205,18 +206,24 @@ class Handshake:
                 self._shared.runtime.reset(peer, str(refusal), warning=True)
 
     def refused_by(self, peer: str, reason: Problem | None) -> None:
-        """Record why a peer refused our connection; `reason` is None if the peer gave no reason."""
-        before = self._links[peer].refusal
-        if reason is not None or (before is not None and not self._persists(before)):
-            self._set_refusal(peer, reason)
+        """Record why a peer refused our connection; `reason` is None if the peer gave no reason.
 
-    def _persists(self, refusal: Problem) -> bool:
-        """Return whether a refusal remains in force while its sender is unreachable.
-
-        The sender may form a majority with a duplicate of this node. That is harmless for a
-        detected copy, which votes only after the cluster has locked out its source.
+        A refusal without a reason never overwrites an earlier refusal that suspended this node.
         """
-        return refusal.code in _DISPUTES and not self._membership.hello().is_copy
+        before = self._links[peer].refusal
+        if reason is not None or (before is not None and before.code not in _DISPUTES):
+            self._set_refusal(peer, reason)
+        elif before is not None and self._membership.hello().is_copy:
+            self._lift(peer)
+
+    def _lift(self, peer: str) -> None:
+        """Let an unconfirmed copy complete its move, although the peer that refused it is gone.
+
+        The copy votes only after the cluster has locked out its source. The refusal stays recorded,
+        so that it still prevents a confirmation of the move.
+        """
+        self._lifted.add(peer)
+        self._update_suspension()
 
     def accepted_by(self, peer: str) -> None:
         """Clear a peer's refusal, because the peer has accepted this node or was removed."""
@@ -224,5 +231,9 @@ class Handshake:
 
     def _set_refusal(self, peer: str, reason: Problem | None) -> None:
         self._links[peer].refusal = reason
-        refusals = self._links.refusals().values()
+        self._lifted.discard(peer)
+        self._update_suspension()
+
+    def _update_suspension(self) -> None:
+        refusals = [it for peer, it in self._links.refusals().items() if peer not in self._lifted]
         self._membership.set_disputed(is_disputed=any(each.code in _DISPUTES for each in refusals))

@@ -24,7 +24,7 @@ class Event(Enum):
     JOINED = auto()  # the cluster has registered the node's new disk, and the log is durable
     CONFIRMED = auto()  # the node may vote on a copied directory, as its source is not a risk
     DISPUTED = auto()
-    CLEARED = auto()  # all peers that had suspended this node have accepted it again
+    CLEARED = auto()  # no peer's refusal suspends this node any longer
     CONTRADICTED = auto()
     REMOVED = auto()
 

@@ -119,4 +119,4 @@ def joins_before_the_revocation() -> Patch:
 @mutant("a_member_fails_after_it_has_refused_a_copy", "stays-suspended")
 def copy_waits_for_a_dead_member() -> Patch:
     """Bug: a copy remains suspended after the failure of the member that refused it."""
-    return replaced(Handshake, "_persists", lambda *_: True)
+    return replaced(Handshake, "_lift", lambda *_: None)

@@ -109,9 +109,14 @@ def a_move_is_confirmed_while_the_source_runs(world: World) -> Findings:
     world.run(0.3)
     world.restart("C")
     world.until(lambda: world["C"].refused_by("A"))
+    return findings(confirmed=_confirm_move(world["C"]))
+
+
+def _confirm_move(node: SimulatedNode) -> bool:
+    """Return whether a node accepts the confirmation of its move."""
     errors: list[str | None] = []
-    world["C"].post(lambda: errors.append(world["C"].engine().confirm_move()))
-    return findings(confirmed=errors == [None])
+    node.post(lambda: errors.append(node.engine().confirm_move()))
+    return errors == [None]
 
 
 @schedule(settings=REAL)
@@ -239,7 +244,9 @@ def a_member_fails_after_it_has_refused_a_copy(world: World) -> Findings:
     world.restart("C")
     world.until(lambda: world["C"].refused_by("A") is Code.DUPLICATE_PROCESS)
     world.crash("A")
+    world.run(SETTLE_S)
+    confirmed = _confirm_move(world["C"])  # the original still runs
     old.crash()
     world.restart("B", "D", "E")
     world.run(2 * SETTLE_S)
-    return findings(stays_suspended=world["C"].disk_lost)
+    return findings(confirmed=confirmed, stays_suspended=world["C"].disk_lost)

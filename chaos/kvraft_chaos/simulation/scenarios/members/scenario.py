@@ -250,9 +250,10 @@ class MembersCampaign(Campaign):
         """
         cluster = self._cluster
         has_moved = node.name in cluster.voters and not cluster.is_recorded([node.name])
-        is_empty = node.process is not None and node.engine().hello().rejoining
+        is_empty = node.process is not None and not self._has_data(node)
+        is_copy = len(disk_ids(node.disk)) > 1  # an empty node draws a second ID only after a move
         is_rejected = node.refused_by(self._world.leader()) is Code.DISK_MISMATCH
-        return is_rejected or (has_moved and is_empty)
+        return is_rejected or (has_moved and is_empty and is_copy)
 
     def _needed_source(self, node: SimulatedNode) -> SimulatedNode | None:
         """If there is no leader and the voters reject the node's copied disk, return the machine
