@@ -107,8 +107,10 @@ def _collected_once() -> Iterator[None]:
     finally:
         if was_on:
             gc.enable()
-        # Collect only the youngest generation, which contains the objects of this run.
+        # The youngest generation contains the objects of this run. Finalizers can keep them alive
+        # through the first collection, which moves them to the next generation.
         gc.collect(0)
+        gc.collect(1)
 
 
 def run_seeds(

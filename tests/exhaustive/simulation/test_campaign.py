@@ -1,7 +1,10 @@
 """Random runs are valid with all guards, invalid without some, and repeatable."""
 
+import gc
+
 import pytest
 
+from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.mutants import MUTANTS, registry
 from kvraft_chaos.simulation.runs import (
     Verdict,
@@ -115,3 +118,13 @@ def test_a_harmless_change_is_not_caught(monkeypatch):
     assert verdict == Verdict("harmless", "Nothing.", "", "", 0, None, "")
     assert not verdict.caught
     assert verdict.by == "nothing"
+
+
+def test_a_run_of_the_python_client_frees_its_cluster():
+    def worlds():
+        return sum(type(each) is World for each in gc.get_objects())
+
+    before = worlds()
+    run_seed(1, workload="recipe")
+
+    assert worlds() <= before
