@@ -217,7 +217,7 @@ class Handshake:
             self._lift(peer)
 
     def _lift(self, peer: str) -> None:
-        """Let an unconfirmed copy complete its move, although the peer that refused it is gone.
+        """Let an unconfirmed copy complete its move while the peer that refused it is unreachable.
 
         The copy votes only after the cluster has locked out its source. The refusal stays recorded,
         so that it still prevents a confirmation of the move.

@@ -235,8 +235,8 @@ def the_old_machine_of_a_revoked_member_catches_up(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def a_member_fails_after_it_has_refused_a_copy(world: World) -> Findings:
-    """A refuses a copy of C as a duplicate. A and the original C then stop for good. The copy must
-    complete its move, although A can no longer accept it.
+    """A refuses a copy of C as a duplicate. A and the original C then stop permanently. The copy
+    must complete its move, although A can no longer accept it.
     """
     cluster = bootstrapped(world, "ABCDE")
     world.crash("B", "D", "E")
