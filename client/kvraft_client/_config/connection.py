@@ -90,10 +90,11 @@ and the channel options. It must return a `grpc.Channel` for `Client`, and a `gr
 
 
 class MemoryNetwork(NamedTuple):
-    """Functions that open a channel to an in-memory store, given the store's address."""
+    """The functions through which a client reaches an in-memory store at a given address."""
 
     channel: Callable[[str], grpc.Channel]
     aio_channel: Callable[[str], "grpc.aio.Channel"]
+    healed_at: Callable[[str, Callable[[], float]], float]
 
 
 class SimulatedNetwork(Protocol):

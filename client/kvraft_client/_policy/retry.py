@@ -598,7 +598,7 @@ class Attempts:
         """
         self.effect = effect
         self._is_mutation = effect in (Effect.MUTATION, Effect.IDENTIFIED)
-        self.deadline = now + timeout_s
+        self.begun_at, self.deadline = now, now + timeout_s
         self.last: Failure | None = None
         """The failure to report. An error from the store takes precedence over a connection
         error.

@@ -278,6 +278,8 @@ class Caller(ClientState):
     def _pause_after(self, failed: AttemptError, attempts: Attempts) -> float:
         if self._login.renew_after(failed.failure, attempts):
             return 0.0
+        if self._is_from_earlier_outage(failed.failure, attempts):
+            return 0.0
         if self._discovery is not None:
             self._discovery.note(failed.failure)
         with self.lock:
@@ -296,6 +298,17 @@ class Caller(ClientState):
         if strangers and last.reason != OTHER_CLUSTER and may_retry(last, Effect.READ):
             last = replace(last, message=f"{last.message}; {strangers}")
         raise _final_error(last, attempts) from failed.__cause__
+
+    def _is_from_earlier_outage(self, failure: Failure, attempts: Attempts) -> bool:
+        """Return whether a call to an in-memory store joined a stream or a health check that an
+        outage had broken before the call began. The store has not received the request. Other
+        clients recover through their retries, which such a client lacks.
+        """
+        memory = self.config.memory
+        if memory is None or failure.reason is not None or failure.code != "UNAVAILABLE":
+            return False
+        healed_at = memory.healed_at(failure.endpoint, self.config.clock)
+        return healed_at <= attempts.begun_at and self.now() < attempts.retry_deadline
 
     def _ready_channel(self, effect: Effect, now: float) -> tuple[str, backend.Channel] | None:
         """Return the best endpoint and its channel, or None if the endpoint needs a health check

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ContextDecorator, suppress
 from dataclasses import replace
 from itertools import count
+from math import inf
 from types import TracebackType
 from typing import Any, ClassVar, Self, TypeVar, cast
 
@@ -87,6 +88,7 @@ class MemoryStore:
         only in this process.
         """
         self.is_cut = False
+        self._healed_at = inf
         self._use = _Blocks(lambda: self.at(self.endpoints), self.close)
         self._outage = _Blocks(self.cut, self.heal)
         self.lines: set[Line] = set()
@@ -208,7 +210,7 @@ class MemoryStore:
 
     def cut(self) -> None:
         """Make the store unreachable until `heal` is called. Calls in progress fail."""
-        self.is_cut = True
+        self.is_cut, self._healed_at = True, inf
         broken = CallFailed(grpc.StatusCode.UNAVAILABLE, "connection reset")
 
         def end() -> None:
@@ -218,8 +220,9 @@ class MemoryStore:
         self.run(end)
 
     def heal(self) -> None:
-        """Make the store reachable again."""
-        self.is_cut = False
+        """Make the store reachable again. The outage fails no call that starts afterwards."""
+        if self.is_cut:
+            self.is_cut, self._healed_at = False, self.now()
 
     def unreachable(self) -> AbstractContextManager[None]:
         """Make the store unreachable for the duration of a `with` block. If blocks overlap, the
@@ -293,4 +296,12 @@ def aio_channel(address: str) -> grpc.aio.Channel:
     return cast("grpc.aio.Channel", TaskChannel(MemoryStore.at(address)))
 
 
-NETWORK = MemoryNetwork(channel, aio_channel)
+def healed_at(address: str, clock: Callable[[], float]) -> float:
+    """Return the time at which a store's latest outage ended. Return infinity if there is no such
+    time, or if `clock` is not the store's clock.
+    """
+    store = MemoryStore._all.get(address)  # noqa: SLF001 - the same module
+    return store._healed_at if store and clock == store.now else inf  # noqa: SLF001 - the same module
+
+
+NETWORK = MemoryNetwork(channel, aio_channel, healed_at)

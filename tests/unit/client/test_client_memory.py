@@ -1,7 +1,9 @@
 """A store in the test's own process, and what a test can do to a program."""
 
 import asyncio
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -19,7 +21,7 @@ from kvraft_client import (
 )
 from kvraft_client._policy.retry import RetrySettings
 from kvraft_client.testing import MemoryStore
-from tests.harness.waiting import until
+from tests.harness.waiting import LIMIT_S, until
 
 
 @pytest.fixture
@@ -155,6 +157,53 @@ def test_nothing_gets_through_to_a_store_that_cannot_be_reached(kv, store):
             with pytest.raises(Unavailable):
                 call()
     assert kv.get("k").value == b"v"
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("steps", range(8))
+async def test_an_outage_fails_no_call_that_starts_after_it(store, steps):
+    """The later call can join the earlier call's stream or health check, which is about to fail."""
+    async with AsyncClient(store.endpoints) as kv:
+        await kv.put("k", "old")
+        for version in 2, 3:
+            with store.unreachable():
+                earlier = asyncio.gather(kv.get("k"), return_exceptions=True)
+                for _ in range(steps):
+                    await asyncio.sleep(0)
+            assert (await kv.put("k", "new")).version == version
+            await earlier
+
+
+@pytest.mark.asyncio
+async def test_a_call_in_progress_fails_although_the_outage_has_ended(store):
+    async with AsyncClient(store.endpoints) as kv:
+        with store.unreachable():
+            call = asyncio.create_task(kv.get("k"))
+            await asyncio.sleep(0)
+        with pytest.raises(Unavailable):
+            await call
+
+
+def test_a_thread_does_not_inherit_the_failed_health_check_of_an_outage(store, monkeypatch):
+    kv = Client(store.endpoints)
+    probes, failed, joined = kv._caller.monitor.probes, threading.Event(), threading.Event()
+    ask, wait_for = probes._ask, probes._wait_for
+
+    def ask_slowly(*arguments):
+        try:
+            ask(*arguments)
+        finally:
+            failed.set()
+            assert joined.wait(LIMIT_S)
+
+    monkeypatch.setattr(probes, "_ask", ask_slowly)
+    monkeypatch.setattr(probes, "_wait_for", lambda *given: joined.set() or wait_for(*given))
+    with kv, ThreadPoolExecutor(1) as pool:
+        with store.unreachable():
+            earlier = pool.submit(kv.get, "k")
+            assert failed.wait(LIMIT_S)
+        assert kv.get("k") is None
+        assert isinstance(earlier.exception(), Unavailable)
 
 
 def test_a_watch_goes_on_after_an_outage(store):
