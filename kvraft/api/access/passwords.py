@@ -6,9 +6,9 @@ digest, and a login derives the token again. A login therefore writes nothing.
 The logins from one address are checked one at a time, and a failure delays that address's next
 login. Nothing blocks a name, so a stranger cannot lock a user out.
 
-A password that has been correct on this node needs no hash. Other passwords wait for the hashing
-thread, which cannot keep up with a flood. It therefore starts with the newest login of an address
-that has not been guessing.
+A password that has been correct on this node needs no hash. Other passwords wait in the hashing
+queue, which cannot keep up with a flood. It therefore starts with the newest login of an address
+that has not been guessing, and such a login does not wait for the end of a guesser's hash.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ import hashlib
 import hmac
 import secrets
 from asyncio import sleep
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -121,26 +121,36 @@ class _Job(NamedTuple):
     digest: bytes
     """The digest of the correct password's token; empty for a new password."""
     rank: Callable[[], float]
+    is_suspect: Callable[[], bool]
+    """Whether the caller's address has other recent logins that have not succeeded."""
     token: "asyncio.Future[bytes]"
 
 
 class _Hasher:
-    """Hashes one password at a time on a thread, starting with the job of the lowest rank."""
+    """Hashes one password at a time on a thread, starting with the job of the lowest rank.
+
+    A hash cannot be interrupted, so one job that is not suspect may start beside a suspect job.
+    """
 
     def __init__(self) -> None:
-        self._thread = ThreadPoolExecutor(1, "passwords")
+        self._threads = ThreadPoolExecutor(2, "passwords")
         self._jobs: dict[_Job, None] = {}
         """The waiting jobs. The limits on calls, and `ABANDONED_JOBS`, bound their number."""
-        self._task: asyncio.Task[None] | None = None
+        self._running: dict[asyncio.Task[None], bool] = {}
+        """The hashes in progress, and whether each was suspect when it started."""
 
     def derive(
-        self, password: bytes, stored: Password, rank: Callable[[], float] = lambda: -inf
+        self,
+        password: bytes,
+        stored: Password,
+        rank: Callable[[], float] = lambda: -inf,
+        is_suspect: Callable[[], bool] = lambda: False,
     ) -> _Job:
         token = asyncio.get_running_loop().create_future()
-        job = _Job(password, stored.salt, stored.digest, rank, token)
+        job = _Job(password, stored.salt, stored.digest, rank, is_suspect, token)
         self._jobs[job] = None
         job.token.add_done_callback(lambda _: self._jobs.pop(job, None))
-        self._task = self._task or asyncio.create_task(self._run())
+        self._start_one_of([job])
         return job
 
     def abandon(self, job: _Job) -> None:
@@ -156,12 +166,21 @@ class _Hasher:
             del self._jobs[job]
             _fail(job.token, _overloaded())
 
-    async def _run(self) -> None:
-        while self._jobs:
-            job = min(self._jobs, key=lambda each: each.rank())
+    def _start_one_of(self, jobs: Iterable[_Job]) -> None:
+        job = min(filter(self._may_start, jobs), key=lambda each: each.rank(), default=None)
+        if job is not None:
             del self._jobs[job]
-            await _fulfil(job.token, partial(self._hash_and_share, job))
-        self._task = None
+            task = asyncio.create_task(_fulfil(job.token, partial(self._hash_and_share, job)))
+            self._running[task] = job.is_suspect()
+            task.add_done_callback(self._finish)
+
+    def _may_start(self, job: _Job) -> bool:
+        return not self._running or (all(self._running.values()) and not job.is_suspect())
+
+    def _finish(self, task: "asyncio.Task[None]") -> None:
+        del self._running[task]
+        if not task.cancelled():
+            self._start_one_of(self._jobs)
 
     async def _hash_and_share(self, job: _Job) -> bytes:
         """Hash a password. If it is correct, complete the waiting jobs for the same password."""
@@ -177,7 +196,7 @@ class _Hasher:
 
     async def _hash(self, job: _Job) -> bytes:
         loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(self._thread, derive_token, job.password, job.salt)
+        return await loop.run_in_executor(self._threads, derive_token, job.password, job.salt)
 
 
 class Passwords:
@@ -286,8 +305,12 @@ class Passwords:
 
     async def _derive(self, attempt: _Attempt) -> bytes:
         """Hash a login's password. Raise CallError if the login is abandoned for too long."""
-        rank = partial(self._rank, attempt)
-        job = self._hasher.derive(attempt.password, attempt.stored, rank)
+        job = self._hasher.derive(
+            attempt.password,
+            attempt.stored,
+            partial(self._rank, attempt),
+            lambda: _recent(self._unproven, attempt.source) > 1,
+        )
         attempt.token.add_done_callback(lambda _: self._hasher.abandon(job))
         return await job.token
 

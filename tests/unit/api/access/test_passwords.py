@@ -1,6 +1,7 @@
 """Passwords are hashed off the event loop, and guessing is slow without locking anybody out."""
 
 import asyncio
+import itertools
 import threading
 import time
 
@@ -29,11 +30,11 @@ class Bench:
         self.passwords, self.hashes, self.delays = Passwords(CHEAP), [], []
         self.may_hash, self._delays_end = threading.Event(), asyncio.Semaphore(0)
         self.may_hash.set()
-        self.holds_delays = False
-        derive = passwords.derive_token
+        self.holds_delays, self.new_hosts = False, itertools.count(1)
+        derive, loop_thread = passwords.derive_token, threading.get_ident()
 
         def observed(password, salt):
-            self.hashes.append((password, salt[: len(CHEAP)], threading.get_ident()))
+            self.hashes.append((password, salt[: len(CHEAP)], threading.get_ident() == loop_thread))
             assert self.may_hash.wait(PATIENT_S)
             return derive(password, salt)
 
@@ -112,7 +113,7 @@ async def test_a_burst_of_logins_needs_one_hash_on_another_thread(bench):
 
     assert len(set(tokens)) == 1
     assert tokens[0]
-    assert [thread == threading.get_ident() for *_, thread in bench.hashes] == [False]
+    assert [is_on_loop for *_, is_on_loop in bench.hashes] == [False]
 
 
 async def test_a_remembered_password_ends_with_a_new_one(bench):
@@ -194,10 +195,10 @@ async def test_hanging_up_does_not_make_the_remembered_password_quick_to_guess(b
 
 
 async def hold_the_hasher(bench):
-    """Start a guess whose hash waits for `bench.may_hash`, and return that login."""
+    """Start a first guess whose hash waits for `bench.may_hash`, and return that login."""
     bench.may_hash.clear()
     bench.hashes.clear()
-    running = bench.login("first", "203.0.113.1:1", "nobody")
+    running = bench.login("first", f"203.0.113.{next(bench.new_hosts)}:1", "nobody")
     await eventually(lambda: bench.hashes)
     return running
 
@@ -227,6 +228,24 @@ async def test_hashes_run_one_at_a_time_and_a_remembered_password_needs_none(ben
     assert len(bench.hashes) == 1
     bench.may_hash.set()
     assert set(await asyncio.gather(running, *queued)) == {None}
+
+
+async def test_one_first_login_is_hashed_beside_a_repeated_guess(bench):
+    guesser = "198.51.100.1:1"
+    for caller in guesser, ELSEWHERE:
+        await bench.login("guess", caller)
+    bench.may_hash.clear()
+    bench.hashes.clear()
+    logins = []
+    for each in ("running", guesser), ("guess", ELSEWHERE), ("right", HOME), ("late", "10.0.0.1:1"):
+        logins.append(bench.login(*each))
+        await eventually(
+            lambda: len(bench.hashes) + len(bench.passwords._hasher._jobs) == len(logins)
+        )
+
+    assert [password for password, *_ in bench.hashes] == [b"running", b"right"]
+    bench.may_hash.set()
+    assert [bool(each) for each in await asyncio.gather(*logins)] == [False, False, True, False]
 
 
 async def test_a_first_login_overtakes_the_first_guesses_of_many_addresses(bench):
