@@ -220,7 +220,9 @@ class MemoryStore:
         self.run(end)
 
     def heal(self) -> None:
-        """Make the store reachable again. The outage fails no call that starts afterwards."""
+        """Make the store reachable again. The outage fails no call that starts afterwards, unless
+        the client has its own `clock`.
+        """
         if self.is_cut:
             self.is_cut, self._healed_at = False, self.now()
 

@@ -8,7 +8,7 @@ login. Nothing blocks a name, so a stranger cannot lock a user out.
 
 A password that has been correct on this node needs no hash. Other passwords wait in the hashing
 queue, which cannot keep up with a flood. It therefore starts with the newest login of an address
-that has not been guessing, and such a login does not wait for the end of a guesser's hash.
+that has not been guessing.
 """
 
 import asyncio
@@ -127,13 +127,15 @@ class _Job(NamedTuple):
 
 
 class _Hasher:
-    """Hashes one password at a time on a thread, starting with the job of the lowest rank.
+    """Hashes passwords in turn, starting with the job of the lowest rank.
 
     A hash cannot be interrupted, so one job that is not suspect may start beside a suspect job.
     """
 
+    THREADS: Final = 2
+
     def __init__(self) -> None:
-        self._threads = ThreadPoolExecutor(2, "passwords")
+        self._threads = ThreadPoolExecutor(self.THREADS, "passwords")
         self._jobs: dict[_Job, None] = {}
         """The waiting jobs. The limits on calls, and `ABANDONED_JOBS`, bound their number."""
         self._running: dict[asyncio.Task[None], bool] = {}
@@ -180,7 +182,8 @@ class _Hasher:
     def _finish(self, task: "asyncio.Task[None]") -> None:
         del self._running[task]
         if not task.cancelled():
-            self._start_one_of(self._jobs)
+            for _ in range(self.THREADS):
+                self._start_one_of(self._jobs)
 
     async def _hash_and_share(self, job: _Job) -> bytes:
         """Hash a password. If it is correct, complete the waiting jobs for the same password."""

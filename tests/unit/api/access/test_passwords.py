@@ -14,7 +14,7 @@ from kvraft.api.common.errors import CallError
 from kvraft.core.format.access_commands import token_digest
 from kvraft.core.format.commands import Reason
 from kvraft.node.plain_passwords import PlainPasswords
-from tests.harness.waiting import eventually
+from tests.harness.waiting import LIMIT_S, eventually
 from tests.support.nodes.cheap_passwords import CHEAP
 
 pytestmark = pytest.mark.asyncio
@@ -246,6 +246,19 @@ async def test_one_first_login_is_hashed_beside_a_repeated_guess(bench):
     assert [password for password, *_ in bench.hashes] == [b"running", b"right"]
     bench.may_hash.set()
     assert [bool(each) for each in await asyncio.gather(*logins)] == [False, False, True, False]
+
+
+async def test_a_waiting_first_login_starts_with_a_guess_that_outranks_it(bench, monkeypatch):
+    monkeypatch.setattr(passwords, "PENALTY_S", 0)
+    await bench.login("guess", ELSEWHERE)
+    running = await hold_the_hasher(bench)
+    logins = bench.login("right"), bench.login("guess", ELSEWHERE)
+    await eventually(lambda: len(bench.passwords._hasher._jobs) == 2)
+    together = threading.Barrier(2, timeout=LIMIT_S)
+    monkeypatch.setattr(passwords, "derive_token", lambda *_: b"%d" % together.wait())
+    bench.may_hash.set()
+
+    assert await asyncio.gather(running, *logins) == [None] * 3
 
 
 async def test_a_first_login_overtakes_the_first_guesses_of_many_addresses(bench):
