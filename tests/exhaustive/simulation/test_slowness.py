@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft_chaos.simulation.runs import run_seed, run_seeds
-from kvraft_chaos.simulation.scenarios.slowness import SLOW
+from kvraft_chaos.simulation.scenarios.slowness import SLOW, SlowCampaign
 
 
 def test_a_run_finds_no_violation():
@@ -22,3 +22,20 @@ def test_a_run_finds_no_violation():
 def test_random_runs_detect_a_missing_defense(mutant, kind):
     runs = run_seeds(range(9, 41), mutant=mutant, workload=SLOW)
     assert any(each.kind == kind for run in runs for each in run.violations)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("circles", "kinds"), [(False, []), (True, ["leadership-circles"])])
+def test_a_slow_leader_may_hand_over_late_but_its_successor_must_stay(monkeypatch, circles, kinds):
+    count, counts = SlowCampaign._count_elections, []
+
+    def observed(campaign):
+        world = campaign._world
+        if counts and circles:
+            world.transfer(world.leader(), "B")
+        counts.append(count(campaign))
+        return counts[-1]
+
+    monkeypatch.setattr(SlowCampaign, "_count_elections", observed)
+    assert [each.kind for each in run_seed(151043987, workload=SLOW).violations] == kinds
+    assert counts == [1, circles]

@@ -133,13 +133,22 @@ class SlowCampaign(Campaign):
             world.lead(slow[0], SERVE_S)
             speed.fsync = fsync
         self._write_for(SETTLE_S)
-        elections = world.invariants.elections
-        self._write_for(STABLE_S)
-        self._require_service()
-        if world.invariants.elections > elections:
+        # Below the limit for a stall, a leader hands over whenever two writes in a row are slow.
+        may_hand_over = self._fsync_s and not stalls and slow == [world.leader()]
+        elections = self._count_elections()
+        if may_hand_over and elections == 1 and world.leader() not in slow:
+            elections = self._count_elections()
+        if elections:
             world.invariants.report("leadership-circles", world.summary())
         if stalls and world.leader() in slow:
             world.invariants.report("stalling-leader-stays", world.summary())
+
+    def _count_elections(self) -> int:
+        """Write for `STABLE_S`, and return the number of elections meanwhile."""
+        before = self._world.invariants.elections
+        self._write_for(STABLE_S)
+        self._require_service()
+        return self._world.invariants.elections - before
 
     def _write_for(self, seconds: float) -> None:
         world, end = self._world, self._world.now + seconds
