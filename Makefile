@@ -8,8 +8,8 @@ BIN := .venv/bin
 SOURCES := benchmarks chaos client console docs kvraft scripts tests conftest.py
 # `make test` runs every directory of tests/ except these. CONTRIBUTING.md explains the tiers.
 SLOW := tests/compat chaos tests/frameworks tests/interop tests/console tests/integration tests/exhaustive
-# These tests run alone, because their clients must react within a node's fixed time limits.
-EXCLUSIVE := tests/integration/exclusive tests/interop/test_libraries.py
+# These tests run alone, because their clients must react within fixed time limits.
+EXCLUSIVE := tests/integration/exclusive tests/interop/test_libraries.py chaos/test_operated.py::test_a_cluster_in_use_passes_twice_and_is_left_as_it_was
 RELEASE := tests/containers
 # A target with several checks gives each a target of its own, so that a failed check does not hide the others.
 RUN_ALL := --no-print-directory --keep-going
@@ -60,7 +60,7 @@ slow: ## run the tests that CI adds to `make test`: real processes, other progra
 	@scripts/bootstrap.sh dev,frameworks
 	@$(MAKE) $(RUN_ALL) -j1 slow-parallel slow-exclusive
 slow-parallel:
-	@$(BIN)/pytest -q -n 4 --dist loadfile --no-loadscope-reorder --durations 20 $(addprefix --ignore ,$(EXCLUSIVE)) $(SLOW)
+	@$(BIN)/pytest -q -n 4 --dist loadfile --no-loadscope-reorder --durations 20 $(addprefix --deselect ,$(EXCLUSIVE)) $(SLOW)
 slow-exclusive:
 	@$(BIN)/pytest -q $(EXCLUSIVE)
 
