@@ -169,15 +169,26 @@ def test_a_job_that_changes_its_argument_keeps_its_record(kv):
     assert len(list(kv.list(LAST))) == 1
 
 
-def test_namesakes_in_different_time_zones_both_run(kv, caplog):
+@pytest.mark.parametrize("limit", [1, 2])
+def test_namesakes_in_different_time_zones_run_up_to_a_shared_limit(kv, caplog, limit):
     ran, one, at = [], scheduler(), ago(hours=1).replace(minute=0, second=0, microsecond=0)
+    skipped = events_of(EVENT_JOB_MAX_INSTANCES, one)
+
+    def await_both():
+        until(lambda: len(ran) + len(skipped) >= 2)
+
+    def job():
+        ran.append(this_run().marker)
+        await_both()  # the first run must still be active when the second is dispatched
+
     for zone, hours in ("Etc/GMT+1", 0), ("Etc/GMT+2", 1):
         first = (at + timedelta(hours=hours)).astimezone(ZoneInfo(zone))
-        job = Shop(zone, ran).close_day
-        one.add_job(job, "cron", hour=first.hour, timezone=zone, next_run_time=first)
+        trigger = CronTrigger(hour=first.hour, timezone=zone)
+        one.add_job(job, trigger, next_run_time=first, max_instances=limit)
     assert len({name_of(each) for each in one.get_jobs()}) == 1
     with started(one):
-        until(lambda: len(ran) == 2)
+        await_both()
+    assert (len(ran), len(set(ran)), len(skipped)) == (limit, limit, 2 - limit)
     assert "same name" not in caplog.text
 
 
