@@ -71,7 +71,8 @@ def test_clients_stay_correct_while_leaders_are_killed(name, duration_s, start_c
     check(cluster, *observe(cluster, disturb))
 
 
-def test_no_call_fails_in_a_mixed_cluster_or_at_the_switch_of_its_version(tmp_path):
+@pytest.mark.parametrize("old_release", ["0.6", LAST_RELEASE])
+def test_no_call_fails_in_a_mixed_cluster_or_at_the_switch_of_its_version(tmp_path, old_release):
     """Leaders of both releases are killed while followers of the other release forward writes."""
 
     def disturb(burst):
@@ -90,13 +91,13 @@ def test_no_call_fails_in_a_mixed_cluster_or_at_the_switch_of_its_version(tmp_pa
         old = cluster.leader()
         for node in (each for each in cluster if each is not old):
             restart(node, None)
-        restart(old, LAST_RELEASE)
+        restart(old, old_release)
         restart(next(it for it in (cluster.leader(), *cluster) if it is not old), None)
-        assert in_use(old) == VERSIONS[LAST_RELEASE]
+        assert in_use(old) == VERSIONS[old_release]
         restart(old, None)
         until(lambda: burst() or in_use(old) == NEWEST_VERSION)
         restart(cluster.leader(), None)
         return kills
 
-    with Cluster(tmp_path, release=LAST_RELEASE, metrics=True, limit_s=LIMIT_S) as cluster:
+    with Cluster(tmp_path, release=old_release, metrics=True, limit_s=LIMIT_S) as cluster:
         check(cluster, *observe(cluster.start(), disturb))

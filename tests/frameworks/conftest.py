@@ -4,6 +4,7 @@ import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.releases import LAST_RELEASE
+from tests.harness.tiers import long_cases
 
 
 @pytest.fixture(scope="module")
@@ -13,9 +14,7 @@ def cluster(tmp_path_factory):
         yield nodes.start()
 
 
-@pytest.fixture(
-    scope="module", params=["0.3", pytest.param("0.5", marks=pytest.mark.long), LAST_RELEASE]
-)
+@pytest.fixture(scope="module", params=["0.3", *long_cases(["0.5", "0.6"]), LAST_RELEASE])
 def release(request):
     """The last release, and earlier ones, whose records stores still contain."""
     return request.param
