@@ -1,0 +1,94 @@
+"""A signal handler's exception, such as a job's time limit, leaves the client sound."""
+
+import sys
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+from kvraft_client import Client, KvraftError
+from kvraft_client._backends import standby
+from tests.harness.waiting import until
+
+STARTERS = {"leases.py", "standby.py"}
+"""The modules that hand a lease to a background thread."""
+
+
+class TimeLimitError(Exception):
+    pass
+
+
+@contextmanager
+def interrupted(point):
+    """Raise at the nth place in `STARTERS` at which Python can run a signal handler: the start of a
+    function, or the return of a C function. Yield a list that gets the name of that place.
+    """
+    places, hit = count(), []
+
+    def profile(frame, event, _argument):
+        is_ours = Path(frame.f_code.co_filename).name in STARTERS
+        if event in ("call", "c_return") and is_ours and next(places) == point:
+            hit.append(f"{frame.f_code.co_name}:{frame.f_lineno}")
+            raise TimeLimitError
+
+    sys.setprofile(profile)
+    try:
+        with suppress(TimeLimitError):
+            yield hit
+    finally:
+        sys.setprofile(None)
+
+
+def take_lock(kv, name, ttl):
+    return kv.lock(name, ttl=ttl)
+
+
+def take_lease(kv, _name, ttl):
+    return kv.lease(ttl=ttl)
+
+
+@pytest.mark.usefixtures("frequent_renewals")
+@pytest.mark.parametrize("take", [take_lock, take_lease])
+def test_later_leases_are_renewed_wherever_a_block_was_interrupted(kv, take):
+    with ExitStack() as stack:
+        later = {}
+        for point in count():
+            ttl = 300 + point  # each TTL has its own renewal thread
+            with interrupted(point) as hit, take(kv, f"job/{point}", ttl):
+                pass
+            if not hit:
+                break
+            lease = stack.enter_context(kv.lease(ttl=ttl))
+            later[point, *hit] = lease, lease.renewed_at
+
+        def unrenewed():
+            return [place for place, (lease, at) in later.items() if lease.renewed_at == at]
+
+        assert len(later) > 20
+        with suppress(AssertionError):
+            until(lambda: not unrenewed())
+        assert unrenewed() == []
+
+
+@pytest.mark.parametrize("take", [take_lock, take_lease])
+def test_a_lease_whose_entry_was_interrupted_is_not_renewed(kv, take):
+    for point in count():
+        block = take(kv, f"job/{point}", 300)
+        with interrupted(point) as hit:
+            block.__enter__()
+        if not hit:
+            block.__exit__(None, None, None)
+            break
+        assert not kv._keeper._renewals, hit
+    assert point > 10
+
+
+def test_a_release_without_a_thread_does_not_stay_pending(start, monkeypatch):
+    with Client(start().endpoint) as kv:
+        monkeypatch.setattr(standby, "run_within", mock.Mock(side_effect=KvraftError("no thread")))
+        with pytest.raises(KvraftError):
+            kv._releases.later(b"key", owns_lease=True, lease=None)
+
+        assert not kv._releases.are_open
