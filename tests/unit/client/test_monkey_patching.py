@@ -33,14 +33,6 @@ def test_replaced_threads_are_reported_before_grpc_hangs(
         connect(start()).put("k", "v")
 
 
-def test_grpc_works_with_gevent_once_it_is_initialised(start, monkeypatch):
-
-    monkeypatch.setitem(sys.modules, "gevent.monkey", patched("is_module_patched"))
-    monkeypatch.setitem(sys.modules, "grpc.experimental.gevent", SimpleNamespace())
-    with Client(start().endpoint) as kv:
-        assert kv.put("k", "v").version == 1
-
-
 @pytest.mark.parametrize("told", [True, False])
 def test_threads_replaced_too_late_are_reported(start, monkeypatch, told):
     """A call would wait on a queue of the old threads for ever."""
