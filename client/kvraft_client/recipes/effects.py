@@ -15,6 +15,10 @@ iteration is treated as a failure of the handler.
 """
 
 
+StopOn = type[BaseException] | tuple[type[BaseException], ...]
+"""An exception class or a tuple of exception classes, as in an `except` clause."""
+
+
 class Abort(Exception):  # noqa: N818 - a signal, not an error
     """Raised by a saga step that has failed permanently, to make the saga undo the earlier
     steps.
@@ -35,11 +39,27 @@ class Effect:
     when: Condition | None = None
 
 
-def operations_in(handler: object, result: object) -> list[Operation]:
+def stop_classes(stop_on: StopOn) -> tuple[type[BaseException], ...]:
+    """Return the classes of a `stop_on` argument.
+
+    Raises:
+        TypeError: The argument is no exception class or tuple of them. An `except` clause would
+            report that only when a handler fails.
+    """
+    classes = stop_on if isinstance(stop_on, tuple) else (stop_on,)
+    if not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
+        raise TypeError(
+            f"stop_on must be an exception class or a tuple of exception classes, not {stop_on!r}"
+        )
+    return classes
+
+
+def operations_in(handler: object, result: object, stop_on: StopOn = ()) -> list[Operation]:
     """Extract the store operations from a handler's return value, and ignore everything else.
 
     Other values are not treated as errors, because an error would cause a retry of work that the
-    handler has already done.
+    handler has already done. An exception of the classes `stop_on` is not ignored, if such a class
+    is specific enough to tell a request to stop from a value that cannot be iterated.
 
     Raises:
         TypeError: The handler returned a coroutine that was never awaited.
@@ -50,8 +70,9 @@ def operations_in(handler: object, result: object) -> list[Operation]:
         return _flatten([result])
     try:
         values = list(result)
-    except Exception:
-        if isinstance(result, _LAZY):
+    except Exception as error:
+        specific = tuple(each for each in stop_classes(stop_on) if not issubclass(Exception, each))
+        if isinstance(result, _LAZY) or isinstance(error, specific):
             raise
         # The handler returned an object that cannot be iterated, such as a closed file. Treat it as
         # containing no operations.

@@ -56,6 +56,8 @@ def test_every_recipe_page_has_the_same_headings_and_its_example(name):
     blocks = re.findall(r"^```python\n(.*?)^```", text, flags=re.MULTILINE | re.DOTALL)
     assert blocks
     for code in blocks:
+        if "@app.task" in code:  # tests/frameworks/test_celery_time_limit.py runs it in a worker
+            continue
         assert [line for line in code.splitlines() if line.strip() not in {*example, ""}] == []
         ast.parse(dedent(code))
 

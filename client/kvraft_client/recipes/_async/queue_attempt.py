@@ -12,7 +12,7 @@ from kvraft_client.errors import ClientClosed, InvalidRequest, NoSpace, NotAppli
 from kvraft_client.operations import Operation
 from kvraft_client.recipes._async.outages import TRANSIENT, AsyncOutages, is_outage
 from kvraft_client.recipes._async.queue_moves import to_dead_letters, vacant_ready_key
-from kvraft_client.recipes.effects import operations_in
+from kvraft_client.recipes.effects import StopOn, operations_in
 from kvraft_client.recipes.queue_item import QueueItem
 from kvraft_client.recipes.queue_keys import Layout, parse_key
 from kvraft_client.recipes.toolkit import random_id
@@ -65,12 +65,12 @@ class AsyncAttempt:
             self._is_owner &= mod_revision(self._away) == put.entry.mod_revision
         return taken.succeeded
 
-    async def process_body(self, handle: Callable[[bytes], object]) -> None:
+    async def process_body(self, handle: Callable[[bytes], object], stop_on: StopOn) -> None:
         """Call the handler with the item's body."""
-        await self._process(handle, self._item.value)
+        await self._process(handle, self._item.value, stop_on)
 
     async def process_item(
-        self, handle: Callable[[QueueItem], object], lease: AsyncLease | None
+        self, handle: Callable[[QueueItem], object], lease: AsyncLease | None, stop_on: StopOn
     ) -> None:
         """Call the handler with a QueueItem, whose fencing token ends with this attempt."""
         ttl = self._layout.ttl
@@ -88,7 +88,7 @@ class AsyncAttempt:
             self._fail(error)
         else:
             item = QueueItem(self.item_id, self._item.value, self.number, fence)
-            await self._process(handle, item)
+            await self._process(handle, item, stop_on)
 
     async def record(self) -> bool:
         """Store the outcome, and return whether this attempt has completed the item.
@@ -117,12 +117,16 @@ class AsyncAttempt:
         if self.lock is not None:
             await self.lock.release()
 
-    async def _process(self, handle: Callable[[Any], object], argument: object) -> None:
+    async def _process(
+        self, handle: Callable[[Any], object], argument: object, stop_on: StopOn
+    ) -> None:
         try:
             result = handle(argument)
             if isawaitable(result):
                 result = await result
-            self._effects = operations_in(handle, result)
+            self._effects = operations_in(handle, result, stop_on)
+        except stop_on:
+            raise
         except Exception as error:  # noqa: BLE001 - a failing item must not block the others
             self._fail(error)
 

@@ -17,6 +17,7 @@ from kvraft_client.errors import (
 from kvraft_client.recipes._async.outages import AsyncOutages, lacks_space
 from kvraft_client.recipes._async.queue_attempt import AsyncAttempt
 from kvraft_client.recipes._async.queue_backlog import AsyncBacklog
+from kvraft_client.recipes.effects import StopOn
 from kvraft_client.recipes.queue_keys import Layout
 
 UNRECORDED_MAX = 32
@@ -40,9 +41,10 @@ class AsyncWorker:
         handle: Callable[[Any], object],
         *,
         with_item: bool,
+        stop_on: StopOn = (),
     ) -> None:
         self._kv, self._layout, self._backlog, self._outages = kv, layout, backlog, outages
-        self._handle, self._with_item = handle, with_item
+        self._handle, self._with_item, self._stop_on = handle, with_item, stop_on
         self._lease: AsyncLease | None = None
         self._attempts: deque[AsyncAttempt] = deque()
         """The attempt in progress, and the attempts whose outcome waits for space."""
@@ -100,9 +102,9 @@ class AsyncWorker:
                 self._backlog.note_collision()
             return
         if self._with_item:
-            await attempt.process_item(self._handle, self._lease)
+            await attempt.process_item(self._handle, self._lease, self._stop_on)
         else:
-            await attempt.process_body(self._handle)
+            await attempt.process_body(self._handle, self._stop_on)
         if await self._record(attempt):
             await self._record_waiting()
         else:

@@ -8,7 +8,7 @@ from kvraft_client import AsyncClient, AsyncLock, Entry, operations
 from kvraft_client.conditions import mod_revision
 from kvraft_client.errors import InvalidRequest, KvraftError, LockLost
 from kvraft_client.operations import Operation
-from kvraft_client.recipes.effects import operations_in
+from kvraft_client.recipes.effects import StopOn, operations_in, stop_classes
 from kvraft_client.recipes.toolkit import new_id, random
 
 _LOG = logging.getLogger("kvraft_client")
@@ -79,7 +79,7 @@ class AsyncWorkQueue:
         prefix = self._items if key is None else f"{self._items}{key}/"
         return await self._oldest_first(prefix, keys_only=False)
 
-    async def work(self, handle: Handle) -> int:
+    async def work(self, handle: Handle, *, stop_on: StopOn = ()) -> int:
         """Process the items of every key that no other worker has locked.
 
         Args:
@@ -88,22 +88,32 @@ class AsyncWorkQueue:
                 is ignored. If it raises an exception, or the store rejects its operations, the item
                 stays in the queue and blocks its key. `work` serves the other keys, and then raises
                 the first such error. It logs the later errors.
+            stop_on: An exception class or a tuple of them, such as a task's time limit. Such an
+                exception ends the call at once and is raised; earlier errors are logged. The
+                unfinished item stays in the queue. `Exception` ends the call at the first error.
 
         Returns:
             The number of items that this call completed.
         """
+        stop_on = stop_classes(stop_on)
         errors: list[Exception] = []
         try:
-            done = await self._serve_keys(handle, errors)
-        except KvraftError as error:
+            done = await self._serve_keys(handle, stop_on, errors)
+        except BaseException as error:
+            if isinstance(error, stop_on) or not isinstance(error, KvraftError):
+                self._log(errors)
+                raise
             errors.append(error)
-        for each in errors[1:]:
-            _LOG.warning("a worker of %s has also failed with %r", self._items, each, exc_info=each)
+        self._log(errors[1:])
         if errors:
             raise errors[0]
         return done
 
-    async def _serve_keys(self, handle: Handle, errors: list[Exception]) -> int:
+    def _log(self, errors: list[Exception]) -> None:
+        for each in errors:
+            _LOG.warning("a worker of %s has also failed with %r", self._items, each, exc_info=each)
+
+    async def _serve_keys(self, handle: Handle, stop_on: StopOn, errors: list[Exception]) -> int:
         """Serve each free key once, and append the error of each failing key to `errors`."""
         free, has_rivals = await self._free_keys()
         keys, done, jumps = deque(free), 0, has_rivals
@@ -116,7 +126,9 @@ class AsyncWorkQueue:
                 served = None
             else:
                 try:
-                    served = await self._serve(key, handle)
+                    served = await self._serve(key, handle, stop_on)
+                except stop_on:
+                    raise
                 except Exception as error:  # noqa: BLE001 - a failing item blocks only its key
                     errors.append(error)
                     served = 0
@@ -141,7 +153,7 @@ class AsyncWorkQueue:
             return True
         return False
 
-    async def _serve(self, key: str, handle: Handle) -> int | None:
+    async def _serve(self, key: str, handle: Handle, stop_on: StopOn) -> int | None:
         """Return the number of completed items of a key, or None if another worker came first."""
         lock = await self._kv.try_lock(self._items + key, ttl=self._ttl)
         if lock is None:
@@ -149,15 +161,15 @@ class AsyncWorkQueue:
         # Do not use `with lock:`, which warns if the lock is lost. Losing the lock is harmless
         # here, because every write is protected by the lock's fencing token.
         try:
-            return await self._do(key, handle, lock) or None
+            return await self._do(key, handle, stop_on, lock) or None
         finally:
             await lock.release()
 
-    async def _do(self, key: str, handle: Handle, lock: AsyncLock) -> int:
+    async def _do(self, key: str, handle: Handle, stop_on: StopOn, lock: AsyncLock) -> int:
         done = 0
         for _ in range(LISTINGS_MAX):
             for entry in await self.waiting(key):
-                effects = operations_in(handle, await handle(key, entry.value))
+                effects = operations_in(handle, await handle(key, entry.value), stop_on)
                 is_same = mod_revision(entry.key) == entry.mod_revision
                 removal = [operations.delete(entry.key), *effects]
                 try:

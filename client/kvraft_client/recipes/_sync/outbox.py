@@ -38,11 +38,9 @@ class Outbox:
             body: The content of the message.
             message_id: The ID of the message. It replaces an undelivered message with the same ID.
                 Messages of one transaction are delivered in the order of their IDs. The default IDs
-                are unique, and ascend with each call.
+                are UUIDs of version 7 without hyphens, and ascend with each call.
         """
-        # A default ID has 32 hexadecimal digits, because receivers may store it as a UUID.
-        message_id = message_id or new_id().replace("-", "").ljust(32, "0")
-        return operations.put(self._messages + message_id, body)
+        return operations.put(self._messages + (message_id or _new_uuid()), body)
 
     def pending(self) -> list[Entry]:
         """Return the undelivered messages, oldest first."""
@@ -94,3 +92,10 @@ class Outbox:
             then=[operations.delete(message.key), *effects],
         )
         return done.succeeded
+
+
+def _new_uuid() -> str:
+    """Return an ascending ID in the layout of a UUID of version 7 (RFC 9562)."""
+    milliseconds, rest = new_id().split("-")
+    version, variant = "7", "8"
+    return f"{milliseconds}{version}{rest[:3]}{variant}{rest[3:]}".ljust(32, "0")

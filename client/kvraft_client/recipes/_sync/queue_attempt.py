@@ -13,7 +13,7 @@ from kvraft_client.errors import ClientClosed, InvalidRequest, NoSpace, NotAppli
 from kvraft_client.operations import Operation
 from kvraft_client.recipes._sync.outages import TRANSIENT, Outages, is_outage
 from kvraft_client.recipes._sync.queue_moves import to_dead_letters, vacant_ready_key
-from kvraft_client.recipes.effects import operations_in
+from kvraft_client.recipes.effects import StopOn, operations_in
 from kvraft_client.recipes.queue_item import QueueItem
 from kvraft_client.recipes.queue_keys import Layout, parse_key
 from kvraft_client.recipes.toolkit import random_id
@@ -66,12 +66,12 @@ class Attempt:
             self._is_owner &= mod_revision(self._away) == put.entry.mod_revision
         return taken.succeeded
 
-    def process_body(self, handle: Callable[[bytes], object]) -> None:
+    def process_body(self, handle: Callable[[bytes], object], stop_on: StopOn) -> None:
         """Call the handler with the item's body."""
-        self._process(handle, self._item.value)
+        self._process(handle, self._item.value, stop_on)
 
     def process_item(
-        self, handle: Callable[[QueueItem], object], lease: Lease | None
+        self, handle: Callable[[QueueItem], object], lease: Lease | None, stop_on: StopOn
     ) -> None:
         """Call the handler with a QueueItem, whose fencing token ends with this attempt."""
         ttl = self._layout.ttl
@@ -89,7 +89,7 @@ class Attempt:
             self._fail(error)
         else:
             item = QueueItem(self.item_id, self._item.value, self.number, fence)
-            self._process(handle, item)
+            self._process(handle, item, stop_on)
 
     def record(self) -> bool:
         """Store the outcome, and return whether this attempt has completed the item.
@@ -118,12 +118,16 @@ class Attempt:
         if self.lock is not None:
             self.lock.release()
 
-    def _process(self, handle: Callable[[Any], object], argument: object) -> None:
+    def _process(
+        self, handle: Callable[[Any], object], argument: object, stop_on: StopOn
+    ) -> None:
         try:
             result = handle(argument)
             if isawaitable(result):
                 result = result
-            self._effects = operations_in(handle, result)
+            self._effects = operations_in(handle, result, stop_on)
+        except stop_on:
+            raise
         except Exception as error:  # noqa: BLE001 - a failing item must not block the others
             self._fail(error)
 

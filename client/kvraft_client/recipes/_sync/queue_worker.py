@@ -18,6 +18,7 @@ from kvraft_client.errors import (
 from kvraft_client.recipes._sync.outages import Outages, lacks_space
 from kvraft_client.recipes._sync.queue_attempt import Attempt
 from kvraft_client.recipes._sync.queue_backlog import Backlog
+from kvraft_client.recipes.effects import StopOn
 from kvraft_client.recipes.queue_keys import Layout
 
 UNRECORDED_MAX = 32
@@ -41,9 +42,10 @@ class Worker:
         handle: Callable[[Any], object],
         *,
         with_item: bool,
+        stop_on: StopOn = (),
     ) -> None:
         self._kv, self._layout, self._backlog, self._outages = kv, layout, backlog, outages
-        self._handle, self._with_item = handle, with_item
+        self._handle, self._with_item, self._stop_on = handle, with_item, stop_on
         self._lease: Lease | None = None
         self._attempts: deque[Attempt] = deque()
         """The attempt in progress, and the attempts whose outcome waits for space."""
@@ -101,9 +103,9 @@ class Worker:
                 self._backlog.note_collision()
             return
         if self._with_item:
-            attempt.process_item(self._handle, self._lease)
+            attempt.process_item(self._handle, self._lease, self._stop_on)
         else:
-            attempt.process_body(self._handle)
+            attempt.process_body(self._handle, self._stop_on)
         if self._record(attempt):
             self._record_waiting()
         else:
