@@ -32,6 +32,7 @@ from kvraft_client._scheduling.background import WAIT_S, in_background
 from kvraft_client._scheduling.batch import Batch, Permit
 from kvraft_client._scheduling.dispatcher import Dispatcher
 from kvraft_client._scheduling.identity import name_of
+from kvraft_client._scheduling.name_check import NameCheck
 from kvraft_client._scheduling.records import Schedule
 from kvraft_client._scheduling.timeline import NEVER
 from kvraft_client._scheduling.timelines import Change, Notice
@@ -131,6 +132,7 @@ class OnceExecutor(BaseExecutor):
         self._dispatcher = Dispatcher(self._schedule, self, self._logger)
         self._wakeup, self._is_closed = Event(), False
         self._permits: dict[tuple[str, str], Permit] = {}
+        self._names = NameCheck()
         scheduler.add_listener(self._on_mass_removal, _MASS_REMOVALS)
         scheduler.add_listener(self._on_job_event, sum(_CHANGES))
         scheduler.add_listener(self._on_scheduler_event, _SCHEDULER_EVENTS)
@@ -230,8 +232,10 @@ class OnceExecutor(BaseExecutor):
             permit.is_revoked = True
             permit.removed.set()
         if job is None or not self._can_run(job):
+            self._names.forget(key)
             self._send(Notice(change, now, key))
         else:
+            self._names.note(key, job, is_changed=change in (Change.ADDED, Change.MODIFIED))
             at = job.next_run_time
             # Both paused and finished jobs have no next run time. Treat such a job as finished only
             # if it was just added or run and its trigger will never fire again.

@@ -1,7 +1,7 @@
 """Names for APScheduler jobs and triggers that are the same in every process."""
 
 import re
-from datetime import date, datetime
+from datetime import UTC, datetime
 from typing import Any
 
 from apscheduler.triggers.calendarinterval import CalendarIntervalTrigger
@@ -10,6 +10,7 @@ from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.date import DateTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 
+from kvraft_client._scheduling.arguments import stable_repr
 from kvraft_client.errors import InvalidRequest
 
 
@@ -22,7 +23,8 @@ def name_of(job: Any) -> str:
     """Return the name under which a job is recorded, which is the same in every process.
 
     If the application gave the job an ID, that ID is the job's name. Otherwise, the name is built
-    from the job's function, arguments and trigger, converted to text.
+    from the job's function, arguments and trigger, converted to text. A set in the arguments has
+    the same text in every process, unless its elements have a `__hash__` method of your own.
 
     Give an ID to a `calendarinterval` job without `start_date`. Otherwise, processes that start on
     different days treat it as different jobs. A job that cannot be named, or whose name conflicts
@@ -34,6 +36,9 @@ def name_of(job: Any) -> str:
     - Their date ranges do not overlap.
     - They have cron triggers in different time zones.
 
+    Recurring jobs with the same name share `max_instances`, and can lose the runs that they miss
+    during a restart. The executor therefore logs a warning when it gets the second job.
+
     Args:
         job: The APScheduler job.
 
@@ -44,7 +49,7 @@ def name_of(job: Any) -> str:
     if has_id(job):
         return str(job.id)
     where = f"{job.func.__module__}:{getattr(job.func, '__qualname__', '<lambda>')}"
-    given = f" {job.args}{job.kwargs}" if job.args or job.kwargs else ""
+    given = f" {stable_repr(job.args)}{stable_repr(job.kwargs)}" if job.args or job.kwargs else ""
     if "<lambda>" in where or " at 0x" in given:
         raise InvalidRequest(
             f"job {job.name!r} cannot be shared between processes, because no stable job ID can be "
@@ -52,6 +57,12 @@ def name_of(job: Any) -> str:
             "with add_job(..., id=NAME)"
         )
     return f"{where}{given} {job.trigger}"
+
+
+def has_dated_name(job: Any) -> bool:
+    """Return whether a job's name contains a start date that may be the current day's default."""
+    is_calendar = isinstance(job.trigger, CalendarIntervalTrigger)
+    return is_calendar and not has_id(job) and _has_default_start(job.trigger, datetime.now(UTC))
 
 
 def recurs(trigger: Any) -> bool:
@@ -87,24 +98,29 @@ def is_chosen(trigger: Any, first: datetime, now: datetime) -> bool:
     return own is None or abs(first.timestamp() - own.timestamp()) > (trigger.jitter or 0)
 
 
-def describe(trigger: Any) -> str:
+def describe(trigger: Any, created: datetime | None = None) -> str:
     """Return a description of a trigger that stays the same across process restarts.
 
-    A default start date is left out, because APScheduler derives it from the current time.
+    A default start date is left out, because APScheduler derives it from the time at which the
+    trigger was `created`. By default, the trigger counts as new.
     """
     if not recurs(trigger):
         return f"date {trigger.run_date.isoformat()}"
     if isinstance(trigger, BaseCombiningTrigger):
-        parts = [describe(each) for each in trigger.triggers]
+        parts = [describe(each, created) for each in trigger.triggers]
         return f"{type(trigger).__name__} {parts} {trigger.jitter}"
     text = f"{trigger!r} {getattr(trigger, '__dict__', '')}"
-    if _has_default_start(trigger):
+    if _has_default_start(trigger, created or datetime.now(UTC)):
         text = re.sub("start_date='[^']*'", "", text)
     return re.sub(" at 0x[0-9a-f]+", "", text)
 
 
-def _has_default_start(trigger: Any) -> bool:
+def _has_default_start(trigger: Any, created: datetime) -> bool:
     if isinstance(trigger, IntervalTrigger):
         return bool(trigger.start_date.microsecond)
-    today = date.today()  # noqa: DTZ011 - as APScheduler does
-    return isinstance(trigger, CalendarIntervalTrigger) and trigger.start_date == today
+    if not isinstance(trigger, CalendarIntervalTrigger):
+        return False
+    # APScheduler takes the date in the trigger's time zone, and before 3.11.4 the machine's date.
+    return any(
+        trigger.start_date == created.astimezone(it).date() for it in (trigger.timezone, None)
+    )

@@ -46,6 +46,8 @@ class Timeline:
     """A fire time that the application set with `resume_job` or `next_run_time=`, and that has not
     been stored yet.
     """
+    created: datetime | None = None
+    """The time at which this process first saw the job's trigger. Defaults to the current time."""
     submitted: datetime = LONG_AGO
     """The latest fire time for which the local APScheduler has passed the job to the executor."""
     until: datetime | None = None
@@ -71,10 +73,14 @@ class Timeline:
 
     def __post_init__(self) -> None:
         self.name, self.trigger = name_of(self.job), self.job.trigger
-        self.description = describe(self.trigger)
+        self.description = describe(self.trigger, self.created)
         first = self.local_next
         self.next = NEVER if first is None else first.astimezone(UTC)
         self._zone = getattr(self.trigger, "timezone", UTC if first is None else first.tzinfo)
+
+    def has_trigger(self, trigger: Any) -> bool:
+        """Return whether a trigger equals this timeline's trigger."""
+        return trigger is self.trigger or describe(trigger, self.created) == self.description
 
     @property
     def recurs(self) -> bool:
@@ -185,15 +191,16 @@ class Timeline:
         at: datetime | None = self.trigger.get_next_fire_time(*given)
         if at is not None and isinstance(self.trigger, CronTrigger) and self.trigger.jitter:
             # When daylight saving time ends, one local hour occurs twice, and `datetime.fold` tells
-            # the two apart. APScheduler loses `fold` when it adds jitter, so get the correct value
-            # from a copy of the trigger without jitter.
+            # the two apart. Before 3.11.4, APScheduler loses `fold` when it adds jitter, so get it
+            # from a copy of the trigger without jitter. Never move the time back, because later
+            # versions set `fold` correctly if the jitter reaches into the second pass.
             plain = copy(self.trigger)
             plain.jitter = None
             slot = plain.get_next_fire_time(*given)
             is_new = previous is None or slot.timestamp() > previous.timestamp()
             # If the time without jitter is not after the previous fire time, drop the jitter.
             # Otherwise the job could fire twice for the same cron time.
-            at = at.replace(fold=slot.fold) if is_new else slot
+            at = max(at, at.replace(fold=slot.fold), key=datetime.timestamp) if is_new else slot
         return NEVER if at is None else at.astimezone(UTC)
 
     def local(self, at: datetime) -> datetime:

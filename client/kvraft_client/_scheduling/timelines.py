@@ -10,7 +10,6 @@ from typing import Any
 from kvraft_client._scheduling.batch import Permit
 from kvraft_client._scheduling.identity import (
     can_share_record,
-    describe,
     is_chosen,
     name_of,
     recurs,
@@ -96,8 +95,8 @@ class Timelines:
             return
         if timeline is None and notice.next_run_time is None and not notice.is_final:
             return
-        self._paused.pop(notice.key, None)
-        timeline = timeline or self._start(notice, before)
+        previous = self._paused.pop(notice.key, before)
+        timeline = timeline or self._start(notice, before, previous)
         if timeline is None:
             return
         timeline.job = notice.job
@@ -126,7 +125,12 @@ class Timelines:
         self._by_key.setdefault(timeline.key, []).append(timeline)
         self._by_name.setdefault(timeline.name, []).append(timeline)
 
-    def _start(self, notice: Notice, before: Timeline | None) -> Timeline | None:
+    def _start(
+        self, notice: Notice, before: Timeline | None, previous: Timeline | None
+    ) -> Timeline | None:
+        """Start a job's next `Timeline`. `before` is its latest one that is still tracked, and
+        `previous` is its latest one even if the job was paused.
+        """
         if not recurs(notice.job.trigger) and notice.change is not Change.SUBMITTED:
             return None  # a one-off job is not tracked until it is due
         first = notice.next_run_time
@@ -136,7 +140,12 @@ class Timelines:
         if first is not None and not is_requested:
             is_requested = is_chosen(notice.job.trigger, first, notice.at)
         requested = at if is_requested else None
-        timeline = Timeline(notice.key, notice.job, notice.permit, notice.at, first, requested)
+        created: datetime | None = notice.at
+        if previous is not None and previous.has_trigger(notice.job.trigger):
+            created = previous.created
+        timeline = Timeline(
+            notice.key, notice.job, notice.permit, notice.at, first, requested, created
+        )
         others = self._namesakes(timeline)
         if not all(can_share_record(timeline.trigger, each.trigger) for each in others):
             _log_collision(timeline)
@@ -174,7 +183,7 @@ def _continues(timeline: Timeline, notice: Notice) -> bool:
         notice.next_run_time != timeline.local_next or name_of(job) != timeline.name
     ):
         return False
-    return job.trigger is timeline.trigger or describe(job.trigger) == timeline.description
+    return timeline.has_trigger(job.trigger)
 
 
 def _log_collision(timeline: Timeline) -> None:
