@@ -5,8 +5,18 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TypedDict
 
-from kvraft_client._config.connection import MEMORY, Network, Pem, Random, parse_endpoints
+from kvraft_client._config.connection import (
+    MEMORY,
+    ClientConfig,
+    Network,
+    Pem,
+    Random,
+    parse_endpoints,
+    usable_endpoints,
+)
 from kvraft_client._config.credential import File
+from kvraft_client._config.endpoint_list import scheme_of
+from kvraft_client._config.redirection import redirected
 from kvraft_client.errors import InvalidRequest
 
 VARIABLES = {
@@ -45,10 +55,16 @@ class ClientOptions(TypedDict, total=False):
 
 
 def find_endpoints(given: str | Sequence[str] | None) -> tuple[str, ...]:
-    """Return the given endpoints, or else those of `KVRAFT_ENDPOINTS`."""
+    """Return the given endpoints, or else those of `KVRAFT_ENDPOINTS`, with their schemes."""
     found = given or os.environ.get("KVRAFT_ENDPOINTS")
     if found:
-        return parse_endpoints(found)
+        usable = usable_endpoints(found)
+        if scheme_of(usable) == "https":
+            # A fixture that replaces this cluster has hidden the TLS variables that https:// needs.
+            addresses = parse_endpoints(usable)
+            if redirected(ClientConfig(addresses)).is_redirected:
+                return addresses
+        return usable
     # Use an in-memory store while pytest is collecting tests. An application module may read a
     # setting at import time, when no fixture has provided a store yet.
     if getattr(sys.modules.get("kvraft.pytest_plugin"), "is_collecting", False):

@@ -5,8 +5,9 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from kvraft_client import shared
-from kvraft_client._config.connection import MEMORY, SEPARATOR, ClientConfig, parse_endpoints
+from kvraft_client._config.connection import MEMORY, ClientConfig, parse_endpoints
 from kvraft_client._config.credential import ANONYMOUS
+from kvraft_client._config.endpoint_list import addresses_in
 from kvraft_client._config.redirection import redirecting
 from kvraft_client._policy.retry import RetrySettings
 from kvraft_client._process.clocks import boot_time
@@ -28,7 +29,7 @@ def isolated(endpoints: str, replaced: Iterable[str]) -> Iterator[None]:
     """
     own = parse_endpoints(endpoints)
     store = MemoryStore.at(endpoints) if endpoints.startswith(MEMORY) else None
-    addresses = {each for text in replaced for each in SEPARATOR.split(text)} - {MEMORY}
+    addresses = set(addresses_in(replaced)) - {MEMORY}
 
     def rule(config: ClientConfig) -> ClientConfig:
         given = config.endpoints

@@ -272,7 +272,7 @@ def _run(
             access = chaos_module("cluster.access").Access(
                 {**settings.access, **settings.credential}
             )
-            with session.opened(_parsed(endpoints), commands, access) as cluster:
+            with session.opened(_parsed(endpoints, settings), commands, access) as cluster:
                 there = replace(asked, names=cluster.names, possible=cluster.possible())
                 plan = there.build_plan()
                 options = ["--endpoints", endpoints, *_connection_options(settings)]
@@ -434,12 +434,16 @@ def _play(module: Any, asked: Any, *, as_json: bool) -> None:
     say("healed and stopped")
 
 
-def _parsed(endpoints: str | None) -> tuple[str, ...]:
+def _parsed(endpoints: str | None, settings: Settings | None = None) -> tuple[str, ...]:
+    """Return the nodes' addresses. The proxy has no `settings`, because it only forwards bytes."""
     from kvraft_client import InvalidRequest  # noqa: PLC0415 - `kvraft serve` must not load it
     from kvraft_client._config.connection import parse_endpoints  # noqa: PLC0415
 
     try:
-        return parse_endpoints(endpoints_of(endpoints))
+        given = endpoints_of(endpoints)
+        if settings is not None:
+            settings.check_scheme(given)
+        return parse_endpoints(given)
     except (InvalidRequest, typer.BadParameter) as error:
         raise chaos_module("history.run_directory").RunError(str(error)) from error
 

@@ -23,6 +23,7 @@ from kvraft.cli.ui.reachability import (
     NoEndpointReachable,
     absence_of,
 )
+from kvraft_client._config.endpoint_list import check_scheme
 
 if TYPE_CHECKING:
     from kvraft_client import AsyncClient, Client, NodeStatus
@@ -171,9 +172,14 @@ class Settings:
                 vars(error)["credential_advice"] = credential_advice(self.token_file, self.user)
             raise
 
+    def check_scheme(self, endpoints: str) -> None:
+        """Raise InvalidRequest if the scheme of `endpoints` contradicts the TLS options."""
+        check_scheme(endpoints, has_tls=any(it is not None for it in self._tls_files().values()))
+
     def _require_listener(self) -> None:
         """Raise NoEndpointReachable if no node is listening, unless --timeout was given."""
         if self.timeout is None and self.fails_fast and (absence := absence_of(self._endpoints())):
+            self.check_scheme(self._endpoints())  # starting the nodes would not cure this mistake
             raise NoEndpointReachable(absence)
 
     def _endpoints(self) -> str:
@@ -265,7 +271,8 @@ def shared(
     endpoints: Annotated[
         str | None,
         _shared(
-            f"The nodes' client addresses. Default: ${ENDPOINTS_VARIABLE}, or {DEFAULT_ENDPOINTS}.",
+            "The nodes' client addresses, which may start with http:// or https://. Default: "
+            f"${ENDPOINTS_VARIABLE}, or {DEFAULT_ENDPOINTS}.",
             "HOST:PORT,...",
         ),
     ] = None,

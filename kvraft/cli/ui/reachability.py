@@ -8,9 +8,10 @@ from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
 
+from kvraft_client._config.endpoint_list import addresses_in
+
 PROBE_TIMEOUT_S = 0.3
 """Time limit for probing the endpoints. A host refuses a connection within one round trip."""
-_BETWEEN = re.compile(r"[,\s]+")
 _PLAIN = re.compile(r"([\w.-]+|\[[\w:.%]+\]):(?P<port>[0-9]{1,5})", re.ASCII)
 _OWN = re.compile(r"localhost|127\.[0-9.]+|\[::1\]")
 ENDPOINTS_VARIABLE = "KVRAFT_ENDPOINTS"
@@ -38,7 +39,7 @@ def advice(endpoints: str) -> str:
     Do not suggest `kvraft cluster start` on a machine that has a node. That command would create an
     empty store, which would then serve all commands that use the default endpoints.
     """
-    if endpoints != DEFAULT_ENDPOINTS:
+    if ",".join(addresses_in(endpoints)) != DEFAULT_ENDPOINTS:
         return "the nodes are down or still starting"
     if _has_node():
         return "to reach this machine's node, give its address with --endpoints"
@@ -47,11 +48,8 @@ def advice(endpoints: str) -> str:
 
 def is_operated() -> bool:
     """Return whether a real cluster is configured, by a node config file or remote endpoints."""
-    hosts = [
-        each.rpartition(":")[0]
-        for each in _BETWEEN.split(os.environ.get(ENDPOINTS_VARIABLE, ""))
-        if each
-    ]
+    addresses = addresses_in(os.environ.get(ENDPOINTS_VARIABLE, ""))
+    hosts = [each.rpartition(":")[0] for each in addresses]
     return not all(map(_OWN.fullmatch, hosts)) or (SYSTEM / SETTINGS).exists()
 
 
@@ -68,7 +66,7 @@ def _has_node() -> bool:
 def absence_of(endpoints: str) -> str | None:
     """Return an error message if every endpoint refuses connections or has an unknown host name."""
     found: list[_Absence | None] = []
-    addresses = [each for each in _BETWEEN.split(endpoints) if each]
+    addresses = addresses_in(endpoints)
     if not addresses or not all(map(_is_plain, addresses)):
         return None  # the client library will report the invalid endpoints
 

@@ -13,6 +13,7 @@ HERE, NODES = "kvraft cluster start --restore", "kvraft serve --restore"
     [
         (None, False, HERE),
         ("127.0.0.1:26100,localhost:26110,[::1]:26120", False, HERE),
+        ("http://127.0.0.1:26100/", False, HERE),
         ("10.0.0.1:4379,10.0.0.2:4379", False, NODES),
         (None, True, NODES),
     ],

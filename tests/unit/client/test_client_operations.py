@@ -294,7 +294,7 @@ def test_snapshot_to_a_directory_that_is_not_there(store, connect, tmp_path):
         ("localhost", "is not HOST:PORT"),
         ("a:1,b:0", "'b:0' is not"),
         (":1", "is not HOST:PORT"),
-        ("http://a:1", "is not HOST:PORT"),
+        ("grpc://a:1", "is not HOST:PORT"),
         ("a:1;b:1", "is not HOST:PORT"),
     ],
 )
