@@ -56,6 +56,23 @@ def test_the_environment_is_created_once(checkout: Path) -> None:
     assert (first.returncode, second.returncode, second.stdout) == (0, 0, "")
 
 
+@pytest.mark.parametrize("state", ["new", "outdated", "current"])
+def test_a_read_only_checkout_is_named_if_it_needs_an_installation(checkout: Path, state) -> None:
+    if state != "new":
+        bootstrap(checkout)
+        (checkout / ".venv").chmod(0o555)
+    if state == "outdated":
+        (checkout / "constraints.txt").write_text("one==1")
+    checkout.chmod(0o555)
+    # Without its capabilities, root is subject to a file's mode too.
+    limited = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.geteuid() == 0 else []
+
+    found = captured([*limited, "sh", "scripts/bootstrap.sh", "dev"], cwd=checkout)
+
+    is_refused = state != "current"
+    assert (found.returncode, f"write to {checkout}" in found.stderr) == (is_refused, is_refused)
+
+
 def test_without_extras_the_script_prints_its_usage(checkout: Path) -> None:
     command = ["sh", str(checkout / "scripts" / "bootstrap.sh")]
     found = captured(command)
