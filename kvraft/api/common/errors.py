@@ -122,10 +122,7 @@ EXPLANATIONS: Final[Mapping[Reason, tuple[str, str]]] = {
     Reason.TOO_MANY_LEASES: ("too many leases", f"use fewer leases and TTLs, {_RAISE_LIMIT}"),
     Reason.TOO_MANY_SESSIONS: ("too many sessions", f"close unused clients, {_RAISE_LIMIT}"),
     Reason.TOO_MANY_WAITERS: ("the lock's queue is full", f"retry later, {_RAISE_LIMIT}"),
-    Reason.TTL_OUT_OF_RANGE: (
-        "",
-        "use a TTL in this range, or raise the maximum with `kvraft limits set ttl_max_ms=MS`",
-    ),
+    Reason.TTL_OUT_OF_RANGE: ("", "use a TTL in this range"),
 }
 """Summaries and advice that are sent to clients in front of some state machine errors. Those errors
 cannot be reworded, because their text is stored in the replicated state.
