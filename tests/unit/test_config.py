@@ -48,8 +48,11 @@ def test_every_setting_is_validated_in_the_environment_and_in_the_file(setting, 
     others.pop(setting.variable, None)
     file = tmp_path / "kvraft.toml"
     file.write_text(f"{setting.name} = {json.dumps(invalid)}\n")
-    for source in ({setting.variable: invalid}, {"KVRAFT_CONFIG": str(file)}):
-        with pytest.raises(ConfigError, match=f"^{setting.flag}: .*no such"):
+    for source, origin in (
+        ({setting.variable: invalid}, f"^{setting.flag}"),
+        ({"KVRAFT_CONFIG": str(file)}, f"kvraft.toml: {setting.name}"),
+    ):
+        with pytest.raises(ConfigError, match=f"{origin}: .*no such"):
             load([], others | source)
 
 
@@ -394,7 +397,8 @@ BAD = [
     (["--etcd-progress-ms", "99"], "--etcd-progress-ms: expected 100 to 3600000 milliseconds"),
     (["--election-timeout-ms", "499"], "--election-timeout-ms: expected 500 to 5000 milliseconds"),
     (["--election-timeout-ms", "5001"], "--election-timeout-ms: expected 500 to .* got '5001'"),
-    (["--etcd-progress-ms", "5s"], "--etcd-progress-ms: expected 100 to .* got '5s'"),
+    (["--etcd-progress-ms", "2h"], "--etcd-progress-ms: expected 100 to .* got '2h'"),
+    (["--login-ttl-s", "1500ms"], "--login-ttl-s: expected 1 to .* got '1500ms'"),
     (["--state-mib", "0"], "--state-mib: expected 1 to"),
     (["--state-mib", "x"], "--state-mib: expected 1 to .* got 'x'"),
     (["--state-mib", "²"], "--state-mib: expected 1 to .* got '²'"),
@@ -418,8 +422,14 @@ def test_a_bad_setting_is_named(extra, message):
         ("name = ", "is not valid TOML"),
         ("name = “n1”", 'strings need straight quotes: "n1"'),
         (b'name = "M\xfcnchen"', "is not UTF-8: save it as UTF-8"),
-        ("client_tls_auth = false", "--client-tls-auth: expected one of .* got False"),
-        ("rejoin = 7", "--rejoin: expected true or false, got 7"),
+        ("client_tls_auth = false", "kvraft.toml: client_tls_auth: expected one of .* got False"),
+        ("rejoin = 7", "kvraft.toml: rejoin: expected true or false, got 7"),
+        ('cluster = "a b"', "kvraft.toml: cluster: "),
+        ('audit_log = "$LOG"', "kvraft.toml: audit_log: variables are not expanded"),
+        ('name =\u00a0"n1"', "NO-BREAK SPACE"),
+        ('rejoin = true\r\n\u200bname = "n1"', "line 2.*ZERO WIDTH SPACE"),
+        ("rejoin = True", "true or false, in lower case"),
+        ("election_timeout_ms = 2s", 'needs quotes: "2s"'),
         ('[peers]\nn1 = "h:1"\nlisten = "h:2"', r"move listen above the line \[peers\]"),
         ('data_dir = ["d"]', r"data_dir takes a single value, got \['d'\]"),
     ],
@@ -429,6 +439,30 @@ def test_a_bad_file_is_named(tmp_path, content, message):
     file.write_bytes(content if isinstance(content, bytes) else content.encode())
     with pytest.raises(ConfigError, match=message):
         load([*GOOD, "--config", str(file)], {})
+
+
+def test_an_overridden_value_in_the_file_is_not_blamed(tmp_path):
+    (file := tmp_path / "kvraft.toml").write_text('state_mib = "x"')
+    arguments, variables = [*GOOD, "--config", str(file)], {"KVRAFT_STATE_MIB": "y"}
+
+    with pytest.raises(ConfigError, match=r"^--state-mib: .*'y'"):
+        load(arguments, variables)
+    with pytest.raises(ConfigError, match=r"^--state-mib: .*'z'"):
+        load([*arguments, "--state-mib", "z"], variables)
+
+
+@pytest.mark.parametrize(
+    ("name", "given", "number"),
+    [
+        ("election_timeout_ms", "1.5s", 1_500),
+        ("election_timeout_ms", "1500", 1_500),
+        ("etcd_progress_ms", "5m", 300_000),
+        ("login_ttl_s", "1h30m", 5_400),
+        ("login_ttl_s", "90", 90),
+    ],
+)
+def test_a_duration_has_a_unit_or_the_unit_of_its_name(name, given, number):
+    assert getattr(load([*GOOD, SETTINGS[name].flag, given], {}), name) == number
 
 
 @pytest.fixture
