@@ -9,6 +9,8 @@ import sys
 import warnings
 from types import FrameType
 
+from kvraft_client._arguments.wording import is_on_command_line
+
 _OURS = "kvraft_client"
 
 
@@ -38,13 +40,20 @@ def warn(text: str) -> None:
     warnings.warn(text, MisleadingUse, stacklevel=level)
 
 
-def warn_of_ms(what: str, seconds: float) -> None:
-    """Warn about a duration in seconds that was probably meant as milliseconds.
+def looks_like_ms(seconds: float) -> bool:
+    """Return whether a duration in seconds was probably meant as milliseconds.
 
     A duration is suspicious if it is a multiple of 1,000, below one million, and not a whole number
     of hours.
     """
-    if 1_000 <= seconds < 1_000_000 and seconds % 1_000 == 0 and seconds % 3_600:
+    return 1_000 <= seconds < 1_000_000 and seconds % 1_000 == 0 and seconds % 3_600 != 0
+
+
+def warn_of_ms(what: str, seconds: float) -> None:
+    """Warn if a duration `looks_like_ms`. The command line warns itself, because only it knows
+    whether the user wrote a unit.
+    """
+    if looks_like_ms(seconds) and not is_on_command_line():
         warn(
             f"{what}={seconds:g} is {seconds / 60:.0f} minutes: times are in seconds, not in "
             f"milliseconds. Write {seconds / 1_000:g} if you meant milliseconds"

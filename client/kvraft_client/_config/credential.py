@@ -9,6 +9,7 @@ from pathlib import Path
 
 from kvraft.formats.tokens import bare_token
 from kvraft_client._arguments.conversions import SWITCH_WORDS
+from kvraft_client._arguments.wording import worded
 from kvraft_client._config.port_check import host_and_port
 from kvraft_client.errors import InvalidRequest
 
@@ -66,8 +67,8 @@ class Credential:
             return None
         return (
             f"the {secret} would travel in clear text, because the connection to {endpoint} has "
-            "no TLS and is not on loopback: set KVRAFT_TLS_CA or pass ca=, or accept the risk with "
-            f"{CLEARTEXT_VARIABLE}=true or allow_cleartext=True"
+            f"no TLS and is not on loopback: set KVRAFT_TLS_CA or pass {worded('ca=')}, or accept "
+            f"the risk with {CLEARTEXT_VARIABLE}=true or {worded('allow_cleartext=True')}"
         )
 
 
@@ -121,10 +122,10 @@ def _with_defaults(
     if "user" in given and not has_password:
         raise InvalidRequest(
             f"the user {given['user']!r} needs a password: set KVRAFT_PASSWORD or "
-            "KVRAFT_PASSWORD_FILE, or pass password="
+            f"KVRAFT_PASSWORD_FILE, or pass {worded('password=')}"
         )
     if has_password and "user" not in given:
-        raise InvalidRequest("a password needs a user name: set KVRAFT_USER, or pass user=")
+        raise InvalidRequest(worded("a password needs a user name: set KVRAFT_USER, or pass user="))
     return given
 
 

@@ -49,7 +49,9 @@ def _load(name: str) -> Any:
     except ModuleNotFoundError as error:
         if error.name is None or error.name.partition(".")[0] == "kvraft_chaos":
             raise
-        text = f"kvraft_client.testing needs {error.name}: pip install 'kvraft[chaos]'"
+        from kvraft.installation import extra_advice  # noqa: PLC0415 - slow to import
+
+        text = f"kvraft_client.testing needs {error.name}; {extra_advice('chaos')}"
         raise ImportError(text, name=error.name) from error
 
 

@@ -35,8 +35,10 @@ from kvraft_client.testing.calls import Line, Served, TaskChannel, ThreadChannel
 try:
     from kvraft.node.in_memory import MemoryNode
 except ModuleNotFoundError as error:
+    from kvraft.installation import extra_advice
+
     raise ImportError(
-        f"MemoryStore needs {error.name}: pip install 'kvraft[server]'", name=error.name
+        f"MemoryStore needs {error.name}; {extra_advice('server')}", name=error.name
     ) from error
 
 _LOG = logging.getLogger("kvraft_client")

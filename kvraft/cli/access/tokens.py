@@ -11,13 +11,13 @@ from typing import Annotated, Any, TextIO
 import typer
 
 from kvraft.cli.ui.arguments import path_of
+from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import failure, tell
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_done, print_json, print_table
+from kvraft.formats.duration import UNITS_MS
 from kvraft.formats.printable import printable
 from kvraft_client.access import AccessChange, Token, UserRemoval
-
-UNITS_S = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 app = Commands(name="token", help="Manage the tokens with which clients identify themselves.")
 
@@ -28,11 +28,8 @@ def create_token(
     name: Annotated[str, typer.Argument(help="The user's name.", metavar="USER")],
     *,
     ttl: Annotated[
-        str | None,
-        typer.Option(
-            help="Lifetime in seconds, or with a unit: 30m, 12h, 90d. Default: unlimited.",
-            metavar="TIME",
-        ),
+        float | None,
+        typer.Option(help="Lifetime. Default: unlimited.", metavar=TIME, parser=period_s),
     ] = None,
     label: Annotated[
         str, typer.Option(help="A note that says where the token is used.", metavar="TEXT")
@@ -52,9 +49,8 @@ def create_token(
     Clients take the token from $KVRAFT_TOKEN, or from a file that $KVRAFT_TOKEN_FILE names.
     `-o json` prints {"id": ..., "token": ..., "expires": ...}.
     """
-    seconds = None if ttl is None else _seconds(ttl)
     with _new_file(file) as opened, settings.client() as kv:
-        made = kv.access.create_token(name, ttl=seconds, label=label)
+        made = kv.access.create_token(name, ttl=ttl, label=label)
         if opened is not None:
             opened.write(f"{made.secret}\n")
     expiry = "never expires" if made.expires is None else f"expires at {time_text(made.expires)}"
@@ -136,21 +132,15 @@ def expiry(at: datetime | None) -> str:
     """Format an expiry time together with the time that remains, such as "(in 3d)"."""
     if at is None:
         return "never"
-    left_s = (at - datetime.now(UTC)).total_seconds()
-    if left_s <= 0:
+    left_ms = (at - datetime.now(UTC)).total_seconds() * 1_000
+    if left_ms <= 0:
         return "expired"
-    unit = next((each for each in "dhm" if left_s >= 2 * UNITS_S[each]), "s")
-    return f"{time_text(at)} (in {round(left_s / UNITS_S[unit])}{unit})"
+    unit = next((each for each in "dhm" if left_ms >= 2 * UNITS_MS[each]), "s")
+    return f"{time_text(at)} (in {round(left_ms / UNITS_MS[unit])}{unit})"
 
 
 def time_text(at: datetime | None) -> str | None:
     return None if at is None else at.strftime("%Y-%m-%dT%H:%M:%SZ")
-
-
-def _seconds(text: str) -> float:
-    if (found := re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)([smhd]?)", text)) is None:
-        raise typer.BadParameter("--ttl must be a number of seconds, or a time such as 12h or 90d")
-    return float(found[1]) * UNITS_S[found[2]]
 
 
 @contextmanager

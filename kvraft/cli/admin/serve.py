@@ -38,7 +38,9 @@ def main(arguments: Sequence[str]) -> int:
     try:
         from kvraft.node.server import run  # noqa: PLC0415 - needs the `server` extra
     except ModuleNotFoundError as error:
-        text = f"kvraft serve: {error.name} is not installed: pip install 'kvraft[server]'"
+        from kvraft.installation import extra_advice  # noqa: PLC0415 - slow to import
+
+        text = f"kvraft serve: {error.name} is not installed; {extra_advice('server')}"
         print(text, file=sys.stderr)  # noqa: T201
         return 1
     finally:

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 import typer
 
 from kvraft.cli.ui.arguments import Fences, IdempotencyKey, fences_in
+from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import asking, note
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
 from kvraft.cli.ui.output import bytes_json, count_of_keys, print_done, print_json, print_table
@@ -30,7 +31,12 @@ app = Commands(name="lease", help="Grant, renew, revoke and inspect leases.")
 def grant(
     settings: Settings,
     ttl: Annotated[
-        float, typer.Argument(help="Time to live in seconds, 1 to 86400.", metavar="TTL")
+        float,
+        typer.Argument(
+            help="Time to live: 1s to 1d, unless `kvraft limits` allows more.",
+            metavar=TIME,
+            parser=period_s,
+        ),
     ],
     *,
     fence: Fences = [],  # noqa: B006 - typer needs a list as the default

@@ -21,11 +21,11 @@ FORMS = (
     "get KEY",
     "list PREFIX",
     "list-range START END",
-    "put KEY VALUE [--ttl S | --lease ID | --keep-lease]",
+    "put KEY VALUE [--ttl TIME | --lease ID | --keep-lease]",
     "delete KEY",
     "delete-prefix PREFIX",
     "delete-range START END",
-    "update KEY ACTION... [--ttl S | --lease ID | --detach]",
+    "update KEY ACTION... [--ttl TIME | --lease ID | --detach]",
 )
 _HELP = (
     f"Operation to run if the condition is true, quoted as one argument: {', '.join(FORMS)}. May "

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kvraft.cli.locks.listing import lock_request_json
+from kvraft.cli.ui.durations import TIME, at_least
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_json, print_table, table_of
 from kvraft.formats.printable import printable
@@ -29,7 +30,9 @@ HOLDER_COLUMNS = ("lock", "holders", "blocked")
 
 Once = Annotated[bool, typer.Option("--once", help="Print once and exit.")]
 Limit = Annotated[int, typer.Option(help="Maximum number of rows per table.", metavar="N", min=1)]
-Interval = Annotated[float, typer.Option(help="Seconds between refreshes.", metavar="S", min=0.05)]
+Interval = Annotated[
+    float, typer.Option(help="Time between refreshes.", metavar=TIME, parser=at_least(0.05))
+]
 
 app = Commands()
 

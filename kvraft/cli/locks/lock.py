@@ -15,6 +15,7 @@ from kvraft.cli.locks.supervision import (
     grace_period,
     require_supervision,
 )
+from kvraft.cli.ui.durations import TIME, at_least, period_s
 from kvraft.cli.ui.exit_status import failure, note
 from kvraft.cli.ui.help_pages import Page
 from kvraft.cli.ui.options import Commands, Settings
@@ -35,15 +36,17 @@ Command = Annotated[
 Ttl = Annotated[
     float,
     typer.Option(
-        help="Lease TTL in seconds: the lock expires this long after this process dies.",
-        metavar="S",
+        help="Lease TTL: the lock expires this long after this process dies.",
+        metavar=TIME,
+        parser=period_s,
     ),
 ]
 Wait = Annotated[
     float | None,
     typer.Option(
-        help="Maximum seconds to wait for the lock; 0 does not wait. Default: no limit.",
-        metavar="S",
+        help="Maximum time to wait for the lock; 0 does not wait. Default: no limit.",
+        metavar=TIME,
+        parser=at_least(0),
     ),
 ]
 Shared = Annotated[
@@ -56,10 +59,10 @@ Capacity = Annotated[
 Grace = Annotated[
     float | None,
     typer.Option(
-        help="Seconds between SIGTERM and SIGKILL when the command must be stopped; at most half "
-        f"the TTL. Default: {GRACE_S:g}, or half the TTL if that is less.",
-        metavar="S",
-        min=0,
+        help="Time between SIGTERM and SIGKILL when the command must be stopped; at most half "
+        f"the TTL. Default: {GRACE_S:g}s, or half the TTL if that is less.",
+        metavar=TIME,
+        parser=at_least(0),
     ),
 ]
 

@@ -48,12 +48,11 @@ def grace_period(grace: float | None, ttl: float) -> float:
         return min(GRACE_S, limit_s)
     if grace <= limit_s:
         return grace
-    if limit_s > 0:  # an invalid TTL is reported later, when the lock is requested
-        note(
-            f"--grace {grace:g} is limited to {limit_s:g} s, half the TTL, because the command "
-            f"must exit before the lock's lease can expire. To allow {grace:g} s, use --ttl "
-            f"{2 * grace:g}"
-        )
+    note(
+        f"--grace {grace:g} is limited to {limit_s:g} s, half the TTL, because the command must "
+        f"exit before the lock's lease can expire. To allow {grace:g} s, use --ttl "
+        f"{2 * grace:g}"
+    )
     return limit_s
 
 

@@ -17,6 +17,7 @@ import typer
 from kvraft.cli.testing.closed_loop import Measured, closed_loop
 from kvraft.cli.testing.workloads import VALUE_BYTES, Workloads
 from kvraft.cli.ui.arguments import path_of
+from kvraft.cli.ui.durations import TIME, at_least
 from kvraft.cli.ui.exit_status import INTERRUPTED, tell
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_json, print_table, progress_bar
@@ -85,7 +86,9 @@ Callers = Annotated[
     str,
     typer.Option(help="Numbers of concurrent callers; each is measured separately.", metavar="N,N"),
 ]
-Seconds = Annotated[float, typer.Option(help="Seconds per measurement.", metavar="S", min=0.1)]
+Seconds = Annotated[
+    float, typer.Option(help="Time per measurement.", metavar=TIME, parser=at_least(0.1))
+]
 ToFile = Annotated[
     Path | None,
     typer.Option(

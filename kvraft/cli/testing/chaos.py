@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kvraft.cli.ui.arguments import path_of
-from kvraft.cli.ui.exit_status import failure
+from kvraft.cli.ui.durations import TIME, at_least, period_s
+from kvraft.cli.ui.exit_status import failure, missing_extra
 from kvraft.cli.ui.help_pages import Group
 from kvraft.cli.ui.options import Commands, Settings, endpoints_of
 from kvraft.cli.ui.output import console, print_json
@@ -55,8 +56,7 @@ def chaos_module(name: str, status: int = NO_VERDICT) -> Any:
     except ModuleNotFoundError as error:
         if error.name is None or error.name.partition(".")[0] == "kvraft_chaos":
             raise
-        text = f"error: this command needs {error.name}: pip install 'kvraft[chaos]'"
-        raise failure(text, status) from error
+        raise failure(missing_extra(error.name, "chaos"), status) from error
 
 
 @contextmanager
@@ -118,7 +118,9 @@ Faults = Annotated[
 Duration = Annotated[
     float | None,
     typer.Option(
-        help="Workload duration. Default: 20, or 23 with --faults partition.", metavar="SECONDS"
+        help="Workload duration. Default: 20s, or 23s with --faults partition.",
+        metavar=TIME,
+        parser=period_s,
     ),
 ]
 Seed = Annotated[
@@ -347,7 +349,7 @@ ProxyFaults = Annotated[
 ProxyDuration = Annotated[
     float | None,
     typer.Option(
-        help="Stop after this many seconds. Default: run until Ctrl-C.", min=0.1, metavar="SECONDS"
+        help="Stop after this time. Default: run until Ctrl-C.", metavar=TIME, parser=at_least(0.1)
     ),
 ]
 Lost = Annotated[

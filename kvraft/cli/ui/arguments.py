@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.options import INT64_MAX
 from kvraft.platforms import END_OF_INPUT
@@ -55,7 +56,9 @@ Limit = Annotated[
 ]
 Ttl = Annotated[
     float | None,
-    typer.Option(help="Delete the key automatically after this many seconds.", metavar="S"),
+    typer.Option(
+        help="Delete the key automatically after this time.", metavar=TIME, parser=period_s
+    ),
 ]
 Lease = Annotated[
     int | None,
@@ -101,7 +104,7 @@ MinRevision = Annotated[
 MaxAge = Annotated[
     float | None,
     typer.Option(
-        help="With --serializable: maximum age of the node's state, in seconds.", metavar="S"
+        help="With --serializable: maximum age of the node's state.", metavar=TIME, parser=period_s
     ),
 ]
 Texts = Annotated[

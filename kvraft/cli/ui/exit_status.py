@@ -45,7 +45,8 @@ def exit_status(run: Callable[[], Any]) -> int:
     except ModuleNotFoundError as error:  # commands load the server's code on demand
         if not (package := (error.name or "").partition(".")[0]) or package.startswith("kvraft"):
             raise
-        return _tell(f"error: this command needs {package}: pip install 'kvraft[server,cli]'", 1)
+        tell(missing_extra(package, "server,cli"))
+        return 1
     except Exception as error:
         status = _status_of(error)
         if status is None:
@@ -66,6 +67,13 @@ def failure(text: str, status: int = 1) -> typer.Exit:
     """Print an error on stderr, and return the exception that exits with `status`."""
     tell(text)
     return typer.Exit(status)
+
+
+def missing_extra(module: str, extras: str) -> str:
+    """Return the error message for a module that one of the `extras` would install."""
+    from kvraft.installation import extra_advice  # noqa: PLC0415 - slow to import
+
+    return f"error: this command needs {module}; {extra_advice(extras)}"
 
 
 def note(text: str) -> None:

@@ -3,7 +3,6 @@
 typer's own pages need rich, and clutter each option with its type and range.
 """
 
-import difflib
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import PurePath
@@ -11,8 +10,9 @@ from typing import Any
 
 from typer.core import TyperCommand, TyperGroup
 
+from kvraft.cli.ui.durations import EXPLANATION, TIME
 from kvraft.cli.ui.exit_status import note
-from kvraft.cli.ui.suggestions import meaning
+from kvraft.cli.ui.suggestions import command_advice
 
 EVERYWHERE = "Cluster and output"
 """Help section of the options that all client commands share, such as --endpoints."""
@@ -35,6 +35,9 @@ class Page(TyperCommand):
         own, shared = options_of(self, ctx)
         write_section(formatter, "Arguments", _shown(self, ctx, "argument"))
         write_section(formatter, "Options", own)
+        if any(each.metavar == TIME for each in (*own, *_shown(self, ctx, "argument"))):
+            formatter.write_paragraph()
+            formatter.write_text(EXPLANATION)
         if shared:
             names = ", ".join(each.opts[0] for each in shared)
             formatter.write_paragraph()
@@ -56,11 +59,8 @@ class Group(TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         name, known = args[0], self.list_commands(ctx)
         if name not in known and not ctx.resilient_parsing:
-            close = difflib.get_close_matches(name.lower(), known, n=1)
-            meant = meaning(name.lower(), known) or next(iter(close), None)
-            if meant and not meant.startswith("kvraft "):
-                meant = f"{ctx.command_path} {meant}"
-            ctx.fail(f"No such command {name!r}" + (f": did you mean '{meant}'?" if meant else ""))
+            advice = command_advice(_words_of(ctx), args, known)
+            ctx.fail(f"No such command {name!r}" + (f": {advice}" if advice else ""))
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
@@ -69,6 +69,11 @@ class Group(TyperGroup):
         rows = [(name, summary(each)) for name, each in found if each]
         with formatter.section("Commands"):
             formatter.write_dl(rows)
+
+
+def _words_of(ctx: Any) -> list[str]:
+    """Return the words between `kvraft` and the current command."""
+    return [] if ctx.parent is None else [*_words_of(ctx.parent), ctx.info_name]
 
 
 def _note_repeated(command: Any, ctx: Any, args: list[str]) -> None:
@@ -125,7 +130,7 @@ def _named(parameter: Any) -> str:
 def _explained(parameter: Any) -> str:
     text, default = parameter.help or "", parameter.default
     if isinstance(default, float):
-        default = f"{default:g}"
+        default = f"{default:g}{'s' if parameter.metavar == TIME else ''}"
     shown = (
         isinstance(default, int | str | PurePath)
         and not isinstance(default, bool)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kvraft.cli.ui.credentials import credential_advice, credential_arguments, credential_variables
+from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import interrupted, note, noting
 from kvraft.cli.ui.help_pages import EVERYWHERE, Group, Page
 from kvraft.cli.ui.reachability import (
@@ -284,9 +285,7 @@ def shared(
     as_json: AsJson = False,
     timeout: Annotated[
         float | None,
-        _shared(
-            "Time limit of each call in seconds, including retries. Default: 5.", "S", min=0.001
-        ),
+        _shared("Time limit of each call, including retries. Default: 5s.", TIME, parser=period_s),
     ] = None,
     ca: Annotated[
         str | None,

@@ -1,6 +1,8 @@
 """Maps command and option names from other tools to kvraft's names, for error messages."""
 
-from collections.abc import Collection
+import re
+from collections.abc import Collection, Sequence
+from difflib import get_close_matches
 
 from kvraft.cli.ui.reachability import is_operated
 
@@ -41,7 +43,9 @@ _TABLE = {
     "--when --condition": ("--if CONDITION",),
     "--host --port -p --server --url": ("--endpoints HOST:PORT",),
     "-w --write-out --format": ("-o json",),
-    "--ex --expire": ("--ttl SECONDS",),
+    "--ex --expire": ("--ttl TIME",),
+    "--ttl --pttl": ("--show-ttl",),
+    "--command-timeout --dial-timeout": ("--timeout TIME",),
     "--nx --if-absent": ("kvraft cas KEY VALUE --expect-absent",),
     "--print-value-only --value-only": ("kvraft get KEY --raw",),
     "--token --auth-token --auth-jwt-token": ("--token-file FILE",),
@@ -58,16 +62,78 @@ _TABLE = {
     "--prefix": ("kvraft list PREFIX",),
     "--from-key": ("kvraft list --start KEY",),
 }
-NO_MEMBER_COMMANDS = {
-    "promote": "the leader promotes learners automatically; 'kvraft member list' shows what a "
-    "learner waits for",
-    "update": "start the node at its new address, and the other members will find it; for a new "
-    "machine, use 'kvraft member replace'",
+_PHRASES = {
+    # Commands of etcdctl, Consul and Redis whose meaning depends on their position or on their
+    # second word. The longest phrase wins, and these phrases take precedence over `_TABLE`.
+    "alarm": "status",
+    "alarm list": "status",
+    "auth disable": "access off",
+    "auth enable": "access on",
+    "auth status": "access status",
+    "check datascale": "bench",
+    "check perf": "bench",
+    "completion": "--show-completion",
+    "diagnosis": "status --all",
+    "elect": "lock",
+    "endpoint hashkv": "hash",
+    "endpoint health": "status --require-quorum",
+    "health": "status --require-quorum",
+    "kv delete": "delete",
+    "kv export": "list --prefix P -o json",
+    "kv get": "get",
+    "kv import": "import",
+    "kv put": "put",
+    "lease keep-alive": "lease keepalive",
+    "move-leader": "transfer",
+    "options": "--help",
+    "ping": "status --require-quorum",
+    "pttl": "get KEY --show-ttl",
+    "role get": "role list",
+    "setex": "put KEY VALUE --ttl TIME",
+    "setnx": "cas KEY VALUE --expect-absent",
+    "ttl": "get KEY --show-ttl",
+    "user get": "user list",
 }
-"""etcd's `member` subcommands that kvraft does not need, each with the reason."""
+_WITHOUT_COMMAND = {
+    "alarm disarm": "a warning of 'kvraft status' ends by itself, once its cause is gone",
+    "compaction": "kvraft compacts its history automatically; 'kvraft limits' shows and changes "
+    "how much it keeps",
+    "defrag": "kvraft needs no defragmentation, because its snapshots replace the old log; "
+    "'kvraft status' shows the free space",
+    "downgrade": "a cluster cannot return to an older data format; before an upgrade, 'kvraft "
+    "upgrade hold' keeps the present format",
+    "make-mirror": "kvraft keeps no mirror; 'kvraft import --from-etcd' and 'kvraft export "
+    "--to-etcd' copy the keys from and to etcd",
+    "member promote": "the leader promotes learners automatically; 'kvraft member list' shows what "
+    "a learner waits for",
+    "member update": "start the node at its new address, and the other members will find it; for "
+    "a new machine, use 'kvraft member replace'",
+    "migrate": "kvraft does not read etcd's files; 'kvraft import --from-etcd' copies the keys of "
+    "a running etcd",
+}
+"""etcdctl's commands that kvraft does not have, each with the reason."""
 LOCAL_CLUSTER_COMMAND = "kvraft cluster "
 """Commands that start a local cluster. They are not suggested if a real cluster is configured."""
 _BY_NAME = {name: here for names, here in _TABLE.items() for name in names.split()}
+
+
+def command_advice(
+    group: Sequence[str], words: Sequence[str], known: Collection[str]
+) -> str | None:
+    """Return the advice for the unknown command `words[0]`, or None if there is none.
+
+    `group` holds the words between `kvraft` and that command, and `known` the group's commands.
+    """
+    name = words[0].lower()
+    for phrase in (" ".join([*group, *words[:count]]).lower() for count in (2, 1)):
+        if phrase in _WITHOUT_COMMAND:
+            return _WITHOUT_COMMAND[phrase]
+        if phrase in _PHRASES:
+            return f"did you mean 'kvraft {_PHRASES[phrase]}'?"
+    meant = meaning(name, known) or next(iter(get_close_matches(name, known, n=1)), None)
+    if meant and not meant.startswith("kvraft "):
+        meant = " ".join(["kvraft", *group, meant])
+    return meant and f"did you mean '{meant}'?"
 
 
 def meaning(name: str, known: Collection[str]) -> str | None:
@@ -81,3 +147,18 @@ def meaning(name: str, known: Collection[str]) -> str | None:
         if here.partition(" ")[0] in ("kvraft", *known):
             return here
     return None
+
+
+_ARGUMENT = re.compile(r"\b(?P<name>[a-z][a-z_]*)=(?P<value>\w*)")
+_OPTIONS = {"keep_lease=False": "--detach", "password=": "--password-file"}
+"""The client's arguments whose options have other names."""
+
+
+def with_options(advice: str) -> str:
+    """Replace the Python arguments in the client's advice by options, as `ttl=` by `--ttl`."""
+
+    def option(argument: re.Match[str]) -> str:
+        value = "" if argument["value"] == "True" else argument["value"]
+        return _OPTIONS.get(argument[0], f"--{argument['name'].replace('_', '-')} {value}".strip())
+
+    return _ARGUMENT.sub(option, advice)

@@ -9,6 +9,7 @@ import sys
 import pytest
 import trustme
 
+from kvraft.installation import extra_advice
 from kvraft.storage.snapshot_file import SnapshotEncoder
 from tests.harness.commands import captured, run_python
 from tests.support.client.fake_answers import UNKNOWN_RESULT
@@ -145,10 +146,7 @@ def test_without_typer_there_is_one_clear_line():
     result = python(code)
 
     assert result.returncode == 1
-    assert result.stderr == (
-        "kvraft: error: the command line needs typer: pip install 'kvraft[cli]', or"
-        " 'kvraft[server,cli]' to run nodes too\n"
-    )
+    assert result.stderr == f"kvraft: error: the command line needs typer; {extra_advice('cli')}\n"
 
 
 @pytest.mark.parametrize(
@@ -174,7 +172,7 @@ def test_a_command_that_reads_a_nodes_files_names_the_missing_extra(command, nod
 
     assert result.returncode == 1
     assert result.stderr.startswith("kvraft: error: this command needs ")
-    assert result.stderr.endswith(": pip install 'kvraft[server,cli]'\n")
+    assert result.stderr.endswith(f"; {extra_advice('server,cli')}\n")
 
 
 def test_the_shell_is_completed():

@@ -7,6 +7,7 @@ import tomllib
 
 import pytest
 
+from kvraft.installation import extra_advice
 from tests.harness.commands import run_python
 from tests.harness.paths import ROOT
 from tests.harness.releases import environment_of, folder_of
@@ -88,7 +89,7 @@ def test_text_needs_its_parser_and_the_message_says_how_to_get_it():
         "    except ValueError as error: print(error)\n"
     )
 
-    assert run(code).count("pip install 'kvraft[text]'") == 2
+    assert run(code).count(extra_advice("text")) == 2
 
 
 def test_importing_the_client_needs_nothing_but_grpc_and_protobuf():
@@ -114,7 +115,7 @@ def test_where_only_the_client_is_installed_it_says_what_is_missing(use):
     code = f"import sys; sys.modules['sortedcontainers'] = None; {use}"
     run = run_python("-c", code)
     last = run.stderr.splitlines()[-1]
-    assert last.endswith("MemoryStore needs sortedcontainers: pip install 'kvraft[server]'")
+    assert last.endswith(f"MemoryStore needs sortedcontainers; {extra_advice('server')}")
 
 
 def test_an_application_can_load_another_etcd_client_beside_kvraft():

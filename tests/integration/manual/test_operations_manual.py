@@ -558,6 +558,9 @@ def test_the_installation(site, monkeypatch, source):
         assert typed in command
         command = command.replace(typed, instead)
     site.done(command)
+    # The dependencies are missing, so the command advises an installation from the same source.
+    advice = captured([site.folder / "bin/kvraft"], env=os.environ | {"PYTHONPATH": ""}).stderr
+    site.done(f"{advice.split('; run: ')[1].strip()} --no-deps --no-compile")
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(sys.path))
     assert "kvraft 0" in site.done(f"{site.folder}/bin/kvraft --version")
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from kvraft.installation import extra_advice
 from kvraft_chaos.history.events import decode_events, operations
 from tests.harness.paths import ROOT
 from tests.support.manual.doc_examples import blocks
@@ -223,7 +224,7 @@ def test_a_missing_extra_is_named_when_it_is_first_needed(run):
 
     assert status == 1
     assert "1 passed, 1 error" in said
-    assert "kvraft_client.testing needs toxiproxy.api: pip install 'kvraft[chaos]'" in said
+    assert f"kvraft_client.testing needs toxiproxy.api; {extra_advice('chaos')}" in said
 
 
 def test_the_plugin_does_not_slow_down_other_test_suites(run):

@@ -8,6 +8,7 @@ import threading
 
 import pytest
 
+from kvraft.installation import extra_advice
 from kvraft_chaos.history.run_directory import Mark, RunDirectory
 from kvraft_chaos.negatives.catalogue import NEGATIVES
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, write_plan
@@ -66,7 +67,10 @@ def test_list_for_programs():
     [
         (("run", "--workload", "poker"), "unknown workload 'poker'"),
         (("run", "--workload", "bank", "--faults", "kill,flood"), 'unknown fault "flood"'),
-        (("run", "--workload", "bank", "--duration", "0"), "--duration: a positive number"),
+        (
+            ("run", "--workload", "bank", "--duration", "0"),
+            "'--duration': expected a positive number",
+        ),
         (("run", "--workload", "bank", "--duration", "long"), "Invalid value for '--duration'"),
         (("run", "--negative", "good-luck"), "unknown negative control 'good-luck'"),
         (("run", "--plan", "none.json"), "none.json: cannot be read"),
@@ -118,7 +122,7 @@ def test_a_missing_extra_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "toxiproxy.api", None)
 
     told = only_line(kvraft("chaos", "run", "--list"))
-    assert told == "this command needs toxiproxy.api: pip install 'kvraft[chaos]'"
+    assert told == f"this command needs toxiproxy.api; {extra_advice('chaos')}"
 
 
 def test_other_commands_keep_their_exit_statuses():

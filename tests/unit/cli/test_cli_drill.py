@@ -8,6 +8,7 @@ import termios
 
 import pytest
 
+from kvraft.installation import extra_advice
 from kvraft_chaos.drills.output import keyboard
 from tests.support.processes.command_line import kvraft
 
@@ -63,7 +64,7 @@ def test_a_missing_extra_is_named(monkeypatch):
 
     assert result.exit_code == 1
     assert result.stderr == (
-        "kvraft: error: this command needs toxiproxy.api: pip install 'kvraft[chaos]'\n"
+        f"kvraft: error: this command needs toxiproxy.api; {extra_advice('chaos')}\n"
     )
 
 

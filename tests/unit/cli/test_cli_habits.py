@@ -1,9 +1,14 @@
 """Names from other tools are translated, but never to what does harm where they were typed."""
 
-import pytest
+import re
 
+import pytest
+from typer.testing import CliRunner
+
+from kvraft.cli.app import app
 from kvraft.cli.ui import reachability
 from kvraft.cli.ui.suggestions import meaning
+from kvraft_client._arguments.wording import worded
 
 HERE, NODES = "kvraft cluster start --restore", "kvraft serve --restore"
 
@@ -30,3 +35,90 @@ def test_a_backup_is_restored_here_only_on_a_newcomers_machine(
         (tmp_path / "etc/kvraft.toml").touch()
 
     assert meaning("restore", ["save"]) == meant
+
+
+ETCDCTL = {
+    "alarm disarm": "status",
+    "alarm list": "status",
+    "auth disable": "access off",
+    "auth enable": "access on",
+    "auth status": "access status",
+    "check datascale": "bench",
+    "check perf": "bench",
+    "compaction": "limits",
+    "completion": "--show-completion",
+    "defrag": "status",
+    "del": "delete",
+    "diagnosis": "status --all",
+    "downgrade enable": "upgrade hold",
+    "elect": "lock",
+    "endpoint hashkv": "hash",
+    "endpoint health": "status --require-quorum",
+    "endpoint status": "status",
+    "help": "--help",
+    "lease keep-alive": "lease keepalive",
+    "lease timetolive": "lease show",
+    "make-mirror": "import --from-etcd",
+    "member promote": "member list",
+    "member update": "member replace",
+    "migrate": "import --from-etcd",
+    "move-leader": "transfer",
+    "role add": "role set",
+    "role delete": "role remove",
+    "role get": "role list",
+    "role grant-permission": "role grant",
+    "role revoke-permission": "role revoke",
+    "snapshot restore": "cluster start --restore",
+    "snapshot status": "snapshot check",
+    "user delete": "user remove",
+    "user get": "user list",
+    "user grant-role": "user grant",
+    "user revoke-role": "user revoke",
+    "version": "--version",
+}
+"""The commands of etcdctl that have another name in kvraft, or none."""
+OTHERS = {
+    "kv put": "put",
+    "kv export": "list --prefix P -o json",
+    "TTL": "get KEY --show-ttl",
+    "setex": "put KEY VALUE --ttl TIME",
+    "setnx": "cas KEY VALUE --expect-absent",
+    "ping": "status --require-quorum",
+}
+
+
+@pytest.mark.parametrize(("typed", "meant"), (ETCDCTL | OTHERS).items())
+def test_a_command_of_another_tool_leads_to_one_that_exists(monkeypatch, tmp_path, typed, meant):
+    monkeypatch.setattr(reachability, "SYSTEM", tmp_path)
+    told = CliRunner().invoke(app, [*typed.split(), "name"])
+    page = CliRunner().invoke(app, [*re.findall(r"[\w-]+", meant.partition("-")[0]), "--help"])
+
+    assert (told.exit_code, f"'kvraft {meant}'" in told.stderr) == (1, True), told.stderr
+    assert page.exit_code == 0
+    assert all(option in page.stdout for option in re.findall(r"--[\w-]+", meant))
+
+
+@pytest.mark.parametrize(
+    ("words", "option"),
+    [
+        ("cas k v --expect-revision 0", "--expect-absent"),
+        ("cas k v --expect-version 0", "--expect-absent"),
+        ("put k v --ttl 5 --lease 1", "--keep-lease"),
+        ("cas k v --expect-absent --ttl 5 --keep-lease", "--lease"),
+        ("update k --detach --ttl 5", "--detach"),
+        ("lock k --shared --capacity 2 true", "--capacity"),
+        ("lock k --wait -1 true", "--wait"),
+        ("get k --user me", "--password-file"),
+        ("get k --password-file {secret}", "--user"),
+        ("get k --token-file {secret} --endpoints a.invalid:1 --timeout 1", "--allow-cleartext"),
+        ("get k --endpoints https://127.0.0.1:1", "--ca"),
+    ],
+)
+def test_advice_names_options_and_no_python_arguments(kvraft, tmp_path, words, option):
+    (secret := tmp_path / "secret").write_text("secret")
+
+    told = kvraft(*words.format(secret=secret).split())
+
+    assert option in told.stderr
+    assert not re.search("[a-z]=", told.stderr)
+    assert worded("ttl=") == "ttl=", "a program's client keeps Python's names"

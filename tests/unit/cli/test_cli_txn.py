@@ -121,7 +121,7 @@ def test_an_unknown_argument_of_an_operation_is_named(kvraft):
     for text, problem in {
         "put a 1 --ttl x": "'x' is not a number",
         "put a 1 --lease 1.5": "'1.5' is not a numeric lease ID",
-        "put a 1 --ttl": "put KEY VALUE [--ttl S | --lease ID | --keep-lease]",
+        "put a 1 --ttl": "put KEY VALUE [--ttl TIME | --lease ID | --keep-lease]",
         "put a 1 --ttl 1 --lease 2": "expected put KEY",
         "update a 'value += 1' --keep-lease": "expected update KEY",
         "get a --ttl 1": "expected get KEY",

@@ -98,7 +98,8 @@ def test_calls(names):
 
 def test_redis(names):
     held, locked, released = [True, True], False, None
-    locks, values = ["lock", *held, locked, released, "lock"], [True, b"held", b"held", b"1"]
+    locks = ["lock", *held, locked, released, "lock"]
+    values = [True, b"held", b"held", 60_000, b"1"]
     assert results("redis-py", names) == [*locks, *values, "changed", b"free"]
 
 

@@ -44,7 +44,7 @@ def test_another_source_is_refused_by_its_hash(tmp_path):
     other.write_text("patched")
     with pytest.raises(UntestedLibraryError, match=TESTED_SHA256[:12]) as caught:
         check_version(source=other, version=TESTED_VERSION)
-    assert "pip install" in str(caught.value)
+    assert f"--force-reinstall pysyncobj=={TESTED_VERSION}" in str(caught.value)
 
 
 # -- construction
