@@ -5,7 +5,7 @@ after that renewal was sent. It should expire no later than one TTL after the re
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from kvraft_chaos.checkers.store_log import (
     Change,
@@ -15,7 +15,7 @@ from kvraft_chaos.checkers.store_log import (
     timed_calls,
     writes,
 )
-from kvraft_chaos.checkers.verdict import Finding, Verdict
+from kvraft_chaos.checkers.verdict import Finding, MissedLimit, Verdict, gravest
 from kvraft_chaos.history.events import Event
 
 TIMES, KEYS = "lease times", "lease keys"
@@ -102,11 +102,11 @@ def check_lease_times(events: Iterable[Event], healed: str) -> Finding:
     keys have the prefix given in `healed`.
     """
     leases = _observed(timed_calls(events))
-    wrong = (each for lease in leases for each in _wrong_times(lease, healed) if each is not None)
-    return next(wrong, None) or _figures(leases)
+    wrong = (each for lease in leases for each in _wrong_times(lease, healed))
+    return gravest(wrong) or _figures(leases)
 
 
-def _wrong_times(lease: ObservedLease, healed: str) -> Iterator[Finding | None]:
+def _wrong_times(lease: ObservedLease, healed: str) -> Iterator[Finding]:
     first, last, revoke = lease.first_gone, lease.last_alive, lease.revoke
     if first is not None and first.ended_ns < lease.earliest_ns:
         early_ms = (lease.earliest_ns - first.ended_ns) / MS
@@ -126,7 +126,8 @@ def _wrong_times(lease: ObservedLease, healed: str) -> Iterator[Finding | None]:
     is_healed = any(key.startswith(healed) for key in lease.written)
     if is_healed and last is not None and lease.late_ms > LATE_MS:
         lived = f"expired {lease.late_ms:.0f} ms late, although no fault was active"
-        yield _invalid(TIMES, lease, lived, lease.last_renewal, last)
+        missed = MissedLimit(last.sent_ns - round(lease.late_ms * MS), last.sent_ns, LATE_MS)
+        yield replace(_invalid(TIMES, lease, lived, lease.last_renewal, last), missed=missed)
 
 
 def _figures(leases: Sequence[ObservedLease]) -> Finding:
@@ -157,6 +158,7 @@ def check_lease_keys(events: Iterable[Event], prefix: str, healed: str) -> Findi
     standing, deleted = _ends(log)
     healed_ns = next((call.sent_ns for call in calls if call.key.startswith(healed)), None)
     read_ns = max(call.sent_ns for call in calls if call.f == "log")
+    late = None
     for lease in leases:
         revisions = {deleted[key] for key in lease.written if key in deleted}
         left = [key for key in lease.written if key in standing]
@@ -166,12 +168,13 @@ def check_lease_keys(events: Iterable[Event], prefix: str, healed: str) -> Findi
         latest_ns = lease.latest_ns
         if not left or latest_ns is None or healed_ns is None:
             continue
-        late_ms = (read_ns - max(latest_ns, healed_ns)) / MS
-        if late_ms > LATE_MS:
+        missed = MissedLimit(max(latest_ns, healed_ns), read_ns, LATE_MS)
+        late_ms = (read_ns - missed.begun_ns) / MS
+        if late is None and late_ms > LATE_MS:  # a later lease may still show a violation of safety
             kept = f"still had {left} {late_ms:.0f} ms after its expiry, with no fault active"
-            return _invalid(KEYS, lease, kept, *lease.written.values())
+            late = replace(_invalid(KEYS, lease, kept, *lease.written.values()), missed=missed)
     sentence = f"{len(deleted)} keys were deleted, in one revision for each lease"
-    return Finding(KEYS, Verdict.VALID, sentence)
+    return late or Finding(KEYS, Verdict.VALID, sentence)
 
 
 def _observed(calls: Sequence[TimedCall]) -> list[ObservedLease]:

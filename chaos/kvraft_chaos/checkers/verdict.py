@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, replace
 from enum import Enum
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvraft.formats.printable import printable
 
@@ -29,6 +29,18 @@ def worst(verdicts: Iterable[Verdict]) -> Verdict:
     return Verdict.VALID
 
 
+SAFETY, AVAILABILITY = "safety", "availability"
+
+
+class MissedLimit(NamedTuple):
+    """The period of a wait that took too long."""
+
+    begun_ns: int
+    ended_ns: int
+    allowed_ms: int = 0
+    """The allowed length of the period, or 0 if the awaited event never came."""
+
+
 @dataclass(frozen=True, slots=True)
 class Finding:
     """A verdict with its explanation."""
@@ -48,6 +60,8 @@ class Finding:
     """
     calls: Sequence[str] = ()
     """The conflicting calls, each as a line of text with its time and its node."""
+    missed: MissedLimit | None = None
+    """The missed time limit, if the finding reports only that something was late."""
 
     def __post_init__(self) -> None:
         """Escape control characters, so that a key with a newline cannot add
@@ -55,6 +69,13 @@ class Finding:
         """
         object.__setattr__(self, "sentence", printable(self.sentence))
         object.__setattr__(self, "calls", tuple(map(printable, self.calls)))
+
+    @property
+    def concerns(self) -> str | None:
+        """What an INVALID finding concerns: AVAILABILITY for a missed time limit, else SAFETY."""
+        if self.verdict is not Verdict.INVALID:
+            return None
+        return SAFETY if self.missed is None else AVAILABILITY
 
     def in_doubt(self, reason: str) -> "Finding":
         """Return a copy of this finding with the verdict UNKNOWN, and with `reason` in its
@@ -64,4 +85,18 @@ class Finding:
         return replace(self, verdict=Verdict.UNKNOWN, sentence=sentence)
 
     def as_json(self) -> dict[str, Any]:
-        return {**asdict(self), "verdict": self.verdict.value}
+        fields = {name: value for name, value in asdict(self).items() if name != "missed"}
+        return {**fields, "verdict": self.verdict.value, "concerns": self.concerns}
+
+
+def gravest(findings: Iterable[Finding]) -> Finding | None:
+    """Return the first violation of safety, or else the first missed time limit.
+
+    A starved machine can excuse a missed limit, which must therefore never hide a violation.
+    """
+    late = None
+    for finding in findings:
+        if finding.missed is None:
+            return finding
+        late = late or finding
+    return late

@@ -7,6 +7,7 @@ is therefore checked separately.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
 from kvraft_chaos.checkers.store_log import (
     Change,
@@ -17,7 +18,7 @@ from kvraft_chaos.checkers.store_log import (
     timed_calls,
     writes,
 )
-from kvraft_chaos.checkers.verdict import Finding, Verdict
+from kvraft_chaos.checkers.verdict import Finding, MissedLimit, Verdict
 from kvraft_chaos.history.events import Event
 
 NAME = "watches"
@@ -35,14 +36,14 @@ def check_watches(events: Iterable[Event], prefix: str) -> Finding:
     if wrong is not None:
         return wrong
     for watch in watches:
-        fault = _out_of_itself(watch) or _behind(watch)
+        fault = _out_of_itself(watch)
         if fault is None and log is not None:
             fault = _not_the_log(watch, log)
         if fault is not None:
             return _invalid(fault, watch)
-    late = _late_start(calls)
-    if late is not None:
-        return late
+    wrong = _late_start(calls) or next(filter(None, map(_behind, watches)), None)
+    if wrong is not None:
+        return wrong
     if log is None:
         return Finding(NAME, Verdict.UNKNOWN, "the change log of the watched keys was not read")
     if not watches:
@@ -75,7 +76,7 @@ def _out_of_itself(watch: TimedCall) -> str | None:
     return None
 
 
-def _behind(watch: TimedCall) -> str | None:
+def _behind(watch: TimedCall) -> Finding | None:
     """Check that a watch caught up to the revision that the call was waiting for.
 
     Workloads wait for a revision only after all faults have been healed.
@@ -84,7 +85,8 @@ def _behind(watch: TimedCall) -> str | None:
     if until is None or watch.result["through"] >= until:
         return None
     waited = watch.argument["ms"]
-    return f"reached only revision {watch.result['through']} of {until} after {waited} ms"
+    fault = f"reached only revision {watch.result['through']} of {until} after {waited} ms"
+    return replace(_invalid(fault, watch), missed=MissedLimit(watch.sent_ns, watch.ended_ns))
 
 
 def _not_the_log(watch: TimedCall, log: Sequence[Change]) -> str | None:

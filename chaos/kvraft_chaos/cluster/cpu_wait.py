@@ -1,15 +1,17 @@
-"""Measures how long nodes wait for a CPU.
+"""Measures how long the nodes and clients of a run wait for a CPU.
 
 On an overloaded machine, a correct cluster can miss the time limits of a run.
 """
 
+import os
+import threading
 import time
-from collections.abc import Iterable
-from contextlib import suppress
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from kvraft_chaos.cluster.observer import ObservedCluster
-from kvraft_chaos.history.run_directory import Marks
+from kvraft_chaos.history.run_directory import Mark, Marks
 
 STARVED_PERCENT = 50
 """If nodes get less than this percentage of the CPU time they need, a missed time limit is blamed
@@ -21,68 +23,96 @@ share of the time. One starved node among five reaches it; dead or idle nodes do
 """
 
 
+def _thread_times(pids: Iterable[int]) -> dict[str, tuple[int, int]]:
+    """Return the running time and the CPU wait time of each thread, in nanoseconds."""
+    times = {}
+    for pid in pids:
+        with suppress(OSError):  # the process may exit at any point
+            for thread in list(Path(f"/proc/{pid}/task").iterdir()):
+                with suppress(OSError, ValueError):  # the thread may exit at any point
+                    words = (thread / "schedstat").read_text("ascii").split()
+                    times[thread.name] = int(words[0]), int(words[1])
+    return times
+
+
 class ProcessorShare:
     """Measures the CPU time and run queue wait of some processes, using Linux's `schedstat`."""
 
     def __init__(self, pids: Iterable[int]) -> None:
         self._pids = tuple(pids)
-        self._before, self._begun = self._times(), time.monotonic()
+        self._before, self._begun = _thread_times(self._pids), time.monotonic()
 
     def percent(self) -> int | None:
         """Return the processes' CPU time as a percentage of the time that they were runnable.
 
         Return None if this cannot be measured.
         """
-        ran, waited = (now - then for now, then in zip(self._times(), self._before, strict=True))
-        return round(100 * ran / (ran + waited)) if ran > 0 and waited >= 0 else None
+        threads = self._since_start()
+        ran, waited = sum(it for it, _ in threads), sum(it for _, it in threads)
+        return round(100 * ran / (ran + waited)) if ran > 0 else None
 
     def waited_ms(self) -> int:
         """Return the average time that a process waited for a CPU."""
-        waited = self._times()[1] - self._before[1]
-        return max(waited, 0) // (1_000_000 * max(len(self._pids), 1))
+        return sum(it for _, it in self._since_start()) // (1_000_000 * max(len(self._pids), 1))
+
+    def longest_wait_ms(self) -> int:
+        """Return the longest time that one thread waited for a CPU.
+
+        Many threads can wait at the same time, so their sum overstates the delay of a process.
+        """
+        return max((it for _, it in self._since_start()), default=0) // 1_000_000
 
     def waited_percent(self) -> int:
         """Return `waited_ms` as a percentage of the elapsed time."""
         return round(100 * self.waited_ms() / max(1_000 * (time.monotonic() - self._begun), 1))
 
-    def _times(self) -> tuple[int, int]:
-        """Return the total running time and CPU wait time of the processes' threads, in
-        nanoseconds.
-        """
-        ran = waited = 0
-        for pid in self._pids:
-            with suppress(OSError):  # the process may exit at any point
-                for thread in list(Path(f"/proc/{pid}/task").iterdir()):
-                    with suppress(OSError, ValueError):  # the thread may exit at any point
-                        words = (thread / "schedstat").read_text("ascii").split()
-                        ran, waited = ran + int(words[0]), waited + int(words[1])
-        return ran, waited
+    def _since_start(self) -> list[tuple[int, int]]:
+        """Return the times of each living thread, counted from the start of the measurement."""
+        times = []
+        for thread, (ran, waited) in _thread_times(self._pids).items():
+            ran_before, waited_before = self._before.get(thread, (0, 0))
+            times.append((ran - ran_before, waited - waited_before))
+        return times
 
 
-LOOK_MS = 1_000
-"""Interval at which the nodes' time spent waiting for a CPU is measured during faults."""
+POLL_MS = 1_000
+"""Interval at which the time spent waiting for a CPU is measured."""
 NOTED_MS = 100
-"""The nodes' CPU wait time in an interval is recorded only if it is at least this long."""
+"""The CPU wait time in an interval is recorded only if it is at least this long."""
+NODES, CLIENTS = "machine", "clients"
+"""The names of the `busy` records: for the nodes, and for the process of the run's clients."""
 
 
-class CpuWaitRecorder:
-    """Records in `faults.jsonl` how long the nodes waited for a CPU while faults were active."""
+@contextmanager
+def waits_recorded(marks: Marks, node_pids: Callable[[], Iterable[int]]) -> Iterator[None]:
+    """Record how long the nodes and this process wait for a CPU during the block.
 
-    def __init__(self, cluster: ObservedCluster, marks: Marks) -> None:
-        self._cluster, self._marks = cluster, marks
-        self._begin()
+    This process runs the clients, the probes and the built-in Toxiproxy server.
+    """
+    done = threading.Event()
 
-    def sample(self) -> None:
-        """Record how long the nodes waited for a CPU, if a measurement interval has passed.
+    def watch() -> None:
+        while not done.is_set():
+            begun = time.monotonic()
+            nodes, clients = ProcessorShare(node_pids()), ProcessorShare([os.getpid()])
+            done.wait(POLL_MS / 1_000)
+            for name, waited in ((NODES, nodes.waited_ms()), (CLIENTS, clients.longest_wait_ms())):
+                if (ms := min(waited, round((time.monotonic() - begun) * 1_000))) >= NOTED_MS:
+                    marks.add("busy", name, detail=f"{ms} ms", value=ms)
 
-        Call this method several times per second.
-        """
-        ms = round((time.monotonic() - self._begun) * 1_000)
-        if ms >= LOOK_MS:
-            waited_ms = min(self._share.waited_ms(), ms)
-            if waited_ms >= NOTED_MS:
-                self._marks.add("busy", "machine", detail=f"{waited_ms} ms", value=waited_ms)
-            self._begin()
+    thread = threading.Thread(target=watch, name="waits", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
 
-    def _begin(self) -> None:
-        self._begun, self._share = time.monotonic(), ProcessorShare(self._cluster.pids())
+
+def waited_ms(marks: Iterable[Mark], begun_ns: int, ended_ns: int) -> int:
+    """Return the recorded CPU wait of the nodes or the clients in a period, whichever is longer."""
+    totals: Counter[str] = Counter()
+    for mark in marks:
+        if mark.type == "busy" and begun_ns < mark.time_ns <= ended_ns:
+            totals[mark.name] += mark.value
+    return max(totals.values(), default=0)

@@ -57,7 +57,8 @@ class Mark:
     - `links`: the names of all peer links that are cut from now on.
     - `leader` (a new leader was observed): the leader's term.
     - `recovered`: the recovery times, and the share of CPU time that the nodes got.
-    - `busy`: the average time in milliseconds that a node waited for a CPU.
+    - `busy`: the milliseconds for which the average node or, under the name `clients`, the run's
+      own process has just waited for a CPU.
     - `stall`: the milliseconds for which the machine or its disk has just stood still.
     - `timing`: the highest election timeout of the nodes in milliseconds, or 0 if a node does not
       report it. Runs of releases before 0.7 have no such record, and keep their rules for `served`.

@@ -159,6 +159,8 @@ def _of_keys(fixture: Fixture) -> Iterator[QuorumCall]:
     # A response that nothing was written is as stale as a local read.
     yield write("CompareAndSet:mismatch", {**put, "expect": {"value": b"other"}})
     yield write("Delete:absent", {"key": fixture.prefix + b"absent"})
+    clause = {**key, "target": kv_pb2.TARGET_EXISTS, "operator": kv_pb2.OPERATOR_EQUAL}
+    yield read("Txn:compare", {"condition": {"clause": {**clause, "operands": [{"flag": True}]}}})
     identity = {"idempotency_key": secrets.token_hex().encode()}
     yield _service(session_pb2, WRITE)("Resolve", {"identity": identity})
 
@@ -198,6 +200,7 @@ def _of_etcd(fixture: Fixture) -> Iterator[QuorumCall]:
     yield read("Range:fenced", {**key, "serializable": True}, metadata=(fence,))
     yield read("RangeStream", key)
     yield read("Txn:read", {"success": [{"request_range": key}]})
+    yield read("Txn:compare", {"compare": [{**key, "result": "GREATER", "version": 0}]})
     yield write("Put", put)
     yield write("Txn", {"success": [{"request_put": put}]})
     yield write("DeleteRange", key, consumes=True)

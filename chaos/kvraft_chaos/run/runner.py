@@ -18,7 +18,7 @@ from random import Random
 from typing import Any
 
 from kvraft_chaos.checkers.leaders import LeaderFact
-from kvraft_chaos.cluster.cpu_wait import CpuWaitRecorder
+from kvraft_chaos.cluster.cpu_wait import waits_recorded
 from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS, ObservedCluster, Observer
 from kvraft_chaos.cluster.responders import Responders
 from kvraft_chaos.cluster.stalls import stalls_recorded
@@ -90,7 +90,11 @@ class Runner:
         self.marks.add("voters", "", nodes=self.cluster.voters())
         timing = self.marks.add("timing", "election", value=self.cluster.election_timeout_ms())
         is_local = self.cluster.operated_at is None
-        with self._observed(), stalls_recorded(self.marks, of_disk=is_local):
+        with (
+            self._observed(),
+            stalls_recorded(self.marks, of_disk=is_local),
+            waits_recorded(self.marks, self.cluster.pids),
+        ):
             if not self._run_script("setup", workload.setup(), SETUP_SECONDS):
                 raise RunError(f"setup: not done within {SETUP_SECONDS:g} s")
             scripts = [
@@ -234,9 +238,8 @@ class Runner:
             target=_collect_error, args=(faults, errors), name="nemesis", daemon=True
         )
         nemesis.start()
-        waits = CpuWaitRecorder(self.cluster, self.marks)
         while nemesis.is_alive() and not self._must_end(clients):
-            waits.sample()
+            pass
         is_whole = not nemesis.is_alive()
         if not is_whole:
             self.marks.add("stopped", "early")

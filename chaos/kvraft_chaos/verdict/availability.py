@@ -2,21 +2,23 @@
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
 from itertools import combinations, pairwise, product
 from typing import Any, NamedTuple
 
 from kvraft_chaos.checkers.probes import NO_RESPONSE, is_probe
 from kvraft_chaos.checkers.store_log import TimedCall, timed_calls
-from kvraft_chaos.checkers.verdict import Finding, Verdict
-from kvraft_chaos.cluster.cpu_wait import STARVED_PERCENT
+from kvraft_chaos.checkers.verdict import Finding, MissedLimit, Verdict
+from kvraft_chaos.cluster.cpu_wait import waited_ms
 from kvraft_chaos.cluster.stalls import stalled_ms, stalls
 from kvraft_chaos.history.events import Event
 from kvraft_chaos.history.run_directory import Mark
 from kvraft_chaos.nemesis.fault import Cost
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, Step
 from kvraft_chaos.nemesis.processes import PauseClient
+from kvraft_chaos.verdict.starvation import Load, weighed
 from kvraft_chaos.verdict.time_limits import (
     DEFAULT_LIMITS,
     NOT_REPORTED,
@@ -62,31 +64,16 @@ class Silence:
     it.
     """
     waited_ms: int
-    """The time during the outage that the nodes spent waiting for a CPU."""
+    """The time during the outage that the nodes or the clients spent waiting for a CPU."""
     stalled_ms: int = 0
     """The time during the outage for which the machine or its disk stood still."""
     prompt_ms: int = 0
-    """The time outside stalls in which all nodes of the majority answered their probes promptly."""
+    """The time outside stalls in which the majority answered promptly, and did not serve."""
     awaited: str = "a success"
 
     @property
     def ms(self) -> int:
         return (self.ended_ns - self.begun_ns) // MS
-
-    def verdict(self, limit_ms: int) -> Verdict:
-        """Return UNKNOWN instead of INVALID if an overloaded machine explains the outage.
-
-        The machine explains nothing if the majority was responsive for longer than the limit.
-        Otherwise, it explains an outage in two cases:
-
-        - Without the time lost to the machine, the outage would have been short enough.
-        - Most of the outage was lost to the machine, which makes elections time out repeatedly.
-        """
-        if self.ms <= limit_ms:
-            return Verdict.VALID
-        rest_ms = self.ms - self.waited_ms - self.stalled_ms
-        is_busy = rest_ms <= limit_ms or 100 * rest_ms < STARVED_PERCENT * self.ms
-        return Verdict.UNKNOWN if is_busy and self.prompt_ms <= limit_ms else Verdict.INVALID
 
 
 def served(silence: Silence | None, marks: Sequence[Mark]) -> list[Finding]:
@@ -98,22 +85,29 @@ def served(silence: Silence | None, marks: Sequence[Mark]) -> list[Finding]:
         return []
     if silence is None:
         return [Finding("served", Verdict.VALID, "there was no quorum during the faults")]
+    return [_finding(silence, marks)]
+
+
+def _finding(silence: Silence, marks: Sequence[Mark]) -> Finding:
     limit_ms = limits_of(marks).silent_ms
-    verdict = silence.verdict(limit_ms)
-    words = f"with a quorum available, clients waited at most {silence.ms} ms for {silence.awaited}"
-    words += f" ({limit_ms} allowed)"
-    if verdict is Verdict.UNKNOWN:
-        words += f"; the machine is too busy: nodes waited {silence.waited_ms} ms for a processor"
-        if silence.stalled_ms:
-            words += f", and the machine or its disk stalled for {silence.stalled_ms} ms"
-    if verdict is not Verdict.INVALID:
-        return [Finding("served", verdict, words)]
-    if silence.prompt_ms:
-        words += f"; meanwhile the majority answered promptly for {silence.prompt_ms} ms"
-    finding = Finding("served", verdict, words, contradiction=silence.around)
+    outage = f"{silence.ms} ms for {silence.awaited} ({limit_ms} allowed)"
+    if silence.ms <= limit_ms:
+        words = f"with a quorum available, clients waited at most {outage}"
+        return Finding("served", Verdict.VALID, words)
+    words = f"with a quorum available, clients waited {outage}"
+    missed = MissedLimit(silence.begun_ns, silence.ended_ns, limit_ms)
+    finding = weighed(
+        Finding("served", Verdict.INVALID, words, missed=missed),
+        marks,
+        load=Load(silence.ms, silence.waited_ms, silence.stalled_ms),
+        prompt_ms=silence.prompt_ms,
+    )
+    if finding.verdict is not Verdict.INVALID:
+        return finding
+    finding = replace(finding, contradiction=silence.around)
     if recorded_timeout_ms(marks) == 0 and silence.ms <= SLOWEST.silent_ms:
-        return [finding.in_doubt(NOT_REPORTED)]
-    return [finding]
+        return finding.in_doubt(NOT_REPORTED)
+    return finding
 
 
 def longest_silence(plan: Plan, events: Sequence[Event], marks: Sequence[Mark]) -> Silence | None:
@@ -129,7 +123,7 @@ def worst_silence(plan: Plan, history: Sequence[Event], marks: Sequence[Mark]) -
     """Return the outage that decides the verdict: either no success, or no committed write."""
     if recorded_timeout_ms(marks) is None:  # a stored run keeps the verdict of its release
         return longest_silence(plan, history, marks)
-    calls = sorted((it for it in timed_calls(history) if it.end), key=lambda it: it.ended_ns)
+    calls = _completed(history)
     probes = [it for it in calls if is_probe(it.invoke)]
     commits = [it.end for it in calls if it.end and _is_commit(it)]
     slowing = [name for name, fault in FAULTS.items() if fault.slows_nodes]
@@ -137,12 +131,30 @@ def worst_silence(plan: Plan, history: Sequence[Event], marks: Sequence[Mark]) -
     spans = [span for each in slowed for span in each]
     quorums = [part for it in _majorities(plan, marks) for part in _without(it, spans)]
     limit_ms = limits_of(marks).silent_ms
-    uncommitted = _silences(quorums, commits, marks, probes, "a committed write")
+    refused = partial(_refused_ms, probes=probes, marks=marks, serves=_is_commit)
+    uncommitted = _silences(quorums, commits, marks, refused, "a committed write")
     found = [
         *_unserved(plan, history, marks, probes),
         *(it for it in uncommitted if it.ms > limit_ms),
     ]
-    return max(found, key=lambda it: (it.verdict(limit_ms) is Verdict.INVALID, it.ms), default=None)
+    return max(
+        found, key=lambda it: (_finding(it, marks).verdict is Verdict.INVALID, it.ms), default=None
+    )
+
+
+def refusing_ms(
+    nodes: Sequence[str], history: Sequence[Event], marks: Sequence[Mark], period: Span
+) -> int:
+    """Return for how long in a period some majority answered promptly, and committed nothing."""
+    probes = [it for it in _completed(history) if is_probe(it.invoke)]
+    return max(
+        _refused_ms(Quorum(majority, *period), probes, marks, _is_commit)
+        for majority in combinations(nodes, len(nodes) // 2 + 1)
+    )
+
+
+def _completed(history: Sequence[Event]) -> list[TimedCall]:
+    return sorted((it for it in timed_calls(history) if it.end), key=lambda it: it.ended_ns)
 
 
 def _unserved(
@@ -153,14 +165,15 @@ def _unserved(
     if recorded_timeout_ms(marks) is not None:
         quorums = list(_reachable(quorums, plan, marks))
     successes = list(_successes(each for each in history if not is_probe(each)))
-    return _silences(quorums, successes, marks, probes, "a success")
+    refused = partial(_refused_ms, probes=probes, marks=marks, serves=lambda it: it.is_ok)
+    return _silences(quorums, successes, marks, refused, "a success")
 
 
 def _silences(
     quorums: Iterable[Quorum],
     successes: Sequence[Event],
     marks: Sequence[Mark],
-    probes: Sequence[TimedCall],
+    refused_ms: Callable[[Quorum], int],
     awaited: str,
 ) -> Iterator[Silence]:
     """Yield the longest period between two successes, and then all others above the limit."""
@@ -173,12 +186,30 @@ def _silences(
         found += [(b - a, a, b, at, nodes) for at, (a, b) in enumerate(ends, low)]
         found = sorted({max(found), *(it for it in found if it[0] > limit_ns)}, reverse=True)
     for _, begun, ended, after, nodes in found:
-        busy = [it.value for it in marks if it.type == "busy" and begun < it.time_ns <= ended]
         around = tuple(event.index for event in successes[max(after - 1, 0) : after + 1])
-        slow = [span for node in nodes for span in gaps(_responsive(node, probes), begun, ended)]
-        prompt_ms = sum(b - a for a, b in gaps([*slow, *stalls(marks)], begun, ended)) // MS
-        stalled = stalled_ms(marks, begun, ended)
-        yield Silence(begun, ended, around, sum(busy), stalled, prompt_ms, awaited)
+        waited, stalled = waited_ms(marks, begun, ended), stalled_ms(marks, begun, ended)
+        prompt_ms = refused_ms(Quorum(nodes, begun, ended))
+        yield Silence(begun, ended, around, waited, stalled, prompt_ms, awaited)
+
+
+def _refused_ms(
+    quorum: Quorum,
+    probes: Sequence[TimedCall],
+    marks: Sequence[Mark],
+    serves: Callable[[TimedCall], bool],
+) -> int:
+    """Return the time outside stalls in which a majority answered promptly, and served no probe.
+
+    If the majority serves the probes while the workload gets nothing, the clients may be starved.
+    """
+    nodes, begun, ended = quorum
+    slow = [span for node in nodes for span in gaps(_responsive(node, probes), begun, ended)]
+    serving = [
+        (it.ended_ns - PROMPT_EVERY_MS * MS, it.ended_ns + PROMPT_EVERY_MS * MS)
+        for it in probes
+        if it.node in nodes and begun < it.ended_ns < ended and serves(it)
+    ]
+    return sum(b - a for a, b in gaps([*slow, *serving, *stalls(marks)], begun, ended)) // MS
 
 
 def _responsive(node: str, probes: Iterable[TimedCall]) -> list[Span]:

@@ -233,6 +233,20 @@ def test_keys_that_outlive_their_lease_are_invalid_after_the_faults(read_ms, ver
     assert keys(history)[0] is verdict
 
 
+@pytest.mark.parametrize(("revision", "concerns"), [(6, "availability"), (7, "safety")])
+def test_remaining_keys_hide_no_partial_deletion(revision, concerns):
+    history, others = granted(), ("lease/1-0/0", "lease/1-0/1")
+    history.ok({"lease_id": 8}, "grant", ttl_ms=TTL_MS)
+    for at, key in enumerate(others, 4):
+        history.ok({"mod_revision": at}, "put_leased", key, value=key, lease_id=8)
+    history.at(20_000).ok({"value": None}, "get", f"{HEALED}0")
+    log = [(at, key, key) for at, key in enumerate(others, 4)]
+    history.at(30_000).log(
+        PREFIX, *WRITTEN, *log, (6, others[0], None), (revision, others[1], None)
+    )
+    assert check_lease_keys(history.events, PREFIX, HEALED).concerns == concerns
+
+
 def test_an_acknowledged_write_missing_in_the_log_is_invalid():
     history = granted()
     history.log(PREFIX, WRITTEN[0], (4, KEYS[0], None))

@@ -116,6 +116,14 @@ def test_a_watch_that_never_reaches_the_end_is_invalid_if_it_was_awaited(through
     assert verdict(history)[0] is expected
 
 
+@pytest.mark.parametrize(("events", "concerns"), [(LOG[:2], "availability"), (LOG[:1], "safety")])
+def test_a_late_watch_hides_no_gap(events, concerns):
+    history = written()
+    watched(history, 1, 3, *events, until=6)
+    history.log("watch/", *LOG)
+    assert check_watches(history.events, "watch/").concerns == concerns
+
+
 @pytest.mark.parametrize(
     ("log", "word"),
     [(LOG[1:], "is not in the log"), ([(4, A, "a"), *LOG[2:]], "at revision 4")],

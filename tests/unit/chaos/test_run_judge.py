@@ -173,7 +173,7 @@ def test_the_summary_names_findings_that_are_not_valid(tmp_path):
     lines = [each.plain for each in summary(judge(directory), directory, verbose=False)]
 
     assert lines[0] == "invalid  register, seed 7, 20 s: 5 operations, 0 unknown, 0 leader changes"
-    assert lines[1].startswith("  invalid  linearizability: k: ")
+    assert lines[2].startswith("  invalid  linearizability: k: ")
     assert "leaders, states, recovery, crashes, complete, unknown-share" in "\n".join(lines)
     assert lines[-1] == f"  repeat  kvraft chaos run --plan {directory.plan}"
     verbose = [each.plain for each in summary(judge(directory), directory, verbose=True)]

@@ -58,11 +58,8 @@ def test_a_store_that_is_silent_during_a_harmless_fault_is_invalid():
     given = run(kill(5_000, 6_000, "n2"), answers=except_for(6_000, 11_200))
     (finding,) = judged(*given)
 
-    assert finding.verdict is Verdict.INVALID
-    assert finding.sentence.startswith(
-        "with a quorum available, clients waited at most 5200 ms for a success "
-        f"({SILENT_MS} allowed)"
-    )
+    assert (finding.verdict, finding.concerns) == (Verdict.INVALID, "availability")
+    assert finding.missed == (6_000 * MS, 11_200 * MS, SILENT_MS)
     assert [given[1][index].time_ns // MS for index in finding.contradiction] == [6_000, 11_200]
 
 
@@ -199,13 +196,21 @@ OUTAGE = except_for(2_000, 12_000)
 BUSY = Mark(9_000 * MS, "busy", "", value=8_000)
 
 
-def verdict(*steps, answers=OUTAGE, commits=OUTAGE, refusal_ms=None, more=(), timeout_ms=500):
+def verdict(
+    *steps,
+    answers=OUTAGE,
+    commits=OUTAGE,
+    refusal_ms=None,
+    refusals=ALWAYS,
+    more=(),
+    timeout_ms=500,
+):
     """Judge a run whose probes commit at some times, and are refused with some delay."""
     timing = Mark(0, "timing", "election", value=timeout_ms)
     plan, events, marks = run(*steps, answers=answers, more=[timing, *more])
     calls = [(at, 0, "ok", "n2") for at in commits]
     if refusal_ms:
-        calls += [(at, refusal_ms, "fail", node) for at in ALWAYS for node in NODES]
+        calls += [(at, refusal_ms, "fail", node) for at in refusals for node in NODES]
     for process, (at, took, outcome, node) in enumerate(calls, 2):
         invoke = Event(0, at * MS, process, "invoke", "cas", "~probe/key-0")
         events += invoke, replace(invoke, time_ns=(at + took) * MS, type=outcome, node=node)
@@ -230,8 +235,38 @@ def test_a_stalled_disk_explains_only_an_outage_at_the_same_time(ended_ms, expec
 
 def test_an_excused_outage_does_not_hide_a_shorter_one():
     twice = [at for at in OUTAGE if not 13_000 < at < 19_000]
+    prompt = {"refusal_ms": 25, "refusals": range(13_000, 19_000, 100)}
 
-    assert verdict(CUT, answers=twice, commits=twice, more=[BUSY]) == "invalid"
+    assert verdict(CUT, answers=twice, commits=twice, more=[BUSY], **prompt) == "invalid"
+
+
+@pytest.mark.parametrize(
+    ("kind", "name"), [("busy", "machine"), ("busy", "clients"), ("stall", "machine")]
+)
+@pytest.mark.parametrize("seconds", [range(1, 21), range(3, 13), [1, 2, *range(13, 21)]])
+def test_starvation_of_the_run_or_of_the_outage_excuses_a_slow_majority(kind, name, seconds):
+    def lost(ms):
+        return [Mark(at * 1_000 * MS, kind, name, value=ms) for at in seconds]
+
+    starved = lost(700 if 5 not in seconds else 400)
+
+    assert verdict(CUT, more=starved, refusal_ms=400) == "unknown"
+    assert verdict(CUT, more=starved, refusal_ms=25) == "invalid"
+    assert verdict(CUT, more=starved, answers=ALWAYS, commits=ALWAYS) == "valid"
+    assert verdict(CUT, more=lost(250), refusal_ms=400) == "invalid"
+
+
+def test_the_waits_of_nodes_and_clients_overlap():
+    both = [replace(BUSY, name=name, value=2_000) for name in ("machine", "clients")]
+
+    assert verdict(CUT, more=both) == "invalid"
+
+
+def test_starved_clients_do_not_convict_a_majority_that_serves_the_probes():
+    serving = {"commits": ALWAYS, "refusal_ms": 25}
+
+    assert verdict(CUT, more=[replace(BUSY, name="clients")], **serving) == "unknown"
+    assert verdict(CUT, **serving) == "invalid"
 
 
 def test_reads_do_not_hide_that_nothing_commits():

@@ -214,9 +214,9 @@ def test_a_violation_lists_the_conflicting_calls_with_their_nodes(tmp_path):
 
     lines = [each.plain.strip() for each in summary(judge(directory), directory, verbose=False)]
 
-    assert lines[2].startswith('0.000-1.000 s  n2  cas ~probe/k value="a"')
-    assert lines[3] == "12.000-13.000 s  n1  get ~probe/k -> value=null  (event 13)"
-    assert "linearizability" not in lines[4]
+    assert lines[3].startswith('0.000-1.000 s  n2  cas ~probe/k value="a"')
+    assert lines[4] == "12.000-13.000 s  n1  get ~probe/k -> value=null  (event 13)"
+    assert "linearizability" not in lines[5]
 
 
 def test_a_malformed_record_of_links_is_refused(tmp_path):

@@ -17,6 +17,7 @@ function figures() {
   const share = operations ? ` (${((100 * unknown) / operations).toFixed(1)} %)` : "";
   const list = [counted(operations, "operation", "operations"), `${counts[FAIL].toLocaleString("en")} failed`, `${unknown.toLocaleString("en")} unknown${share}`, clock(run.span, 1e5)];
   if (run.count < run.total) list.unshift(`showing part of ${run.total.toLocaleString("en")} operations:`);
+  if (run.run.concerns) list.unshift(`concerns ${run.run.concerns}`);
   if (run.run.stopped_ms != null) list.push("stopped early");
   if (run.faults.length) list.push(counted(run.faults.length, "fault", "faults"));
   if (run.leaders.length) list.push(counted(run.leaders.length - 1, "change of leader", "changes of leader"));
