@@ -109,8 +109,11 @@ class HeaderDecoder:
         stream = engine.send_request([*request, (b":path", b"/")], end_stream=True)
         engine.data_to_send()
         status = frame(HEADERS, END_HEADERS, stream, b"\x88") if is_trailer else b""
-        engine.receive_data(status + frame(HEADERS, END_HEADERS | END_STREAM, stream, content))
+        flags = END_HEADERS | END_STREAM if is_trailer else END_HEADERS  # status 100 ends nothing
+        engine.receive_data(status + frame(HEADERS, flags, stream, content))
         *_, last = (event.headers for event in engine.events() if hasattr(event, "headers"))
+        if not is_trailer:
+            engine.reset_stream(stream, CANCEL)  # the engine limits its open streams
         return {name.decode(): value.decode() for name, value in last}
 
 
@@ -217,7 +220,8 @@ class RawClient:
         if kind == DATA:
             reply.body += payload
         elif kind == HEADERS:
-            reply.fields |= self._decoder.decode(payload, is_trailer=bool(reply.fields))
+            is_trailer = reply.fields.get(":status", "100") != "100"
+            reply.fields |= self._decoder.decode(payload, is_trailer=is_trailer)
         elif kind == RESET:
             reply.reset = int.from_bytes(payload)
         elif kind == WINDOW:

@@ -15,7 +15,7 @@ from kvraft.frontends.grpc.nghttp2.engine import Headers
 from kvraft.frontends.grpc.nghttp2.stream import QUEUED_BYTES, Link, Stream
 from kvraft.scheduling.scheduler import Job, Priority, Scheduler
 
-_NOT_FORWARDED: Final = (b"host", b"expect", b"te")
+_NOT_FORWARDED: Final = (b"host", b"te")
 _OF_CONNECTION: Final = (b"connection", b"transfer-encoding")
 
 
@@ -127,6 +127,8 @@ class HttpStream(Stream):
         while not self.has_ended and isinstance(event := self._response.next_event(), h11.Event):
             if isinstance(event, h11.Response):
                 self._send_head(event)
+            elif isinstance(event, h11.InformationalResponse):
+                link.engine.send_interim(self.id, event.status_code)
             elif isinstance(event, h11.Data):
                 link.engine.send_data(self.id, bytes(event.data))
                 link.written.append(self)

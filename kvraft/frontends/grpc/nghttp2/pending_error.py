@@ -37,6 +37,9 @@ class PendingError:
     def on_request_end(self) -> None:
         self._stream.end(self._status)
 
+    def on_unreadable(self, status: Status) -> None:
+        """Keep the earlier error."""
+
     def respond(self) -> None:
         raise AssertionError("a failed call has no response")
 

@@ -60,6 +60,9 @@ class Call(Protocol):
 
     def on_request_end(self) -> None: ...
 
+    def on_unreadable(self, status: Status) -> None:
+        """Learn that the next message is rejected with `status`, and that no more will follow."""
+
     def respond(self) -> None:
         """Send the response or continue building it, after `Stream.respond_soon`."""
 
@@ -111,6 +114,7 @@ class Stream:
 
     __slots__ = (
         "_is_paused",
+        "_is_unreadable",
         "_largest",
         "_link",
         "_partial",
@@ -156,7 +160,7 @@ class Stream:
         """Whether the client has stopped reading this response while its connection is still
         responsive. Other responses then do not wait for this one.
         """
-        self._is_paused = self.is_request_complete = False
+        self._is_paused = self._is_unreadable = self.is_request_complete = False
         self._partial: bytearray | None = None
         self._room: asyncio.Future[None] | None = None
 
@@ -176,7 +180,7 @@ class Stream:
             self._unacknowledged += size
         else:
             self._link.engine.acknowledge(self.id, size)
-        if call is None:
+        if call is None or self._is_unreadable:
             return
         if self.reservation is not None:
             self.reservation.add(size)
@@ -191,9 +195,9 @@ class Stream:
         while len(partial) >= 5 and (call := self.call) is not None:
             is_compressed, size = _PREFIX.unpack_from(partial)
             if is_compressed > self.is_gzip:
-                self.end(UNEXPECTED_COMPRESSION)
+                self._reject(call, UNEXPECTED_COMPRESSION)
             elif size > self.rules.sizes.receive_bytes:
-                self.end(self.rules.sizes.request_status(size))
+                self._reject(call, self.rules.sizes.request_status(size))
             elif len(partial) < 5 + size:
                 break
             elif is_compressed:
@@ -210,16 +214,24 @@ class Stream:
         """Pass on a message in the gzip format. Unpacking stops at the size limit."""
         message = unpacked(packed, self.rules.sizes.receive_bytes)
         if not isinstance(message, bytes):
-            self.end(message)
+            self._reject(call, message)
             return
         if self.reservation is not None:
             self.reservation.add(len(message))
         call.on_messages((message,))
 
+    def _reject(self, call: Call, status: Status) -> None:
+        """Drop the rest of the request. The call may first answer what it has already started."""
+        self._is_unreadable = True
+        if self._partial is not None:
+            self._partial.clear()
+        call.on_unreadable(status)
+
     def receive_end(self) -> None:
         self.is_request_complete = True
-        if self._partial:
-            self.end(ENDS_INSIDE_MESSAGE)
+        if self._partial and self.call is not None:
+            self._reject(self.call, ENDS_INSIDE_MESSAGE)
+            self._record()
         elif self.call is not None:
             self.call.on_request_end()
 

@@ -1,6 +1,7 @@
 """Callbacks start and answer a pipeline's calls, and leave every wait to the stream's tasks."""
 
 import asyncio
+import gzip
 from contextlib import asynccontextmanager
 from unittest.mock import DEFAULT, Mock
 
@@ -113,6 +114,36 @@ async def test_no_reply_is_built_until_the_client_reads():
         client.send(h2.window(1, 1 << 20))
         assert await finish(client) == 0
         assert answered(client) == [0, 1, 2]
+
+
+@pytest.mark.parametrize("is_queued", [False, True])
+@pytest.mark.parametrize(
+    ("unreadable", "status"),
+    [
+        (h2.message(bytes(10_001))[:99], StatusCode.RESOURCE_EXHAUSTED),
+        (b"\1" + h2.message(gzip.compress(bytes(10_001)))[1:], StatusCode.RESOURCE_EXHAUSTED),
+        (b"\1" + h2.message(b"not gzip")[1:], StatusCode.INTERNAL),
+        (b"\2" + h2.message(b"")[1:], StatusCode.INTERNAL),
+        (h2.message(bytes(1_000))[:9], StatusCode.INTERNAL),
+    ],
+    ids=["large", "large when unpacked", "invalid gzip", "invalid flag", "cut off"],
+)
+async def test_an_unreadable_message_ends_the_stream_after_the_earlier_calls(
+    unreadable, status, is_queued
+):
+    async with serving(message_bytes=10_000, pipeline_calls=1 if is_queued else 9) as served:
+        client = await served.connect()
+        served.node.hold = True
+        client.send(h2.headers(1, "KVService/Pipeline", grpc_encoding="gzip"))
+        client.send(batch(put(1)), batch(put(2)), h2.data(1, unreadable))
+        await served.node.until_held(1)
+        client.send(batch(put(3)), h2.data(1, b"", end=True))
+        await client.round_trip()
+        served.node.hold = False
+        served.node.release()
+        assert (await client.reply(1)).status == status
+        assert answered(client) == [1, 2]
+        assert (len(served.node.submitted), served.budget.used) == (2, 0)
 
 
 async def test_a_stopped_stream_answers_its_started_calls_and_starts_no_other():

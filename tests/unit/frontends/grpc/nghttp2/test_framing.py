@@ -106,6 +106,29 @@ async def test_a_malformed_request_fails_only_its_call(frames, status):
         assert (values(served), served.budget.used) == ([], 0)
 
 
+TOO_LARGE = pack(">BI", 0, ServiceLimits().message_bytes + 1)
+
+
+async def test_a_started_write_is_not_reported_as_too_large():
+    async with serving() as served:
+        client = await served.connect()
+        served.node.hold = True
+        client.send(h2.headers(1, "KVService/Put"), h2.data(1, PUT))
+        await served.node.until_held(1)
+        client.send(h2.data(1, TOO_LARGE))
+        await client.round_trip()
+        served.node.release()
+        assert (await client.reply(1)).status == 0
+
+
+@pytest.mark.parametrize("method", ["KVService/Pipeline", "LeaseService/KeepAlive"])
+async def test_a_stream_of_requests_ends_at_an_oversized_message(method):
+    async with serving() as served:
+        client = await served.connect()
+        client.send(h2.headers(1, method), h2.data(1, TOO_LARGE))
+        assert (await client.reply(1)).status == StatusCode.RESOURCE_EXHAUSTED
+
+
 @pytest.mark.parametrize("text", ["", "S", "5", "5x", "-5S", "1.5S", "9" * 5_000 + "S", "²S"])
 async def test_an_invalid_timeout_is_ignored(text):
     async with serving() as served:

@@ -72,6 +72,26 @@ async def test_the_checks_of_the_http_port_apply(more, status):
         assert not served.node.submitted
 
 
+@pytest.mark.parametrize("length", [{}, {"content_length": "1"}])
+async def test_a_client_that_expects_100_continue_gets_it_before_its_body(length):
+    whole = request(1, "PUT", "/v1/kv/k", b"v", expect="100-continue", **length)
+    body = h2.data(1, b"v", end=True)
+    async with serving() as served:
+        client = await served.connect()
+        client.send(whole.removesuffix(body))
+        await client.until(lambda: client.replies[1].fields == {":status": "100"})
+        client.send(body)
+        assert (await response(client, 1))[0] == 201
+
+
+async def test_a_client_that_announces_too_large_a_body_need_not_send_it():
+    whole = request(1, "PUT", "/v1/kv/k", b"", expect="100-continue", content_length=str(4 << 20))
+    async with serving() as served:
+        client = await served.connect()
+        client.send(whole.removesuffix(h2.data(1, b"", end=True)))
+        assert (await response(client, 1))[0] == 413
+
+
 async def test_a_watch_waits_for_its_window_and_ends_with_its_stream():
     async with serving() as served:
         client = await served.connect(h2.opening(1_000))
