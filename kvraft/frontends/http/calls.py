@@ -27,6 +27,8 @@ from kvraft.frontends.metadata import TOKEN_KEYS, token_credential
 from kvraft.v1 import kv_pb2, session_pb2
 
 JSON_TYPE: Final = "application/json"
+REPLAYED: Final = ("Kvraft-Replayed", "true")
+"""The header of a response, or a rejection, that was stored for an earlier attempt."""
 T = TypeVar("T")
 
 # -- Browser security headers
@@ -163,7 +165,10 @@ def problem_of(
     status = STATUS.get(reason) or STATUS_OF_CODE[CODES[reason]]
     if error.outcome is Outcome.UNKNOWN:
         status = UNKNOWN_STATUS
-    return HttpError(status, reason.value, error.message, outcome=outcome, more=more)
+    headers = [REPLAYED] if "replayed" in metadata else []
+    return HttpError(
+        status, reason.value, error.message, outcome=outcome, more=more, headers=headers
+    )
 
 
 # -- Cluster ID checks: a recreated cluster starts at revision 1 again
@@ -297,6 +302,9 @@ class Rpcs:
         refuse_headers(request, IN_JSON)
         if name not in method.http_paths:
             raise invalid(f"streaming method {name} requires gRPC; for watches, use GET /v1/watch")
+        if not request.body and method.request is kv_pb2.TxnRequest:
+            # An empty transaction succeeds, which would hide that its file was never written.
+            raise invalid("the body is empty: send the transaction as a JSON object")
         try:
             body = request.body or b"{}"
             given = await parsed(len(body), lambda: _parsed(method.request(), body))
@@ -308,7 +316,10 @@ class Rpcs:
         pieces, hold = protobuf_pieces(response), request.connection.hold
         blocks = await blocks_of(self.scheduler, pieces, response.ByteSize(), hold)
         hold(0)
-        return Response(200, [("Content-Type", JSON_TYPE)], b"".join((*blocks, b"\n")))
+        headers = [("Content-Type", JSON_TYPE)]
+        if method.is_write and hasattr(response, "header") and response.header.replayed:
+            headers.append(REPLAYED)
+        return Response(200, headers, b"".join((*blocks, b"\n")))
 
 
 async def _last_response(method: Method, request: Message, context: RequestContext) -> Any:
@@ -432,6 +443,12 @@ class Query:
         if found is None:
             raise invalid(f"{name}: must be a duration such as 10s or 500ms, got {given!r}")
         return float(found[1]) * UNITS[found[2]]
+
+    def refuse(self, advice: Mapping[str, str]) -> None:
+        """Reject the parameters that `advice` names, each with what to use instead."""
+        for name in self._values:
+            if name in advice:
+                raise invalid(f"unknown query parameter {name!r}: {advice[name]}")
 
     def end(self) -> None:
         """Reject any parameter that no handler has consumed, such as a misspelled one."""

@@ -1,5 +1,7 @@
 """The curl commands of the manual, as a newcomer would type them."""
 
+import json
+import os
 import re
 import shutil
 import socket
@@ -15,19 +17,24 @@ pytestmark = pytest.mark.skipif(shutil.which("curl") is None, reason="curl is no
 
 
 def shown(page):
-    """The curl lines of a page."""
-    text = (ROOT / page).read_text()
-    return re.findall(r"^\$ (curl .*?)(?: {2,}#.*)?$", text, re.MULTILINE)
+    """The shell commands of a page."""
+    return re.findall(r"^\$ (.*?)(?: +#.*)?$", (ROOT / page).read_text(), re.MULTILINE)
 
 
-def run(command, node):
-    """Run a line in a shell; of one that never ends, all that comes up to its first event."""
-    assert "localhost:4381" in command
+def run(command, node, variables):
+    """Run a line in a shell; of one that never ends, all that comes up to its first event.
+
+    An assignment is stored in `variables`.
+    """
     command = command.replace("localhost:4381", node.http).replace(
         "curl ", "curl -sS --fail-with-body ", 1
     )
+    if assigned := re.fullmatch(r"(\w+)=\$\((.*)\)", command):
+        told = subprocess.check_output(["sh", "-c", assigned[2]], env=variables, text=True)
+        variables[assigned[1]] = told.strip()
+        return told
     with subprocess.Popen(
-        ["sh", "-c", f"exec {command}"], stdout=subprocess.PIPE, text=True
+        ["sh", "-c", f"exec {command}"], stdout=subprocess.PIPE, env=variables, text=True
     ) as process:
         if not command.startswith("curl -sS --fail-with-body -N "):
             out, _ = process.communicate(timeout=30)
@@ -39,13 +46,16 @@ def run(command, node):
         return "".join(lines)
 
 
-def test_every_line_of_the_manual(dev_cluster):
+def test_every_line_of_the_manual_works_on_a_used_store(dev_cluster):
     start(dev_cluster, http=True)
-    lines = shown("docs/http.md")
-    assert len(lines) == 11
+    lines, variables = shown("docs/http.md"), dict(os.environ)
+    run("curl -X PUT -d free 'localhost:4381/v1/kv/seat?ttl=1h'", dev_cluster.nodes[0], variables)
+    assert len(lines) == 13
     for number, line in enumerate(lines):
-        told = run(line, dev_cluster.nodes[number % 3])
+        told = run(line, dev_cluster.nodes[number % 3], variables)
         assert not told.startswith("failed"), (line, told)
+        if "KeepAlive" in line:
+            assert json.loads(told)["ttlMs"] == json.loads(variables["GRANT"])["ttlMs"]
 
 
 def test_a_node_starts_although_its_http_port_is_in_use(dev_cluster):

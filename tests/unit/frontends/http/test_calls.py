@@ -185,6 +185,21 @@ async def test_a_rejected_read_is_not_applied_despite_an_idempotency_key(http, r
     assert (told.status, told.json["outcome"]) == (503, "NOT_APPLIED")
 
 
+@pytest.mark.parametrize(
+    ("method", "body", "status"),
+    [
+        ("KVService/Txn", "", 400),
+        ("KVService/Txn", "\n", 400),
+        ("KVService/Txn", "{}", 200),
+        ("SessionService/Open", "", 200),
+        ("ClusterService/Status", "", 200),
+    ],
+)
+async def test_only_a_transaction_needs_a_body(http, method, body, status):
+    told = await http.ask("POST", f"/kvraft.v1.{method}", body, Content_Type="application/json")
+    assert told.status == status
+
+
 async def test_the_server_and_the_client_agree_on_which_methods_write(http):
     methods = http.grpc.services.methods
     differing = {

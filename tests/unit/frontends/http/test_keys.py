@@ -198,6 +198,40 @@ async def test_a_repeated_write_is_applied_once(http):
     assert http.node.machine.revision == 2
 
 
+@pytest.mark.parametrize(
+    ("method", "target", "body", "status"),
+    [
+        ("PUT", "/v1/kv/a?lease=9", "", 404),
+        ("POST", "/kvraft.v1.KVService/Put", '{"key": "YQ==", "leaseId": "9"}', 404),
+        ("POST", "/kvraft.v1.KVService/Put", '{"key": "YQ=="}', 200),
+    ],
+)
+async def test_every_replayed_response_is_marked(http, method, target, body, status):
+    headers = {"Idempotency_Key": "once", "Content_Type": "application/json"}
+    for marked in (None, "true"):
+        told = await http.ask(method, target, body, **headers)
+        assert (told.status, told.headers.get("kvraft-replayed")) == (status, marked)
+
+
+@pytest.mark.parametrize(
+    ("method", "query", "equivalent"),
+    [
+        ("PUT", "cas=2", "If-Match"),
+        ("DELETE", "cas=2", "If-Match"),
+        ("GET", "recurse", "?prefix="),
+        ("DELETE", "recurse=true", "KVService/Delete"),
+        ("GET", "raw", "omit"),
+        ("GET", "wait=10m&index=2", "after="),
+    ],
+)
+async def test_a_parameter_of_consul_is_refused_with_its_equivalent(
+    http, method, query, equivalent
+):
+    told = await http.ask(method, f"/v1/kv/a?{query}", "")
+    assert (told.status, http.node.submitted) == (400, [])
+    assert equivalent in told.json["detail"]
+
+
 async def test_a_write_can_have_its_own_lease_or_keep_the_old_one(http):
     lease = (await http.json("LeaseService/Grant", {"ttlMs": "10000"})).json["leaseId"]
     made = await http.ask("PUT", "/v1/kv/c?ttl=10s", "1")
