@@ -14,6 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import ParamSpec
 
+from kvraft import platforms
 from kvraft.cli.main import main
 from kvraft_chaos.cluster.power_failure import SyncRecords
 
@@ -50,10 +51,8 @@ def slow_down() -> None:
     """Delay this process's fsync calls, if KVRAFT_CHAOS_DISK names a file that holds the delay."""
     named = os.environ.get(CONTROL)
     if named:
-        control = Path(named)
-        os.fsync = slowed(os.fsync, control)
-        if hasattr(os, "fdatasync"):  # macOS lacks it
-            os.fdatasync = slowed(os.fdatasync, control)
+        # Wrapping `os.fsync` would delay nothing on macOS, which syncs with `fcntl`.
+        platforms.sync = slowed(platforms.sync, Path(named))
 
 
 def sync_records(control: Path) -> SyncRecords:

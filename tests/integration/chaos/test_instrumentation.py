@@ -9,6 +9,7 @@ from unittest import mock
 
 import pytest
 
+from kvraft import platforms
 from kvraft_chaos.cluster import slow_disk, wall_clock
 from kvraft_chaos.cluster.local import (
     KVRAFT,
@@ -44,16 +45,22 @@ def test_an_fsync_waits_for_as_long_as_the_file_says(tmp_path, monkeypatch):
     assert slow_disk.delay_s(control) == slow_disk.LONGEST_MS / 1000
 
 
-def test_only_a_process_with_a_control_file_is_slowed(monkeypatch, tmp_path):
-    before = os.fdatasync
-    monkeypatch.setattr(os, "fsync", os.fsync)
-    monkeypatch.setattr(os, "fdatasync", before)
+@pytest.mark.parametrize("is_macos", [False, True])
+def test_only_a_process_with_a_control_file_is_slowed(monkeypatch, tmp_path, is_macos):
+    waits, control = [], tmp_path / "n1.disk"
+    replace_file(control, "60")
+    event = mock.Mock(wait=waits.append)
+    monkeypatch.setattr(slow_disk, "threading", mock.Mock(Event=lambda: event))
+    monkeypatch.setattr(platforms, "sync", platforms.sync)
+    if is_macos:
+        monkeypatch.setattr(platforms, "fcntl", mock.Mock(["fcntl", "F_FULLFSYNC"]))
     monkeypatch.delenv(slow_disk.CONTROL, raising=False)
-    slow_disk.slow_down()
-    assert os.fdatasync is before
-    monkeypatch.setenv(slow_disk.CONTROL, str(tmp_path / "x"))
-    slow_disk.slow_down()
-    assert os.fdatasync is not before
+    with control.open() as file:
+        for expected in ([], [0.06]):
+            slow_disk.slow_down()
+            platforms.sync(file.fileno(), data_only=True)
+            assert waits == expected
+            monkeypatch.setenv(slow_disk.CONTROL, str(control))
 
 
 def test_nodes_start_with_the_shipped_command_unless_a_fault_needs_more():
