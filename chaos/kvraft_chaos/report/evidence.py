@@ -104,6 +104,15 @@ class Evidence:
             if mark.type == "strike"
         ]
 
+    def cut_periods(self) -> list[tuple[int, int]]:
+        """Return the periods in which peer links were certainly cut.
+
+        A fault's own period is longer, because it includes the time to cut and restore the links.
+        """
+        seen = [mark for mark in self.marks if mark.type == "links"]
+        ends = [mark.time_ns for mark in seen[1:]] + [self.end_ns]
+        return [(mark.time_ns, end) for mark, end in zip(seen, ends, strict=False) if mark.value]
+
     def leaderships(self) -> list[Leadership]:
         seen = [mark for mark in self.marks if mark.type == "leader"]
         nexts = [mark.time_ns for mark in seen[1:]] + [self.end_ns]

@@ -75,6 +75,10 @@ def document(evidence: Evidence) -> dict[str, Any]:
             }
             for fault in evidence.fault_periods()
         ],
+        "cuts": [
+            {"start": _micros(start - zero), "end": _micros(end - zero)}
+            for start, end in evidence.cut_periods()
+        ],
         "leaders": [
             {
                 "node": leader.node,

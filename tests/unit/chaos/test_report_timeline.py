@@ -9,7 +9,9 @@ import pytest
 from kvraft_chaos.checkers.linearizability import check
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.history.events import HistoryError, load
+from kvraft_chaos.history.run_directory import Mark
 from kvraft_chaos.report import timeline, write_timeline
+from kvraft_chaos.report.evidence import Evidence
 from tests.support.chaos.report_samples import BEGIN, Sample, recorded
 
 NASTY = (
@@ -70,6 +72,14 @@ def test_the_page_has_operations_faults_leaders_and_findings(tmp_path):
     ]
     assert [finding["verdict"] for finding in data["findings"]].count("invalid") == 1
     assert data["run"]["verdict"] == "invalid"
+
+
+def test_the_page_has_the_periods_in_which_links_were_certainly_cut():
+    links = {2: ["n1-to-n2"], 5: [], 7: ["n2-to-n1"]}
+    marks = [Mark(at * 1_000, "links", "cut", value=cut) for at, cut in links.items()]
+    run = Evidence([], [Mark(0, "strike", "halves", 0), *marks, Mark(9_000, "phase", "end")])
+
+    assert timeline.document(run)["cuts"] == [{"start": 2, "end": 5}, {"start": 7, "end": 9}]
 
 
 def test_times_are_those_of_the_history(tmp_path):

@@ -70,6 +70,7 @@ function fillLegend() {
   for (const [name] of run.families) {
     if (present.has(name)) entries.push(make("span", {}, make("i", { class: "swatch", style: `background:${family[name]}` }), `${name} fault`));
   }
+  if (run.cuts.length) entries.push(make("span", {}, make("i", { class: "swatch", style: `background:${family.partition};opacity:${2 * CUT_TINT}` }), "links certainly cut"));
   if (focus.order.length) entries.push(make("span", {}, make("i", { class: "sign dot" }), "longest valid order"));
   if (focus.contradicting.length) entries.push(make("span", {}, make("i", { class: "sign bad" }), "first contradiction"));
   if (run.leaders.length) entries.push(make("span", {}, "┊ change of leader"));

@@ -5,6 +5,7 @@ const FONT = 'system-ui, -apple-system, "Segoe UI", Roboto, sans-serif';
 const MONO = 'ui-monospace, "SF Mono", Menlo, Consolas, "DejaVu Sans Mono", monospace';
 const LABEL_MIN = 34; // minimum width, in pixels, of a bar with a label
 const TAIL = 110; // pixels over which an unknown outcome fades
+const CUT_TINT = 0.16; // opacity that a fault's band gains while links are certainly cut
 const ink = {};
 const family = {};
 
@@ -90,6 +91,9 @@ function paintGround() {
     pen.fillRect(from, AXIS, 1, bottom - AXIS);
     pen.fillRect(to - 1, AXIS, 1, bottom - AXIS);
   }
+  pen.globalAlpha = CUT_TINT;
+  pen.fillStyle = family.partition;
+  for (const cut of run.cuts) pen.fillRect(xOf(cut.start), AXIS, xOf(cut.end) - xOf(cut.start), bottom - AXIS);
   pen.globalAlpha = 1;
   pen.fillStyle = ink.hair;
   for (const lane of layout.lanes) pen.fillRect(view.gutter, lane.y - 0.5, view.width, 1);
