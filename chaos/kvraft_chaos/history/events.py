@@ -223,10 +223,10 @@ def decode_lines(lines: Iterable[str], name: str) -> Iterator[tuple[str, Any]]:
         try:
             yield where, DECODER.decode(line)
         except (ValueError, RecursionError) as error:
-            whole = line.endswith("\n")
+            whole = line.endswith("\n") or _is_comment(error)
             what = "not JSON" if whole else "truncated: the last line is incomplete"
             raise HistoryError(
-                f"{where}: {what}: {error} (expected one object per line)"
+                f"{where}: {what}: {json_problem(error)} (expected one object per line)"
             ) from error
 
 
@@ -234,9 +234,24 @@ def _decode_list(text: str, name: str) -> Iterator[tuple[str, Any]]:
     try:
         given = DECODER.decode(text)
     except (ValueError, RecursionError) as error:
-        raise HistoryError(f"{name}: not JSON: {error}") from error
+        raise HistoryError(f"{name}: not JSON: {json_problem(error)}") from error
     for number, each in enumerate(given):
         yield f"{name}: entry {number} of the list", each
+
+
+def json_problem(error: Exception) -> str:
+    """Describe an error of the JSON parser, which does not recognize comments as such."""
+    return (
+        f"remove the comment, because JSON allows none ({error})"
+        if _is_comment(error)
+        else str(error)
+    )
+
+
+def _is_comment(error: Exception) -> bool:
+    return isinstance(error, json.JSONDecodeError) and error.doc.startswith(
+        ("#", "//", "/*"), error.pos
+    )
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -314,8 +329,8 @@ def operations(events: Iterable[Event]) -> list[Operation]:
             continue
         invoke = pending.pop(event.process, None)
         if invoke is None or invoke.f != event.f or invoke.key != event.key:
-            is_open = f"{invoke.f} {invoke.key} (event {invoke.index})" if invoke else "nothing"
-            words = f"completes {event.f} {event.key}, but its open call is: {is_open}"
+            is_open = f"{_quoted(invoke)} (event {invoke.index})" if invoke else "nothing"
+            words = f"completes {_quoted(event)}, but its open call is: {is_open}"
             raise HistoryError(f"{where} {words}")
         if event.type == "ok":
             found.append(_operation(invoke, event.index, event.value, event.node))
@@ -324,6 +339,11 @@ def operations(events: Iterable[Event]) -> list[Operation]:
             found.append(_operation(invoke, None, None))
     found.extend(_operation(invoke, None, None) for invoke in pending.values())
     return sorted(found, key=lambda operation: operation.invoked)
+
+
+def _quoted(event: Event) -> str:
+    """Name a call with quotes and escapes, which show spaces and different Unicode forms."""
+    return f"{event.f!a}" if event.key is None else f"{event.f!a} of {event.key!a}"
 
 
 def require_one_clock(events: Iterable[Event]) -> None:

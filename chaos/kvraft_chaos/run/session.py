@@ -5,7 +5,7 @@ import shutil
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 
 from kvraft_chaos.cluster.access import Access
@@ -40,15 +40,27 @@ def found_proxies() -> Iterator[Proxies]:
 
 def make_directory(path: Path) -> RunDirectory:
     """Create the run directory, and make the sibling symbolic link `latest` point to it."""
-    if path.exists() and (not path.is_dir() or any(path.iterdir())):
-        raise RunError(f"{path} already exists and is not empty: choose another --out")
-    path.mkdir(parents=True, exist_ok=True)
-    latest = path.parent / LATEST
-    if latest.is_symlink() or not latest.exists():
-        new = path.parent / f".{LATEST}-{os.getpid()}"
-        new.symlink_to(path.name)
-        new.replace(latest)  # atomic, because parallel runs may update the link at the same time
+    try:
+        if path.exists() and (not path.is_dir() or any(path.iterdir())):
+            raise RunError(f"{path} already exists and is not empty: choose another --out")
+        path.mkdir(parents=True, exist_ok=True)
+        tempfile.TemporaryFile(dir=path).close()  # an existing directory may be read-only
+    except OSError as error:
+        problem = f"cannot write the results to {path.absolute()}: {error.strerror}"
+        raise RunError(f"{problem}; choose a writable directory with --out") from error
+    with suppress(OSError):  # the run needs no link, and the parent may belong to another user
+        _link_as_latest(path)
     return RunDirectory(path)
+
+
+def _link_as_latest(path: Path) -> None:
+    latest, new = path.parent / LATEST, path.parent / f".{LATEST}-{os.getpid()}"
+    if latest.is_symlink() or not latest.exists():
+        new.symlink_to(path.name)
+        try:
+            new.replace(latest)  # atomic, because parallel runs may update the link together
+        finally:
+            new.unlink(missing_ok=True)
 
 
 def run(

@@ -9,7 +9,7 @@ from kvraft_chaos.checkers.user_histories import judge, not_compared, not_judged
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history.events import Event, load
 from kvraft_chaos.testing.recorder import History
-from kvraft_chaos.verdict.violations import explained
+from kvraft_chaos.verdict.violations import with_calls
 
 
 def assert_linearizable(
@@ -104,9 +104,9 @@ def _invalid(
     wrong: Sequence[Finding], events: Sequence[Event], model: str, path: str | None
 ) -> list[str]:
     lines = [f"no order of the operations explains this {model} history:"]
-    for finding, shown in zip(wrong, explained(wrong, events, events[0].time_ns), strict=True):
+    for finding in with_calls(wrong, events):
         lines.append(f"  {finding.checker}: {finding.sentence}")
-        lines += [f"    {call}" for call in shown.calls]
+        lines += [f"    {call}" for call in finding.calls]
     if path is not None:
         lines.append(f"  full history: {path}")
     return lines

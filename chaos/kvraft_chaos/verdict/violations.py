@@ -9,7 +9,7 @@ from kvraft_chaos.checkers.linearizability import LINEARIZABILITY, shortened
 from kvraft_chaos.checkers.register import STEPS
 from kvraft_chaos.checkers.store_log import TimedCall, timed_calls
 from kvraft_chaos.checkers.verdict import Finding
-from kvraft_chaos.history.events import Event
+from kvraft_chaos.history.events import Event, JepsenEvent
 
 SHOWN_CALLS = 6
 """Maximum number of calls that a violation lists. The timeline shows all of them."""
@@ -23,6 +23,12 @@ def explained(findings: Sequence[Finding], events: Iterable[Event], start_ns: in
         return list(findings)
     calls = {index: call for call in timed_calls(events) for index in call.indexes}
     return [_explained(each, calls, start_ns) for each in findings]
+
+
+def with_calls(findings: Sequence[Finding], events: Sequence[Event]) -> list[Finding]:
+    """Like `explained`, for a user's history. Each finding keeps its checker's sentence."""
+    shown = explained(findings, events, events[0].time_ns if events else 0)
+    return [replace(each, calls=it.calls) for each, it in zip(findings, shown, strict=True)]
 
 
 def _explained(finding: Finding, calls: dict[int, TimedCall], start_ns: int) -> Finding:
@@ -88,14 +94,16 @@ def _argument(call: TimedCall) -> dict[str, Any]:
 
 def _line(call: TimedCall, start_ns: int) -> str:
     times = [(it.time_ns - start_ns) / 1e9 for it in (call.invoke, call.end) if it is not None]
-    when = "-".join(f"{seconds:.3f}" for seconds in times)
+    when = "-".join(f"{seconds:.3f}" for seconds in times) + " s  "
+    if isinstance(call.invoke, JepsenEvent):  # only the order of its events is read
+        when = ""
     request = " ".join(filter(None, (call.f, call.key, _fields(call.invoke.value))))
     if call.end is None or call.is_unknown:
         outcome = "unknown outcome"
     else:
         outcome = (_fields(call.end.value) if call.is_ok else call.end.error) or call.end.type
     source = call.node or f"process {call.invoke.process}"
-    return f"{when} s  {source}  {request} -> {outcome}  (event {call.indexes[-1]})"
+    return f"{when}{source}  {request} -> {outcome}  (event {call.indexes[-1]})"
 
 
 def _fields(value: Any) -> str:

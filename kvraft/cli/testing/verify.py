@@ -74,6 +74,7 @@ def verify(history: History, *, model: As, initial: Initial = None, as_json: boo
         models = chaos_module("checkers.user_histories")
         findings = models.judge(events, model.value, initial=state)
         findings += models.not_compared(events, model.value)
+        findings = chaos_module("verdict.violations").with_calls(findings, events)
         strange = models.not_judged(events, model.value)
         verdicts = [each.verdict for each in findings]
         if models.not_judged(events, model.value, on_judged_keys=True):
@@ -87,7 +88,7 @@ def verify(history: History, *, model: As, initial: Initial = None, as_json: boo
         else:
             typer.echo(worst.value)
             for each in findings:
-                typer.echo(f"  {each.checker}: {each.sentence}")
+                typer.echo("\n    ".join((f"  {each.checker}: {each.sentence}", *each.calls)))
             if unanswered:
                 typer.echo(
                     f"  the last call of {unanswered} processes has no response: the history may "

@@ -3,6 +3,7 @@
 import gzip
 import json
 import os
+import re
 import subprocess
 import sys
 
@@ -282,6 +283,27 @@ def test_each_verdict_has_its_status_and_its_words(written, model, calls, status
     assert any(words in each["sentence"] for each in told["findings"])
 
 
+@pytest.mark.parametrize(
+    ("model", "calls", "events"),
+    [
+        ("register", STALE, [1, 3, 5]),
+        ("register", FRESH, []),
+        ("bank", [*OPEN, *PAID, *count(10, 0)], [3, 5]),
+        ("lock", HELD_TWICE, [1, 5, 3, 7]),
+    ],
+)
+def test_the_conflicting_calls_are_listed(written, model, calls, events):
+    file = written(*calls)
+
+    shown = re.findall(
+        r"^    .*\(event (\d+)\)$", verify(file, "--model", model).stdout, re.MULTILINE
+    )
+    told = json.loads(verify(file, "--model", model, "--json").stdout)
+
+    assert list(map(int, shown)) == events
+    assert sum(len(each["calls"]) for each in told["findings"]) == len(events)
+
+
 def test_locks_need_no_tokens(written):
     calls = [(who, kind, f, key, None) for who, kind, f, key, _ in HELD_TWICE]
 
@@ -422,7 +444,7 @@ GOOD = '{"index":0,"time_ns":1,"process":0,"type":"invoke","f":"get","key":"k"}\
         (GOOD.replace("get", "put"), "the history does not fit the register model"),
         (
             GOOD.replace("invoke", "ok"),
-            "event 0: process 0 completes get k, but its open call is: nothing",
+            "event 0: process 0 completes 'get' of 'k', but its open call is: nothing",
         ),
         ("\udcff\n", "history.jsonl: the file is not UTF-8"),
         ("[" * 100_000 + "\n", "history.jsonl: not JSON"),

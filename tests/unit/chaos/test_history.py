@@ -44,6 +44,8 @@ def test_a_recorded_history_can_be_loaded(tmp_path):
     [
         ([line(0)[:-5]], "history:1: truncated"),
         ([line(0)[:-5] + "\n"], "history:1: not JSON"),
+        ([line(0), "# the end"], "history:2: not JSON: .* comment"),
+        (["[ // events\n", line(0), "]"], "history: not JSON: .* comment"),
         (["[[]]\n"], "history: entry 0 of the list: an event must be an object, not list"),
         ([line(0, type="maybe")], "history:1: unknown event type 'maybe'"),
         ([line(0, type=["ok"])], "history:1: unknown event type"),
@@ -66,14 +68,18 @@ def event(index, process, kind, f="get", key="k", value=None):
 @pytest.mark.parametrize(
     ("events", "words"),
     [
-        ([event(0, 0, "ok")], "event 0: process 0 completes get k, but its open call is: nothing"),
+        (
+            [event(0, 0, "ok")],
+            "event 0: process 0 completes 'get' of 'k', but its open call is: nothing",
+        ),
         ([event(0, 0, "invoke"), event(1, 0, "invoke")], "while its call from event 0 is open"),
         (
             [event(0, 0, "invoke"), event(1, 0, "info"), event(2, 0, "invoke")],
             "after an unknown outcome",
         ),
-        ([event(0, 0, "invoke"), event(1, 0, "ok", f="put")], "completes put k"),
-        ([event(0, 0, "invoke"), event(1, 0, "ok", key="other")], "completes get other"),
+        ([event(0, 0, "invoke"), event(1, 0, "ok", f="put")], "completes 'put' of 'k'"),
+        ([event(0, 0, "invoke"), event(1, 0, "ok", key=" k ")], "' k ', .* 'k'"),
+        ([event(0, 0, "invoke", key="\xe9"), event(1, 0, "ok", key="e\u0301")], "u0301'.*xe9'"),
     ],
 )
 def test_events_that_do_not_form_pairs_are_refused(events, words):

@@ -90,7 +90,9 @@ def test_each_of_its_files_is_judged(tmp_path, form):
         file.write_text(FORMS[form](STEPS), encoding=encoding)
         assert (verify(file).exit_code, len(load(file))) == (0, 10)
     file.write_text(FORMS[form]([*STEPS[:-1], ("0", "ok", "read", "3")]))
-    assert verify(file).stdout.startswith("invalid")
+    lines = verify(file).stdout.splitlines()
+    assert lines[0] == "invalid"
+    assert any(line.startswith("    process 0  get ") for line in lines)  # without times
 
 
 def test_keys_and_values_are_those_of_the_checkers(tmp_path):

@@ -230,9 +230,14 @@ def test_unreadable_plans_and_plans_for_another_cluster_are_refused(tmp_path):
     path.write_text('{"workload": ')
     with pytest.raises(PlanError, match="not JSON"):
         read_plan(path)
-    path.write_bytes(b"\xff\xfe")
-    with pytest.raises(PlanError, match="not JSON"):
-        read_plan(path)
+    for empty in (b"", b" \n", b"\xff\xfe"):
+        path.write_bytes(empty)
+        with pytest.raises(PlanError, match="empty"):
+            read_plan(path)
+    for commented in ("# mine\n{}", '{"seed": 1, // mine\n}', "{} /* mine */"):
+        path.write_text(commented)
+        with pytest.raises(PlanError, match=r"comment.*line 1"):
+            read_plan(path)
     path.write_text("[" * 100_000)
     with pytest.raises(PlanError, match="not JSON"):
         read_plan(path)

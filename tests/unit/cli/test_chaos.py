@@ -5,6 +5,7 @@ import json
 import os
 import sys
 import threading
+from unittest.mock import patch
 
 import pytest
 
@@ -234,3 +235,21 @@ def test_latest_points_at_the_last_run(tmp_path):
         made = session.make_directory(tmp_path / name)
         assert made == RunDirectory(tmp_path / name)
         assert (tmp_path / "latest").resolve() == tmp_path / name
+
+
+def test_a_run_directory_that_cannot_be_created_names_the_flag(tmp_path, monkeypatch):
+    monkeypatch.setenv("TOXIPROXY_URL", "embedded")
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "runs").touch()  # unlike a read-only directory, this also stops root
+
+    line = only_line(kvraft("chaos", "run"))
+
+    assert str(tmp_path / "runs") in line
+    assert "--out" in line
+
+
+def test_a_run_needs_no_link_beside_its_directory(tmp_path):
+    with patch("pathlib.Path.replace", side_effect=PermissionError):
+        session.make_directory(tmp_path / "run")
+
+    assert [each.name for each in tmp_path.iterdir()] == ["run"]
