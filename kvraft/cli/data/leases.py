@@ -15,10 +15,21 @@ from kvraft.formats.printable import printable
 from kvraft_client._results.leases import LeaseDescription, LeaseGrant, LeaseSummary
 from kvraft_client.errors import LeaseNotFound
 
+
+def _owner(name: str | None) -> str | None:
+    if name == "":
+        raise typer.BadParameter("expected a user name, got an empty value")
+    return name
+
+
 LeaseId = Annotated[int, typer.Argument(help="The lease ID.", metavar="ID", min=1, max=INT64_MAX)]
 Owner = Annotated[
     str | None,
-    typer.Option(help="Only the leases of this user, even if it was removed.", metavar="USER"),
+    typer.Option(
+        help="Only the leases of this user, even if it was removed.",
+        metavar="USER",
+        callback=_owner,
+    ),
 ]
 REVOKED_AT_ONCE = 32
 """Number of concurrent revocations, so that they share log entries."""
@@ -72,7 +83,9 @@ def revoke(
     owner: Annotated[
         str | None,
         typer.Option(
-            help="Revoke all leases of this user, even if it was removed.", metavar="USER"
+            help="Revoke all leases of this user, even if it was removed.",
+            metavar="USER",
+            callback=_owner,
         ),
     ] = None,
     fence: Fences = [],  # noqa: B006

@@ -66,7 +66,6 @@ _PHRASES = {
     # Commands of etcdctl, Consul and Redis whose meaning depends on their position or on their
     # second word. The longest phrase wins, and these phrases take precedence over `_TABLE`.
     "alarm": "status",
-    "alarm list": "status",
     "auth disable": "access off",
     "auth enable": "access on",
     "auth status": "access status",
@@ -77,6 +76,7 @@ _PHRASES = {
     "elect": "lock",
     "endpoint hashkv": "hash",
     "endpoint health": "status --require-quorum",
+    "expire": "put KEY VALUE --ttl TIME",
     "health": "status --require-quorum",
     "kv delete": "delete",
     "kv export": "list --prefix P -o json",
@@ -84,6 +84,7 @@ _PHRASES = {
     "kv import": "import",
     "kv put": "put",
     "lease keep-alive": "lease keepalive",
+    "lease ttl": "lease show",
     "move-leader": "transfer",
     "options": "--help",
     "ping": "status --require-quorum",
@@ -150,7 +151,7 @@ def meaning(name: str, known: Collection[str]) -> str | None:
 
 
 _ARGUMENT = re.compile(r"\b(?P<name>[a-z][a-z_]*)=(?P<value>\w*)")
-_OPTIONS = {"keep_lease=False": "--detach", "password=": "--password-file"}
+_OPTIONS = {"password=": "--password-file"}
 """The client's arguments whose options have other names."""
 
 
@@ -161,4 +162,4 @@ def with_options(advice: str) -> str:
         value = "" if argument["value"] == "True" else argument["value"]
         return _OPTIONS.get(argument[0], f"--{argument['name'].replace('_', '-')} {value}".strip())
 
-    return _ARGUMENT.sub(option, advice)
+    return _ARGUMENT.sub(option, advice).replace("time.time()", "the current time")

@@ -189,3 +189,12 @@ def test_bench_takes_the_credential(node):
 
     assert node.store.node.machine.revision > before
     assert node.refusals() == ()
+
+
+def test_a_reader_sees_the_ttl_of_another_users_key_and_checks_the_quorum(node):
+    reader = node.user("reader", "read shop/")
+    run("access on")
+    run("put shop/1 v --ttl 1h")
+
+    assert as_json("get shop/1 --show-ttl", KVRAFT_TOKEN=reader)["ttl_ms"] == 3_600_000
+    run("status --require-quorum", KVRAFT_TOKEN=reader)

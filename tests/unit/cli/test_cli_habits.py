@@ -83,6 +83,8 @@ OTHERS = {
     "TTL": "get KEY --show-ttl",
     "setex": "put KEY VALUE --ttl TIME",
     "setnx": "cas KEY VALUE --expect-absent",
+    "lease ttl": "lease show",
+    "expire": "put KEY VALUE --ttl TIME",
     "ping": "status --require-quorum",
 }
 
@@ -106,6 +108,11 @@ def test_a_command_of_another_tool_leads_to_one_that_exists(monkeypatch, tmp_pat
         ("put k v --ttl 5 --lease 1", "--keep-lease"),
         ("cas k v --expect-absent --ttl 5 --keep-lease", "--lease"),
         ("update k --detach --ttl 5", "--detach"),
+        ("update k delete --lease 1 --ttl 5", "--detach"),
+        ("cas k v --expect-absent --expect-value x", "--expect-absent"),
+        ("lease list --owner=", "--owner"),
+        ("lease revoke --owner=", "--owner"),
+        ("lock k --wait 1700000000 true", "--wait"),
         ("lock k --shared --capacity 2 true", "--capacity"),
         ("lock k --wait -1 true", "--wait"),
         ("get k --user me", "--password-file"),
@@ -120,5 +127,5 @@ def test_advice_names_options_and_no_python_arguments(kvraft, tmp_path, words, o
     told = kvraft(*words.format(secret=secret).split())
 
     assert option in told.stderr
-    assert not re.search("[a-z]=", told.stderr)
+    assert not re.search(r"[a-z]=|\(\)|None", told.stderr)
     assert worded("ttl=") == "ttl=", "a program's client keeps Python's names"
