@@ -149,6 +149,9 @@ def test_the_walkthrough_writes_to_the_cluster_of_this_checkout(checkout: Path) 
 
 
 DEPENDENCIES = """
+  "Programming Language :: Python :: 3.12",
+  "Programming Language :: Python :: 3.13",
+  "Programming Language :: Python :: 3.14",
 dependencies = ["one>=1.2,<3"]
 test = ["two>=4.5.6,<5", "three==7"]
 """
@@ -162,33 +165,45 @@ case "$1 $2" in
 esac
 case "$0 $2" in *newest*pytest) exit "$STATUS" ;; esac
 """
+MICROMAMBA = """#!/bin/sh
+mkdir -p "$5/bin" && cp "$(command -v python3.12)" "$5/bin/python"
+"""
 
 
-@pytest.mark.parametrize(("further", "status"), [([], 0), (["python3.13"], 0), ([], 1)])
-def test_the_oldest_and_the_newest_versions_are_tested(
-    checkout: Path, further: list[str], status: int
-) -> None:
-    programs = checkout.parent / "bin"
-    programs.mkdir()
+def run_versions(checkout: Path, programs: dict[str, str], status: int = 0):
+    """Run the script with only these programs, a compiler and the usual tools on PATH."""
+    folder = checkout.parent / "bin"
+    folder.mkdir()
     for name in ("dirname", "grep", "sed", "paste", "mkdir", "cp"):
-        (programs / name).symlink_to(str(shutil.which(name)))
-    for name in ("python3.12", "python3.13", "python3.14"):
-        (programs / name).write_text(OTHER_PYTHON)
-        (programs / name).chmod(0o755)
+        (folder / name).symlink_to(str(shutil.which(name)))
+    for name, text in {"cc": "", **programs}.items():
+        (folder / name).write_text(text)
+        (folder / name).chmod(0o755)
     (checkout / "pyproject.toml").write_text(DEPENDENCIES)
-    command = [str(shutil.which("sh")), "scripts/versions.sh", *further]
-    environment = {"PATH": str(programs), "STATUS": str(status)}
-    assert subprocess.call(command, cwd=checkout, env=environment) == status
+    command = [str(shutil.which("sh")), "scripts/versions.sh"]
+    return captured(command, cwd=checkout, env={"PATH": str(folder), "STATUS": str(status)})
+
+
+def test_a_missing_python_is_named_before_any_test_runs(checkout: Path) -> None:
+    done = run_versions(checkout, dict.fromkeys(["python3.12", "python3.14"], OTHER_PYTHON))
+
+    assert (done.returncode, "python3.13" in done.stderr) == (1, True)
+    assert not (checkout / "asked").exists()
+
+
+@pytest.mark.parametrize(
+    ("name", "status"), [("python3.14", 0), ("micromamba", 0), ("python3.14", 1)]
+)
+def test_the_oldest_and_the_newest_versions_are_tested(
+    checkout: Path, name: str, status: int
+) -> None:
+    programs = dict.fromkeys(["python3.12", "python3.13"], OTHER_PYTHON)
+    programs[name] = MICROMAMBA if name == "micromamba" else OTHER_PYTHON
+    assert run_versions(checkout, programs, status).returncode == status
 
     asked = [line.split() for line in (checkout / "asked").read_text().splitlines()]
     tested = [Path(words[0]).parts[-3] for words in asked if words[2] == "pytest"]
-    oldest_with_protobuf_6 = "python3.12-oldest"
-    assert tested == [
-        *(f"{name}-newest" for name in further),
-        "python3.14-newest",
-        "python3.12-oldest",
-        oldest_with_protobuf_6,
-    ]
+    assert tested == ["python3.14-newest", "python3.13-newest", *["python3.12-oldest"] * 3]
     bound = [Path(it[it.index("--python") + 1]).parts[-3] for it in asked if "-c" in it]
     assert set(bound) == {"python3.12-oldest"}
     oldest = checkout / "build" / "versions" / "oldest.txt"
