@@ -57,3 +57,25 @@ def test_a_finaliser_that_runs_at_exit_does_not_hang(start, last):
     answers = [said if last is CALLS else "done"] * len(last)
     assert ended.stdout.splitlines() == ["atexit 1", *answers]
     assert "Traceback" not in ended.stderr
+
+
+LOCK_AT_EXIT = """
+import atexit, sys
+from kvraft_client import Client
+
+@atexit.register
+def last():
+    with Client(sys.argv[1], timeout=60) as kv:
+        lease = kv.leases.grant(600).lease_id  # a lock on a lease ID is checked every second
+        lock = kv.lock("last", lease=lease).acquire()
+        kv.release_lock("last", lock.token)
+        print("checked:", lock.lost.wait(60))
+        lock.release()
+"""
+
+
+def test_a_lock_of_an_atexit_function_is_not_reported_as_left_behind(start):
+    ended = run_python("-c", LOCK_AT_EXIT, start().endpoint, timeout=120, check=True)
+
+    assert ended.stdout == "checked: True\n"
+    assert "has exited" not in ended.stderr
