@@ -54,6 +54,7 @@ class Mark:
     """Additional data, which depends on the type of the record:
 
     - `strike` (a fault started): whether the fault was injected, was skipped or failed.
+    - `heal`: `failed` if the fault could not be removed before the end of the plan.
     - `links`: the names of all peer links that are cut from now on.
     - `leader` (a new leader was observed): the leader's term.
     - `recovered`: the recovery times, and the share of CPU time that the nodes got.

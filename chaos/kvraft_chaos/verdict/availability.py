@@ -14,7 +14,7 @@ from kvraft_chaos.checkers.verdict import Finding, MissedLimit, Verdict
 from kvraft_chaos.cluster.cpu_wait import waited_ms
 from kvraft_chaos.cluster.stalls import stalled_ms, stalls
 from kvraft_chaos.history.events import Event
-from kvraft_chaos.history.run_directory import Mark
+from kvraft_chaos.history.run_directory import Injection, Mark
 from kvraft_chaos.nemesis.fault import Cost
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, Step
 from kvraft_chaos.nemesis.processes import PauseClient
@@ -311,8 +311,12 @@ def _without(quorum: Quorum, spans: Iterable[Span]) -> list[Quorum]:
 def _strikes(
     plan: Plan, marks: Sequence[Mark], end: int
 ) -> Iterator[tuple[Step, tuple[str, ...], Span]]:
-    """Yield each injected fault, with its nodes and its period."""
-    healed = {mark.stroke: mark.time_ns for mark in marks if mark.type == "heal"}
+    """Yield each injected fault, with its nodes and its period.
+
+    A fault whose heal has failed, as it can on a starved machine, lasts until the end.
+    """
+    heals = (it for it in marks if it.type == "heal" and it.value != Injection.FAILED)
+    healed = {mark.stroke: mark.time_ns for mark in heals}
     for mark in marks:
         if mark.type == "strike" and mark.stroke is not None:
             yield plan.steps[mark.stroke], mark.nodes, (mark.time_ns, healed.get(mark.stroke, end))

@@ -32,6 +32,7 @@ class Load:
 
     @property
     def lost_ms(self) -> int:
+        """An upper bound, because waits and stalls can overlap."""
         return min(self.waited_ms + self.stalled_ms, self.ms)
 
     @property
@@ -80,7 +81,7 @@ def weighed(
         parts.append(
             f"{cause}: in those {load.ms} ms, nodes or clients waited {load.waited_ms} ms for a "
             f"processor, and the machine or its disk stalled for {load.stalled_ms} ms; "
-            f"the whole run lost {run.percent:.0f} % of its time"
+            f"the whole run lost up to {run.percent:.0f} % of its time"
         )
     verdict = Verdict.UNKNOWN if is_excused else Verdict.INVALID
     return replace(finding, verdict=verdict, sentence="; ".join(parts))

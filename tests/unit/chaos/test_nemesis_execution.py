@@ -138,7 +138,7 @@ def test_a_failed_heal_does_not_stop_the_others():
         (0, 900, "noted", {}), (1, 900, "unhealable", {}), (2, 900, "noted", {}), stop_at_ms=500
     )
     assert notes[3:] == [(500, "heal", 2), (500, "heal", 1), (500, "heal", 0)]
-    assert marks[4].detail == "failed: it does not"
+    assert (marks[4].value, marks[4].detail) == ("failed", "failed: it does not")
     assert cluster.mended == 1
 
 

@@ -91,6 +91,16 @@ def test_silence_without_a_majority_is_no_fault():
     assert silent_ms(*run(*two[:1], answers=except_for(4_000, 12_500))) == 8_500
 
 
+def test_a_fault_that_could_not_be_healed_goes_on():
+    faults = kill(1_000, 2_000, "n1"), kill(5_000, 6_000, "n2")
+    plan, events, marks = run(*faults, answers=except_for(5_000, 11_000))
+    failed = [
+        replace(it, value="failed") if (it.type, it.stroke) == ("heal", 0) else it for it in marks
+    ]
+
+    assert (silent_ms(plan, events, marks), silent_ms(plan, events, failed)) == (6_000, 100)
+
+
 def test_two_faults_on_one_node_leave_a_majority():
     faults = kill(3_000, 9_000, "n1"), (4_000, 9_000, "isolate-leader", {}, ("n1",))
 
