@@ -241,11 +241,9 @@ def _decode_list(text: str, name: str) -> Iterator[tuple[str, Any]]:
 
 def json_problem(error: Exception) -> str:
     """Describe an error of the JSON parser, which does not recognize comments as such."""
-    return (
-        f"remove the comment, because JSON allows none ({error})"
-        if _is_comment(error)
-        else str(error)
-    )
+    if _is_comment(error):
+        return f"remove the comment, because JSON allows none ({error})"
+    return str(error)
 
 
 def _is_comment(error: Exception) -> bool:
