@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from kvraft_client import AsyncClient, KvraftError
+from kvraft_client import AsyncClient, OutcomeUnknown, Unavailable
 from tests.support.chaos.leader_faults import endpoints_of, logged_leaders
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.exclusive]
 
 CLIENTS = 250
 """Number of clients in this process. `python -m benchmarks outage` runs four such processes."""
@@ -44,10 +44,11 @@ class Client:
             await over.wait()
 
     async def _write(self, kv, lock):
+        """Retry through the outage. Any other error, such as a lost lock, fails the test."""
         while True:
             try:
                 await kv.put(self._key, "back", fence=lock)
-            except KvraftError:
+            except (Unavailable, OutcomeUnknown):
                 await asyncio.sleep(0.1)
             else:
                 return
