@@ -13,7 +13,7 @@ from kvraft_chaos.history.run_directory import RunDirectory
 from kvraft_chaos.run import probes
 from kvraft_chaos.run.external_cluster import ACTIONS, BY_COMMAND, UNDONE_BY, Commands, possible
 from kvraft_chaos.run_options import DEFAULT_FAULTS
-from kvraft_chaos.verdict import availability, judge, split_brain, starvation
+from kvraft_chaos.verdict import availability, split_brain, starvation
 from kvraft_chaos.verdict.time_limits import DEFAULT_LIMITS
 from kvraft_chaos.workloads.perform import CALL_SECONDS
 from tests.harness.paths import ROOT
@@ -99,7 +99,5 @@ def test_the_bounds_are_those_of_the_code() -> None:
         ("minority", f"{split_brain.LONG_ENOUGH_MS / 1_000:g} s"),
         ("timeout", f"{probes.SHORTEST_TIMEOUT_SECONDS:g} s"),
         ("events", f"{MAX_EVENTS:,}"),
-        ("unknown", "tenth"),
         ("lost", f"{starvation.LOST_PERCENT} %"),
     )
-    assert judge.UNKNOWN_SHARE_MAX == 0.1

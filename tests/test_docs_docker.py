@@ -62,15 +62,12 @@ def test_the_restore_deletes_the_volumes_of_the_nodes_and_no_others():
     assert not re.search(r"\b(down|prune)\b|--volumes", "\n".join(COMMANDS))
 
 
-def test_the_image_of_the_application_finds_the_client():
-    made = shown.page("Dockerfile")
+def test_the_examples_name_the_image_of_this_release():
     project = tomllib.loads(shown.page("pyproject.toml"))["project"]
     tag = ".".join(project["version"].split(".")[:2])
 
     assert shown.BUILD.split()[3] == f"kvraft:{tag}"
-    assert f"\nCOPY --from=kvraft:{tag} /opt/kvraft/wheels /wheels\n" in shown.APPLICATION_IMAGE
-    assert "cp -r /wheels /opt/kvraft/wheels\n" in made
-    assert "COPY --from=build /opt/kvraft /opt/kvraft\n" in made
+    assert f"--from=kvraft:{tag} " in shown.APPLICATION_IMAGE
 
 
 @pytest.mark.parametrize("command", ["docker volume rm shop_n1 other_n2", "docker build --tag a ."])

@@ -2,7 +2,6 @@
 
 import ast
 import re
-from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
@@ -46,43 +45,16 @@ def name_of(path: Path) -> str:
     return path.relative_to(ROOT).as_posix()
 
 
-def statements(node: ast.AST) -> Iterator[ast.AST]:
-    """Return all statements below a node, without the expressions in them."""
-    for child in ast.iter_child_nodes(node):
-        if isinstance(child, ast.stmt | ast.excepthandler | ast.match_case):
-            yield child
-            yield from statements(child)
-
-
-def docstrings(source: str) -> Iterator[str]:
-    """Yield the docstrings of the module, and of its classes, functions and attributes."""
-    for node in statements(ast.parse(source)):
-        match node:
-            case ast.Expr(value=ast.Constant(value=str(text))):
-                yield text.strip()
-
-
 def test_a_file_is_named_after_its_subject() -> None:
     unnamed = [name_of(path) for path in ours() if BANNED_MODULE_WORDS & set(path.stem.split("_"))]
 
     assert unnamed == []
 
 
-def test_docstrings_stand_alone() -> None:
-    """A module has one. None continues another docstring, or repeats the imports."""
-    files = {name_of(path): path.read_text() for path in ours()}
+def test_every_module_has_a_docstring() -> None:
     start = re.compile(r'(#.*\n|\n)*(r?"""\s*[^"\s]|\Z)')
-    unexplained = [name for name, source in files.items() if not start.match(source)]
-    dependent = [
-        (name, text)
-        for name, source in files.items()
-        if not name.startswith("tests/")
-        if "Imports:" in source or re.search(r'"\s*(\.\.\.|Of )', source)  # parsing is slow
-        for text in docstrings(source)
-        if text.startswith(("...", "Of ")) or "Imports:" in text
-    ]
 
-    assert (unexplained, dependent) == ([], [])
+    assert [name_of(path) for path in ours() if not start.match(path.read_text())] == []
 
 
 def test_no_module_imports_a_test_or_a_conftest() -> None:

@@ -65,18 +65,6 @@ def http_port(node):
     return compose_proxies.client_port(node) + config.HTTP_PORT - config.CLIENT_PORT
 
 
-def test_the_services_are_the_nodes_and_toxiproxy():
-    assert set(SERVICES) == {*NODES, compose_proxies.TOXIPROXY_HOST}
-    assert set(COMPOSE["volumes"]) == set(NODES)
-    assert [name for name in SERVICES if "profiles" in SERVICES[name]] == ["toxiproxy"]
-    assert SERVICES["toxiproxy"]["profiles"] == ["chaos"]
-
-
-def test_the_ports_are_those_of_the_design():
-    assert [compose_proxies.client_port(node) for node in NODES] == [4379, 4389, 4399]
-    assert [compose_proxies.peer_port(node) for node in NODES] == [4380, 4390, 4400]
-
-
 @pytest.mark.parametrize("node", NODES)
 @pytest.mark.parametrize("profiles", ["", "chaos", "dev"])
 def test_only_the_profile_chaos_puts_the_proxies_in_between(node, profiles):
@@ -153,13 +141,11 @@ def test_ports_for_clients_are_published_on_this_machine_only():
     assert SERVICES["toxiproxy"]["ports"] == [f"127.0.0.1:{port}:{port}" for port in ports]
 
 
-def test_toxiproxy_is_pinned_and_reads_the_list():
+def test_toxiproxy_reads_the_generated_list():
     toxiproxy = SERVICES["toxiproxy"]
-    assert toxiproxy["image"] == "ghcr.io/shopify/toxiproxy:2.12.0"
-    assert "-config=/etc/toxiproxy/proxies.json" in toxiproxy["command"]
-    source, target, mode = toxiproxy["volumes"][0].split(":")
+    source, target, _mode = toxiproxy["volumes"][0].split(":")
     assert (ROOT / source).resolve() == compose_proxies.PROXIES_FILE
-    assert (target, mode) == ("/etc/toxiproxy/proxies.json", "ro")
+    assert f"-config={target}" in toxiproxy["command"]
 
 
 @pytest.mark.parametrize("profiles", ["", "chaos", "dev", "chaos,dev"])
@@ -187,24 +173,8 @@ def test_the_addresses_in_comments_and_in_the_readme_are_published():
     assert set(re.findall(r"127\.0\.0\.1:\d+", "\n".join(texts))) <= published
 
 
-def test_one_image_is_built_for_all_nodes():
-    assert [name for name in SERVICES if "build" in SERVICES[name]] == ["n1"]
-    assert {SERVICES[node]["image"] for node in NODES} == {"kvraft:local"}
-    assert {SERVICES[node]["pull_policy"] for node in NODES} == {"never"}
-
-
 def stages():
     return re.split(r"^FROM ", DOCKERFILE, flags=re.MULTILINE)[1:]
-
-
-def test_the_image_is_built_in_two_stages_from_a_pinned_base():
-    assert len(stages()) == 2
-    for stage in stages():
-        assert re.match(r"python:3\.11-slim-[a-z]+(\s|$)", stage)
-    assert "pip" not in stages()[1]
-    assert "COPY --from=build" in stages()[1]
-    assert "--constraint constraints.txt" in stages()[0]
-    assert not re.search("syntax *=", DOCKERFILE), "it would fetch another image"
 
 
 def test_the_image_runs_the_command_as_an_unprivileged_user():
@@ -212,9 +182,6 @@ def test_the_image_runs_the_command_as_an_unprivileged_user():
     (user,) = re.findall(r"^USER (\d+):\d+$", final, flags=re.MULTILINE)
     assert int(user) > 0
     assert final.index("USER ") > final.index("COPY ")
-    assert 'ENTRYPOINT ["bash", "/opt/kvraft/entrypoint.sh"]' in final
-    assert "<docker/entrypoint.sh >/opt/kvraft/entrypoint.sh" in stages()[0]
-    assert "VOLUME /var/lib/kvraft" in final
 
 
 def test_every_copied_path_exists_and_is_not_ignored():

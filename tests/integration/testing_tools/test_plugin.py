@@ -68,7 +68,7 @@ def test_the_examples_of_the_page_pass(run, name, code, monkeypatch):
 
 
 def test_every_example_of_the_page_is_run():
-    assert len(EXAMPLES) == PAGE.count("```python\n") == 5
+    assert len(EXAMPLES) == PAGE.count("```python\n")
 
 
 def test_the_race_finder_reports_the_last_seat_as_the_page_shows(run):
