@@ -1,16 +1,11 @@
 # Every target creates .venv if there is none. Plain `make` lists the targets.
 .DEFAULT_GOAL := help
-.PHONY: help up down partition test lint slow frameworks coverage platforms release long chaos orders bench scale protos docs clean
+.PHONY: help up down partition test lint slow frameworks coverage platforms release soak chaos orders bench scale protos docs clean
 .PHONY: lint-rules lint-format lint-types lint-imports slow-parallel slow-exclusive chaos-scenarios chaos-long
 
 BIN := .venv/bin
 # The linters skip the top directory, where readers save the examples of the tutorial.
 SOURCES := benchmarks chaos client console docs kvraft scripts tests conftest.py
-# `make test` runs every directory of tests/ except these. CONTRIBUTING.md explains the tiers.
-SLOW := tests/compat chaos tests/frameworks tests/interop tests/console tests/integration tests/exhaustive
-# These tests run alone, because their clients must react within fixed time limits.
-EXCLUSIVE := tests/integration/exclusive tests/interop/test_libraries.py chaos/test_operated.py::test_a_cluster_in_use_passes_twice_and_is_left_as_it_was
-RELEASE := tests/containers
 # A target with several checks gives each a target of its own, so that a failed check does not hide the others.
 RUN_ALL := --no-print-directory --keep-going
 unexport PYTHONDONTWRITEBYTECODE  # thousands of processes start, and would compile everything again
@@ -33,15 +28,14 @@ partition: ## partition a temporary cluster, and check that there is no split br
 
 # Each part has its own pytest process. With xdist, every worker would collect all the tests, which
 # takes half a minute in a new clone. The parts should take about equally long.
-MUTANTS := tests/simulation/test_mutants.py
-SIMULATOR := tests/simulation
-CLIENT := tests/unit/client tests/unit/cli
-SERVER := tests/recorded tests/unit/api tests/unit/frontends
-REST := tests $(addprefix --ignore ,$(SIMULATOR) $(CLIENT) $(SERVER) $(SLOW) $(RELEASE))
-test: ## run the linters, the in-process tests, the simulator's schedules and the README's examples (4 to 6 minutes)
+NODES := tests/readme chaos
+CLIENT := tests/unit/client
+SERVER := tests/unit/api tests/unit/frontends tests/unit/cli
+REST := tests $(addprefix --ignore ,$(NODES) $(CLIENT) $(SERVER))
+test: ## run the linters, the fast tests of every layer and the README's examples (2 to 3 minutes)
 	@scripts/bootstrap.sh dev
-	@exec $(BIN)/python scripts/run_tests.py mutants="$(MUTANTS)" simulator="$(SIMULATOR) --ignore $(MUTANTS)" \
-		client="$(CLIENT)" server="$(SERVER)" rest="$(REST)"
+	@exec $(BIN)/python scripts/run_tests.py nodes="--tier test $(NODES)" client="--tier test $(CLIENT)" \
+		server="--tier test $(SERVER)" rest="--tier test $(REST)"
 
 lint: ## run ruff, mypy and the import contracts
 	@scripts/bootstrap.sh dev
@@ -55,14 +49,15 @@ lint-types:
 lint-imports:
 	@$(BIN)/lint-imports --no-logo
 
-# Many of these tests wait, so there are more workers than cores. The directories with the longest tests start first.
+# CONTRIBUTING.md explains the tiers. Many of these tests wait, so there are more workers than cores.
+# The chaos runs take longest, and therefore start first.
 slow: ## run the tests that CI adds to `make test`: real processes, other programs, and the chaos suite
 	@scripts/bootstrap.sh dev,frameworks
 	@$(MAKE) $(RUN_ALL) -j1 slow-parallel slow-exclusive
 slow-parallel:
-	@$(BIN)/pytest -q -n 4 --dist loadfile --no-loadscope-reorder --durations 20 $(addprefix --deselect ,$(EXCLUSIVE)) $(SLOW)
+	@$(BIN)/pytest -q --tier slow -m "not exclusive" -n 4 --dist loadfile --no-loadscope-reorder --durations 20 chaos tests
 slow-exclusive:
-	@$(BIN)/pytest -q $(EXCLUSIVE)
+	@$(BIN)/pytest -q --tier slow -m exclusive chaos tests
 
 frameworks: ## test the integrations against real web servers, PostgreSQL and workers of the last release
 	@scripts/bootstrap.sh dev,frameworks
@@ -71,20 +66,21 @@ frameworks: ## test the integrations against real web servers, PostgreSQL and wo
 # Random input would make the coverage vary. Tracing and CI's low priority slow the tests down, hence the timeout.
 coverage: ## check that the tests cover every branch of kvraft/core
 	@scripts/bootstrap.sh dev
-	@$(BIN)/pytest -q --timeout 1200 -m "not hypothesis and not long" --cov --cov-report=term \
+	@$(BIN)/pytest -q --timeout 1200 -m "not hypothesis" --cov --cov-report=term \
 		tests/unit/core tests/exhaustive/property/test_core_large.py tests/test_transcripts.py
 
 platforms: ## run mypy for macOS and Windows
 	@scripts/bootstrap.sh dev
 	@echo darwin win32 | tr ' ' '\n' | xargs -P 2 -I {} $(BIN)/mypy --platform {} --cache-dir .mypy_cache/{}
 
-release: ## run the checks that CI leaves out (hours); PART="fuzz seeds-*" selects parts, and PART=status lists them
+release: ## check the current commit for a release (up to two hours); PART="suites seeds-*" selects parts
 	@scripts/bootstrap.sh dev,frameworks
 	@set -f; $(BIN)/python -m scripts.release $(PART)
 
-long: ## run the tests in tests/ that are marked `long`
+MINUTES := 60
+soak: ## run the long tests and new simulator seeds in rotation; MINUTES=20 sets the time, and PART="seeds-* chaos/*" the parts
 	@scripts/bootstrap.sh dev,frameworks
-	@$(BIN)/pytest -v -m long --ignore $(RELEASE) tests
+	@set -f; $(BIN)/python -m scripts.soak $(MINUTES) $(PART)
 
 chaos: ## run all chaos scenarios, then each fault and recipe separately
 	@scripts/bootstrap.sh dev

@@ -13,6 +13,8 @@ from kvraft_chaos.cluster.observer import NodeError
 from kvraft_chaos.nemesis.plan import FAULTS
 from kvraft_client import Client, Outcome, actions, operations
 
+pytestmark = pytest.mark.tier("test")
+
 PATIENCE_S = 30.0
 
 

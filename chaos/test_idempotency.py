@@ -17,7 +17,7 @@ WORKERS = 4
 AT_ONCE = 32
 PART = 5_000
 CALLS = int(os.environ.get("KVRAFT_CALLS", PART))
-"""`make release PART=calls` makes more."""
+"""`make soak PART=calls` makes more."""
 
 
 class Payments:

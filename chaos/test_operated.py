@@ -121,6 +121,7 @@ def strokes(out):
     return [(each["type"], each["name"]) for each in marks if each["type"] in ("strike", "heal")]
 
 
+@pytest.mark.exclusive
 def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
     operate, certified, tmp_path, progress
 ):

@@ -24,6 +24,7 @@ from tests.support.processes.closable import wait_until_closable
 
 pytestmark = [
     pytest.mark.long,
+    pytest.mark.exclusive,
     pytest.mark.skipif(sys.platform != "linux", reason="needs the addresses 127.0.0.x"),
 ]
 

@@ -6,7 +6,12 @@ import signal
 import socket
 
 import pytest
-from hypothesis import HealthCheck, settings
+
+from tests.harness.dependencies import require_modules
+
+require_modules("hypothesis", "time_machine", "trustme", "yaml")
+
+from hypothesis import HealthCheck, settings  # noqa: E402 - after the check
 
 # How long an example took says more of the machine than of our code.
 # If the variable CI is set, Hypothesis uses its own profile instead, with 100 examples.

@@ -1,5 +1,6 @@
 """`make` and `python -m` as the pages show them: targets, parts, modules and options exist."""
 
+import fnmatch
 import re
 import shlex
 from importlib.util import find_spec
@@ -9,12 +10,19 @@ import pytest
 
 from benchmarks.catalog import NAMES
 from benchmarks.options import parse
+from scripts import release, soak
 from tests.harness.paths import ROOT
 
 TARGETS = set(re.findall(r"^([a-z]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 CHANGELOG = ROOT / "CHANGELOG.md"
 """It also names what is gone."""
+TEST_FILES = [
+    str(it.relative_to(ROOT))
+    for top in ("tests", "chaos")
+    for it in ROOT.glob(f"{top}/**/test_*.py")
+]
+PARTS = {"release": release.parts_of("0.0.0"), "soak": soak.parts_of(TEST_FILES, seed=1)}
 
 
 def typed(program: str) -> list[str]:
@@ -30,8 +38,9 @@ def test_every_target_and_part_exists() -> None:
     assert shown
     assert {line.split()[0] for line in shown} <= TARGETS
     for line in shown:
-        parts = " ".join(re.findall(r'PART="?([\w -]+)', line)).split()
-        assert set(parts) <= set(NAMES)
+        target, patterns = line.split()[0], " ".join(re.findall(r'PART="?([^"]+)', line)).split()
+        for pattern in patterns:
+            assert fnmatch.filter(PARTS.get(target, NAMES), pattern), line
 
 
 # tests/interop/test_grpc_guide.py runs protoc, whose options are not in Python source.

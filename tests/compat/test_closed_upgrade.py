@@ -111,7 +111,6 @@ def check(name: str, report: dict, times: list[float]) -> None:
         assert any(start < call["end"] < end for call in writes)
 
 
-@pytest.mark.long
 def test_no_write_lease_lock_or_event_is_lost(cluster):
     def arguments(user: str) -> list[str]:
         files = tls_options(cluster.folder, user, "--ca --cert --key")

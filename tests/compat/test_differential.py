@@ -28,6 +28,8 @@ from tests.compat.random_steps import RandomSteps
 from tests.compat.store_pair import ALL_KEYS, Difference, StorePair, nested_messages, txn
 from tests.harness.waiting import until
 
+pytestmark = pytest.mark.tier("slow")
+
 FIRST_SEED, LAST_SEED = map(int, os.environ.get("KVRAFT_TEST_SEEDS", "1-5").split("-"))
 STEPS = 500
 LEASE = 0x5EA7 << 32

@@ -15,6 +15,8 @@ import pytest
 
 from tests.compat.programs import LIMIT_S, environment, follower_of
 
+pytestmark = pytest.mark.tier("slow")
+
 
 class Command(NamedTuple):
     line: str

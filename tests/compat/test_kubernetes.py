@@ -150,6 +150,18 @@ def plane(programs, store, access, tmp_path):
         yield started
 
 
+@pytest.mark.tier("slow")
+@pytest.mark.parametrize("store", ["open"], indirect=True)
+def test_the_api_server_stores_objects(plane):
+    plane.restart("--watch-cache=false")
+    create_a_namespace_once(plane)
+    define_a_custom_resource(plane)
+    lose_no_concurrent_update(plane)
+    read_pages_of_one_revision(plane)
+
+    assert STORE_FAILURE.findall(plane.log()) == []
+
+
 def test_the_control_plane_works_through_restarts_and_compaction(plane):
     plane.restart("--event-ttl=20s")
     plane.start_controllers()

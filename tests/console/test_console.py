@@ -49,6 +49,7 @@ def test_a_store_that_is_full_by_memory_is_shown_as_full(console):
     console.shows("of 512 MiB, 100 % full by memory")
 
 
+@pytest.mark.tier("slow")
 def test_every_view(console, kv, tmp_path):
     """Leaves a picture of each in pytest's folder."""
 

@@ -79,6 +79,7 @@ def test_the_header_counts_the_calls_that_the_picture_shows(page, tmp_path):
     assert facts.endswith("longest outage for clients 870 ms")
 
 
+@pytest.mark.tier("slow")
 def test_the_contradiction_is_shown_with_the_order_before_it(page, tmp_path):
     directory = Sample(tmp_path, operations=300, invalid=True).write()
     page.open(write_timeline(directory))

@@ -37,6 +37,7 @@ from tests.support.manual.doc_examples import blocks
 from tests.support.net.revocation_lists import crl
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.skipif(not CONTEXT, reason="KVRAFT_TEST_KUBE_CONTEXT names no Kubernetes context"),
     pytest.mark.timeout(1_800),
 ]

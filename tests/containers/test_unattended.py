@@ -30,7 +30,7 @@ from tests.support.manual import docker_pages as shown
 from tests.support.manual.doc_examples import blocks
 from tests.support.manual.docker_pages import only, page
 
-pytestmark = pytest.mark.timeout(1_800)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800)]
 
 LIFETIME_S = 180
 DURATION_S = 600

@@ -1,64 +1,118 @@
-"""A pytest plugin for `tests/` and `chaos/`: it leaves out `long` tests, and fails skips in CI."""
+"""A pytest plugin that assigns each test to one tier, and selects the tests to run.
 
-import os
-from collections.abc import Generator, Iterable
-from fnmatch import fnmatchcase
+A tier has the name of the make target that runs it. A test has the tier of its directory, unless
+it has the marker `tier(NAME)`, or the marker `long`, which stands for the tier `soak`.
+"""
+
+import re
+from collections.abc import Iterable
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
-ALLOWED_SKIPS = {
-    "*/test_compose.py::test_compose_reads_the_file_*": "CI does not require Docker.",
-    "*/test_tcp.py::test_a_lost_packet_is_sent_*": "Linux has the socket option only since 6.15.",
-    "*/test_jepsen_verdicts.py::*": "The public histories are not part of the repository.",
-    "*::test_a_type_alias_is_followed": "It needs Python 3.12; scripts/versions.sh runs it.",
-    "*/test_other_python.py::*": "It needs a second Python; scripts/versions.sh runs it.",
-    "*::test_fastapi_replays_*scope-*": "The oldest supported FastAPI has no dependency scopes.",
+TIERS = ("test", "slow", "release", "soak")
+DIRECTORIES = {
+    "chaos": "slow",
+    "tests/exhaustive": "slow",
+    "tests/frameworks": "slow",
+    "tests/integration": "slow",
+    "tests/recorded": "slow",
+    "tests/unit/cli": "slow",
+    "tests/unit/frontends/http": "slow",
+    "tests/compat": "release",
+    "tests/console": "release",
+    "tests/containers": "release",
+    "tests/interop": "release",
+    "tests/previous_release": "release",
 }
-"""Patterns of the IDs of the tests that CI may skip, each with the reason."""
-
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
+"""The directories whose tier is not `test`."""
 
 
 def long_cases(values: Iterable[object]) -> list[object]:
-    """Return parameters that CI leaves out, such as further seeds."""
+    """Return parameters that only `make soak` runs, such as further seeds."""
     return [pytest.param(value, marks=pytest.mark.long) for value in values]
 
 
+def cases_in(tier: str, values: Iterable[object]) -> list[object]:
+    """Return parameters that belong to another tier than the test's other cases."""
+    return [pytest.param(value, marks=pytest.mark.tier(tier)) for value in values]
+
+
+def tier_of(item: pytest.Item) -> str:
+    """Return a test's tier. Its own marker, or that of its parameter, overrides its module's."""
+    if item.get_closest_marker("long"):
+        return "soak"
+    if marker := item.get_closest_marker("tier"):
+        if marker.args not in {(tier,) for tier in TIERS if tier != "soak"}:
+            raise pytest.UsageError(
+                f"{item.nodeid} has the invalid marker tier{marker.args}: "
+                "use tier('test'), tier('slow'), tier('release') or long"
+            )
+        if marker.args == ("test",) and _is_in_later_suite(item.path, item.config):
+            raise pytest.UsageError(
+                f"{item.nodeid} cannot have the tier `test`, which does not collect its directory: "
+                "move the test to tests/unit"
+            )
+        return marker.args[0]
+    return _tier_of_directory(item.path, item.config)
+
+
+def _tier_of_directory(path: Path, config: pytest.Config) -> str:
+    found = (it for name, it in DIRECTORIES.items() if path.is_relative_to(config.rootpath / name))
+    return next(found, "test")
+
+
+def _is_in_later_suite(path: Path, config: pytest.Config) -> bool:
+    """Return whether a path is in a directory of tests/ that may need further packages."""
+    tops = (it for it in (path, *path.parents) if it.parent == config.rootpath / "tests")
+    return any(_tier_of_directory(top, config) != "test" for top in tops)
+
+
+def _selected_tier(config: pytest.Config) -> str | None:
+    """Return the tier that the command line names. Plain `pytest` runs the tier `test`."""
+    is_plain = config.args_source is config.ArgsSource.TESTPATHS and not _selects_long(config)
+    return config.option.tier or ("test" if is_plain else None)
+
+
+def _selects_long(config: pytest.Config) -> bool:
+    return "long" in re.findall(r"\w+", config.option.markexpr)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tier", choices=TIERS, help="run only the tests of this make target")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    for line in (
+        "tier(name): the make target that runs the test, if it differs from its directory's",
+        "long: the test belongs to `make soak`; only `-m long` or its own ID selects it",
+        "exclusive: the test needs an idle machine, so no other test runs beside it",
+    ):
+        config.addinivalue_line("markers", line)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    is_needless = _selected_tier(config) == "test" and _is_in_later_suite(collection_path, config)
+    return True if is_needless else None  # False would override `--ignore`
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect the `long` tests, unless the command line has `-m` or names their file."""
-    if config.option.markexpr:
-        return
-    named = {Path(argument.partition("::")[0]).resolve() for argument in config.args}
-    long = {
-        item
-        for item in items
-        if item.get_closest_marker("long") and item.path.resolve() not in named
+    """Deselect the tests of other tiers, and the long tests that were not requested."""
+    tier, selects_long = _selected_tier(config), _selects_long(config)
+    named = {
+        ((config.invocation_params.dir / path).resolve(), name)
+        for path, _, name in (argument.partition("::") for argument in config.args)
+        if name
     }
-    config.hook.pytest_deselected(items=list(long))
-    items[:] = [item for item in items if item not in long]
 
+    def is_selected(item: pytest.Item) -> bool:
+        if tier:
+            return tier_of(item) == tier
+        if tier_of(item) != "soak" or selects_long:
+            return True
+        name = item.nodeid.partition("::")[2]
+        return any((item.path.resolve(), it) in named for it in (name, name.partition("[")[0]))
 
-@pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    return _fail_unlisted_skip((yield))
-
-
-@pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    return _fail_unlisted_skip((yield))
-
-
-def _fail_unlisted_skip(report: Report) -> Report:
-    if not (report.skipped and os.environ.get("CI")) or hasattr(report, "wasxfail"):
-        return report
-    if not any(fnmatchcase(report.nodeid, pattern) for pattern in ALLOWED_SKIPS):
-        assert isinstance(report.longrepr, tuple)
-        _path, _line, reason = report.longrepr
-        report.outcome = "failed"
-        report.longrepr = (
-            f"{reason}\nA skipped test fails when the variable CI is set. Provide what the test "
-            "needs, or list the test in ALLOWED_SKIPS in tests/harness/tiers.py."
-        )
-    return report
+    deselected = {item for item in items if not is_selected(item)}
+    config.hook.pytest_deselected(items=list(deselected))
+    items[:] = [item for item in items if item not in deselected]

@@ -32,6 +32,8 @@ GRPC_CLIENTS = (
     *("grpcio-oldest", "grpcio-newest", "grpc-go", "grpc-js"),
     *("grpc-java-netty", "grpc-java-okhttp"),
 )
+CI_GRPC_CLIENTS = ("grpcio-oldest", "grpc-js", "grpc-java-okhttp")
+"""The clients that CI tests too. The others take longer to install."""
 OLD_ETCD_CLIENTS = ("3.4", "3.5.0")
 OLD_PATRONIS = ("3.0.2", "4.1.1")
 
@@ -213,16 +215,12 @@ def grpc_client(name: str) -> list[str | Path]:
 
 
 def main() -> int:
-    """Install every tool that can be installed, and return 1 if any cannot."""
+    """Install the tools of CI, and return 1 if any cannot be installed."""
     status = 0
     for install, *arguments in (
-        *zip((etcd, old_etcd, etcdctl, old_etcdctl, etcdutl)),
-        *zip((patroni, kubernetes, old_coredns, caddy, grpcurl)),
-        *((etcd_client, name) for name in ("failover", "logins")),
-        *((etcd_library, name) for name in ("etcd3", "jetcd")),
-        *((old_etcd_client, release) for release in OLD_ETCD_CLIENTS),
+        *zip((etcd, etcdctl, kubernetes)),
         *((old_patroni, release) for release in OLD_PATRONIS),
-        *((grpc_client, name) for name in GRPC_CLIENTS),
+        *((grpc_client, name) for name in CI_GRPC_CLIENTS),
     ):
         began = time.monotonic()
         try:

@@ -19,6 +19,7 @@ def reader(tmp_path_factory):
         yield made
 
 
+@pytest.mark.tier("slow")
 def test_compare_and_set_with_plain_stubs(reader):
     output = reader.follow(section(PAGE, "Compare-and-set with plain stubs"))
 
@@ -27,6 +28,7 @@ def test_compare_and_set_with_plain_stubs(reader):
     assert reader.run(f"PYTHONPATH={libraries} python -S build/stubs/cas.py") == output
 
 
+@pytest.mark.tier("slow")
 def test_retries_in_a_session(reader):
     reader.follow(section(PAGE, "Safe retries"))
 

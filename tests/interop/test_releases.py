@@ -11,6 +11,8 @@ from tests.harness.releases import RELEASES, environment_of, folder_of
 from tests.harness.waiting import LIMIT_S
 from tests.interop.servers import restart
 
+pytestmark = pytest.mark.tier("slow")
+
 PROGRAM = Path(__file__).with_name("released_program.py")
 
 

@@ -1,6 +1,6 @@
 """Mutated conversations never crash the frontend, and leave nothing behind.
 
-`make release` runs the test for a given time and with new seeds. The seeds determine the bytes that
+`make soak` runs the test for a given time and with new seeds. The seeds determine the bytes that
 are sent, but not the timing.
 """
 

@@ -1,4 +1,4 @@
-"""Static checks of the Kubernetes manifest; `make release` runs it on a real cluster."""
+"""Static checks of the Kubernetes manifest; `make soak` runs it on a real cluster."""
 
 import copy
 import os

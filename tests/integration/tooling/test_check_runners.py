@@ -15,16 +15,14 @@ echo "$call" >>calls
 """
 PROGRAMS = {
     ".venv/bin": ("python", "pytest", "ruff", "mypy", "lint-imports", "zensical", "helm", "dpkg"),
-    "scripts": ("bootstrap.sh", "generate_manifest.sh", "install_toxiproxy.sh", "versions.sh"),
+    "scripts": ("bootstrap.sh", "generate_manifest.sh", "install_toxiproxy.sh"),
 }
 STEPS = {
     "test": "run_tests.py",
-    "slow": "pytest -q -n 4",
+    "slow": "--tier slow",
     "manifest": "generate_manifest.sh --check",
     "work": "benchmarks work",
-    "platforms": "mypy --platform",
     "coverage": "--cov",
-    "versions": "versions.sh",
     "docs": "zensical build",
 }
 """For each step of CI, a part of a call that no other step makes."""
@@ -64,7 +62,7 @@ def test_a_target_runs_all_its_checks_before_it_fails(run, target):
         assert (done.returncode, sorted(calls)) == (2, sorted(planned)), check
 
 
-@pytest.mark.parametrize("failing", ["", "versions.sh ", "generate_manifest.sh --check"])
+@pytest.mark.parametrize("failing", ["", "zensical build --clean", "generate_manifest.sh --check"])
 def test_ci_runs_every_step_by_default(run, failing):
     done, calls = run(".ci/run", failing=failing)
     assert (done.returncode, steps_in(calls)) == (bool(failing), set(STEPS))

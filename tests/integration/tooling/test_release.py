@@ -1,181 +1,149 @@
-"""`make release` reports a part as passed only for the source on which the part ran."""
+"""`make release` checks one commit, and `make soak` rotates through its parts with new seeds."""
 
-import json
 import signal
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
+import sys
 
 import pytest
 
-from scripts.release import (
-    RESULTS,
-    ROOT,
-    Checkout,
-    Part,
-    ReleaseError,
-    parts_of,
-    release,
-    source_hash,
-)
-from tests.harness.commands import run_python
+from scripts import release, soak
+from scripts.parts import CAMPAIGNS, ROOT, Part
+from tests.harness.commands import captured, run_python
 
-PASSES = Part(["-c", "import os; assert os.environ['CI']"])
-FAILS = Part(["-c", "raise SystemExit(1)"])
-INTERRUPTED_RUN = """
+
+def python(program, **variables):
+    return Part([sys.executable, "-c", program], variables)
+
+
+PASSES, FAILS = python(""), python("raise SystemExit(1)")
+AUTHOR = ["-c", "user.name=test", "-c", "user.email=test@example.com"]
+COMMIT = ["git", *AUTHOR, "commit", "--no-gpg-sign", "--allow-empty", "-m", "x"]
+INTERRUPTED = """
 import pathlib, sys
-from scripts.release import Checkout, Part, release
-ctrl_c = Part(["-c", "import os, signal; os.killpg(0, signal.SIGINT)"])
-release(Checkout(pathlib.Path(sys.argv[1])), {"a": Part(["-c", ""]), "b": ctrl_c}, ["*"])
+from scripts import release, soak
+from scripts.parts import Part
+ctrl_c = "import os, signal; os.killpg(0, signal.SIGINT)"
+parts = {"a": Part(["false"]), "b": Part([sys.executable, "-c", ctrl_c])}
+root = pathlib.Path(sys.argv[1])
 """
-
-
-def commit(root):
-    author = ["-c", "user.name=test", "-c", "user.email=test@example.com"]
-    for command in ["init"], ["add", "."], ["commit", "--no-gpg-sign", "--allow-empty", "-m", "x"]:
-        subprocess.run(["git", *author, *command], cwd=root, check=True, capture_output=True)
-    return Checkout(root)
-
-
-def write(root, name):
-    path = root / name
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text("text")
-    return path
 
 
 @pytest.fixture
 def checkout(tmp_path):
     (tmp_path / ".gitignore").write_text("build/\n")
-    return commit(tmp_path)
+    for command in ["git", "init"], ["git", "add", "."], COMMIT:
+        subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
+    return tmp_path
 
 
-def test_a_run_goes_on_after_a_failure_and_the_next_run_repeats_only_that_part(checkout):
-    assert release(checkout, {"a": FAILS, "b": PASSES}, []) == 1
-    assert (checkout.has_passed("a"), checkout.has_passed("b")) == (False, True)
-
-    assert release(checkout, {"a": PASSES, "b": FAILS}, []) == 0
-
-
-def test_the_status_fails_until_all_parts_have_passed_on_this_hash(checkout, tmp_path):
-    parts = {"a-1": PASSES, "a-2": PASSES, "b": PASSES}
-    assert release(checkout, parts, ["a-*"]) == 0
-    assert release(checkout, parts, ["status"]) == 1
-    assert release(checkout, parts, ["b"]) == 0
-    assert release(checkout, parts, ["status"]) == 0
-
-    write(tmp_path, "kvraft/new.py")
-    assert release(commit(tmp_path), parts, ["status"]) == 1
+def results_in(text):
+    """Return the result and the name of each part in a summary."""
+    rows = (line.split() for line in text.splitlines())
+    return [(row[0], row[-1]) for row in rows if row and row[0] in ("passed", "FAILED")]
 
 
-def test_a_failure_replaces_an_earlier_pass(checkout):
-    assert checkout.run("a", PASSES)
-    assert not checkout.run("a", FAILS)
-
-    assert not checkout.has_passed("a")
+def summary_of(checkout):
+    return (checkout / release.SUMMARY).read_text()
 
 
-def test_the_status_distinguishes_four_states(checkout, tmp_path):
-    checkout.run("old", PASSES)
-    write(tmp_path, "kvraft/new.py")
-    later = Checkout(tmp_path)
-    release(later, {"good": PASSES, "bad": FAILS}, [])
+def test_a_release_check_continues_after_a_failure_and_keeps_earlier_summaries(checkout):
+    assert release.release(checkout, {"a": FAILS, "b": PASSES}, []) == 1
+    assert release.release(checkout, {"a": PASSES, "b": FAILS}, ["a"]) == 0
 
-    assert [later.describe(name).split(" in ")[0] for name in ("good", "old", "bad", "new")] == [
-        "passed on this hash",
-        f"passed on an earlier hash ({checkout.hash})",
-        "failed on this hash",
-        "not run",
-    ]
+    assert results_in(summary_of(checkout)) == [("FAILED", "a"), ("passed", "b"), ("passed", "a")]
+    assert summary_of(checkout).count(release.clean_commit(checkout)) == 2
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "kvraft/a.py", "tests/data/a.txt", "constraints.txt", "protos/a.proto", "Dockerfile",
-        "deploy/chart/values.yaml", "docs/recipes/examples/a.py",
-    ],
-)  # fmt: skip
-def test_each_change_of_a_source_changes_the_hash(checkout, tmp_path, name):
-    path = write(tmp_path, name)
-    hashes = [checkout.hash, commit(tmp_path).hash]
-    for change in lambda: path.write_text("other"), lambda: path.chmod(0o755), path.unlink:
-        change()
-        hashes.append(source_hash(tmp_path))
-        assert commit(tmp_path).hash == hashes[-1]
+@pytest.mark.parametrize("name", [".gitignore", "kvraft/new.py"])
+def test_uncommitted_changes_are_refused(checkout, name):
+    (checkout / name).parent.mkdir(exist_ok=True)
+    (checkout / name).write_text("changed")
 
-    assert (len(set(hashes)), hashes[-1]) == (4, checkout.hash)
+    with pytest.raises(SystemExit, match=name):
+        release.release(checkout, {"a": PASSES}, [])
 
 
-def test_the_manual_and_stray_files_void_no_result(checkout, tmp_path):
-    assert checkout.run("a", Part(["-c", "open('CHANGELOG.md', 'w').close()"]))
-    write(tmp_path, "docs/recipes/index.md")
-    assert Checkout(tmp_path).has_passed("a")
-    assert commit(tmp_path).has_passed("a")
-    write(tmp_path, "nohup.out")
-    assert Checkout(tmp_path).has_passed("a")
+def test_a_saved_example_in_the_top_directory_is_no_change(checkout):
+    (checkout / "seat.py").touch()
+
+    assert release.release(checkout, {"a": PASSES}, []) == 0
 
 
-def test_a_part_is_not_recorded_if_the_source_differs_at_its_end_or_start(checkout):
-    for program in "os.rename('.gitignore', 'moved')", "os.rename('moved', '.gitignore')":
-        with pytest.raises(ReleaseError):
-            checkout.run("a", Part(["-c", f"import os; {program}"]))
+@pytest.mark.parametrize("part", [python("open('.gitignore', 'a').write('x')"), Part(COMMIT)])
+def test_a_part_has_no_result_if_the_source_changes_meanwhile(checkout, part):
+    with pytest.raises(SystemExit):
+        release.release(checkout, {"a": part}, [])
 
-    assert checkout.describe("a") == "not run"
-
-
-def test_a_campaign_records_the_seeds_that_it_runs(checkout, tmp_path):
-    campaign = parts_of(checkout.hash)["seeds-etcd"]
-    checkout.run("a", replace(campaign, arguments=PASSES.arguments))
-
-    recorded = json.loads((tmp_path / RESULTS).read_text())["a"]
-    assert set(recorded) == {"result", "hash", "seconds", "seeds"}
-    assert f"--seeds={recorded['seeds']}" in campaign.arguments
+    assert results_in(summary_of(checkout)) == []
 
 
-def test_an_interrupted_run_keeps_the_earlier_results(checkout, tmp_path):
-    checkout.run("b", PASSES)
-    done = run_python("-c", INTERRUPTED_RUN, tmp_path, cwd=ROOT, start_new_session=True)
+def test_an_interrupted_release_check_keeps_the_earlier_results(checkout):
+    program = f"{INTERRUPTED}release.release(root, parts, [])"
+    done = run_python("-c", program, checkout, cwd=ROOT, start_new_session=True)
 
     assert done.returncode == -signal.SIGINT, done.stderr
-    assert (checkout.has_passed("a"), checkout.has_passed("b")) == (True, True)
-
-
-def test_concurrent_runs_keep_all_results(checkout):
-    names = [str(number) for number in range(100)]
-    result = {"result": "passed", "hash": checkout.hash}
-    with ThreadPoolExecutor(8) as pool:
-        list(pool.map(lambda name: checkout._record(name, result), names))
-
-    assert [name for name in names if not checkout.has_passed(name)] == []
-
-
-def test_a_damaged_results_file_is_not_overwritten(checkout, tmp_path):
-    path = write(tmp_path, RESULTS)
-    with pytest.raises(ReleaseError):
-        release(checkout, {"a": PASSES}, [])
-
-    assert path.read_text() == "text"
+    assert results_in(summary_of(checkout)) == [("FAILED", "a")]
 
 
 def test_an_unknown_part_is_refused_before_anything_runs(checkout):
-    assert release(checkout, {"a": PASSES}, ["a", "typo"]) == 2
-    assert not checkout.has_passed("a")
+    with pytest.raises(SystemExit) as raised:
+        release.release(checkout, {"a": PASSES}, ["a", "typo"])
 
-
-def test_the_paths_of_all_parts_exist():
-    arguments = [each for part in parts_of("abcdef").values() for each in part.arguments]
-    paths = [each for each in arguments if each.startswith(("tests", "chaos"))]
-
-    assert paths
-    assert [path for path in paths if not (ROOT / path).exists()] == []
-
-
-def test_each_hash_gets_other_seeds():
-    assert parts_of("abcdef")["seeds-etcd"] != parts_of("abcdee")["seeds-etcd"]
+    assert (raised.value.code, (checkout / release.SUMMARY).exists()) == (2, False)
 
 
 def test_the_environment_cannot_deselect_the_tests_of_a_part(checkout, monkeypatch):
     monkeypatch.setenv("PYTEST_ADDOPTS", "--collect-only")
+    part = python("import os; assert not os.getenv('PYTEST_ADDOPTS')")
 
-    assert checkout.run("a", Part(["-c", "import os; assert not os.getenv('PYTEST_ADDOPTS')"]))
+    assert release.release(checkout, {"a": part}, []) == 0
+
+
+def test_the_seeds_of_a_release_follow_from_its_version():
+    versions = "0.8.0", "0.8.0", "0.8.1", "0.9.0", "1.8.0"
+
+    assert len({str(release.parts_of(it)["seeds-members"]) for it in versions}) == 4
+
+
+@pytest.mark.parametrize("parts", [release.parts_of("0.8.0"), soak.parts_of([], seed=1)])
+def test_every_campaign_is_a_part_and_every_path_exists(parts):
+    words = [word for part in parts.values() for word in part.command]
+    paths = [word for word in words if word.startswith(("tests", "chaos", "scripts"))]
+
+    assert parts.keys() >= {f"seeds-{name}" for name in CAMPAIGNS}
+    assert paths
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+def test_short_soaks_continue_the_rotation_and_named_parts_do_not_move_it(tmp_path, capsys):
+    for patterns in [], [], ["c", "*"], [], []:
+        assert soak.soak(tmp_path, lambda _: dict.fromkeys("abc", PASSES), patterns, 0) == 0
+
+    assert [name for _, name in results_in(capsys.readouterr().out)] == list("abcca")
+
+
+def test_a_soak_draws_new_seeds_until_its_time_ends_and_prints_how_to_repeat_a_failure(
+    tmp_path, capsys, monkeypatch
+):
+    def parts(seed):
+        program = "import os; print(os.environ['SEED'], file=open('seeds', 'a')); exit(1)"
+        return {"a": python(program, SEED=str(seed))}
+
+    seeds = tmp_path / "seeds"
+    seeds.touch()
+    monkeypatch.setattr(soak.time, "monotonic", lambda: 25 * len(seeds.read_text().split()))
+
+    assert soak.soak(tmp_path, parts, [], 1) == 1
+
+    drawn = seeds.read_text().split()
+    assert len(set(drawn)) == 3
+    for line in capsys.readouterr().out.splitlines():
+        captured(["sh", "-c", line.partition("repeat: ")[2]], cwd=tmp_path)
+    assert seeds.read_text().split() == drawn * 2
+
+
+def test_an_interrupted_soak_reports_its_failures(tmp_path):
+    program = f"{INTERRUPTED}sys.exit(soak.soak(root, lambda _: parts, [], 60))"
+    done = run_python("-c", program, tmp_path, cwd=ROOT, start_new_session=True)
+
+    assert (done.returncode, results_in(done.stdout)) == (1, [("FAILED", "a")]), done.stderr

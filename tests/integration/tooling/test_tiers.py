@@ -1,61 +1,174 @@
-"""The plugin that leaves out `long` tests, and that fails skipped tests in CI."""
+"""Each test belongs to one tier, and pytest's command line selects the expected tests."""
 
+import argparse
+import json
 import os
+import shlex
+from pathlib import Path
 
 import pytest
 
-from tests.harness.commands import run_python
+from scripts import release, soak
+from tests.harness.commands import captured, run_python
+from tests.harness.paths import ROOT
+from tests.harness.tiers import TIERS
 
-SKIPS = {
-    "call": "def test(): pytest.skip('no tool')",
-    "marker": "@pytest.mark.skipif(True, reason='no tool')\ndef test(): pass",
-    "fixture": "@pytest.fixture\ndef tool(): pytest.skip('no tool')\ndef test(tool): pass",
-    "module": "pytest.importorskip('missing', reason='no tool')",
+SAMPLES = {
+    "tests/unit/test_a.py": """
+def test_fast(): pass
+@pytest.mark.tier("slow")
+def test_moved(): pass
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 2])
+def test_long(seed): pass
+""",
+    "tests/compat/test_b.py": """
+def test_release(): pass
+@pytest.mark.parametrize("case", [*cases_in("slow", ["kept"]), *long_cases(["large"])])
+def test_mixed(case): pass
+""",
+    "chaos/test_c.py": """
+pytestmark = pytest.mark.tier("test")
+def test_early(): pass
+@pytest.mark.tier("slow")
+def test_run(): pass
+""",
 }
+LONG = "long[1] long[2] mixed[large]"
+COLLECTOR = """
+import json, pytest
+
+class Recorder:
+    def pytest_collection_finish(self, session):
+        from tests.harness.tiers import tier_of
+        self.tests = [
+            (str(it.path), tier_of(it), bool(it.get_closest_marker("exclusive")))
+            for it in session.items
+        ]
+
+everything = ["tests", "chaos", "-m", "long or not long", "--collect-only", "-qqq"]
+assert pytest.main([*everything, "-p", "no:cacheprovider"], [recorder := Recorder()]) == 0
+print(json.dumps(recorder.tests))
+"""
 
 
 @pytest.fixture
-def run(tmp_path, pytestconfig):
-    """Return a function that runs pytest on one passing test and on a file with the given code."""
+def collect(tmp_path):
+    """Return a function that runs pytest's collection on the sample tests."""
+    (tmp_path / "pytest.ini").write_text("[pytest]\ntestpaths = tests chaos\n")
+    for name, code in SAMPLES.items():
+        (tmp_path / name).parent.mkdir(parents=True)
+        imports = "import pytest\nfrom tests.harness.tiers import cases_in, long_cases"
+        (tmp_path / name).write_text(imports + code)
 
-    def run(code, *arguments, name="test_sample.py", ci="true"):
-        (tmp_path / "suite").mkdir(exist_ok=True)
-        (tmp_path / "suite/test_passing.py").write_text("def test(): pass")
-        (tmp_path / "suite" / name).write_text(f"import pytest\n{code}")
-        variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": pytestconfig.rootpath}
-        words = ["-m", "pytest", "-p", "tests.harness.tiers", *arguments]
-        return run_python(*words, cwd=tmp_path, env={**os.environ, **variables, "CI": ci})
+    def run(*arguments):
+        variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(ROOT)}
+        words = "-P", "-m", "pytest", "-p", "tests.harness.tiers", "--collect-only", "-q"
+        return run_python(*words, *arguments, cwd=tmp_path, env=os.environ | variables)
 
     return run
 
 
-def test_the_project_loads_the_plugin(pytestconfig):
-    assert pytestconfig.pluginmanager.has_plugin("tests.harness.tiers")
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("", "fast early"),
+        ("-k fast", "fast"),
+        ("--tier slow", "moved mixed[kept] run"),
+        ("--tier release", "release"),
+        ("--tier soak", LONG),
+        ("-m long", LONG),
+        ("chaos", "early run"),
+        ("tests/unit/test_a.py", "fast moved"),
+        ("tests/unit -m 'not exclusive'", "fast moved"),
+        ("tests/unit/test_a.py::test_long", "long[1] long[2]"),
+        ("tests/unit/test_a.py::test_long[2] tests/compat", "long[2] release mixed[kept]"),
+    ],
+)
+def test_the_command_line_selects(collect, arguments, expected):
+    done = collect(*shlex.split(arguments))
+
+    names = [line.partition("::test_")[2] for line in done.stdout.splitlines() if "::" in line]
+    assert sorted(names) == sorted(expected.split())
 
 
-@pytest.mark.parametrize("kind", SKIPS)
-def test_a_skip_fails_only_in_ci(run, kind):
-    assert run(SKIPS[kind], ci="").returncode == pytest.ExitCode.OK
+@pytest.mark.parametrize("tier", ["sloow", "test"])
+def test_a_marker_with_which_no_tier_would_run_the_test_is_refused(collect, tmp_path, tier):
+    code = f"import pytest\n@pytest.mark.tier({tier!r})\ndef test(): pass"
+    (tmp_path / "tests/compat/test_d.py").write_text(code)
 
-    in_ci = run(SKIPS[kind])
-    assert in_ci.returncode in {pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.INTERRUPTED}
-    assert "no tool" in in_ci.stdout
+    done = collect("--tier=slow")
 
-
-def test_a_listed_skip_passes_in_ci(run):
-    assert run(SKIPS["call"], name="test_jepsen_verdicts.py").returncode == pytest.ExitCode.OK
+    assert (done.returncode, "test_d.py" in done.stderr) == (pytest.ExitCode.USAGE_ERROR, True)
 
 
 @pytest.mark.parametrize(
-    ("arguments", "runs"),
-    [
-        ([], False),
-        (["suite", "suite/test_passing.py"], False),
-        (["-m", "long"], True),
-        (["suite/test_sample.py::test"], True),
-    ],
+    ("missing", "arguments", "is_refused"),
+    [("toxiproxy", [], True), ("hypothesis", [], True), ("hypothesis", ["chaos"], False)],
 )
-def test_a_long_test_runs_only_on_request(run, arguments, runs):
-    done = run("@pytest.mark.long\ndef test(): assert False", *arguments)
+def test_without_the_dependencies_pytest_says_what_to_run(missing, arguments, is_refused):
+    program = f"""
+from importlib.machinery import PathFinder
+find = PathFinder.find_spec
+def hiding(_, name, *rest): return None if name == {missing!r} else find(name, *rest)
+PathFinder.find_spec = classmethod(hiding)
+import sys, pytest
+sys.exit(pytest.main())
+"""
+    options = "--collect-only", "-p", "no:hypothesispytest", "-p", "no:cacheprovider"
 
-    assert done.returncode == (pytest.ExitCode.TESTS_FAILED if runs else pytest.ExitCode.OK)
+    done = run_python("-c", program, *options, *arguments, cwd=ROOT)
+
+    assert (done.returncode, len(done.stderr.splitlines())) == (is_refused, is_refused), done.stderr
+    assert ("`make test`" in done.stderr) == is_refused
+
+
+def pytest_calls_of(target):
+    """Return the arguments of each pytest process that a make target starts."""
+    script = captured(["make", "--dry-run", target], cwd=ROOT, check=True).stdout
+    calls = []
+    for line in script.replace("\\\n", " ").splitlines():
+        program, *words = shlex.split(line)
+        if Path(program).name == "pytest":
+            calls.append(words)
+        elif "scripts/run_tests.py" in words:
+            calls += [shlex.split(word.partition("=")[2]) for word in words if "=" in word]
+    return calls
+
+
+def selector(arguments):
+    """Return a function that tells whether a command line of pytest selects a test."""
+    parser = argparse.ArgumentParser(allow_abbrev=False)
+    for option in "--tier", "-m", "-n", "--dist", "--durations":
+        parser.add_argument(option)
+    for flag in "-q", "-v", "--no-loadscope-reorder":
+        parser.add_argument(flag, action="store_true")
+    parser.add_argument("--ignore", action="append", default=[])
+    parser.add_argument("paths", nargs="+")
+    options = parser.parse_intermixed_args(arguments)
+    exclusive = {None: (False, True), "exclusive": (True,), "not exclusive": (False,)}[options.m]
+
+    def is_in(path, folders):
+        return any(Path(path).is_relative_to(ROOT / folder) for folder in folders)
+
+    return lambda path, tier, is_exclusive: (
+        tier == options.tier
+        and is_exclusive in exclusive
+        and is_in(path, options.paths)
+        and not is_in(path, options.ignore)
+    )
+
+
+def test_each_test_of_the_project_runs_in_exactly_one_tier():
+    parts = [*release.parts_of("0.0.0").values()]
+    parts += map(soak.parts_of(files := soak.long_test_files(), seed=1).get, files)
+    calls = [part.command[3:] for part in parts if "pytest" in part.command]
+    selectors = [*map(selector, (*pytest_calls_of("test"), *pytest_calls_of("slow"), *calls))]
+
+    done = run_python("-c", COLLECTOR, cwd=ROOT)
+
+    assert done.returncode == 0, done.stdout + done.stderr
+    tests = set(map(tuple, json.loads(done.stdout.splitlines()[-1])))
+    assert {tier for _, tier, _ in tests} == set(TIERS)
+    assert [test for test in tests if sum(selects(*test) for selects in selectors) != 1] == []
+    assert [test for test in tests if test[1:] == ("test", True)] == []  # its parts run in parallel

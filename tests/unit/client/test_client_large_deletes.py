@@ -7,6 +7,8 @@ import pytest
 from kvraft_client import Client, Compacted, operations
 from kvraft_client._wire.rpc import LIST
 
+pytestmark = pytest.mark.tier("slow")
+
 KEYS = 10_250
 
 

@@ -24,6 +24,8 @@ from tests.support.consensus.peer_plane import free_addresses, make, running
 from tests.support.frameworks.scheduling import loop_scheduler
 from tests.support.net.revocation_lists import crl, name_of
 
+pytestmark = pytest.mark.tier("slow")
+
 CA, OTHER_CA = trustme.CA(), trustme.CA()
 
 

@@ -17,7 +17,7 @@ from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import error_pb2
 from kvraft_client._wire import rpc
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.tier("test"), pytest.mark.asyncio]
 
 
 async def by_grpc(http, name, request, response):

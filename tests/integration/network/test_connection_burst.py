@@ -16,6 +16,8 @@ from kvraft_client import Client
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.net.listeners import PROBE, Site, context_of, dial, ports
 
+pytestmark = pytest.mark.exclusive
+
 BURST = 1_000
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
 """The HTTP/2 preface, with an empty SETTINGS frame."""

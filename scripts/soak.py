@@ -1,0 +1,85 @@
+"""Run the long tests and campaigns with new seeds, in rotation, for a given number of minutes.
+
+python -m scripts.soak 60                     continue the rotation of the previous run
+python -m scripts.soak 20 seeds-slow 'chaos/*'    run these parts, in this order
+
+No part starts after the time has ended, but a running part finishes.
+"""
+
+import argparse
+import random
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from itertools import cycle
+from pathlib import Path
+
+from scripts.parts import ROOT, Part, Result, campaigns, environment_for, pytest_part, run, select
+
+POSITION = Path("build/soak/last-part")
+"""Names the last finished part of the rotation, so that short runs also reach every part."""
+
+
+def long_test_files() -> list[str]:
+    listing = pytest_part("soak", "--collect-only", "-q", "tests", "chaos")
+    options = {"cwd": ROOT, "env": environment_for(listing), "capture_output": True, "text": True}
+    done = subprocess.run(listing.command, check=False, **options)
+    if done.returncode:
+        sys.exit(f"pytest cannot collect the long tests:\n{done.stdout}{done.stderr}")
+    tests = (line for line in done.stdout.splitlines() if "::" in line)
+    return sorted({test.partition("::")[0] for test in tests})
+
+
+def parts_of(files: Sequence[str], seed: int) -> dict[str, Part]:
+    """Return the campaigns, two tests of CI at a larger size, and each file's long tests."""
+    return {
+        **campaigns(seed),
+        "calls": pytest_part("slow", "chaos/test_idempotency.py", KVRAFT_CALLS="100000"),
+        "fuzz": pytest_part(
+            "slow",
+            "tests/exhaustive/frontends/test_fuzz.py",
+            KVRAFT_FUZZ_SECONDS="300",
+            KVRAFT_FUZZ_SEED=str(seed),
+        ),
+        **{file: pytest_part("soak", "-v", file) for file in files},
+    }
+
+
+def soak(
+    root: Path, parts: Callable[[int], Mapping[str, Part]], patterns: Sequence[str], minutes: float
+) -> int:
+    """Run the parts that `parts` returns for a seed, and return the exit status."""
+    names, position = select(parts(0), patterns), root / POSITION
+    position.parent.mkdir(parents=True, exist_ok=True)
+    if not patterns and position.exists() and (last := position.read_text()) in names:
+        start = names.index(last) + 1
+        names = names[start:] + names[:start]
+    deadline = time.monotonic() + 60 * minutes
+    results: list[Result] = []
+    is_interrupted = True
+    with suppress(KeyboardInterrupt):
+        for name in cycle(names):
+            results.append(run(name, parts(random.randrange(1, 1 << 32))[name], root))
+            if not patterns:
+                position.write_text(name)
+            if time.monotonic() >= deadline:
+                break
+        is_interrupted = False
+    failed = sum(not result.has_passed for result in results)
+    print("==== interrupted" if is_interrupted else "==== finished", *results, sep="\n")
+    print(f"{len(results) - failed} passed, {failed} failed")
+    return int(failed > 0 or is_interrupted)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m scripts.soak")
+    parser.add_argument("minutes", type=float, help="start parts for this long")
+    parser.add_argument("patterns", nargs="*", metavar="part", help="names or glob patterns")
+    options, files = parser.parse_args(), long_test_files()
+    return soak(ROOT, lambda seed: parts_of(files, seed), options.patterns, options.minutes)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
