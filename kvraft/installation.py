@@ -63,7 +63,8 @@ def _requirement(source: dict[str, Any], extras: str) -> list[str] | None:
             editable = ["-e"] if source.get("dir_info", {}).get("editable") else []
             return [*editable, f"{path}{extras}"]
         host = host or "localhost"  # some versions of pip need a host
-    address = f"{url.scheme}://{host}{url.path}"
+    # pip records a local repository's path without escapes, but a space would end the URL.
+    address = f"{url.scheme}://{host}{url.path.replace(' ', '%20')}"
     if vcs := source.get("vcs_info"):
         address = f"{vcs['vcs']}+{address}@{vcs['commit_id']}"
     return [f"kvraft{extras} @ {address}{f'#subdirectory={subdirectory}' if subdirectory else ''}"]

@@ -49,6 +49,7 @@ def test_a_local_source_is_named_while_it_exists(advised, tmp_path):
     ("record", "address"),
     [
         ({"url": "https://host/k.git", **GIT}, "git+https://host/k.git@abc123"),
+        ({"url": "https://host/my k.git", **GIT}, "git+https://host/my%20k.git@abc123"),
         ({"url": "ssh://git@host/k.git", **GIT}, "git+ssh://git@host/k.git@abc123"),
         ({"url": "https://me:s@cret@host:8/k.git", **GIT}, "git+https://host:8/k.git@abc123"),
         ({"url": "https://secret@host/k.whl#secret"}, "https://host/k.whl"),
