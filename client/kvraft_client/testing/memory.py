@@ -13,6 +13,7 @@ from contextlib import AbstractContextManager, ContextDecorator, suppress
 from dataclasses import replace
 from itertools import count
 from math import inf
+from numbers import Real
 from types import TracebackType
 from typing import Any, ClassVar, Self, TypeVar, cast
 
@@ -44,6 +45,9 @@ except ModuleNotFoundError as error:
 _LOG = logging.getLogger("kvraft_client")
 
 Result = TypeVar("Result")
+
+ADVANCE_MAX_S = 1_000 * 365 * 86_400.0
+"""The longest jump of the clock, which keeps the store's timestamps far from their limit."""
 
 stand_ins: set[str] = set()
 """The endpoints of the stores and clusters that were created automatically, by a pytest fixture or
@@ -174,7 +178,14 @@ class MemoryStore:
 
         Args:
             seconds: The time to skip.
+
+        Raises:
+            InvalidRequest: `seconds` is negative, not finite, or more than a thousand years.
         """
+        if not isinstance(seconds, Real) or not 0 <= seconds <= ADVANCE_MAX_S:
+            raise InvalidRequest(
+                f"seconds must be a number from 0 to {ADVANCE_MAX_S:.0f}, not {seconds!r}"
+            )
         self.run(lambda: self.node.environment.advance(seconds))
 
     def end_lease(self, lease: Lease | AsyncLease | int) -> None:
@@ -199,6 +210,7 @@ class MemoryStore:
         """Apply a write but drop its response, so that the caller gets OutcomeUnknown.
 
         To drop several responses, call the method with a different `skip` for each write.
+        Granting or revoking a lease counts as a write, but acquiring or releasing a lock does not.
 
         Args:
             skip: The number of writes to answer first. By default, the next response is dropped.

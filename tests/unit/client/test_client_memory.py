@@ -21,6 +21,7 @@ from kvraft_client import (
 )
 from kvraft_client._policy.retry import RetrySettings
 from kvraft_client.testing import MemoryStore
+from kvraft_client.testing.memory import ADVANCE_MAX_S
 from tests.harness.waiting import LIMIT_S, until
 
 
@@ -257,3 +258,12 @@ def test_a_call_survives_a_pause_that_is_shorter_than_its_timeout(store, is_conn
             kv.put("key", "before")
         store.soon(lambda: time.sleep(RetrySettings().attempt_s + 0.2))
         assert kv.put("key", "after").value == b"after"
+
+
+@pytest.mark.parametrize("seconds", [float("inf"), float("nan"), 1e30, -1, "5"])
+def test_an_impossible_advance_is_refused_and_leaves_the_store_working(store, kv, seconds):
+    with pytest.raises(InvalidRequest, match="seconds"):
+        store.advance(seconds)
+    kv.put("seat", "held", ttl=60)
+    store.advance(ADVANCE_MAX_S)
+    assert kv.get("seat") is None
