@@ -35,7 +35,7 @@ nav:
       - Clients: [client.md, shell.md, conditions.md, locks.md, http.md, other-languages.md]
       - Integrations: [frameworks.md, idempotency.md, middleware.md, schedulers.md, cron.md]
       - Migration: [etcd.md, patroni.md, moving-from-etcd.md, coming-from.md]
-      - Testing: [testing-your-program.md, chaos.md]
+      - Testing: [testing-your-program.md, race-finder.md, chaos.md]
       - Recipes:
           - recipes/README.md
           - recipes/bookings.md

@@ -278,7 +278,7 @@ class MemoryNode(Replica):
     """The in-memory node. It runs on the event loop on which it is created."""
 
     def __init__(self, kind: type[InMemoryEnvironment] = InMemoryEnvironment) -> None:
-        log = Log(self)
+        self.log = log = Log(self)
         self.environment = environment = kind(self, log)
         consensus = cast("Consensus", log)
         super().__init__(

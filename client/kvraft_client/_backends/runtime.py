@@ -54,6 +54,9 @@ class Simulation(Protocol):
     def start(self, run: Callable[[], object], name: str) -> Thread:
         """Run a function on a new simulated thread."""
 
+    def notice_stall(self) -> None:
+        """Let the clocks show an injected stall that the running code has not noticed yet."""
+
 
 simulation: ContextVar[Simulation | None] = ContextVar("kvraft_simulation", default=None)
 """The simulation that controls the running thread or task. None in production."""
@@ -66,6 +69,12 @@ def check_real() -> None:
     """Keep a simulated thread that has outlived its simulation away from real clusters."""
     if simulation.get() is not None:
         raise ClientClosed("code that the race finder runs can use only the race finder's store")
+
+
+def notice_stall() -> None:
+    """Mark a check that follows all of a lock's block, so that no stall in it goes unnoticed."""
+    if (simulated := simulation.get()) is not None:
+        simulated.notice_stall()
 
 
 def random() -> float:

@@ -3,7 +3,7 @@ injection, a history recorder and a linearizability checker.
 
 `MemoryStore` needs the `server` extra, and the other tools need the `chaos` extra. The pytest
 fixtures `kvraft_store`, `kvraft_cluster` and `kvraft_history` provide the store, the cluster and
-the recorder without an import. See docs/testing-your-program.md.
+the recorder without an import. See docs/testing-your-program.md and docs/race-finder.md.
 """
 
 from importlib import import_module

@@ -246,8 +246,8 @@ def test_a_wrong_program_is_convicted_and_its_failure_replays(program, faults, r
 @pytest.mark.parametrize("is_bounded", [True, pytest.param(False, marks=pytest.mark.long)])
 @pytest.mark.parametrize(("program", "faults"), PROGRAMS)
 def test_a_corrected_program_passes(program, faults, is_bounded):
-    bound = 0 if is_bounded and "stall" in faults else None
-    search = find_races(partial(program, is_fixed=True), faults=faults, max_switches=bound)
+    limit = {"max_switches": int("stall" not in faults)} if is_bounded else {"reduce": True}
+    search = find_races(partial(program, is_fixed=True), faults=faults, **limit)
     assert all(search.faults[name] for name in faults)
 
 
@@ -293,21 +293,22 @@ def two_puts(race):
     return [race.kv.put("key", "1"), race.kv.put("key", "2")]
 
 
-def test_three_functions_of_two_puts_have_90_orders_and_few_switches_come_first():
-    search, orders = orders_of(two_puts, "abc")
-    assert (search.runs, search.is_complete) == (90, True)
+def test_the_90_orders_of_whole_turns_come_first_and_suffice_for_a_pass_with_a_notice(capsys):
+    search, orders = orders_of(two_puts, "abc", max_runs=90)
+    assert (search.runs, search.is_complete, search.is_complete_for_store) == (90, False, False)
+    assert "max_runs=90" in capsys.readouterr().err
     assert set(orders) == set(map("".join, permutations("aabbcc")))
     switches = [sum(2 * name not in order for name in "abc") for order in orders]
     assert switches == sorted(switches)
 
 
 def test_a_bounded_search_says_whether_it_was_complete():
-    searches = [orders_of(two_puts, "ab", max_switches=each)[0] for each in range(3)]
-    assert [(each.runs, each.is_complete) for each in searches] == [
-        (2, False),
-        (4, False),
-        (6, True),
-    ]
+    def one_put(race):
+        return [race.kv.put("key", "1")]
+
+    searches = [orders_of(one_put, "ab", max_switches=each)[0] for each in (0, 1, 4)]
+    assert [each.is_complete for each in searches] == [False, False, True]
+    assert searches[0].runs == 2
     assert "incomplete" in str(searches[0])
 
 
@@ -358,8 +359,7 @@ async def with_a_cached_async_client(_race):
     ],
 )
 def test_every_order_is_run_for_each_style_of_program(write):
-    search, orders = orders_of(write, "ab")
-    assert search.is_complete
+    _, orders = orders_of(write, "ab", max_runs=30)
     assert set(orders) == set(map("".join, permutations("aabb")))
 
 
@@ -420,7 +420,7 @@ def test_settings_have_the_values_of_each_run():
 
     settings, seen = Settings("shop/"), []
     find_races(scenario)
-    assert seen == [None, "Sale"]
+    assert set(seen) == {None, "Sale"}
 
 
 def test_keepalives_are_no_choices_and_keep_a_lock_through_a_long_sleep():

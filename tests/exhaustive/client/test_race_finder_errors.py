@@ -126,6 +126,7 @@ def two_readers(race):
         {"faults": ["fire"]},
         {"max_switches": -1},
         {"max_runs": 0},
+        {"reduce": True, "max_switches": 1},
         {"timeout": 0},
     ],
 )
@@ -135,9 +136,16 @@ def test_an_invalid_argument_is_refused(options):
 
 
 def test_too_many_orders_are_an_error_that_names_a_bound():
-    with pytest.raises(SearchError, match="max_switches=1"):
+    with pytest.raises(SearchError, match=r"reduce=True.*max_switches=1"):
         find_races(two_readers, max_runs=5)
-    assert find_races(two_readers, max_runs=6).is_complete
+    assert not find_races(two_readers, max_runs=5, max_switches=1).is_complete
+    assert not find_races(two_readers, max_runs=6).is_complete
+
+
+def test_no_advice_leads_to_a_search_that_interrupts_no_function():
+    with pytest.raises(SearchError, match="reduce=True") as caught:
+        find_races(two_readers, max_runs=3)
+    assert "max_switches" not in str(caught.value)
 
 
 @pytest.mark.parametrize("replay", ["", "a b", "a a a b", "a a b b a", "a !stall a b b"])
@@ -197,7 +205,7 @@ def test_a_fault_does_not_excuse_an_invalid_request():
 
 def test_a_search_that_could_inject_no_fault_is_an_error():
     with pytest.raises(SearchError, match="no fault"):
-        find_races(two_readers, faults=["stall"])
+        find_races(two_readers, faults=["stall"], max_switches=0)
 
 
 def test_an_exception_of_the_setup_is_raised_unchanged():

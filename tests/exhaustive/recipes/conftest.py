@@ -1,12 +1,14 @@
 """The bounds within which the race finder checks the recipes."""
 
 import logging
+from typing import get_args
 
 import pytest
 
 from kvraft_client.testing import find_races
+from kvraft_client.testing.races.faults import FaultName
 
-FAULTS = ["lost_response", "lost_request", "stall", "crash"]
+FAULTS = get_args(FaultName)
 
 
 @pytest.fixture(params=["quick", pytest.param("all_faults", marks=pytest.mark.long)])

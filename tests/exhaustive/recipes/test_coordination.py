@@ -141,7 +141,7 @@ def test_partitions_are_even_after_two_rounds(explore):
             with Partitions(kv, "r", 3, member="bob") as bob:
                 for _ in range(2):
                     race.run(ann=ann.rebalance, bob=bob.rebalance)
-                if race.fault in ("lost_request", "lost_response"):
+                if race.fault not in (None, "stall", "crash"):
                     race.sleep(3)
                     ann.rebalance(), bob.rebalance()
                 if race.fault == "crash":  # only the survivor's object is up to date
@@ -149,8 +149,13 @@ def test_partitions_are_even_after_two_rounds(explore):
                         held = {int(each.name[-1:]) for each in observer.list_locks("r/locks/")}
                     assert held in (ann.owned.keys(), bob.owned.keys())
                     return
-                assert not ann.owned.keys() & bob.owned.keys()
-                shares = len(ann.owned), len(bob.owned)
+                # A member that stalls after its last check still lists the locks that it has lost.
+                owned = [
+                    {at for at, lock in each.owned.items() if race.fault != "stall" or lock.held}
+                    for each in (ann, bob)
+                ]
+                assert not owned[0] & owned[1]
+                shares = tuple(map(len, owned))
                 if race.fault == "stall":  # the stalled member has lost its lease
                     assert 0 in shares
                 else:

@@ -1,4 +1,4 @@
-"""The pytest plugin and its page, as a user has them; tests run a pytest of their own."""
+"""The pytest plugin and its pages, as a user has them; tests run a pytest of their own."""
 
 import re
 import sys
@@ -14,7 +14,9 @@ from tests.support.manual.doc_examples import blocks
 from tests.support.manual.reader import section, shows
 from tests.support.processes.command_line import kvraft
 
-PAGE = (ROOT / "docs/testing-your-program.md").read_text()
+PAGE = "".join(
+    (ROOT / f"docs/{it}.md").read_text() for it in ("race-finder", "testing-your-program")
+)
 PLUGIN = "kvraft.pytest_plugin"
 OPTIONS = "-q", "-p", PLUGIN, "-p", "no:cacheprovider", "-p", "no:asyncio"
 

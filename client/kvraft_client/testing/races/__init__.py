@@ -1,7 +1,8 @@
-"""The race finder, which runs functions in every order of their calls to the store.
+"""The race finder, which runs functions in every order of their steps.
 
-The store is linearizable, so a race through it is only an order of calls. `search` enumerates the
-orders, and `run` executes one of them. The real client runs on the threads and the event loop of
+The store is linearizable, so a race through it is only an order of calls and of the code between
+them. `steps` defines these steps, `search` enumerates their orders, `reduction` skips equivalent
+orders, and `run` executes one order. The real client runs on the threads and the event loop of
 `scheduler` and `loop`, and reaches `store` through `channels`, where each call waits for its turn.
 """
 

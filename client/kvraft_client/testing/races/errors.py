@@ -18,5 +18,9 @@ class SearchError(Exception):
     """
 
 
+class EndlessRun(SearchError):  # noqa: N818 - reported as a SearchError
+    """A function has not returned after the greatest number of turns."""
+
+
 class RunOver(BaseException):
     """Unwinds the threads that are still waiting at the end of a run."""

@@ -1,6 +1,6 @@
-"""The faults that the race finder injects."""
+"""The faults that the race finder injects, and the steps at which each of them can fall."""
 
-from collections.abc import Collection
+from collections.abc import Iterator, Sequence
 from typing import Literal, NamedTuple
 
 import grpc
@@ -9,7 +9,9 @@ from kvraft.v1 import error_pb2
 from kvraft_client._policy.retry import Effect
 from kvraft_client._wire.pipeline import DETAILS_KEY, CallFailed
 
-FaultName = Literal["lost_response", "lost_request", "stall", "crash"]
+FaultName = Literal[
+    "lost_response", "lost_request", "late_request", "unavailable", "expire", "stall", "crash"
+]
 STALL_MAX_S = 3_600.0
 """A stall outlasts all locks, and the other leases whose TTL is below this limit. Longer TTLs are
 retention periods, such as those of idempotency keys.
@@ -17,35 +19,88 @@ retention periods, such as those of idempotency keys.
 
 
 class Injection(NamedTuple):
-    """A fault at one call."""
+    """A fault at one step."""
 
     name: FaultName
-    is_applied: bool
+    leases: frozenset[int] | None = None
+    """The leases that end. None stands for the function's own leases at the time of the fault."""
+    is_applied: bool = False
     """Whether the store executes the call before the fault."""
+    is_noticed: bool = True
+    """Whether the client knows of a stall as soon as the function continues. Otherwise the stall
+    falls after the function's last look at its lock.
+    """
+
+    @property
+    def is_variant(self) -> bool:
+        """Whether this is one of the further forms of a stall or a crash."""
+        return self.leases is not None and self.name != "expire"
 
 
-INJECTIONS = {
+class Holdings(NamedTuple):
+    """The leases of a function's clients, by ID."""
+
+    own: frozenset[int]
+    ttl_keys: frozenset[int]
+    """The part of `own` that writes with a TTL have created."""
+    of_setup: frozenset[int]
+    """The leases of the TTL keys that the setup has written."""
+
+
+_AT_CALL = {
     "!lost_response": Injection("lost_response", is_applied=True),
-    "!lost_request": Injection("lost_request", is_applied=False),
-    "!stall": Injection("stall", is_applied=False),
+    "!lost_request": Injection("lost_request"),
+    "!stall": Injection("stall"),
     "!stall_after": Injection("stall", is_applied=True),
-    "!crash": Injection("crash", is_applied=False),
+    "!crash": Injection("crash"),
     "!crash_after": Injection("crash", is_applied=True),
+    "!late_request": Injection("late_request"),
+    "!unavailable": Injection("unavailable"),
 }
 """The injections by their words in a replay."""
+AFTER_CALL = ("!stall_after", "!crash_after")
+"""The words of the injections that can also fall before the code that follows the call."""
 
 
-def possible(names: Collection[str], effect: Effect, *, has_leases: bool) -> list[str]:
-    """Return the words of the injections that can make a difference at a call."""
-    useless = set() if has_leases else {"!stall", "!stall_after"}
+def before_call(
+    effect: Effect, holdings: Holdings, expiries: Sequence[frozenset[int]]
+) -> dict[str, Injection]:
+    """Return the injections that can make a difference at a call, by their words. `expiries` has
+    the leases that end with each TTL key that the call names.
+    """
+    useless = set() if holdings.own else {"!stall", "!stall_after"}
     if effect is Effect.READ:
-        useless |= {"!lost_request", "!crash_after"}
-    return [word for word, each in INJECTIONS.items() if each.name in names and word not in useless]
+        useless |= {"!lost_request", "!crash_after", "!late_request"}
+    found = {word: each for word, each in _AT_CALL.items() if word not in useless}
+    for at, leases in enumerate(expiries):
+        found[f"!expire+{at + 1}" if at else "!expire"] = Injection("expire", leases)
+    return found | dict(_variants(holdings))
 
 
-def no_response() -> CallFailed:
-    """Return the error of a call whose request or response was lost."""
+def before_code(holdings: Holdings, *, follows_read: bool) -> dict[str, Injection]:
+    """Return the injections before a function's code resumes, by their words."""
+    own = holdings.own
+    found = {"!stall": Injection("stall", own)} if own else {}
+    if own - holdings.ttl_keys:
+        found["!stall+unnoticed"] = Injection("stall", own, is_noticed=False)
+    found |= {"!crash": Injection("crash", own), **dict(_variants(holdings))}
+    # A crash after a read has the same outcome as a crash before it.
+    return {word: it for word, it in found.items() if not (follows_read and it.name == "crash")}
+
+
+def _variants(holdings: Holdings) -> Iterator[tuple[str, Injection]]:
+    if holdings.of_setup:
+        yield "!stall+setup", Injection("stall", holdings.own | holdings.of_setup)
+        yield "!crash+setup", Injection("crash", holdings.own | holdings.of_setup)
+    if holdings.ttl_keys:
+        yield "!crash+keys", Injection("crash", holdings.own - holdings.ttl_keys)
+
+
+def error_of(name: FaultName) -> CallFailed:
+    """Return the error with which a fault ends a call."""
     info = error_pb2.ErrorInfo(reason="UNKNOWN_RESULT", domain="kvraft")
+    if name == "unavailable":
+        info.reason, info.metadata["outcome"] = "NO_QUORUM", "NOT_APPLIED"
     status = error_pb2.ErrorStatus()
     status.details.add(type_url="/google.rpc.ErrorInfo", value=info.SerializeToString())
     trailer = [(DETAILS_KEY, status.SerializeToString())]

@@ -1,6 +1,7 @@
 """An asyncio event loop that runs on a fiber, in simulated time."""
 
 import asyncio
+from asyncio.futures import wrap_future
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextvars import Context, copy_context
@@ -8,14 +9,19 @@ from functools import partial
 from math import inf
 from selectors import SelectSelector
 from typing import Any, TypeVar, TypeVarTuple
+from weakref import WeakKeyDictionary
 
 from kvraft_client._backends import aio
 from kvraft_client._process.telemetry import is_background
 from kvraft_client.testing.races.scheduler import Actor, Fiber, Scheduler
-from kvraft_client.testing.races.source import current_line, started_at
+from kvraft_client.testing.races.source import Line, current_line, started_at
 
 Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")
+AWAITED_THREAD = (
+    "an async function waits for a thread that the race finder does not control: use "
+    "asyncio.to_thread() or loop.run_in_executor() instead"
+)
 
 
 class _Selector(SelectSelector):
@@ -55,6 +61,11 @@ class Loop(asyncio.SelectorEventLoop):
         self._actor = Actor(scheduler, name)
         self._delayed: list[tuple[asyncio.TimerHandle, Callable[[], object]]] = []
         """The timers that start the background tasks of clients."""
+        self.tasks: WeakKeyDictionary[asyncio.Task[Any], tuple[Actor, Line | None]]
+        self.tasks = WeakKeyDictionary()
+        """The application's tasks, each with its function and the line that has started it."""
+        self._running_tasks: set[asyncio.Task[Any]] = set()
+        """Keeps the garbage collector from ending a task that waits forever."""
         Fiber(self._actor, self._serve, Context())
 
     def _serve(self) -> None:
@@ -89,7 +100,15 @@ class Loop(asyncio.SelectorEventLoop):
         self._idle.has_work = True
         return super().call_soon(callback, *args, context=context)
 
-    call_soon_threadsafe = call_soon
+    def call_soon_threadsafe(
+        self,
+        callback: Callable[[*Arguments], object],
+        *args: *Arguments,
+        context: Context | None = None,
+    ) -> asyncio.Handle:
+        if not (self._scheduler.is_own_thread() or is_background()):
+            self._scheduler.refuse(AWAITED_THREAD)
+        return self.call_soon(callback, *args, context=context)
 
     def call_at(
         self,
@@ -99,10 +118,23 @@ class Loop(asyncio.SelectorEventLoop):
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
         self._idle.has_work = True
-        timer = super().call_at(when, callback, *args, context=context)
-        if isinstance(getattr(callback, "__self__", None), aio.Task):
+        actor, context = self._scheduler.actor(), context or copy_context()
+        starts_task = isinstance(getattr(callback, "__self__", None), aio.Task)
+
+        def run() -> None:
+            if not timer.cancelled():
+                callback(*args)
+
+        if actor is not None and actor is not self._actor:
+            proceed = partial(self.call_soon, run, context=context)
+            is_upkeep = starts_task or is_background()
+            end = partial(actor.end_wait, proceed, is_upkeep=is_upkeep)
+            timer = super().call_at(when, end, context=context)
+        else:
+            timer = super().call_at(when, callback, *args, context=context)
+        if starts_task:
             self._delayed.append((timer, partial(callback, *args)))
-        elif (actor := self._scheduler.actor()) and not is_background():
+        elif actor and not is_background():
             actor.timers[timer] = when
         return timer
 
@@ -110,7 +142,13 @@ class Loop(asyncio.SelectorEventLoop):
         if options.get("context") is None:
             options["context"] = context = copy_context()
             context.run(started_at.set, current_line())
-        return super().create_task(coro, **options)
+        actor, is_own = self._scheduler.actor(), is_background()
+        task = super().create_task(coro, **options)
+        if actor is not None and actor is not self._actor and not is_own:
+            self.tasks[task] = actor, current_line()
+            self._running_tasks.add(task)
+            task.add_done_callback(self._running_tasks.discard)
+        return task
 
     def run_in_executor(
         self, executor: Any, func: Callable[[*Arguments], Result], *args: *Arguments
@@ -127,12 +165,17 @@ class Loop(asyncio.SelectorEventLoop):
                 future.set_exception(error)
 
         Fiber(self._scheduler.actor() or self._actor, run, copy_context())
-        return asyncio.wrap_future(future, loop=self)
+        return wrap_future(future, loop=self)
 
     def finish(self, actor: Actor, awaitable: Awaitable[Result]) -> Result:
         """Run a coroutine on the loop, while the actor's fiber waits for its result."""
         __tracebackhide__ = True
-        task = asyncio.ensure_future(awaitable, loop=self)
+        if asyncio.iscoroutine(awaitable):  # An eager task factory would run it on this thread.
+            context = copy_context()
+            context.run(started_at.set, current_line())
+            task: asyncio.Future[Result] = asyncio.Task(awaitable, loop=self, context=context)
+        else:
+            task = asyncio.ensure_future(awaitable, loop=self)
         actor.wait(task.done, None)
         return task.result()
 

@@ -1,6 +1,7 @@
 """Threads that run one at a time, in simulated time."""
 
 import threading
+import time
 from asyncio import Handle
 from collections.abc import Callable
 from contextvars import Context, copy_context
@@ -19,6 +20,9 @@ INSTANT_S = 1e-6
 """The shortest wait. Timers also fire this much late, so that rounding never makes them early."""
 POLL_S = 0.25
 """Interval, in real time, between checks for a hanging thread."""
+THREAD_WAIT_S = 2.0
+"""The longest real time for which a run waits for a thread that the application has started."""
+THREAD_POLL_S = 0.005
 EPOCH_NS = 1_800_000_000 * 10**9
 """The time of day at which every run starts, for default IDs."""
 
@@ -34,6 +38,7 @@ class Fiber:
         self.thread = threading.Thread(
             target=context.run, args=(self._main, run), name=actor.name, daemon=True
         )
+        self._scheduler.known_threads.add(self.thread)
         self.thread.start()
         self._scheduler.fibers.append(self)
 
@@ -74,6 +79,11 @@ class Scheduler:
         self.is_over = False
         self._timeout_s = threading.TIMEOUT_MAX if timeout_s is None else timeout_s
         self._resumed_at = inf
+        self._thread = threading.current_thread()
+        self.known_threads = set(threading.enumerate())
+        self.has_application_loop = False
+        self.awaits_threads = True
+        """Turns false once a thread has outlasted the wait, because each run may start one."""
         self._running: Fiber | None = None
         self.note_progress()
 
@@ -106,6 +116,25 @@ class Scheduler:
             return None
         return actor if isinstance(actor, Actor) and actor.scheduler is self else None
 
+    def is_own_thread(self) -> bool:
+        """Return whether the current thread is a fiber or the test's thread."""
+        thread = threading.current_thread()
+        return thread is self._thread or any(each.thread is thread for each in self.fibers)
+
+    def _await_new_threads(self) -> None:
+        """Give the application's own threads real time to call back, which ends the run. Otherwise
+        a function that waits for such a thread would seem to time out, but only in some runs.
+        """
+        new, until = set(threading.enumerate()) - self.known_threads, boot_time() + THREAD_WAIT_S
+        self.known_threads |= new
+        while self.error is None and not new.isdisjoint(threading.enumerate()):
+            if boot_time() > until:
+                self.awaits_threads = False
+                break
+            time.sleep(THREAD_POLL_S)
+        if self.error is not None:
+            raise RunOver
+
     def settle(self) -> None:
         """Run fibers until all of them wait. No simulated time passes."""
         self.hand_over()
@@ -130,6 +159,8 @@ class Scheduler:
 
     def advance(self, until: float = inf) -> bool:
         """Move the clock to the next timer. Return False if no timer is due by `until`."""
+        if self.has_application_loop and self.awaits_threads:
+            self._await_new_threads()
         due = min(each.wake_at for each in self.fibers)
         if due == inf or due > until:
             return False
@@ -171,6 +202,29 @@ class Actor:
         self.timers: dict[object, float] = {}
         """The ends of the function's sleeps and timeouts, without the client's periodic work."""
         self.has_crashed = False
+        self.stopped_clocks: dict[object, float] = {}
+        """The times that the function's clients show during a stall that it has not noticed."""
+        self.postponed: list[Callable[[], object]] = []
+        """The background work that has become due during such a stall."""
+
+    def resume(self, after: str, proceed: Callable[[], object]) -> None:
+        """Call `proceed` when the code that follows an event may run."""
+        del after
+        proceed()
+
+    def end_wait(self, proceed: Callable[[], object], *, is_upkeep: bool) -> None:
+        """Call `proceed` when the code after a sleep or a timeout may run."""
+        if not is_upkeep:
+            self.resume("its sleep or timeout", proceed)
+        elif self.stopped_clocks:
+            self.postponed.append(proceed)
+        else:
+            proceed()
+
+    def notice_stall(self) -> None:
+        postponed, self.postponed, self.stopped_clocks = self.postponed, [], {}
+        for proceed in postponed:
+            proceed()
 
     def wait(self, is_ready: Callable[[], bool], timeout_s: float | None) -> bool:
         scheduler = self.scheduler
@@ -184,6 +238,11 @@ class Actor:
             self.timers[timer] = wake_at
         scheduler.pause(is_ready, wake_at)
         self.timers.pop(timer, None)
+        if not scheduler.is_over and not is_ready():
+            may_run = threading.Event()
+            self.end_wait(may_run.set, is_upkeep=is_background())
+            if not may_run.is_set():
+                scheduler.pause(may_run.is_set, inf)
         if scheduler.is_over:
             raise RunOver
         return is_ready()
@@ -205,5 +264,6 @@ class Actor:
 
 FOREIGN_THREAD = (
     "the store was called from a thread that the race finder does not control, such as the thread "
-    "of a pool: pass each thread's function to race.run() instead"
+    "of a pool or of Starlette's TestClient: pass each thread's function to race.run(), use "
+    "asyncio.to_thread(), or call an ASGI application through httpx.ASGITransport"
 )

@@ -1,19 +1,28 @@
 """Enumerates the orders of a scenario, beginning with the orders that have few switches."""
 
+import sys
 from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from heapq import heappop, heappush
-from itertools import count
-from typing import get_args
+from itertools import count, islice
+from typing import NamedTuple, get_args
+from unittest import SkipTest
 
 from kvraft_client._backends import runtime
-from kvraft_client.testing.races.errors import RaceFound, SearchError
-from kvraft_client.testing.races.faults import INJECTIONS, FaultName
-from kvraft_client.testing.races.orders import NOT_REPEATABLE, Choice, Order, Replay
+from kvraft_client.testing.races.errors import EndlessRun, RaceFound, SearchError
+from kvraft_client.testing.races.faults import FaultName
+from kvraft_client.testing.races.orders import NOT_REPEATABLE, Choice, Kind, Order, Replay
+from kvraft_client.testing.races.reduction import reduced_orders
 from kvraft_client.testing.races.report import cause_text, listing
 from kvraft_client.testing.races.run import Run
 from kvraft_client.testing.races.scenario import Race, play
+from kvraft_client.testing.races.steps import Rules
 
+FIRST_RUNS = 100
+"""Number of orders with few switches that precede the reduction. They find most races through
+state outside the store, which the reduction cannot see.
+"""
 _FAULTS = get_args(FaultName)
 
 
@@ -23,18 +32,23 @@ class Search:
 
     Attributes:
         runs: The number of orders that were run.
-        is_complete: Whether these were all orders. False if `max_switches` has excluded an order,
-            and after a replay.
+        is_complete: Whether these covered all orders of the steps. False if `max_switches` or
+            `max_runs` has excluded an order, with `reduce`, and after a replay.
         faults: The number of runs with each requested fault. A stall needs a lock or a lease.
+        is_complete_for_store: Whether the search was complete if the functions share only the
+            store. True after a complete search, and after a search with `reduce`.
     """
 
     runs: int
     is_complete: bool
     faults: Mapping[str, int]
+    is_complete_for_store: bool = False
 
     def __str__(self) -> str:
         faults = ", ".join(f"{runs} with {name}" for name, runs in self.faults.items())
-        extent = "complete" if self.is_complete else "incomplete, as max_switches or replay asked"
+        extent = "complete" if self.is_complete else "incomplete"
+        if self.is_complete_for_store and not self.is_complete:
+            extent = "complete if the functions share only the store"
         orders = f"{self.runs} order{'s' * (self.runs != 1)}"
         return f"no failure in {orders}{faults and f' ({faults})'}; the search was {extent}"
 
@@ -43,23 +57,30 @@ def find_races(
     scenario: Callable[[Race], object],
     *,
     faults: Collection[FaultName] = (),
+    reduce: bool = False,
     max_switches: int | None = None,
     max_runs: int = 2_000,
     replay: str | None = None,
     timeout: float | None = 20.0,
 ) -> Search:
-    """Run a scenario once for every order of its functions' calls to the store.
+    """Run a scenario once for every order of its functions' steps.
 
-    Each run has an empty in-memory store, to which every client of the process is redirected.
+    The steps are a function's start, each call to the store, the code after a call, the end of a
+    sleep, and each expiry. Each run has an empty in-memory store, to which every client of the
+    process is redirected.
 
     Args:
         scenario: A function that takes a `Race`. It sets up the store, calls `race.run` with the
             concurrent functions, and asserts that the outcome is right.
-        faults: Also inject one fault per run, at each call in turn: `"lost_response"`,
-            `"lost_request"`, `"stall"` or `"crash"`.
+        faults: Also inject one fault per run, at each step in turn: `"lost_response"`,
+            `"lost_request"`, `"late_request"`, `"unavailable"`, `"expire"`, `"stall"` or `"crash"`.
+        reduce: After the first 100 orders, skip the orders that differ only in the sequence of
+            independent calls. This can miss a race through state outside the store.
         max_switches: Run only the orders that interrupt functions at most this many times. By
-            default, all orders are run.
-        max_runs: The number of runs after which an unfinished search raises `SearchError`.
+            default, all orders are run. It cannot be combined with `reduce`.
+        max_runs: The number of runs after which an unfinished search raises `SearchError`. If only
+            orders that separate a call from its neighboring code are left, the search prints a
+            notice instead, and returns an incomplete result.
         replay: Run only this order, which a failure has printed.
         timeout: Seconds of real time after which a function that neither returns nor calls the
             store counts as hanging. Pass None in a debugger.
@@ -68,42 +89,35 @@ def find_races(
         The number of runs, and whether the search was complete.
 
     Raises:
-        RaceFound: An assertion failed, or a function raised an exception.
+        RaceFound: An assertion failed, a function or a task raised an exception, or a task never
+            ended.
         SearchError: The scenario hangs, behaves differently in a replay, uses an unsupported call,
             or has more than `max_runs` orders.
         ValueError: An argument is invalid.
     """
     __tracebackhide__ = True
     _check_arguments(faults, max_switches, max_runs, timeout)
+    if reduce and max_switches is not None:
+        raise ValueError("reduce=True cannot be combined with max_switches: pass only one of them")
 
-    def execute(order: Order) -> Run:
-        run = Run(order, faults if replay is None else _FAULTS, timeout)
-        play(scenario, run)
-        return run
+    def search(*, polls_by_line: bool) -> Search:
+        __tracebackhide__ = True
+        rules = Rules(faults if replay is None else _FAULTS, polls_by_line)
+        runner = _Runner(scenario, rules, timeout, dict.fromkeys(faults, 0))
+        if replay is not None:
+            runner.check(Replay(replay))
+            return runner.result(needs_fault=False)
+        if reduce:
+            _search_reduced(runner, max_runs)
+            return runner.result(is_complete_for_store=True)
+        is_complete = _search_all(runner, max_switches, max_runs)
+        return runner.result(is_complete=is_complete, is_complete_for_store=is_complete)
 
-    runs, has_calls, is_complete = 0, False, replay is None
-    injected: dict[str, int] = dict.fromkeys(faults, 0)
-    for switches, order in _orders() if replay is None else [(0, Replay(replay))]:
-        if max_switches is not None and switches > max_switches:
-            is_complete = False
-            break
-        if runs == max_runs:
-            raise _too_many(runs, switches)
-        run = execute(order)
-        runs += 1
-        if (error := run.scheduler.error) is not None:
-            raise _verdict(error, run, runs, execute)
-        has_calls |= run.has_calls
-        if run.fault is not None:
-            injected[run.fault] = injected.get(run.fault, 0) + 1
-    if not has_calls:
-        raise SearchError("nothing was explored: pass functions that call the store to race.run()")
-    if faults and replay is None and not any(injected.values()):
-        raise SearchError(
-            "no fault could be injected: a stall needs a function whose client holds a lock or a "
-            "lease, and a lost request needs a write"
-        )
-    return Search(runs, is_complete, injected)
+    # The wider definition of polling comes second, because it makes a finite loop yield too, and
+    # so removes orders from a search with `max_switches`.
+    with suppress(EndlessRun):
+        return search(polls_by_line=False)
+    return search(polls_by_line=True)
 
 
 def _check_arguments(
@@ -121,23 +135,160 @@ def _check_arguments(
         raise ValueError(f"timeout must be positive or None, not {timeout}")
 
 
-def _orders() -> Iterator[tuple[int, Order]]:
-    """Yield every order once, with its number of switches. The caller must run each order, because
-    the later orders branch off from its choices.
+@dataclass(slots=True)
+class _Runner:
+    """Runs the orders of one search, and counts them."""
+
+    scenario: Callable[[Race], object]
+    rules: Rules
+    timeout: float | None
+    injected: dict[str, int]
+    runs: int = 0
+    has_calls: bool = False
+    awaits_threads: bool = True
+
+    def execute(self, order: Order) -> Run:
+        run = Run(order, self.rules, self.timeout)
+        run.scheduler.awaits_threads = self.awaits_threads
+        play(self.scenario, run)
+        self.awaits_threads = run.scheduler.awaits_threads
+        return run
+
+    def check(self, order: Order) -> None:
+        __tracebackhide__ = True
+        run = self.execute(order)
+        self.runs += 1
+        if (error := run.scheduler.error) is not None:
+            raise _verdict(error, run, self.runs, self.execute)
+        self.has_calls |= run.has_calls
+        if (fault := run.steps.fault) is not None:
+            self.injected[fault] = self.injected.get(fault, 0) + 1
+
+    def result(
+        self,
+        *,
+        is_complete: bool = False,
+        is_complete_for_store: bool = False,
+        needs_fault: bool = True,
+    ) -> Search:
+        if not self.has_calls:
+            raise SearchError(
+                "nothing was explored: pass functions that call the store to race.run()"
+            )
+        if needs_fault and self.injected and not any(self.injected.values()):
+            raise SearchError(
+                "no fault could be injected: a stall needs a function whose client holds a lock or "
+                "a lease, a lost or late request needs a write, and an expiry needs a call that "
+                "names a key with a TTL of less than an hour"
+            )
+        return Search(self.runs, is_complete, self.injected, is_complete_for_store)
+
+
+class _Branch(NamedTuple):
+    """An order that has not run yet. Its first four fields are its rank."""
+
+    splits_turns: bool
+    cost: int
+    """The switches, plus one for a fault."""
+    has_fault: bool
+    number: int
+    kind: Kind
+    choices: list[Choice]
+    at: int
+    word: str
+
+    @property
+    def switches(self) -> int:
+        return self.cost - self.has_fault
+
+
+class _Frontier:
+    """Yields every order within a bound once. The caller must run each order, because the later
+    orders branch off from its choices.
     """
-    branches: list[tuple[int, bool, int, list[Choice], int, str]] = []
-    switches, has_fault, order, numbers = 0, False, Order(), count()
-    while True:
-        yield switches, order
+
+    def __init__(self, max_switches: int | None) -> None:
+        self._max_switches, self._numbers = max_switches, count()
+        self.branches: list[_Branch] = []
+        self.is_cut = False
+        """Whether the bound has excluded an order."""
+
+    def __iter__(self) -> Iterator[Order]:
+        parent, order = _Branch(False, 0, False, 0, Kind.TURN, [], 0, ""), Order()
+        while True:
+            yield order
+            self._branch_off(parent, order)
+            if not self.branches:
+                return
+            parent = self.branches[0]
+            choices, at = parent.choices, parent.at
+            order = Order([*choices[:at], choices[at]._replace(taken=parent.word)])
+
+    def _branch_off(self, parent: _Branch, order: Order) -> None:
+        if self.branches:
+            heappop(self.branches)
         for at in range(len(order.prefix), len(order.choices)):
-            for word, cost in order.choices[at].options.items():
-                if word != order.choices[at].taken:
-                    rank = switches + cost, has_fault or word in INJECTIONS, next(numbers)
-                    heappush(branches, (*rank, order.choices, at, word))
-        if not branches:
-            return
-        switches, has_fault, _, choices, at, word = heappop(branches)
-        order = Order([*choices[:at], choices[at]._replace(taken=word)])
+            for word, option in order.choices[at].options.items():
+                kind, switches = max(parent.kind, option.kind), parent.switches + option.switches
+                if word == order.choices[at].taken or self._is_needless(kind, switches):
+                    continue
+                if self._max_switches is not None and switches > self._max_switches:
+                    self.is_cut = True
+                    continue
+                has_fault = parent.has_fault or bool(option.fault)
+                rank = kind > Kind.TURN, switches + has_fault, has_fault, next(self._numbers)
+                heappush(self.branches, _Branch(*rank, kind, order.choices, at, word))
+
+    def _is_needless(self, kind: Kind, switches: int) -> bool:
+        """Return whether another order has the same outcome. That order may have more switches, so
+        it replaces neither an order within a bound nor the first orders of a search.
+        """
+        is_replaced = kind is Kind.COMMUTED and self._max_switches is None and switches > 1
+        return is_replaced or kind is Kind.DUPLICATE
+
+
+def _search_all(runner: _Runner, max_switches: int | None, max_runs: int) -> bool:
+    """Run the orders within a bound, and return whether these were all orders."""
+    __tracebackhide__ = True
+    frontier = _Frontier(max_switches)
+    for order in frontier:
+        if runner.runs < max_runs:
+            runner.check(order)
+            continue
+        if left := [each.switches for each in frontier.branches if not each.splits_turns]:
+            bound = f"pass max_switches={min(left) - 1}, " if min(left) > 1 else ""
+            raise _too_many(max_runs, f"pass reduce=True{_instead(max_switches)}, {bound}")
+        print(  # noqa: T201 - a warning would fail a test under `-W error`
+            f"kvraft: the race finder has stopped after max_runs={max_runs} runs without a "
+            "failure. It has tried every order of the calls, but not every order of the code "
+            "between them, so the search is incomplete: pass "
+            f"reduce=True{_instead(max_switches)}, or raise max_runs",
+            file=sys.stderr,
+        )
+        return False
+    return not frontier.is_cut
+
+
+def _instead(max_switches: int | None) -> str:
+    return "" if max_switches is None else " instead of the bound"
+
+
+def _search_reduced(runner: _Runner, max_runs: int) -> None:
+    """Run the first orders, and then the orders of the reduction unless no order is left."""
+    __tracebackhide__ = True
+    first = iter(_Frontier(None))
+    for order in islice(first, min(FIRST_RUNS, max_runs)):
+        runner.check(order)
+    if next(first, None) is None:
+        return
+    advice = "replace reduce=True with max_switches=1 or more, which a function that polls needs, "
+    for order in reduced_orders():
+        if runner.runs == max_runs:
+            raise _too_many(max_runs, advice)
+        try:
+            runner.check(order)
+        except EndlessRun:  # The reduction does not make a polling function yield.
+            raise _too_many(runner.runs, advice) from None
 
 
 def _verdict(
@@ -145,8 +296,8 @@ def _verdict(
 ) -> BaseException:
     """Return the exception that reports a failed run."""
     if isinstance(error, SearchError):
-        return SearchError(_report(str(error), run))
-    if not run.order.choices:  # The setup has failed, or has skipped the test.
+        return type(error)(_report(str(error), run))
+    if not run.order.choices or _ends_the_test(error):  # Without a choice, the setup has failed.
         return error
     verdict: Exception
     if isinstance(run.order, Replay) or _is_repeatable(run, execute):
@@ -159,6 +310,14 @@ def _verdict(
     return verdict
 
 
+def _ends_the_test(error: BaseException) -> bool:
+    """Return whether an exception is addressed to the test runner."""
+    pytest = sys.modules.get("pytest")
+    outcomes = (pytest.skip, pytest.xfail, pytest.exit) if pytest else ()
+    kinds = (SkipTest, KeyboardInterrupt, *(each.Exception for each in outcomes))
+    return isinstance(error, kinds)
+
+
 def _is_repeatable(failed: Run, execute: Callable[[Order], Run]) -> bool:
     """Return whether a failed order fails again, while the first order still passes."""
     if failed.order.prefix and execute(Order()).scheduler.error is not None:
@@ -167,18 +326,17 @@ def _is_repeatable(failed: Run, execute: Callable[[Order], Run]) -> bool:
     return type(again.scheduler.error) is type(failed.scheduler.error)
 
 
-def _too_many(runs: int, switches: int) -> SearchError:
-    bound = f"pass max_switches={switches - 1}, whose orders have all passed, " if switches else ""
+def _too_many(runs: int, advice: str) -> SearchError:
     return SearchError(
-        f"the search is incomplete after {runs} runs without a failure: {bound}make the scenario "
+        f"the search is incomplete after {runs} runs without a failure: {advice}make the scenario "
         "smaller, or raise max_runs"
     )
 
 
 def _report(headline: str, run: Run) -> str:
-    if not run.steps:
+    if not run.steps.listing:
         return headline
     if isinstance(run.order, Replay):
-        return f"{headline}\n\n{listing(run.steps)}"
+        return f"{headline}\n\n{listing(run.steps.listing)}"
     advice = f'To run only this order, pass replay="{run.order}" to find_races.'
-    return f"{headline}\n\n{listing(run.steps)}\n\n{advice}"
+    return f"{headline}\n\n{listing(run.steps.listing)}\n\n{advice}"

@@ -4,16 +4,18 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextvars import Context
+from math import inf
 from sys import maxsize
-from typing import Any
+from typing import Any, NamedTuple
 
 import grpc
 
 from kvraft.node.in_memory import MemoryNode, SimulatedEnvironment
-from kvraft.v1 import watch_pb2
+from kvraft.v1 import lock_pb2, watch_pb2
 from kvraft_client._process.telemetry import is_background
 from kvraft_client._wire.pipeline import CallFailed
-from kvraft_client._wire.rpc import WATCH, Method
+from kvraft_client._wire.responses import shown
+from kvraft_client._wire.rpc import ACQUIRE, WATCH, Method
 from kvraft_client.testing.races.loop import Loop
 from kvraft_client.testing.races.scheduler import Actor, Scheduler
 from kvraft_client.testing.races.source import current_line
@@ -27,18 +29,33 @@ class Call:
         self.data: bytes = request.SerializeToString()
         self.request = method.request.FromString(self.data)  # The client reuses its message.
         self.line, self.is_background = current_line(), is_background()
-        self.sent_at = actor.scheduler.now
+        self.ready_at = actor.scheduler.now
         self.inbox: deque[Any] = deque()
         """Responses, followed by a CallFailed, or by None at the regular end."""
         self.is_held = False
         """Whether the call waits for its turn. Until then, the client cannot read the inbox."""
+        self.is_gated = False
+        """Whether the client must not read the inbox before its code has had its turn."""
+        self.reader: Actor | None = None
+        """The function that is waiting for a response."""
         self.served: asyncio.Task[None] | None = None
         self.on_news: Callable[[], object] = lambda: None
         self.on_response: Callable[[Any], object] = lambda _: None
 
     def has_news(self) -> bool:
         """Return whether the client can read a response or an error."""
-        return bool(self.inbox) and not self.is_held and not self.is_orphaned
+        return bool(self.inbox) and not (self.is_held or self.is_gated or self.is_orphaned)
+
+    def copy(self) -> "Call":
+        """Return the same request as a call whose responses nobody reads."""
+        copy = Call(self.actor, self.method, self.request, self.metadata)
+        copy.line = self.line
+        return copy
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the store is still serving the call."""
+        return self.served is not None and not self.served.done()
 
     @property
     def is_orphaned(self) -> bool:
@@ -53,7 +70,7 @@ class Call:
 
     def release(self) -> None:
         """Let the client read the inbox."""
-        self.is_held = False
+        self.is_held = self.is_gated = False
         self.on_news()
 
     def abort(self, error: CallFailed) -> None:
@@ -69,13 +86,27 @@ class Call:
         self.abort(CallFailed(grpc.StatusCode.CANCELLED, "the call was cancelled"))
 
 
+class Lease(NamedTuple):
+    """A lease of the store, with its times in seconds."""
+
+    ttl_s: float
+    deadline: float
+    is_of_key: bool
+    """Whether a write with a TTL has created the lease."""
+    is_of_lock: bool
+
+
 class Store:
     """An empty store."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler, self._loop = scheduler, Loop(scheduler, "the store")
-        self._expiries = range(0)
+        self._expiries = set[int]()
         """The revisions that `expire` has created."""
+        self._expired = set[int]()
+        """The leases that `expire` has ended, which the node takes for revoked."""
+        self._leases: tuple[int, dict[int, Lease]] = 0, {}
+        """The result of `leases`, with the index of the log at which it was current."""
         self._loop.call_soon(self._start)
 
     def _start(self) -> None:
@@ -86,8 +117,15 @@ class Store:
         call.served = self._loop.create_task(self._serve(call), context=Context())
 
     async def _serve(self, call: Call) -> None:
+        lease_id = 0
+
         def answer(data: bytes) -> None:
+            nonlocal lease_id
             response = call.method.response.FromString(data)
+            if call.method is ACQUIRE:
+                lease_id = lease_id or response.queued.lease_id
+                if response.ended and lease_id in self._expired:
+                    response.ended = lock_pb2.ACQUISITION_END_LEASE_EXPIRED
             for event in response.events if call.method is WATCH else ():
                 if event.entry.mod_revision in self._expiries:
                     event.cause = watch_pb2.CAUSE_EXPIRED
@@ -99,10 +137,39 @@ class Store:
         end = await served.run()
         call.receive(end and CallFailed(end.code, end.details, end.trailer))
 
-    def leases(self) -> dict[int, float]:
-        """Return the TTL in seconds of every lease, by ID."""
-        found, _ = self._node.machine.list_leases(0, maxsize - 1)
-        return {each.lease_id: each.ttl_ms / 1_000 for each in found}
+    def leases(self) -> dict[int, Lease]:
+        """Return every lease, by ID."""
+        if self._leases[0] != self._node.log.index:
+            self._leases = self._node.log.index, self._list_leases()
+        return self._leases[1]
+
+    def _list_leases(self) -> dict[int, Lease]:
+        machine = self._node.machine
+        found, _ = machine.list_leases(0, maxsize - 1)
+        of_locks = {each.lease_id for _, each in machine.places() if each.own_lease}
+        return {
+            each.lease_id: Lease(
+                each.ttl_ms / 1_000,
+                machine.first_expiry_ms([each.lease_id]) / 1_000,
+                machine.is_implicit_lease(each.lease_id) and each.lease_id not in of_locks,
+                each.lease_id in of_locks,
+            )
+            for each in found
+        }
+
+    def keys(self, lease_id: int) -> tuple[bytes, ...]:
+        """Return the keys of a lease."""
+        found = self._node.machine.describe_lease(lease_id)
+        return () if found is None else found.keys
+
+    def keys_text(self, lease_id: int) -> str:
+        """Name a lease by its keys."""
+        return ", ".join(map(shown, self.keys(lease_id))) or "a lease"
+
+    def next_deadline(self) -> float:
+        """Return the time at which a lease or a wait for a lock ends next."""
+        due_ms = self._node.machine.next_deadline_ms()
+        return inf if due_ms is None else due_ms / 1_000
 
     def expire(self, lease_ids: Iterable[int]) -> None:
         """End leases now, as if they had expired."""
@@ -110,8 +177,9 @@ class Store:
         def end() -> None:
             first = self._node.machine.revision + 1
             for each in lease_ids:
+                self._expired.add(each)
                 self._node.end_lease(each)
-            self._expiries = range(first, self._node.machine.revision + 1)
+            self._expiries.update(range(first, self._node.machine.revision + 1))
 
         self._loop.call_soon(end)
         self._scheduler.settle()

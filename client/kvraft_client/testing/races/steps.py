@@ -1,0 +1,542 @@
+"""The steps of a race, and the choices between them.
+
+A *step* is a function's start, a call, the code that follows a response or the end of a sleep, an
+expiry, or the arrival of a late request. Any other step can run between two steps.
+
+A *turn* is the usual sequence of one function's steps: it starts or wakes, the store executes its
+call, and its code runs until the next call. A replay names the function of each turn, and has a
+further word only where a turn deviates. The code after a response or a sleep waits at a `Gate`,
+which opens at once unless the order pauses the function there.
+"""
+
+import warnings
+from asyncio import Handle
+from collections.abc import Callable, Collection
+from contextvars import copy_context
+from dataclasses import dataclass, replace
+from functools import partial
+from math import inf
+from typing import Any, NamedTuple
+
+from kvraft_client._arguments.misuse import MisleadingUse
+from kvraft_client._policy.retry import Effect
+from kvraft_client._wire import rpc
+from kvraft_client.errors import KvraftError
+from kvraft_client.testing.races import faults
+from kvraft_client.testing.races.channels import Link
+from kvraft_client.testing.races.errors import EndlessRun
+from kvraft_client.testing.races.footprints import (
+    EVERYTHING,
+    Footprints,
+    named_by,
+    of_function,
+    single,
+)
+from kvraft_client.testing.races.orders import Kind, Option, Order, Point
+from kvraft_client.testing.races.report import Step, name_of, request_text, response_text
+from kvraft_client.testing.races.scheduler import Actor, Fiber, Scheduler
+from kvraft_client.testing.races.store import Call, Store
+
+DELAY_MAX_S = 1.001
+"""The longest time for which a step is held back while time passes. A longer delay would be a
+fault, because the caller's timeouts would expire.
+"""
+TURNS_MAX = 1_000
+"""Number of calls and sleeps after which a run counts as endless."""
+KEPT_TURNS = 50
+"""Number of turns after which the TTL keys of a crashed function expire at the latest, so that a
+loop that polls them ends.
+"""
+IDLE_MAX_S = 600.0
+"""Simulated time after which functions that all wait without a timeout count as hanging."""
+EXPIRY_LAG_S = 0.05
+"""The longest time between a lease's deadline and its expiry."""
+PAUSE = "#pause"
+EXPIRY, LATE = "#expiry", "#late"
+"""The words of the turns that belong to no function."""
+
+
+class Rules(NamedTuple):
+    """The settings that all runs of a search share."""
+
+    fault_names: Collection[str]
+    polls_by_line: bool
+    """Whether a function polls if one line keeps getting the same result for different requests."""
+
+
+@dataclass(eq=False, slots=True)
+class Gate:
+    """A function's code that is ready to run."""
+
+    after: str
+    """The event that the code follows."""
+    proceed: Callable[[], object]
+    ready_at: float
+    is_new: bool = True
+    """Whether the order has yet to decide if the code runs at once."""
+    covered: Collection[str] = ()
+    """The words of the faults that an earlier choice has offered with the same effect."""
+    follows_read: bool = False
+    follows_only_a_call: bool = False
+    """Whether the step before the gate has changed nothing but the store."""
+
+
+class Racer(Actor):
+    """One of the functions that were passed to `Race.run`."""
+
+    def __init__(self, steps: "Steps", name: str, main: Callable[["Racer"], None]) -> None:
+        super().__init__(steps.scheduler, name, seed=steps.order.seed())
+        self._steps, self.main, self.context = steps, main, copy_context()
+        self.has_started = self.has_ended = False
+        self.result: Any = None
+        self.error: KvraftError | None = None
+        self.calls: dict[Call, Link] = {}
+        self.gates: list[Gate] = []
+        self.last_turn = 0
+        self.is_polling = False
+        """Whether the function's last call has had the same result twice before."""
+
+    @property
+    def held(self) -> list[Call]:
+        """The calls that wait for their turn."""
+        return [] if self.has_crashed else [each for each in self.calls if each.is_held]
+
+    @property
+    def pending(self) -> list[Call | Gate]:
+        """The steps that wait for their turn."""
+        return [*self.held, *self.gates]
+
+    def resume(self, after: str, proceed: Callable[[], object]) -> None:
+        if self.has_crashed:
+            return
+        if self in self._steps.racers:
+            self.gates.append(Gate(after, proceed, self.scheduler.now))
+        else:
+            proceed()
+
+
+Pause = tuple[Racer, bool]
+"""A function that pauses, and whether nothing but its call has run since the last code."""
+
+
+class Steps:
+    """Takes the steps of one run as its order chooses them, with at most one fault. The methods run
+    on the test's thread, except for `note` and `gate_response`.
+    """
+
+    def __init__(self, scheduler: Scheduler, order: Order, rules: Rules) -> None:
+        self.scheduler, self.order = scheduler, order
+        self._fault_names, self._polls_by_line = rules
+        self.store, self.footprints = Store(scheduler), Footprints()
+        self.racers: list[Racer] = []
+        self.listing: list[Step] = []
+        self.links: set[Link] = set()
+        self.fault: faults.FaultName | None = None
+        self._last: Racer | None = None
+        self._paused: Pause | None = None
+        """The pause that has ended the last turn."""
+        self._turns = self._points = self._responses = 0
+        self._late: tuple[Racer, Call, Link] | None = None
+        self._renewed: set[int] = set()
+        """The leases that have outlived their deadline since the last turn of a function."""
+        self._kept: tuple[float, frozenset[int]] = (inf, frozenset())
+        """The turn in which the remaining TTL keys of a crashed function expire, and their IDs."""
+
+    def note(self, name: str, text: str) -> None:
+        """Add an event to the listing."""
+        if not self.scheduler.is_over and self.scheduler.error is None:
+            self.listing.append(Step(name, text))
+
+    # -- Time
+
+    def settle(self) -> None:
+        """Run all code that the order does not hold back."""
+        self.scheduler.settle()
+        self._pass_gates()
+
+    def advance(self, until: float = inf) -> bool:
+        """Move the clock to the next timer. Return False if no timer is due by `until`."""
+        if not self.scheduler.advance(until):
+            return False
+        self._pass_gates()
+        return True
+
+    def horizon(self) -> float:
+        """Return the time by which a pending step must get its turn."""
+        ready = (step.ready_at for each in self.racers for step in each.pending)
+        return min(ready, default=inf) + DELAY_MAX_S
+
+    def patience_s(self) -> float:
+        """Return the time after which waiting functions count as hanging."""
+        return IDLE_MAX_S + faults.STALL_MAX_S * bool(self._kept[1])
+
+    def next_expiry(self) -> tuple[float, int] | None:
+        """Return the time and the lease of an expiry that can be the next step."""
+        racers = self.racers
+        is_waited_for = any(each.has_started and not each.has_ended for each in racers)
+        is_observable = self._late or any(each.pending or not each.has_started for each in racers)
+        if not is_waited_for or not is_observable:
+            return None
+        limit = min(self.horizon(), *(each.wake_at for each in racers if not each.has_crashed))
+        limit = self.scheduler.now + IDLE_MAX_S if limit == inf else limit
+        due = ((each.deadline, lease_id) for lease_id, each in self.store.leases().items())
+        return min((it for it in due if it[0] < limit and it[1] not in self._renewed), default=None)
+
+    # -- Turns
+
+    def options(self) -> dict[str, Option]:
+        """Return the turns that can be next. Leaving a function that could continue costs a switch.
+        A function that sleeps or polls yields to the one that has waited longest, so that its loop
+        can end.
+        """
+        return self._options_after(self._paused)
+
+    def _options_after(self, pause: Pause | None) -> dict[str, Option]:
+        ready = sorted(filter(self._is_ready, self.racers), key=lambda each: each.last_turn)
+        usual = self._last if self._last in ready else None
+        if usual is not None and (usual.is_polling or not usual.pending):
+            usual = ready[0]
+        options = {
+            it.name: Option(usual not in (None, it), self._kind_of(it, pause)) for it in ready
+        }
+        if self._late is not None:
+            options[LATE] = Option()
+        if options and self.next_expiry():
+            options[EXPIRY] = Option(1, Kind.STEP)
+        return options
+
+    def _is_ready(self, racer: Racer) -> bool:
+        if racer.pending or not racer.has_started:
+            return True
+        return not racer.has_crashed and racer.wake_at < self.horizon()
+
+    def _kind_of(self, racer: Racer, pause: Pause | None) -> Kind:
+        """Classify a function's turn that follows a pause. Code commutes with the call of another
+        function, so an order that runs the code before that call has the same outcome.
+        """
+        if pause is None:
+            return Kind.TURN
+        paused, is_after_call = pause
+        if racer is paused:
+            is_alone = len(racer.pending) == 1 and racer.wake_at >= self.horizon()
+            return Kind.DUPLICATE if is_alone else Kind.TURN
+        is_code = not racer.has_started or (racer.gates and not racer.held)
+        return Kind.COMMUTED if is_after_call and is_code else Kind.TURN
+
+    def take_turn(self, options: dict[str, Option]) -> None:
+        """Choose and take one of the turns that `options()` has returned."""
+        self.order.before_turn(self)
+        word = self.order.choose(Point.TURN, "", f"{' or '.join(options)} can continue", options)
+        self.scheduler.note_progress()
+        self.footprints.begin(word)
+        self._turns, self._points, self._paused = self._turns + 1, 0, None
+        if self._turns > TURNS_MAX:
+            raise EndlessRun(
+                f"{word} or its task has not returned after {TURNS_MAX} calls and sleeps: "
+                "give its loop an end. If it waits for a TTL, time.sleep() does not advance the "
+                "simulated time, but race.sleep() and asyncio.sleep() do"
+            )
+        if word == EXPIRY:
+            self._await_expiry()
+        elif word == LATE:
+            self._deliver_late()
+        else:
+            self._continue(next(each for each in self.racers if each.name == word))
+        if self._turns >= self._kept[0]:
+            leases, self._kept = self._kept[1], (inf, frozenset())
+            self.note("", "the TTL keys of the crashed function expire")
+            self.footprints.add(EVERYTHING)
+            self._end_leases(leases & self.store.leases().keys())
+
+    def _await_expiry(self) -> None:
+        deadline, lease_id = self.next_expiry() or (0.0, 0)
+        keys, before = self.store.keys_text(lease_id), self.scheduler.now
+        self._last = None
+        while lease_id in self.store.leases():
+            if not self.advance(min(deadline + EXPIRY_LAG_S, self.horizon())):
+                self._renewed.add(lease_id)
+                break
+        effect = "" if lease_id in self._renewed else f", and {keys} expires"
+        self.note("", f"{self.scheduler.now - before:.3f} s pass{effect}")
+
+    def _deliver_late(self) -> None:
+        if self._late is not None:
+            (racer, call, link), self._late = self._late, None
+            self.footprints.add(of_function(racer.name))
+            self._apply(racer, call, link, "late: ")
+            call.cancel()
+            self.settle()
+
+    def _continue(self, racer: Racer) -> None:
+        """Start or wake a function if necessary, and take its next step."""
+        self._last, racer.last_turn = racer, self._turns
+        self._renewed.clear()
+        if racer.pending:
+            self._choose_step(racer)
+            return
+        point = Point.WOKEN if racer.has_started else Point.STARTED
+        if racer.has_started:
+            self._wake(racer)
+        else:
+            racer.has_started = True
+            Fiber(racer, partial(racer.main, racer), racer.context)
+            self.settle()
+        if racer.held and not racer.gates and not self._pauses(point, racer, None):
+            self._choose_step(racer)
+
+    def _choose_step(self, racer: Racer) -> None:
+        """Take one of a function's pending steps. A sleep or a timeout of the same function can end
+        before a call (`#wait`), or before its response (`#slow`).
+        """
+        steps = {f"#{at + 1}" if at else "": each for at, each in enumerate(racer.pending)}
+        delays: dict[str, Call | None] = {}
+        if racer.wake_at < self.horizon():
+            delays["#wait"] = None
+            for word, step in steps.items():
+                if isinstance(step, Call) and step.served is None and not step.is_background:
+                    delays[f"{word}#slow"] = step
+        calls = " and ".join(f"{name_of(each.method)} at {each.line}" for each in racer.held)
+        situation = f"{racer.name} calls {calls}" if calls else f"{racer.name} resumes"
+        options = {each: Option(bool(each)) for each in (*steps, *delays)}
+        word = self.order.choose(Point.STEP, racer.name, situation, options)
+        match steps.get(word):
+            case Gate() as gate:
+                self._resume(racer, gate)
+            case Call(served=None) as call:
+                self._execute(racer, call, situation)
+            case Call() as call:
+                self.note(racer.name, f"resumes with the response to its {name_of(call.method)}")
+                call.release()
+            case None:
+                if slow := delays[word]:
+                    self._apply(racer, slow, racer.calls[slow])
+                self._wake(racer)
+                return
+        self.settle()
+        if not any(each.ready_at == inf for each in racer.gates):
+            racer.notice_stall()
+
+    def _wake(self, racer: Racer) -> None:
+        wake_at, held, pending = racer.wake_at, racer.held, racer.pending
+        if wake_at < inf:
+            delayed = f", while its {name_of(held[0].method)} is delayed" if held else ""
+            self.note(racer.name, f"waits for up to {wake_at - self.scheduler.now:.3f} s{delayed}")
+        while racer.wake_at <= wake_at < inf and racer.pending == pending:
+            if racer.has_crashed or not self.advance(self.horizon()):
+                return
+
+    # -- Calls
+
+    def _execute(self, racer: Racer, call: Call, situation: str) -> None:
+        injections: dict[str, faults.Injection] = {}
+        if self._may_fail() and call.method is not rpc.WATCH:
+            expiries = self._expiries_at(call) if "expire" in self._fault_names else []
+            injections = faults.before_call(call.method.effect, self._holdings(racer), expiries)
+        options = {"": Option()} | {
+            word: Option(0, Kind.STEP if each.is_variant else Kind.TURN, word)
+            for word, each in injections.items()
+            if each.name in self._fault_names
+        }
+        injection = injections.get(self.order.choose(Point.CALL, racer.name, situation, options))
+        if injection is not None and injection.name == "expire":
+            self._expire_keys(injection)
+            injection = None
+        responses = self._responses
+        if injection is None or injection.is_applied:
+            self._apply(racer, call, racer.calls[call])
+        if injection is not None:
+            self._fail_call(racer, call, injection)
+        elif not racer.has_crashed:
+            call.is_held, call.is_gated = False, True
+            gate = Gate(f"its {name_of(call.method)}", call.release, self.scheduler.now)
+            gate.covered = injections.keys() & {"!stall", "!crash"}
+            gate.follows_read = call.method.effect is Effect.READ
+            gate.follows_only_a_call = responses == self._responses
+            racer.gates.append(gate)
+
+    def _apply(self, racer: Racer, call: Call, link: Link, remark: str = "") -> None:
+        text = remark + request_text(call.method, call.request)
+        self.listing.append(step := Step(racer.name, text, call.line, "no response"))
+        before = self.store.leases()
+        self.store.send(call)
+        self.scheduler.settle()
+        link.leases.update(
+            lease_id
+            for lease_id, each in self.store.leases().items()
+            if lease_id not in before
+            and (each.ttl_s < faults.STALL_MAX_S or call.method is rpc.ACQUIRE)
+        )
+        self.footprints.add_call(call, link)
+        if call.inbox:
+            step.result = response_text(call.inbox[0]) or "ok"
+        repeated = (replace(it, text=text) if self._polls_by_line else it for it in self.listing)
+        racer.is_polling = sum(each == step for each in repeated) > 2
+        call.on_response = partial(self._on_later_response, racer, call, text)
+        self._pass_gates()
+
+    def _on_later_response(self, racer: Racer, call: Call, text: str, response: Any) -> None:
+        if response is not None and (result := response_text(response)):
+            self.note(racer.name, f"{text} -> {result}")
+            self.gate_response(call)
+
+    def gate_response(self, call: Call) -> None:
+        """Make the code that waits for a response a step of its own."""
+        self._responses += 1
+        self.footprints.add(of_function((call.reader or call.actor).name))
+        if call.reader and not (call.is_background or call.is_held or call.is_gated):
+            call.is_gated = True
+            call.reader.resume(f"the news of its {name_of(call.method)}", call.release)
+
+    # -- Pauses
+
+    def _pass_gates(self) -> None:
+        """Decide about each new gate, and run the code behind the gates that open."""
+        while new := [(it, gate) for it in self.racers for gate in it.gates if gate.is_new]:
+            opened = [each for each in new if self._opens(*each)]
+            for racer, gate in opened:
+                if not racer.has_crashed:
+                    self._paused = None
+                    racer.gates.remove(gate)
+                    gate.proceed()
+            self.scheduler.settle()
+
+    def _opens(self, racer: Racer, gate: Gate) -> bool:
+        if racer.has_crashed:
+            return False
+        gate.is_new = False
+        self.footprints.add(of_function(racer.name))
+        return not self._pauses(Point.GATE, racer, gate)
+
+    def _resume(self, racer: Racer, gate: Gate) -> None:
+        if not self._pauses(Point.RESUME, racer, gate):
+            self.note(racer.name, f"resumes after {gate.after}")
+            racer.gates.remove(gate)
+            gate.proceed()
+
+    def _pauses(self, point: Point, racer: Racer, gate: Gate | None) -> bool:
+        """Return whether a function stops before a gate or a call, for a pause or a fault. The
+        words carry the point's number in the turn, because a replay omits the other points.
+        """
+        self._points += 1
+        options, injections = {"": Option()}, {}
+        if gate is not None and self._may_fail():
+            injections = faults.before_code(self._holdings(racer), follows_read=gate.follows_read)
+            for word, each in injections.items():
+                kind = Kind.DUPLICATE if point is Point.GATE and word in gate.covered else Kind.STEP
+                if each.name in self._fault_names:
+                    options[f"{word}@{self._points}"] = Option(0, kind, word)
+        # Code that closes a stream reaches the store, and so does not commute with a call.
+        has_streams = any(call.is_open for each in self.racers for call in each.calls)
+        pause = racer, gate is not None and gate.follows_only_a_call and not has_streams
+        if point is not Point.RESUME:
+            kind = min(each.kind for each in self._options_after(pause).values())
+            options[f"{PAUSE}@{self._points}"] = Option(1, max(Kind.STEP, kind))
+        where = "before its call" if gate is None else f"after {gate.after}"
+        word = self.order.choose(point, racer.name, f"{racer.name} is {where}", options)
+        if gate is not None and options[word].fault:
+            self._stop(racer, gate, injections[options[word].fault], where)
+        elif word:
+            self.note(racer.name, f"is interrupted {where}")
+            self._paused = pause if self._paused is None else None
+            self._last = None if racer is self._last else self._last
+        return bool(word)
+
+    # -- Faults
+
+    def _may_fail(self) -> bool:
+        return bool(self._fault_names) and self.fault is None
+
+    def depend_on_leases(self, name: str) -> None:
+        """Add all that a stall of a function can end to the footprint of the current turn."""
+        racer = next(each for each in self.racers if each.name == name)
+        self.footprints.add_leased(set(racer.calls.values()))
+
+    def _holdings(self, racer: Racer) -> faults.Holdings:
+        leases, links = self.store.leases(), set(racer.calls.values())
+        own = frozenset(each for link in links for each in link.leases if each in leases)
+        of_setup = frozenset(each for link in links for each in link.setup_keys if each in leases)
+        return faults.Holdings(own, frozenset(it for it in own if leases[it].is_of_key), of_setup)
+
+    def _expiries_at(self, call: Call) -> list[frozenset[int]]:
+        """Return the leases that end with each TTL key that a call names. A key cannot outlive a
+        key that its client has written later and with a TTL that is at least as long.
+        """
+        named = list(named_by(call.request, is_write=False))
+        leases = {key: each for key, each in self.store.leases().items() if each.is_of_key}
+        owners = {it: link for link in self.links for it in link.leases | link.setup_keys}
+        ids = sorted(leases.keys() & owners.keys())
+        return [
+            frozenset(
+                it
+                for it in ids[: at + 1]
+                if owners[it] is owners[last] and leases[it].ttl_s <= leases[last].ttl_s
+            )
+            for at, last in enumerate(ids)
+            if any(single("key", key).overlaps(it) for key in self.store.keys(last) for it in named)
+        ]
+
+    def _begin_fault(self, name: str, injection: faults.Injection, text: str) -> None:
+        self.fault = injection.name
+        warnings.simplefilter("ignore", MisleadingUse)  # The client warns of each lost lock.
+        self.note(name, f"FAULT: {text}")
+
+    def _expire_keys(self, injection: faults.Injection) -> None:
+        leases = sorted(injection.leases or ())
+        keys = " and ".join(map(self.store.keys_text, leases))
+        self._begin_fault("", injection, f"{keys} expire{'s' * (len(leases) == 1)}")
+        self.footprints.add_leased(
+            it for it in self.links if leases[0] in it.leases | it.setup_keys
+        )
+        self._end_leases(leases)
+
+    def _fail_call(self, racer: Racer, call: Call, injection: faults.Injection) -> None:
+        if injection.name in {"stall", "crash"}:
+            when = "it gets the response" if injection.is_applied else f"its {name_of(call.method)}"
+            self._stop(racer, call, injection, f"before {when}")
+            return
+        if not injection.is_applied:
+            text = request_text(call.method, call.request)
+            self.listing.append(Step(racer.name, text, call.line, "not applied"))
+        if injection.name == "late_request":
+            self._late = racer, call.copy(), racer.calls[call]
+        self._begin_fault(racer.name, injection, _LOSSES[injection.name])
+        call.abort(faults.error_of(injection.name))
+
+    def _stop(self, racer: Racer, step: Call | Gate, fault: faults.Injection, when: str) -> None:
+        """Stall or crash a function before one of its steps."""
+        holdings, links = self._holdings(racer), set(racer.calls.values())
+        leases = holdings.own if fault.leases is None else fault.leases
+        stall_s = max((self.store.leases()[each].ttl_s for each in leases), default=0.0)
+        what = "crashes" if fault.name == "crash" else f"stalls for {stall_s:g} s"
+        effect = ", and its locks and leases expire" if leases else ""
+        if kept := holdings.own - leases:
+            effect += ", but its TTL keys remain"
+            self._kept = self._turns + KEPT_TURNS, kept
+        if not fault.is_noticed:
+            effect += " unnoticed"
+            racer.stopped_clocks = {each: each.now() for each in links}
+        self._begin_fault(racer.name, fault, f"{what} {when}{effect}")
+        for link in links:
+            link.stalled_s += stall_s
+        if fault.name == "crash":
+            racer.has_crashed = racer.has_ended = True
+            racer.gates.clear()
+            for timer in racer.timers:
+                if isinstance(timer, Handle):
+                    timer.cancel()
+        step.ready_at = inf  # The stall can also outlast the sleeps of other functions.
+        self._last = None
+        self.depend_on_leases(racer.name)
+        self._end_leases(leases)
+
+    def _end_leases(self, lease_ids: Collection[int]) -> None:
+        self.store.expire(sorted(lease_ids))
+        self._pass_gates()
+
+
+_LOSSES = {
+    "lost_response": "the response is lost",
+    "lost_request": "the request is lost",
+    "late_request": "the request is delayed until its caller has given up",
+    "unavailable": "the store is unavailable",
+}

@@ -1,0 +1,334 @@
+"""Random programs, and a brute-force model of their outcomes that shares no code with the finder.
+
+The model visits every state that these rules can reach:
+
+- A function starts at any time. Its calls, and the code between them, are separate steps.
+- While a function is under way, the clock can move to the next expiry or end of a sleep, unless
+  that delays a step by more than a second.
+- One fault can fall before any step.
+"""
+
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from math import inf
+from random import Random
+from typing import NamedTuple
+
+from kvraft_client import LockLost, OutcomeUnknown, Unavailable
+
+FAULTS = "lost_response", "lost_request", "late_request", "unavailable", "expire", "stall", "crash"
+TTL_MS, DELAY_MS = 3_700, 1_000
+SLEEPS_MS = 700, 2_250, 5_300, 5_300
+SETUP = -1
+
+
+class Op(NamedTuple):
+    kind: str
+    key: str = ""
+    value: str = ""
+    ms: int = 0
+    """The TTL of a write, or the length of a sleep."""
+
+
+class Program(NamedTuple):
+    functions: tuple[tuple[Op, ...], ...]
+    has_setup_key: bool
+    faults: tuple[str, ...]
+
+    @property
+    def shares_only_the_store(self):
+        return all(op.kind != "effect" for each in self.functions for op in each)
+
+
+def random_program(seed, size):
+    """Return a program of `size` calls, sleeps and blocks of a lock, with or without effects."""
+    random = Random(seed)
+    kinds = ["get", "get", "put", "put", "create", "delete", "sleep", "sleep"]
+    functions = [[] for _ in range(random.choice([2, 2, 2, 3]) if size > 2 else 2)]
+    has_locks, has_effects = random.random() < 0.25, random.random() < 0.5
+    for number in range(size):
+        kind, key = random.choice(kinds), random.choice("xxxy")
+        ms = random.choice(SLEEPS_MS if kind == "sleep" else (0, TTL_MS))
+        ops = [Op(kind, key, str(number), ms)]
+        if has_locks and number < 2:
+            fenced = Op("fenced", key, str(number))
+            ops = [Op("lock"), *random.choice([[], [], ops, [fenced]]), Op("unlock")]
+        (functions[number] if number < len(functions) else random.choice(functions)).extend(ops)
+    if all(op.kind == "sleep" for each in functions for op in each):
+        functions[0].append(Op("get", "x"))
+    for function in functions if has_effects else ():
+        for at in range(len(function), -1, -1):
+            function[at:at] = [Op("effect")] * (random.random() < 0.7)
+    faults = random.choice([(), (), *((each,) for each in FAULTS), ("stall",)])
+    return Program(tuple(map(tuple, functions)), random.random() < 0.3, faults)
+
+
+# -- The program as a scenario
+
+
+def scenario_of(program, outcomes):
+    """Return a scenario that adds the outcome of each run to a set."""
+
+    def scenario(race):
+        if program.has_setup_key:
+            race.kv.put("x", "setup", ttl=TTL_MS / 1_000)
+        effects = []
+        functions = {
+            f"f{at}": partial(_interpret, race, ops, partial(effects.append, at))
+            for at, ops in enumerate(program.functions)
+        }
+        results = race.run(**functions)
+        keys = tuple((each.key.decode(), each.value.decode()) for each in race.kv.list(""))
+        outcomes.add((tuple(map(results.get, functions)), tuple(effects), keys))
+
+    return scenario
+
+
+def _interpret(race, ops, effect):
+    seen, lock, ops = [], None, iter(ops)
+    for op in ops:
+        if op.kind == "effect":
+            effect()
+        elif op.kind == "sleep":
+            race.sleep(op.ms / 1_000)
+        elif op.kind == "unlock":
+            lock.release()
+        elif op.kind == "lock":
+            with suppress(Unavailable):
+                lock = race.kv.lock("lock", ttl=100).acquire()
+            if lock is None:
+                seen.append("Unavailable")
+                next(each for each in ops if each.kind == "unlock")
+        else:
+            try:
+                seen.append(_call(race.kv, op, lock))
+            except (LockLost, OutcomeUnknown, Unavailable) as error:
+                kinds = LockLost, OutcomeUnknown, Unavailable
+                seen.append(next(each for each in kinds if isinstance(error, each)).__name__)
+    return tuple(seen)
+
+
+def _call(kv, op, lock):
+    ttl = op.ms / 1_000 or None
+    if op.kind == "get":
+        return (entry := kv.get(op.key)) and entry.value.decode()
+    if op.kind == "create":
+        return bool(kv.try_cas(op.key, op.value, expect_absent=True, ttl=ttl))
+    if op.kind == "delete":
+        kv.delete(op.key)
+    else:
+        kv.put(op.key, op.value, ttl=ttl, fence=lock if op.kind == "fenced" else None)
+    return "ok"
+
+
+# -- The model
+
+
+class Key(NamedTuple):
+    name: str
+    value: str
+    deadline: float
+    writer: int
+    position: int
+
+
+@dataclass(frozen=True)
+class Function:
+    phase: str = "new"
+    """new, code, call, asleep, joining (a lock's queue), queued, granted, done or crashed"""
+    at: int = 0
+    time: float = inf
+    """The end of the sleep, or the time since which the next step has been ready."""
+    seen: tuple = ()
+    knows_of_loss: bool = False
+    will_know_of_loss: bool = False
+
+
+@dataclass(frozen=True)
+class State:
+    functions: tuple[Function, ...]
+    keys: frozenset[Key]
+    faults: tuple[str, ...]
+    now: int = 0
+    queue: tuple[int, ...] = ()
+    """The holder of the lock, followed by its waiters."""
+    effects: tuple[int, ...] = ()
+    late: tuple[int, int] | None = None
+    """The function and the position of a request that is still on its way."""
+    unlocking: tuple[int, int] | None = None
+    """The function whose client has to release the lock in the background, and since when."""
+
+    def change(self, who, **changes):
+        functions = list(self.functions)
+        functions[who] = replace(functions[who], **changes)
+        return replace(self, functions=tuple(functions))
+
+    def ready(self, who, phase, **changes):
+        return self.change(who, phase=phase, time=self.now, **changes)
+
+    def without(self, is_gone):
+        return replace(self, keys=frozenset(each for each in self.keys if not is_gone(each)))
+
+    def leave_queue(self, who):
+        state = replace(self, queue=tuple(each for each in self.queue if each != who))
+        if state.queue and state.functions[state.queue[0]].phase == "queued":
+            return state.ready(state.queue[0], "granted")
+        return state
+
+
+PENDING = "code", "call", "joining", "granted"
+
+
+def outcomes_of(program):
+    """Return every outcome of a program, in the form of `scenario_of`."""
+    keys = [Key("x", "setup", TTL_MS, SETUP, 0)] * program.has_setup_key
+    first = State(tuple(Function() for _ in program.functions), frozenset(keys), program.faults)
+    visited, stack, outcomes = {first}, [first], set()
+    while stack:
+        state = stack.pop()
+        following = set(_steps(program.functions, state))
+        if not following:
+            results = tuple(it.seen if it.phase == "done" else None for it in state.functions)
+            assert all(each.phase in ("done", "crashed") for each in state.functions)
+            outcomes.add((results, state.effects, tuple(sorted(it[:2] for it in state.keys))))
+        stack += following - visited
+        visited |= following
+    return outcomes
+
+
+def _steps(functions, state):
+    for who, (ops, function) in enumerate(zip(functions, state.functions, strict=True)):
+        if function.phase in ("new", "code"):
+            yield _run_code(ops, state, who)
+        elif function.phase == "call":
+            yield _answer(ops, state, who)
+            yield from _failed_calls(ops, state, who)
+        elif function.phase == "joining" and state.queue[0] != who:
+            yield state.change(who, phase="queued", time=inf)
+        elif function.phase in ("joining", "granted"):
+            yield state.ready(who, "code", at=function.at + 1)
+        if function.phase in PENDING:
+            yield from _stops(ops, state, who)
+    if state.late:
+        who, at = state.late
+        yield _deliver(functions[who][at], replace(state, late=None), who, at)
+    if state.unlocking:
+        yield replace(state, unlocking=None).leave_queue(state.unlocking[0])
+    yield from _tick(state)
+
+
+def _tick(state):
+    functions = state.functions
+    ends = [it.time for it in functions if it.phase == "asleep"]
+    then = min([inf, *ends, *(each.deadline for each in state.keys)])
+    ready = [it.time for it in functions if it.phase in PENDING] + [*(state.unlocking or ())[1:]]
+    is_under_way = any(each.phase not in ("new", "done", "crashed") for each in functions)
+    if is_under_way and then < inf and then <= min(ready, default=inf) + DELAY_MS:
+        state = replace(state, now=then).without(lambda key: key.deadline == then)
+        for who, each in enumerate(functions):
+            if each.phase == "asleep" and each.time == then:
+                state = state.ready(who, "code")
+        yield state
+
+
+def _run_code(ops, state, who):
+    function = state.functions[who]
+    state = state.change(who, knows_of_loss=function.knows_of_loss or function.will_know_of_loss)
+    for at in range(function.at, len(ops)):
+        op = ops[at]
+        if op.kind == "effect":
+            state = replace(state, effects=(*state.effects, who))
+        elif op.kind == "sleep":
+            return state.change(who, phase="asleep", at=at + 1, time=state.now + op.ms)
+        elif op.kind == "fenced" and function.knows_of_loss:
+            state = state.change(who, seen=(*state.functions[who].seen, "LockLost"))
+        else:
+            return state.ready(who, "call", at=at)
+    return state.change(who, phase="done", time=inf)
+
+
+def _apply(op, state, who, at):
+    """Return the state after a call, and the call's result."""
+    old = next((each for each in state.keys if each.name == op.key), None)
+    if op.kind == "lock":
+        return replace(state, queue=(*state.queue, who)), None
+    if op.kind == "unlock":
+        return state.leave_queue(who), None
+    if op.kind == "get":
+        return state, old and old.value
+    if op.kind == "fenced" and state.queue[:1] != (who,):
+        return state, "LockLost"
+    if op.kind == "create" and old:
+        return state, False
+    new = {Key(op.key, op.value, state.now + (op.ms or inf), who, at)}
+    keys = state.keys - {old} | (set() if op.kind == "delete" else new)
+    return replace(state, keys=keys), op.kind == "create" or "ok"
+
+
+def _deliver(op, state, who, at):
+    if op.kind == "lock" and (state.queue or not state.unlocking):
+        return state  # Nobody waits for the response, or the client has withdrawn the request.
+    return _apply(op, state, who, at)[0]
+
+
+def _answer(ops, state, who):
+    function = state.functions[who]
+    op, at = ops[function.at], function.at
+    state, result = _apply(op, state, who, at)
+    if op.kind == "lock" and state.queue[0] != who:
+        return state.ready(who, "joining")
+    seen = function.seen if op.kind in ("lock", "unlock") else (*function.seen, result)
+    return state.ready(who, "code", at=at + 1, seen=seen)
+
+
+def _failed_calls(ops, state, who):
+    function = state.functions[who]
+    op, at = ops[function.at], function.at
+    for fault in state.faults:
+        after = replace(state, faults=())
+        if fault == "expire":
+            for key in state.keys:
+                if key.name == op.key and key.deadline < inf:
+                    yield _answer(ops, after.without(partial(_expires_with, key)), who)
+        elif fault in ("stall", "crash") or (op.kind == "get" and "request" in fault):
+            continue
+        else:
+            if fault == "lost_response":
+                after = _apply(op, after, who, at)[0]
+            after = replace(after, late=(who, at) if fault == "late_request" else None)
+            yield _after_error(ops, after, who, is_known=fault == "unavailable")
+
+
+def _expires_with(key, other):
+    return other.writer == key.writer and other.position <= key.position and other.deadline < inf
+
+
+def _after_error(ops, state, who, *, is_known):
+    function = state.functions[who]
+    op = ops[function.at]
+    if op.kind == "unlock" or (op.kind == "lock" and not is_known):
+        state = replace(state, unlocking=(who, state.now))
+    is_known |= op.kind in ("get", "lock")
+    error = () if op.kind == "unlock" else ("Unavailable" if is_known else "OutcomeUnknown",)
+    at = 1 + (ops.index(Op("unlock")) if op.kind == "lock" else function.at)
+    return state.ready(who, "code", at=at, seen=function.seen + error)
+
+
+def _stops(ops, state, who):
+    function = state.functions[who]
+    unlocked = replace(state, faults=()).leave_queue(who)
+    expired = unlocked.without(lambda key: key.writer == who and key.deadline < inf)
+    if "crash" in state.faults:
+        for each in (unlocked, expired):
+            yield each.change(who, phase="crashed", time=inf)
+    if "stall" not in state.faults or expired == replace(state, faults=()):
+        return
+    has_lock = who in state.queue
+    has_just_locked = function.phase == "code" and ops[function.at - 1].kind == "lock"
+    if function.phase in ("joining", "granted") or has_just_locked:
+        yield expired.change(who, phase="call", at=function.at - has_just_locked, time=inf)
+    else:
+        yield expired.change(who, time=inf, knows_of_loss=has_lock)
+    if has_lock and function.phase == "code":
+        yield expired.change(who, time=inf, will_know_of_loss=True)
