@@ -63,7 +63,7 @@ frameworks: ## test the integrations against real web servers, PostgreSQL and wo
 	@scripts/bootstrap.sh dev,frameworks
 	@$(BIN)/pytest -q -n 3 --dist loadfile tests/frameworks
 
-# Random input would make the coverage vary. Tracing and CI's low priority slow the tests down, hence the timeout.
+# Random input would make the coverage vary. Tracing slows the tests down, hence the timeout.
 coverage: ## check that the tests cover every branch of kvraft/core
 	@scripts/bootstrap.sh dev
 	@$(BIN)/pytest -q --timeout 1200 -m "not hypothesis" --cov --cov-report=term \
@@ -92,7 +92,7 @@ chaos-long:
 
 orders: ## pay 1,000 orders on Django, Celery, Redis and PostgreSQL while leaders are killed and workers replaced
 	@scripts/bootstrap.sh dev,frameworks
-	@KVRAFT_ORDERS=1000 $(BIN)/pytest -q -s tests/frameworks/test_orders.py
+	@KVRAFT_ORDERS=1000 $(BIN)/pytest -q -s -m long tests/frameworks/test_orders.py
 
 bench: ## run the benchmarks beside etcd; PART="throughput distance" selects parts
 	@scripts/bootstrap.sh dev

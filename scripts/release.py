@@ -11,10 +11,19 @@ import tomllib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from scripts.parts import ROOT, Part, campaigns, pytest_part, run, select
+from scripts.parts import (
+    CONTAINERS,
+    ROOT,
+    Part,
+    campaigns,
+    exit_status,
+    pytest_part,
+    run,
+    select,
+    total,
+)
 
 SUMMARY = Path("build/release/summary")
-CONTAINERS = "tests/containers"
 SEEDS_PER_VERSION = 10_000
 
 
@@ -74,11 +83,9 @@ def release(root: Path, parts: Mapping[str, Part], patterns: Sequence[str]) -> i
                 sys.exit(f"The checkout left commit {commit} during the part {name}; run it again.")
             results.append(result)
             print(result, file=summary)
-        passed = sum(result.has_passed for result in results)
-        total = f"{passed} passed, {len(results) - passed} failed"
-        print(total, file=summary)
-    print(f"==== commit {commit}; this summary is also in {SUMMARY}", *results, total, sep="\n")
-    return int(passed < len(results))
+        print(total(results), file=summary)
+    print(f"==== commit {commit}; see also {SUMMARY}", *results, total(results), sep="\n")
+    return exit_status(results)
 
 
 def main() -> int:

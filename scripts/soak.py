@@ -13,10 +13,23 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import cycle
 from pathlib import Path
 
-from scripts.parts import ROOT, Part, Result, campaigns, environment_for, pytest_part, run, select
+from scripts.parts import (
+    CONTAINERS,
+    ROOT,
+    Part,
+    Result,
+    campaigns,
+    environment_for,
+    exit_status,
+    pytest_part,
+    run,
+    select,
+    total,
+)
 
 POSITION = Path("build/soak/last-part")
 """Names the last finished part of the rotation, so that short runs also reach every part."""
@@ -32,6 +45,13 @@ def long_test_files() -> list[str]:
     return sorted({test.partition("::")[0] for test in tests})
 
 
+def long_tests_of(file: str) -> Part:
+    """Return a file's part. Few machines have Docker and Kubernetes, so their tests may skip."""
+    if file.startswith(CONTAINERS):
+        return replace(pytest_part("soak", "-v", file, CI=""), is_optional=True)
+    return pytest_part("soak", "-v", file)
+
+
 def parts_of(files: Sequence[str], seed: int) -> dict[str, Part]:
     """Return the campaigns, two tests of CI at a larger size, and each file's long tests."""
     return {
@@ -43,7 +63,7 @@ def parts_of(files: Sequence[str], seed: int) -> dict[str, Part]:
             KVRAFT_FUZZ_SECONDS="300",
             KVRAFT_FUZZ_SEED=str(seed),
         ),
-        **{file: pytest_part("soak", "-v", file) for file in files},
+        **{file: long_tests_of(file) for file in files},
     }
 
 
@@ -67,10 +87,9 @@ def soak(
             if time.monotonic() >= deadline:
                 break
         is_interrupted = False
-    failed = sum(not result.has_passed for result in results)
-    print("==== interrupted" if is_interrupted else "==== finished", *results, sep="\n")
-    print(f"{len(results) - failed} passed, {failed} failed")
-    return int(failed > 0 or is_interrupted)
+    ending = "interrupted" if is_interrupted else "finished"
+    print(f"==== {ending}", *results, total(results), sep="\n")
+    return 1 if is_interrupted else exit_status(results)
 
 
 def main() -> int:

@@ -1,4 +1,7 @@
-"""A closed cluster of the last release is upgraded under that release's client and clientv3."""
+"""A closed cluster of a release is upgraded under that release's client and clientv3.
+
+The upgrade from 0.6 also switches the cluster version.
+"""
 
 import sys
 import time
@@ -39,15 +42,15 @@ def root_of(cluster: Cluster) -> dict[str, Path]:
     return {"ca": folder / "ca.pem", "cert": folder / "root.pem", "key": folder / "root.key"}
 
 
-@pytest.fixture
-def cluster(tmp_path):
-    """The last release with TLS on both ports, and with the users `root`, `go` and `python`."""
+@pytest.fixture(params=["0.6", LAST_RELEASE])
+def cluster(request, tmp_path):
+    """A release with TLS on both ports, and with the users `root`, `go` and `python`."""
     issue_certificates(tmp_path, "root", "go", "python")
     tls = Tls(tmp_path / "ca.pem", tmp_path / "server.pem", tmp_path / "server.key")
     peer_tls = [f"--peer-tls-{part}={file}" for part, file in certificates(tmp_path).items()]
-    with Cluster(tmp_path, release=LAST_RELEASE, options=peer_tls, tls=tls) as cluster:
+    with Cluster(tmp_path, release=request.param, options=peer_tls, tls=tls) as cluster:
         cluster.start()
-        until(lambda: versions(cluster) == {VERSIONS[LAST_RELEASE]})
+        until(lambda: versions(cluster) == {VERSIONS[request.param]})
         Access(GO_USER, tmp_path).close(cluster)
         with cluster.client(**root_of(cluster)) as kv:
             kv.access.set_role("python", "read,write,lock python/")
@@ -87,7 +90,7 @@ def upgrade(cluster: Cluster, *workloads: Workload) -> list[float]:
         if node is first:
             run(f"transfer {node.name}")
             run("upgrade hold")
-    assert versions(cluster) == {VERSIONS[LAST_RELEASE]}
+    assert versions(cluster) == {VERSIONS[cluster.release]}
     begin_step()
     run("upgrade go")
     until(lambda: versions(cluster) == {NEWEST_VERSION}, what="the switch")
@@ -117,7 +120,7 @@ def test_no_write_lease_lock_or_event_is_lost(cluster):
         return [*files, f"--hold={TTL_S}", cluster.endpoints]
 
     script = Path(__file__).with_name("python_workload.py")
-    released = environment_of(LAST_RELEASE)["PYTHONPATH"]
+    released = environment_of(cluster.release)["PYTHONPATH"]
     with (
         # The Go program gets two clients, so that its other locks are contended too.
         running(tools.etcd_client("failover"), *arguments("go"), cluster.endpoints) as go,
@@ -133,7 +136,7 @@ def test_no_write_lease_lock_or_event_is_lost(cluster):
         of_go, of_python = go.finish(), python.finish()
         assert kv.state_hash().is_equal
 
-    assert Path(of_python["client"]).is_relative_to(folder_of(LAST_RELEASE))
+    assert Path(of_python["client"]).is_relative_to(folder_of(cluster.release))
     check("Python client", of_python, times)
     check("clientv3", of_go, times)
     assert of_go["overlaps"] == []

@@ -75,7 +75,7 @@ def _selected_tier(config: pytest.Config) -> str | None:
 
 
 def _selects_long(config: pytest.Config) -> bool:
-    return "long" in re.findall(r"\w+", config.option.markexpr)
+    return "long" in re.findall(r"(?:not\s+)?\w+", config.option.markexpr)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

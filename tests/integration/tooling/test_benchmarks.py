@@ -62,10 +62,6 @@ def test_the_runner_measures_a_real_cluster(tmp_path, capfd):
     assert f"\n| {case} | " in capfd.readouterr().out
 
 
-def test_the_tests_that_are_parts_exist():
-    assert [file for file in TESTS.values() if "mark.long" not in (ROOT / file).read_text()] == []
-
-
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("part", PARTS)

@@ -3,11 +3,12 @@
 import signal
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
 
 from scripts import release, soak
-from scripts.parts import CAMPAIGNS, ROOT, Part
+from scripts.parts import CAMPAIGNS, ROOT, Part, run
 from tests.harness.commands import captured, run_python
 
 
@@ -39,7 +40,7 @@ def checkout(tmp_path):
 def results_in(text):
     """Return the result and the name of each part in a summary."""
     rows = (line.split() for line in text.splitlines())
-    return [(row[0], row[-1]) for row in rows if row and row[0] in ("passed", "FAILED")]
+    return [(row[0], row[-1]) for row in rows if row and row[0] in ("passed", "FAILED", "skipped")]
 
 
 def summary_of(checkout):
@@ -140,6 +141,15 @@ def test_a_soak_draws_new_seeds_until_its_time_ends_and_prints_how_to_repeat_a_f
     for line in capsys.readouterr().out.splitlines():
         captured(["sh", "-c", line.partition("repeat: ")[2]], cwd=tmp_path)
     assert seeds.read_text().split() == drawn * 2
+
+
+def test_a_soak_skips_the_container_tests_on_a_machine_without_kubernetes(monkeypatch):
+    monkeypatch.delenv("KVRAFT_TEST_KUBE_CONTEXT", raising=False)
+    part = soak.long_tests_of("tests/containers/test_kubernetes.py")
+    part = replace(part, command=[sys.executable, *part.command[1:]])
+
+    assert run("a", part, ROOT).state == "skipped"
+    assert run("a", replace(FAILS, is_optional=True), ROOT).state == "FAILED"
 
 
 def test_an_interrupted_soak_reports_its_failures(tmp_path):

@@ -4,10 +4,12 @@ import argparse
 import json
 import os
 import shlex
+from itertools import dropwhile
 from pathlib import Path
 
 import pytest
 
+from benchmarks.catalog import TESTS as BENCHMARK_TESTS
 from scripts import release, soak
 from tests.harness.commands import captured, run_python
 from tests.harness.paths import ROOT
@@ -78,6 +80,7 @@ def collect(tmp_path):
         ("--tier release", "release"),
         ("--tier soak", LONG),
         ("-m long", LONG),
+        ("-m 'not long'", "fast early"),
         ("chaos", "early run"),
         ("tests/unit/test_a.py", "fast moved"),
         ("tests/unit -m 'not exclusive'", "fast moved"),
@@ -128,12 +131,18 @@ def pytest_calls_of(target):
     script = captured(["make", "--dry-run", target], cwd=ROOT, check=True).stdout
     calls = []
     for line in script.replace("\\\n", " ").splitlines():
-        program, *words = shlex.split(line)
+        program, *words = dropwhile(lambda word: "=" in word, shlex.split(line))
         if Path(program).name == "pytest":
             calls.append(words)
         elif "scripts/run_tests.py" in words:
             calls += [shlex.split(word.partition("=")[2]) for word in words if "=" in word]
     return calls
+
+
+def test_make_orders_selects_its_long_test():
+    (arguments,) = pytest_calls_of("orders")
+
+    assert run_python("-m", "pytest", "--collect-only", *arguments, cwd=ROOT).returncode == 0
 
 
 def selector(arguments):
@@ -171,4 +180,5 @@ def test_each_test_of_the_project_runs_in_exactly_one_tier():
     tests = set(map(tuple, json.loads(done.stdout.splitlines()[-1])))
     assert {tier for _, tier, _ in tests} == set(TIERS)
     assert [test for test in tests if sum(selects(*test) for selects in selectors) != 1] == []
+    assert set(BENCHMARK_TESTS.values()) <= set(files)
     assert [test for test in tests if test[1:] == ("test", True)] == []  # its parts run in parallel
