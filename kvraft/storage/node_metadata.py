@@ -5,7 +5,7 @@ These are three separate files. kvraft 0.1 ignores them, so a node can be downgr
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from struct import Struct
 from typing import Final
@@ -38,7 +38,7 @@ class Move(StrEnum):
     """The state of a node on a copied data directory, until its new disk ID is registered."""
 
     NONE = ""
-    UNCONFIRMED = "unconfirmed"  # the node runs on a copy, whose source may still exist
+    UNCONFIRMED = "unconfirmed"  # a copy whose source may still exist, or one that lost entries
     CONFIRMED = "confirmed"  # the node may vote while it waits
 
 
@@ -81,6 +81,10 @@ class NodeMetadata:
     """Whether `next_disk_id` was copied from the source directory, so that the move needs yet
     another ID. The copied ID cannot be discarded, because the log may already contain it.
     """
+
+    def as_copy(self, move: Move) -> "NodeMetadata":
+        """Return the metadata of a directory that must register a disk ID of its own."""
+        return replace(self, move=move, shares_next_disk_id=bool(self.next_disk_id))
 
 
 def may_have_voted(disk: Disk, path: str) -> bool:

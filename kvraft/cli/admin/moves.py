@@ -28,6 +28,10 @@ def confirm_move(
     lacks acknowledged writes. Also make sure that the sources never run in this cluster's network
     again, for example by disabling their services. Otherwise they can form a second majority. Each
     moved node must be among the endpoints. The command can be repeated.
+
+    A node that has reported LOST_ENTRIES waits in the same way, also after a restart. Confirming
+    such a node can lose acknowledged writes, because it then helps to elect a leader that lacks
+    them. Start the other members instead.
     """
     with settings.client() as kv:
         statuses = settings.statuses(kv)

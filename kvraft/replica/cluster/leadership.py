@@ -25,9 +25,9 @@ from kvraft.replica.peer_messages import HasRoom, encode
 # -- Cluster time
 #
 # Cluster time is the clock formed by the timestamps of log entries. It starts at 0, and pauses
-# while there is no working leader. Leases and locks never expire earlier than a client expects, for
-# two reasons. Cluster time never runs faster than the leader's clock, and a keepalive gets its
-# timestamp only after the client has sent it.
+# while there is no leader or the log is stalled. Leases and locks never expire earlier than a
+# client expects, for two reasons. Cluster time never runs faster than the leader's clock, and a
+# keepalive gets its timestamp only after the client has sent it.
 #
 # A leader that is behind also pauses cluster time just before the expiry of a lease whose keepalive
 # it has received. It never makes up a pause, because cluster time would then run too fast.

@@ -68,7 +68,7 @@ def will_queue(command: Command, machine: StateMachine) -> bool:
 # UNKNOWN if the command was proposed and its outcome is not known.
 
 STALL_S = DISK_STALL_MS / 1000
-"""Time without a commit after which a leader with a hung disk stops cluster time."""
+"""Time without a commit after which the leader stops cluster time, whatever the cause is."""
 
 
 class _Waiting(Caller[Answer | RequestFailure]):

@@ -148,3 +148,38 @@ def a_node_restarts_at_a_new_address_while_a_member_is_down(world: World) -> Fin
     world.crash("A")
     world.restart("B")
     return findings(does_not_serve=stalls or not serves(world))
+
+
+# -- A node that has lost acknowledged entries counts as an unconfirmed copy
+
+
+def roll_back(world: World) -> None:
+    """Restart C on a machine snapshot, which lacks writes that only A and C have acknowledged.
+
+    B is down, and the leader A has told C of the loss.
+    """
+    bootstrapped(world, "ABC")
+    snapshot = world["C"].disk.clone()
+    world.crash("B")
+    assert serves(world)
+    world.crash("C")
+    world["C"].insert(snapshot)
+    world["C"].replaced = True  # tells the checks that this disk has lost data
+    world.restart("C")
+    world.until(lambda: world["C"].refused_by("A") is Code.LOST_ENTRIES)
+
+
+@schedule(settings=REAL)
+def a_node_that_lost_entries_restarts(world: World) -> Findings:
+    """C must wait for A, which has the writes, and must then become a voter without an operator."""
+    roll_back(world)
+    world.crash("A", "C")
+    world.restart("B", "C")
+    world.run(SETTLE_S)
+    if world.leader():
+        return findings(leads_without_the_writes=True)
+    told = Code.MOVE_UNCONFIRMED.of(node="C") in world["C"].problems()
+    world.restart("A")
+    world.until(world.converged)
+    world.crash("A")
+    return findings(not_told=not told, does_not_serve=not serves(world), lost=world.lost())
