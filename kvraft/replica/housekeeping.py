@@ -61,10 +61,7 @@ class Housekeeping:
         elif worst is None and self._disk_code is not None:
             self._host.event("there is enough disk space again")
         self._disk_code = None if worst is None else worst.code
-        if (to := replica.handover.watch_disk()) is not None:
-            free = replica.disk.free_bytes or 0
-            text = f"only {free >> 20} MiB of disk space left: handing leadership over to {to}"
-            self._host.event(text, warning=True)
+        replica.fitness_reports.tell_room()
 
     def _watch_access(self) -> None:
         problem = self._replica.enforcement.own_problem()

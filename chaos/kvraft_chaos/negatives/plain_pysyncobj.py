@@ -295,6 +295,9 @@ class PlainEngine:
         del to
         done(NotHandedOver("plain PySyncObj is not asked to"))
 
+    def successor(self) -> None:
+        """Return None, because these nodes do not transfer leadership."""
+
     serving_floor = ServingFloor(is_caught_up=True)
 
     @property

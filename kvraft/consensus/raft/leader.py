@@ -1,6 +1,7 @@
 """Leader-only state: created when this node wins an election, and dropped when it steps down."""
 
 from collections.abc import Sequence
+from math import inf
 
 from kvraft.consensus.links import Links
 from kvraft.consensus.membership.handshake import Handshake
@@ -30,6 +31,8 @@ class LeaderState:
         """Whether this leader has applied an entry of its own term, and so may propose."""
         self.is_blocked = False
         """Whether this leader's disk hangs, and its followers cannot commit without that disk."""
+        self.stuck_since = inf
+        """Since when this leader has reached no majority that stores entries."""
         self.elected_at = shared.runtime.now()
         self.contact = LeaderContact(shared, links, membership)
         self.sender = SnapshotSender(shared, links, repair)

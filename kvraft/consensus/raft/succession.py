@@ -1,12 +1,19 @@
-"""Decides what a leader does while its own disk stalls.
+"""Decides when a leader hands over, and to which follower.
 
-The leader hands over if a follower stores entries clearly faster, and a majority may store votes.
-Otherwise an election would only add to the delay, so the leader keeps leading. The leader judges
-its followers by their acknowledgements, so they may run any release.
+A leader leaves only for a follower that is better in one order, so leadership cannot circle. From
+the most important criterion to the least:
+
+1. The node can commit: its disk does not hang, and it reaches a majority that stores entries.
+2. The node has more disk space.
+3. The node's disk is clearly faster.
+
+The leader judges latencies by acknowledgements, so its followers may run any release.
 """
 
 from math import inf
+from typing import NamedTuple
 
+from kvraft.consensus.interface import Fitness, Space
 from kvraft.consensus.latency import SLOWER_FACTOR, WriteLatency
 from kvraft.consensus.raft.disk_watch import DiskWatch
 from kvraft.consensus.raft.leader import LeaderState
@@ -14,31 +21,83 @@ from kvraft.consensus.raft.transfer import Transfer
 from kvraft.consensus.shared import Shared
 
 
+class Survey(NamedTuple):
+    """What the leader knows of the members at one moment."""
+
+    fitness: dict[str, Fitness]
+    silent: set[str]
+    """The peers that do not answer the leader's heartbeats."""
+    responsive: set[str]
+    """The other members, including the leader, whose disks do not appear to hang."""
+    storing: set[str]
+    """Those of `responsive` whose disks are not full."""
+
+
 class Succession:
-    """Transfers leadership away from a stalling disk, and sets `LeaderState.is_blocked`."""
+    """Transfers leadership to a fitter follower, and sets `LeaderState.is_blocked`."""
 
     def __init__(self, shared: Shared, watch: DiskWatch, transfer: Transfer) -> None:
         self._shared, self._watch, self._transfer = shared, watch, transfer
-        self._tried_at = -inf
-        self._tried: dict[str, float] = {}  # when each follower was chosen during this stall
+        self._poll_at = self._tried_at = -inf
+        self._tried: dict[str, float] = {}  # when each follower was chosen for the current cause
 
     def poll(self, leader: LeaderState, now: float) -> None:
-        shared, watch = self._shared, self._watch
+        shared, timing = self._shared, self._shared.timing
         throttled_s = self._throttled_s(now) if leader.proposals.held else 0.0
-        if not (watch.hung_s or throttled_s):
-            leader.is_blocked, self._tried = False, {}
+        stall_s = max(self._watch.hung_s, throttled_s)
+        if not (stall_s or leader.is_blocked) and now < self._poll_at:
             return
-        storing, is_quorum = self._storing(leader, now), shared.configuration.is_quorum
-        silent = {peer for peer in shared.peers if not leader.contact.is_recent(peer, now)}
-        can_commit = is_quorum(storing - silent) and not shared.disk.queue.is_saving
-        leader.is_blocked = shared.disk_stalled and not can_commit
-        can_elect = is_quorum(storing | silent)  # a successor may reach the silent peers
+        self._poll_at = now + timing.measure_disk_ms / 1000
+        survey, is_quorum = self._survey(leader, now), shared.configuration.is_quorum
+        can_send = not shared.disk.queue.is_saving
+        leader.is_blocked = shared.disk_stalled and not (can_send and is_quorum(survey.responsive))
+        can_commit = is_quorum(survey.storing)
+        leader.stuck_since = inf if can_commit else min(leader.stuck_since, now)
+        if can_commit and not stall_s and survey.fitness[shared.name].space is Space.AMPLE:
+            self._tried = {}
+            return
+        if self._transfer.current or now - self._tried_at < timing.disk_stall_ms / 1000:
+            return
         is_urgent = shared.disk_stalled or bool(throttled_s)
-        if not can_elect or not self._is_due(leader, now, is_urgent=is_urgent):
-            return
-        if successor := self._successor(leader, now, max(watch.hung_s, throttled_s)):
+        if not (is_urgent or self._may_leave_hung_work(leader, now)):
+            stall_s = 0.0
+        if successor := self._successor(leader, survey, now, stall_s):
             self._tried_at = self._tried[successor] = now
+            cause = self._cause(survey, stall_s)
+            shared.runtime.event(f"{cause}: handing leadership over to {successor}", warning=True)
             self._transfer.start(successor, lambda _: None, is_urgent=is_urgent)
+
+    def best(self, leader: LeaderState, now: float) -> str | None:
+        """Return the fittest responding voter, for a leader that has to leave in any case."""
+        survey = self._survey(leader, now)
+        candidates = self._transfer.candidates(leader)
+        return max(candidates, key=lambda it: self._rank(leader, survey, it, now), default=None)
+
+    # -- the state of the members
+    def _survey(self, leader: LeaderState, now: float) -> Survey:
+        shared = self._shared
+        fitness = {it: shared.application.fitness(it) for it in (shared.name, *shared.peers)}
+        silent = {peer for peer in shared.peers if not leader.contact.is_recent(peer, now)}
+        responsive = set()
+        if not (shared.disk.queue.is_saving or self._hangs(shared.disk_latency, now)):
+            responsive.add(shared.name)
+        for peer, follower in leader.replication.followers.items():
+            # No append is timed while a follower receives a snapshot, or leaves a probe unanswered.
+            is_untimed = not follower.latency.awaited and follower.match < shared.journal.last_index
+            hangs = fitness[peer].is_hung if is_untimed else self._hangs(follower.latency, now)
+            if not hangs and peer not in silent:
+                responsive.add(peer)
+        storing = {name for name in responsive if fitness[name].space is not Space.FULL}
+        return Survey(fitness, silent, responsive, storing)
+
+    def _hangs(self, latency: WriteLatency, now: float) -> bool:
+        return latency.age_s(now) > self._hang_limit_s(latency)
+
+    def _hang_limit_s(self, latency: WriteLatency) -> float:
+        """Tell a hung disk from a slow one. The limit backs off after a slow write has finished."""
+        timing = self._shared.timing
+        limit_s = min(SLOWER_FACTOR * latency.last_s, timing.disk_patience_ms / 1000)
+        return max(limit_s, timing.disk_stall_ms / 1000)
 
     def _throttled_s(self, now: float) -> float:
         """Return the latency of a disk that does not hang, but keeps delaying proposals; else 0."""
@@ -47,45 +106,97 @@ class Succession:
         is_full = shared.journal.unsynced_bytes >= shared.flow.backlog_bytes
         return lasting_s if is_full and lasting_s > shared.timing.disk_slow_ms / 1000 else 0.0
 
-    def _is_due(self, leader: LeaderState, now: float, *, is_urgent: bool) -> bool:
-        timing, watch = self._shared.timing, self._watch
-        if self._transfer.current is not None:
-            return False
-        if is_urgent:
-            return now - self._tried_at >= timing.disk_stall_ms / 1000
-        if watch.has_hung_call:
-            return now - self._tried_at >= timing.disk_task_stall_ms / 1000
+    def _has_waited_enough(self, leader: LeaderState, now: float) -> bool:
+        """Return whether a leader that cannot commit should give up.
+
+        Until its first commit, a leader takes its slow followers for hung ones. Its successor could
+        make the same mistake, and hand back.
+        """
+        timing = self._shared.timing
+        limit_ms = timing.stuck_ms if leader.may_propose else timing.disk_patience_ms
+        return now - leader.stuck_since >= limit_ms / 1000
+
+    def _may_leave_hung_work(self, leader: LeaderState, now: float) -> bool:
+        """Return whether a hung read or background operation is a cause to hand over now."""
+        if self._watch.has_hung_call:
+            return now - self._tried_at >= self._shared.timing.disk_task_stall_ms / 1000
         # Acknowledgements reveal nothing about the followers' background work. If that hangs too,
         # a second attempt would make leadership circle.
-        return max(self._tried_at, leader.elected_at) < watch.noticed_at
+        return max(self._tried_at, leader.elected_at) < self._watch.noticed_at
 
-    def _storing(self, leader: LeaderState, now: float) -> set[str]:
-        """Return the members whose disks do not appear to hang."""
-        shared = self._shared
-        latencies = {peer: it.latency for peer, it in leader.replication.followers.items()}
-        if not shared.disk.queue.is_saving:
-            latencies[shared.name] = shared.disk_latency
-        return {name for name, latency in latencies.items() if not self._hangs(latency, now)}
-
-    def _hangs(self, latency: WriteLatency, now: float) -> bool:
-        """Tell a hung disk from a slow one. The limit backs off after a slow write has finished."""
-        timing = self._shared.timing
-        limit_s = min(SLOWER_FACTOR * latency.last_s, timing.disk_patience_ms / 1000)
-        return latency.age_s(now) > max(limit_s, timing.disk_stall_ms / 1000)
-
-    def _is_healthier(self, latency: WriteLatency, now: float, own_s: float) -> bool:
-        """Until a follower has been measured, assume the usual latency of this node's disk."""
-        follower_s = max(latency.last_s or self._shared.disk_latency.last_s, latency.age_s(now))
-        return SLOWER_FACTOR * follower_s < own_s
-
-    def _successor(self, leader: LeaderState, now: float, own_s: float) -> str | None:
+    # -- the choice
+    def _successor(
+        self, leader: LeaderState, survey: Survey, now: float, stall_s: float
+    ) -> str | None:
+        """Return the fittest of the followers that would lead better than this node, or None."""
         journal, followers = self._shared.journal, leader.replication.followers
         # A hung read or metadata write stops replication, so lag is then no fault of a follower.
         least = 0 if self._watch.has_hung_call else min(journal.durable_index, journal.commit)
-        healthier = [
-            (-self._tried.get(peer, -inf), followers[peer].match, peer)
+        better = [
+            (-self._tried.get(peer, -inf), self._rank(leader, survey, peer, now), peer)
             for peer in self._transfer.candidates(leader)
             if followers[peer].match >= least
-            and self._is_healthier(followers[peer].latency, now, own_s)
+            and self._could_commit(leader, survey, peer)
+            and self._is_better(leader, survey, peer, now, stall_s)
         ]
-        return max(healthier)[-1] if healthier else None
+        return max(better)[-1] if better else None
+
+    def _could_commit(self, leader: LeaderState, survey: Survey, peer: str) -> bool:
+        """Return whether a follower stores entries, and reaches a majority that stores them."""
+        shared, reach = self._shared, survey.fitness[peer].reach
+        is_quorum = shared.configuration.is_quorum
+        if reach is None:
+            # A futile election would stop the reads, unless the leader serves none anyway.
+            reached = survey.storing | survey.silent if leader.is_blocked else survey.storing
+        else:
+            reached = survey.storing & {shared.name, peer, *reach}
+            reached |= {name for name in survey.silent if reach.get(name)}
+        return peer in survey.storing and is_quorum(reached)
+
+    def _is_better(
+        self, leader: LeaderState, survey: Survey, peer: str, now: float, stall_s: float
+    ) -> bool:
+        """Compare a follower that could commit with this node. `stall_s` is 0 without a stall."""
+        shared, theirs = self._shared, survey.fitness[peer]
+        is_faster = self._is_faster(leader.replication.followers[peer].latency, now, stall_s)
+        if leader.is_blocked or stall_s > self._hang_limit_s(shared.disk_latency):
+            return is_faster
+        if leader.stuck_since < inf:
+            return self._has_waited_enough(leader, now)
+        own, space = survey.fitness[shared.name].space, _space_to_lead(theirs)
+        has_more = min(space, self._space_of_majority(survey)) > own
+        return (has_more and not theirs.is_hung) or (is_faster and space >= own)
+
+    def _space_of_majority(self, survey: Survey) -> Space:
+        """Return the most space that is of use to a leader, which needs a majority to store."""
+        spaces = {name: int(each.space) for name, each in survey.fitness.items()}
+        return Space(self._shared.configuration.reached(spaces, Space.FULL))
+
+    def _is_faster(self, latency: WriteLatency, now: float, own_s: float) -> bool:
+        return SLOWER_FACTOR * self._write_s(latency, now) < own_s
+
+    def _write_s(self, latency: WriteLatency, now: float) -> float:
+        """Until a follower has been measured, assume the usual latency of this node's disk."""
+        return max(latency.last_s or self._shared.disk_latency.last_s, latency.age_s(now))
+
+    def _rank(
+        self, leader: LeaderState, survey: Survey, peer: str, now: float
+    ) -> tuple[bool, Space, bool, int, str]:
+        """Return a follower's position in the order. Among equals, the longest log is best."""
+        fitness, follower = survey.fitness[peer], leader.replication.followers[peer]
+        is_able = self._could_commit(leader, survey, peer) and not fitness.is_hung
+        is_fast = self._write_s(follower.latency, now) <= self._shared.timing.disk_slow_ms / 1000
+        return is_able, _space_to_lead(fitness), is_fast, follower.match, peer
+
+    def _cause(self, survey: Survey, stall_s: float) -> str:
+        shared = self._shared
+        if stall_s:
+            return "the disk is slow or hangs"
+        if survey.fitness[shared.name].space is not Space.AMPLE:
+            return f"only {shared.disk.gauge.usage().free_bytes >> 20} MiB of disk space left"
+        return "no majority of the reachable members stores entries"
+
+
+def _space_to_lead(fitness: Fitness) -> Space:
+    """A follower without a margin could be low on space as soon as it leads, and leave again."""
+    return fitness.space if fitness.has_margin else min(fitness.space, Space.LOW)

@@ -40,7 +40,10 @@ class Transfer:
         """The transfer in progress. It finishes when a new leader appears, or on a timeout."""
 
     def start(self, to: str | None, done: TransferDone, *, is_urgent: bool = False) -> None:
-        """Begin a transfer. The target of an urgent one campaigns even if it cannot catch up."""
+        """Begin a transfer. The target of an urgent one campaigns even if it cannot catch up.
+
+        `to` is None if the caller has found no target, which fails the transfer.
+        """
         shared, leader = self._shared, self._leadership.current
         if leader is None:
             done(NotHandedOver(f"{shared.name} does not lead"))
@@ -55,7 +58,7 @@ class Transfer:
         elif not shared.peers:
             done(NotHandedOver(f"{shared.name} is the only member of this cluster"))
         else:
-            self._start(leader, to or self._most_caught_up(leader), done, is_urgent=is_urgent)
+            self._start(leader, to, done, is_urgent=is_urgent)
 
     def _start(
         self, leader: LeaderState, to: str | None, done: TransferDone, *, is_urgent: bool
@@ -88,10 +91,6 @@ class Transfer:
             self._shared.configuration.voters - {self._shared.name},
         )
         return [it for it in others if self._links[it].up and self._in_contact(leader, it, now)]
-
-    def _most_caught_up(self, leader: LeaderState) -> str | None:
-        followers = leader.replication.followers
-        return max(self.candidates(leader), key=lambda it: (followers[it].match, it), default=None)
 
     def poll(self, now: float) -> None:
         transfer, timing, leader = self.current, self._shared.timing, self._leadership.current

@@ -4,7 +4,6 @@ The node's own files count as available, so that the verdict does not swing with
 """
 
 from enum import IntEnum
-from math import inf
 
 from kvraft.consensus.interface import Consensus
 from kvraft.core.machine import StateMachine
@@ -123,30 +122,19 @@ class DiskSpace:
         kept = unwritten + limits.disk_reserve_bytes + limits.disk_log_bytes // 2
         self._consensus.keep_disk_free(kept if self._is_dispensable and free >= unwritten else 0)
 
-    def can_append(self, peer: str) -> bool:
-        """Return whether a peer has reported room for more of the log."""
-        report = self._reports.received_since(peer, -inf)
-        free = 0 if report is None else report.free_disk_bytes or 0
-        return free >= self._limits.disk_reserve_bytes and self._level_of(peer) < Level.FULL
-
-    def _level_of(self, peer: str) -> Level:
+    def level_of(self, peer: str) -> Level:
         """Return LOW or FULL if a peer reports that level, and otherwise AMPLE."""
-        levels = (_REPORTED.get(code, Level.AMPLE) for code in self._warnings_of(peer))
+        levels = (_REPORTED.get(code, Level.AMPLE) for code in self._reports.warnings_of(peer))
         return max(levels, default=Level.AMPLE)
-
-    def _warnings_of(self, peer: str) -> set[Code]:
-        """Return a peer's last known warnings, because a reconnection frees no disk space."""
-        report = self._reports.latest(peer)
-        return set() if report is None else {each.code for each in report.problems}
 
     def update_peers(self, now: float) -> None:
         """Check whether the peers with enough space form a quorum, with or without this node."""
         voters = [peer for peer in self._consensus.status().peers if not peer.is_learner]
         # A rejoining peer counts towards no quorum, and its disk does not hold the store yet.
         levels = {
-            peer.name: self._level_of(peer.name)
+            peer.name: self.level_of(peer.name)
             for peer in voters
-            if peer.connected and Code.JOINING not in self._warnings_of(peer.name)
+            if peer.connected and Code.JOINING not in self._reports.warnings_of(peer.name)
         }
 
         def blocking(level: Level) -> str:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from math import inf
 
-from kvraft.consensus.interface import Consensus, Hello, NotHandedOver, Role
+from kvraft.consensus.interface import Consensus, Hello, NotHandedOver
 from kvraft.core.format.commands import (
     EMPTY_SLOT,
     Bootstrap,
@@ -17,10 +17,8 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import Refused
 from kvraft.core.machine import StateMachine
-from kvraft.replica.cluster.disk_space import DiskSpace, Level
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Done, RequestFailure
-from kvraft.replica.peer_messages import HasRoom, encode
 
 # -- Cluster time
 #
@@ -218,28 +216,22 @@ def _member(name: str, hello: Hello | None) -> Member:
     return Member(hello.name, hello.disk_id, hello.command_version)
 
 
-# -- Leadership transfer: on request, or because the leader's disk is nearly full
+# -- Leadership transfer on request
 #
 # A transfer is abandoned after one election timeout, even if the caller's deadline is different.
 
 
 class LeadershipTransfer:
-    """Transfers leadership, preferably to a peer with enough free disk space."""
+    """Passes requests for a leadership transfer to consensus, and enforces their deadlines."""
 
-    def __init__(
-        self, consensus: Consensus, leader: Callable[[], str | None], disk: DiskSpace
-    ) -> None:
+    def __init__(self, consensus: Consensus, leader: Callable[[], str | None]) -> None:
         """`leader` returns the leader's name."""
         self._consensus = consensus
         self._leader = leader
-        self._disk = disk
-        self._have_space: set[str] = set()
-        """Peers that have reported enough free disk space to lead, within the last second."""
-        self._had_space: set[str] = set()
         self.deadlines: Deadlines[Caller[RequestFailure | None]] = Deadlines()
 
     def start(self, to: str | None, deadline: float, done: BarrierDone) -> None:
-        """Transfer leadership to `to`, or to the most up-to-date peer if `to` is None.
+        """Transfer leadership to `to`, or to the fittest voter if `to` is None.
 
         If the deadline passes, the outcome is UNKNOWN, because the target may still take over.
         """
@@ -250,54 +242,7 @@ class LeadershipTransfer:
             self.deadlines.discard(caller)
             caller.finish(None if why_not is None else self.refused(why_not))
 
-        self._consensus.transfer_leadership(self.successor() if to is None else to, finished)
-
-    def successor(self) -> str | None:
-        """Return the most up-to-date voter that has reported enough disk space, or None.
-
-        A peer without enough disk space would immediately transfer leadership again.
-        """
-        status = self._consensus.status()
-        peers = [each for each in status.peers if self.has_room(each.name) and not each.is_learner]
-        best = max(peers, key=lambda peer: (peer.connected, peer.match_index), default=None)
-        return best.name if best is not None and best.connected else None
-
-    def on_room(self, peer: str) -> None:
-        """Record that a peer has enough disk space to lead."""
-        self._have_space.add(peer)
-
-    def has_room(self, peer: str) -> bool:
-        """Return whether a peer has recently reported enough disk space to lead."""
-        return peer in self._have_space | self._had_space
-
-    def watch_disk(self) -> str | None:
-        """Transfer leadership if the leader's disk is nearly full, and return the chosen successor.
-
-        The successor must be fully caught up, because writes are blocked during the transfer. It
-        also needs enough space to remain leader for a while. A leader that cannot append at all
-        settles for a successor that can. Call this once per second.
-        """
-        roomy = self._had_space = self._have_space
-        self._have_space = set()
-        leader, role = self._leader(), self._consensus.role
-        if role is Role.FOLLOWER and leader is not None and self._disk.may_lead:
-            self._consensus.send_to_peer(leader, encode(HasRoom()))
-        if role is not Role.LEADER or self._disk.level < Level.LOW:
-            return None
-        status = self._consensus.status()
-        current = [
-            peer.name
-            for peer in status.peers
-            if peer.connected and not peer.is_learner and peer.match_index >= status.commit_index
-        ]
-        able = [name for name in current if name in roomy]
-        if self._disk.level is Level.FULL:
-            able += [name for name in current if self._disk.can_append(name)]
-        if not able:
-            return None
-        to = able[0]
-        self._consensus.transfer_leadership(to, lambda _: None)
-        return to
+        self._consensus.transfer_leadership(to, finished)
 
     def expire(self, now: float) -> None:
         """Report the outcome UNKNOWN to callers that timed out. The transfer continues."""

@@ -34,7 +34,7 @@ class Host:
 def fake_replica(**attributes):
     replica = Mock(**attributes)
     replica.enforcement.own_problem.return_value = None
-    replica.resources.check_disk.return_value, replica.handover.watch_disk.return_value = [], None
+    replica.resources.check_disk.return_value = []
     return replica
 
 
@@ -70,13 +70,6 @@ def test_a_leader_says_once_that_it_accepts_only_what_frees_memory():
         housekeeping.check()
         counts.append(len(host.lines))
     assert counts == [1, 1, 1, 2]
-
-
-def test_a_leader_whose_disk_is_nearly_full_says_to_whom_it_hands_over():
-    host, replica = Host(), fake_replica(leader="n2", disk=Mock(free_bytes=5 * MIB))
-    replica.handover.watch_disk.return_value = "n3"
-    Housekeeping(replica, host, host.limit).check()
-    assert host.lines == ["only 5 MiB of disk space left: handing leadership over to n3"]
 
 
 def test_each_change_of_the_disk_warning_is_logged_once():

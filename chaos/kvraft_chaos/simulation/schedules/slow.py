@@ -4,7 +4,6 @@ from dataclasses import replace
 
 from kvraft.consensus.interface import NotHandedOver
 from kvraft.problems import Code
-from kvraft_chaos.simulation.clients.lease_holder import LeaseHolder
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import Outcome, World
 from kvraft_chaos.simulation.runtime.processor import Costs
@@ -118,16 +117,3 @@ def cluster_time_stands_still_in_repeated_stalls(world: World) -> Findings:
     slow_down(world, "ABC", 0.001)
     keep_writing(world, 4.0, 1.0)
     return findings(leases_aged=machine(world, "A").cluster_time_ms - before_ms > 9_000)
-
-
-@schedule(settings=REPLICA)
-def a_renewed_lease_survives_the_hung_disk_of_a_needed_follower(world: World) -> Findings:
-    world.boot("A")
-    world.crash("C")
-    holder = LeaseHolder(world)
-    world.until(lambda: holder.renewals)
-    world["B"].speed.is_frozen = True
-    world.run(25.0)
-    world["B"].speed.is_frozen = False
-    world.run(2.0)
-    return findings(renewed_lease_expired=holder.has_expired)

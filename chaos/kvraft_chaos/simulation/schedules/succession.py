@@ -1,0 +1,65 @@
+"""Scripted tests of the choice of a leader while faults of several disks and links last."""
+
+from collections.abc import Collection
+
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.scenarios.lasting_faults import (
+    DOWN,
+    FULL,
+    HUNG,
+    LOW,
+    SLOW,
+    SLOW_FSYNC_S,
+    Condition,
+    LastingFaults,
+)
+from kvraft_chaos.simulation.schedules.clients import REPLICA
+from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
+
+
+def _endure(world: World, cut: Collection[str] = (), **conditions: Condition) -> Findings:
+    """Make A the leader, and let the faults last. The phase itself reports its findings."""
+    world.boot("A")
+    LastingFaults(world, conditions, cut).run()
+    return set()
+
+
+@schedule(settings=REPLICA)
+def a_renewed_lease_survives_the_hung_disk_of_a_needed_follower(world: World) -> Findings:
+    return _endure(world, B=HUNG, C=DOWN)
+
+
+@schedule(settings=REPLICA)
+def leadership_settles_between_a_slow_disk_and_a_small_one(world: World) -> Findings:
+    return _endure(world, A=SLOW, B=LOW, C=DOWN)
+
+
+@schedule(size=5, settings=REPLICA)
+def leadership_settles_if_only_a_slow_minority_has_space(world: World) -> Findings:
+    """The fast nodes would elect one of them while the slow successor stores its vote.
+
+    The cluster is idle, because the slow node would otherwise never catch up.
+    """
+    world.boot("A")
+    term, world["E"].speed.fsync = world["A"].term, SLOW_FSYNC_S
+    for name in "ABCD":
+        world[name].disk.fill(left=100 << 20)
+    world.run(10.0)
+    return findings(leadership_circles=world["A"].term > term + 2)
+
+
+@schedule(settings=REPLICA)
+def a_leader_with_a_full_disk_hands_over(world: World) -> Findings:
+    return _endure(world, A=FULL, B=LOW, C=SLOW)
+
+
+@schedule(size=5, settings=REPLICA)
+def a_leader_that_cannot_commit_hands_over_to_a_node_that_can(world: World) -> Findings:
+    """B is low on space, but must not hand back to A."""
+    return _endure(world, cut="DE", B=LOW, C=HUNG)
+
+
+@schedule(size=5, settings=REPLICA)
+def a_leader_that_cannot_commit_stays_if_no_node_can(world: World) -> Findings:
+    """B reaches D and E, but neither stores entries."""
+    return _endure(world, cut="DE", C=HUNG, D=FULL, E=FULL)
