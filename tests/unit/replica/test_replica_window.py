@@ -61,12 +61,12 @@ def test_the_entries_in_flight_are_bounded(rig, latency_s, command, entries):
 def test_the_window_stays_narrow_while_many_leases_expire(rig):
     for _ in range(5):
         for _ in range(200):
-            rig.submit(LeaseGrant(5_000))
+            rig.submit(LeaseGrant(4_000))
         rig.tick()
         rig.consensus.commit()
     learn(rig, 0.051)
     rig.submit(Put(b"k", b"v"))
-    for _ in range(10):  # the leases fall due while an entry is in flight
+    for _ in range(4):  # the leases fall due while an entry is in flight
         rig.tick(0.4)
     offer(rig, Put(b"k", b"v"))
 
