@@ -83,6 +83,14 @@ class ObservedLease:
         return None if self.revoke.invoke.index < first.ended_index else first
 
     @property
+    def ends(self) -> list[TimedCall]:
+        """The calls whose responses prove that the lease has expired or was revoked."""
+        revoke = self.revoke
+        if revoke is not None and (revoke.is_ok or revoke.failed_with("LEASE_NOT_FOUND")):
+            return [revoke, *self.gone]
+        return self.gone
+
+    @property
     def last_alive(self) -> TimedCall | None:
         return max(self.alive, key=lambda each: each.sent_ns, default=None)
 
@@ -107,21 +115,17 @@ def check_lease_times(events: Iterable[Event], healed: str) -> Finding:
 
 
 def _wrong_times(lease: ObservedLease, healed: str) -> Iterator[Finding]:
-    first, last, revoke = lease.first_gone, lease.last_alive, lease.revoke
+    first, last = lease.first_gone, lease.last_alive
     if first is not None and first.ended_ns < lease.earliest_ns:
         early_ms = (lease.earliest_ns - first.ended_ns) / MS
         ended = f"expired {early_ms:.0f} ms early (event {first.ended_index})"
         yield _invalid(TIMES, lease, ended, lease.last_renewal, first)
-    if revoke is not None and revoke.is_ok:
-        signs = [each for each in (*lease.alive, *lease.renewals) if each.follows(revoke)]
-        for sign in signs[:1]:
-            lived = f"still existed (event {sign.ended_index}) after it was revoked"
-            yield _invalid(TIMES, lease, lived, revoke, sign)
-    over = min(lease.gone, key=lambda each: each.ended_index, default=None)
+    over = min(lease.ends, key=lambda each: each.ended_index, default=None)
     if over is not None:
+        cause = "was revoked" if over is lease.revoke and over.is_ok else "had expired"
         lives = (*lease.alive, *lease.renewals, *lease.written.values())
         for sign in [each for each in lives if each.follows(over)][:1]:
-            lived = f"existed again (event {sign.ended_index}) after it had expired"
+            lived = f"existed again (event {sign.ended_index}) after it {cause}"
             yield _invalid(TIMES, lease, lived, over, sign)
     is_healed = any(key.startswith(healed) for key in lease.written)
     if is_healed and last is not None and lease.late_ms > LATE_MS:
@@ -157,7 +161,7 @@ def check_lease_keys(events: Iterable[Event], prefix: str, healed: str) -> Findi
     leases = _observed(calls)
     standing, deleted = _ends(log)
     healed_ns = next((call.sent_ns for call in calls if call.key.startswith(healed)), None)
-    read_ns = max(call.sent_ns for call in calls if call.f == "log")
+    read = next(it for it in reversed(calls) if (it.f, it.key, it.is_ok) == ("log", prefix, True))
     late = None
     for lease in leases:
         revisions = {deleted[key] for key in lease.written if key in deleted}
@@ -165,11 +169,15 @@ def check_lease_keys(events: Iterable[Event], prefix: str, healed: str) -> Findi
         if len(revisions) > 1 or (revisions and left):
             torn = f"was not deleted atomically: revisions {sorted(revisions)}, remaining {left}"
             return _invalid(KEYS, lease, torn, *lease.written.values())
+        end = next((each for each in lease.ends if read.follows(each)), None)
+        if left and end is not None:
+            kept = f"still had {left} after it had ended (event {end.ended_index})"
+            return _invalid(KEYS, lease, kept, end, read, *lease.written.values())
         latest_ns = lease.latest_ns
         if not left or latest_ns is None or healed_ns is None:
             continue
-        missed = MissedLimit(max(latest_ns, healed_ns), read_ns, LATE_MS)
-        late_ms = (read_ns - missed.begun_ns) / MS
+        missed = MissedLimit(max(latest_ns, healed_ns), read.sent_ns, LATE_MS)
+        late_ms = (read.sent_ns - missed.begun_ns) / MS
         if late is None and late_ms > LATE_MS:  # a later lease may still show a violation of safety
             kept = f"still had {left} {late_ms:.0f} ms after its expiry, with no fault active"
             late = replace(_invalid(KEYS, lease, kept, *lease.written.values()), missed=missed)

@@ -233,6 +233,54 @@ def test_keys_that_outlive_their_lease_are_invalid_after_the_faults(read_ms, ver
     assert keys(history)[0] is verdict
 
 
+ENDS = {
+    "revoke": lambda it: it.ok({"deleted": 2}, "revoke", lease_id=7),
+    "late revoke": lambda it: it.fail("LEASE_NOT_FOUND", "revoke", lease_id=7),
+    "keep_alive": lambda it: it.ok({"alive": False}, "keep_alive", lease_id=7),
+    "get": lambda it: it.ok({"value": None}, "get", KEYS[0]),
+    "put": lambda it: it.fail("LEASE_NOT_FOUND", "put_leased", "lease/x", value="x", lease_id=7),
+}
+
+
+@pytest.mark.parametrize("end", ENDS)
+@pytest.mark.parametrize("read_ms", [20_010, 30_000])
+@pytest.mark.parametrize("is_unsure", [False, True])
+def test_keys_of_a_lease_that_is_known_to_have_ended_violate_safety(end, read_ms, is_unsure):
+    history = granted()
+    if is_unsure:
+        history.info("keep_alive", lease_id=7)
+    ENDS[end](history.at(2_000))
+    history.at(20_000).ok({"value": None}, "get", f"{HEALED}0")
+    history.at(read_ms).log(PREFIX, *WRITTEN)
+    assert check_lease_keys(history.events, PREFIX, HEALED).concerns == "safety"
+
+
+@pytest.mark.parametrize("end", ENDS)
+def test_a_key_that_is_read_after_the_known_end_of_its_lease_violates_safety(end):
+    history = granted()
+    ENDS[end](history.at(2_000))
+    looked(history, KEYS[1], sent=9_000, ended=9_001, there=True)
+    assert check_lease_times(history.events, PREFIX).concerns == "safety"
+
+
+@pytest.mark.parametrize("end", ENDS)
+def test_a_lease_may_end_while_the_log_is_read(end):
+    history = granted()
+    read = history.at(2_000).send("log", PREFIX)
+    ENDS[end](history)
+    history.end(read, "ok", [list(row) for row in WRITTEN])
+    history.fail("Unavailable", "log", PREFIX)
+    assert keys(history)[0] is Verdict.VALID
+
+
+def test_keys_that_remain_after_an_unanswered_revoke_are_only_late():
+    history = granted()
+    history.info("revoke", lease_id=7)
+    history.at(20_000).ok({"value": None}, "get", f"{HEALED}0")
+    history.at(30_000).log(PREFIX, *WRITTEN)
+    assert check_lease_keys(history.events, PREFIX, HEALED).concerns == "availability"
+
+
 @pytest.mark.parametrize(("revision", "concerns"), [(6, "availability"), (7, "safety")])
 def test_remaining_keys_hide_no_partial_deletion(revision, concerns):
     history, others = granted(), ("lease/1-0/0", "lease/1-0/1")
