@@ -100,4 +100,5 @@ def test_the_bounds_are_those_of_the_code() -> None:
         ("timeout", f"{probes.SHORTEST_TIMEOUT_SECONDS:g} s"),
         ("events", f"{MAX_EVENTS:,}"),
         ("lost", f"{starvation.LOST_PERCENT} %"),
+        ("lost", f"{starvation.LOADED_PERCENT} %"),
     )

@@ -66,6 +66,11 @@ class Mark:
     - `phase`: for the `setup` phase of a run on an external cluster, the node addresses.
     """
 
+    @property
+    def is_failed_heal(self) -> bool:
+        """Whether this is the `heal` of a fault that may have lasted until the phase `healed`."""
+        return (self.type, self.value) == ("heal", Injection.FAILED)
+
 
 @dataclass(frozen=True, slots=True)
 class RunDirectory:

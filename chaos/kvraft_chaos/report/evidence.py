@@ -49,7 +49,7 @@ def family_of(fault: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class FaultPeriod:
-    """The period in which a fault was active. `end_ns` is None if no heal was recorded."""
+    """The period in which a fault was active. `end_ns` is None if it was never removed."""
 
     name: str
     family: str
@@ -90,13 +90,18 @@ class Evidence:
         yield from (mark.time_ns for mark in self.marks)
 
     def fault_periods(self) -> list[FaultPeriod]:
-        heals = {mark.stroke: mark for mark in self.marks if mark.type == "heal"}
+        phases = {mark.name: mark.time_ns for mark in self.marks if mark.type == "phase"}
+        ends = {
+            mark.stroke: phases.get("healed") if mark.is_failed_heal else mark.time_ns
+            for mark in self.marks
+            if mark.type == "heal"
+        }
         return [
             FaultPeriod(
                 mark.name,
                 family_of(mark.name),
                 mark.time_ns,
-                heals[mark.stroke].time_ns if mark.stroke in heals else None,
+                ends.get(mark.stroke),
                 mark.detail,
                 mark.nodes,
             )

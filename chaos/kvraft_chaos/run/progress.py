@@ -69,11 +69,13 @@ class Scoreboard:
             match mark.type:
                 case "phase" if mark.name == "setup":  # the timeline starts here too
                     self._begun_ns = mark.time_ns
+                case "phase" if mark.name == "healed":
+                    self._active.clear()
                 case "leader":
                     self._leader, self._term = mark.name, mark.value
                 case "strike":
                     self._active[mark.stroke] = printable(f"{mark.name} ({mark.detail})")
-                case "heal":
+                case "heal" if not mark.is_failed_heal:
                     self._active.pop(mark.stroke, None)
 
     def score(self, time_ns: int | None = None) -> Score:

@@ -14,7 +14,7 @@ from kvraft_chaos.checkers.verdict import Finding, MissedLimit, Verdict
 from kvraft_chaos.cluster.cpu_wait import waited_ms
 from kvraft_chaos.cluster.stalls import stalled_ms, stalls
 from kvraft_chaos.history.events import Event
-from kvraft_chaos.history.run_directory import Injection, Mark
+from kvraft_chaos.history.run_directory import Mark
 from kvraft_chaos.nemesis.fault import Cost
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, Step
 from kvraft_chaos.nemesis.processes import PauseClient
@@ -76,6 +76,19 @@ class Silence:
         return (self.ended_ns - self.begun_ns) // MS
 
 
+def check_served(plan: Plan, history: Sequence[Event], marks: Sequence[Mark]) -> list[Finding]:
+    """Check a run's outages. An outage is UNKNOWN if only a failed heal can explain it."""
+    found = served(worst_silence(plan, history, marks), marks)
+    failed = dict.fromkeys(it.name for it in marks if it.is_failed_heal)
+    if not failed or any(it.verdict is not Verdict.VALID for it in found):
+        return found
+    healed = [replace(it, value=None) if it.is_failed_heal else it for it in marks]
+    return [
+        it if it.verdict is Verdict.VALID else it.in_doubt(f"healing {', '.join(failed)} failed")
+        for it in served(worst_silence(plan, history, healed), healed)
+    ]
+
+
 def served(silence: Silence | None, marks: Sequence[Mark]) -> list[Finding]:
     """Check that an outage did not last too long while a quorum was available.
 
@@ -121,7 +134,7 @@ def longest_silence(plan: Plan, events: Sequence[Event], marks: Sequence[Mark]) 
 
 def worst_silence(plan: Plan, history: Sequence[Event], marks: Sequence[Mark]) -> Silence | None:
     """Return the outage that decides the verdict: either no success, or no committed write."""
-    if recorded_timeout_ms(marks) is None:  # a stored run keeps the verdict of its release
+    if recorded_timeout_ms(marks) is None:  # a run before 0.7 is not required to commit
         return longest_silence(plan, history, marks)
     calls = _completed(history)
     probes = [it for it in calls if is_probe(it.invoke)]
@@ -315,7 +328,7 @@ def _strikes(
 
     A fault whose heal has failed, as it can on a starved machine, lasts until the end.
     """
-    heals = (it for it in marks if it.type == "heal" and it.value != Injection.FAILED)
+    heals = (it for it in marks if it.type == "heal" and not it.is_failed_heal)
     healed = {mark.stroke: mark.time_ns for mark in heals}
     for mark in marks:
         if mark.type == "strike" and mark.stroke is not None:

@@ -8,14 +8,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from kvraft_chaos.checkers.verdict import Finding, Verdict
-from kvraft_chaos.cluster.cpu_wait import STARVED_PERCENT, waited_ms
+from kvraft_chaos.cluster.cpu_wait import NOTED_MS, POLL_MS, STARVED_PERCENT, waited_ms
 from kvraft_chaos.cluster.stalls import MS, stalled_ms
 from kvraft_chaos.history.run_directory import Mark
 from kvraft_chaos.verdict.time_limits import limits_of, recorded_timeout_ms
 
 LOST_PERCENT = 30
-"""The machine is starved if a run, or the period of a missed limit, loses this share of its time.
-The whole run counts because nodes without a leader are nearly idle, and so seldom wait for a CPU.
+"""The machine is starved if the period of a missed limit loses this share of its time."""
+LOADED_PERCENT = 100 * NOTED_MS // POLL_MS
+"""The smallest steady load that a run records. It suffices if the whole run loses LOST_PERCENT,
+because nodes without a leader are nearly idle, and so seldom wait for a CPU.
 """
 
 
@@ -60,7 +62,8 @@ def weighed(
         marks: The run's records.
         load: The load in the period of the miss, if the caller has already computed it.
         prompt_ms: The time in that period for which a majority answered promptly and did not
-            serve. If it exceeds the limit of `served`, the machine explains nothing.
+            serve. If it exceeds the limit of `served`, the machine explains nothing. The probes
+            end before the final reads, so there is no such time for a later miss.
         lacked_cpu: Whether another measurement has shown that the nodes were starved.
     """
     missed = finding.missed
@@ -70,8 +73,11 @@ def weighed(
     run = load_of(marks, min(times), max(times))
     load = load or load_of(marks, missed.begun_ns, missed.ended_ns)
     is_starved = lacked_cpu or _explains(load, missed.allowed_ms)
-    if recorded_timeout_ms(marks) is not None:  # a stored run keeps the verdict of its release
-        is_starved |= max(load.percent, run.percent) >= LOST_PERCENT
+    # The lost share also corrects stored runs, except those before 0.7: their `served` does not
+    # consult the probes, so prompt refusals could not overrule it.
+    if recorded_timeout_ms(marks) is not None:
+        needed = LOADED_PERCENT if run.percent >= LOST_PERCENT else LOST_PERCENT
+        is_starved |= load.percent >= needed
     is_excused = is_starved and prompt_ms <= limits_of(marks).silent_ms
     parts = [finding.sentence]
     if prompt_ms and not is_excused:

@@ -253,17 +253,38 @@ def test_an_excused_outage_does_not_hide_a_shorter_one():
 @pytest.mark.parametrize(
     ("kind", "name"), [("busy", "machine"), ("busy", "clients"), ("stall", "machine")]
 )
-@pytest.mark.parametrize("seconds", [range(1, 21), range(3, 13), [1, 2, *range(13, 21)]])
+@pytest.mark.parametrize("seconds", [range(1, 21), range(3, 13)])
 def test_starvation_of_the_run_or_of_the_outage_excuses_a_slow_majority(kind, name, seconds):
     def lost(ms):
         return [Mark(at * 1_000 * MS, kind, name, value=ms) for at in seconds]
 
-    starved = lost(700 if 5 not in seconds else 400)
+    starved = lost(400)
 
     assert verdict(CUT, more=starved, refusal_ms=400) == "unknown"
     assert verdict(CUT, more=starved, refusal_ms=25) == "invalid"
     assert verdict(CUT, more=starved, answers=ALWAYS, commits=ALWAYS) == "valid"
     assert verdict(CUT, more=lost(250), refusal_ms=400) == "invalid"
+
+
+@pytest.mark.parametrize(
+    ("others_ms", "outage_ms", "expected"),
+    [(700, 0, "invalid"), (700, 150, "unknown"), (150, 150, "invalid")],
+)
+def test_a_starved_run_excuses_only_an_outage_under_load(others_ms, outage_ms, expected):
+    busy = [
+        Mark(at * 1_000 * MS, "busy", "machine", value=outage_ms if 2 < at <= 12 else others_ms)
+        for at in range(1, 21)
+    ]
+
+    assert verdict(CUT, more=busy, refusal_ms=400) == expected
+
+
+@pytest.mark.parametrize(("timeout_ms", "expected"), [(500, "unknown"), (None, "invalid")])
+def test_stored_runs_get_the_rule_of_the_lost_share_if_they_had_probes(timeout_ms, expected):
+    """Release 0.7.0 wrote the first of these runs, and called it invalid."""
+    busy = [Mark(at * 1_000 * MS, "busy", "machine", value=400) for at in range(1, 21)]
+
+    assert verdict(CUT, more=busy, timeout_ms=timeout_ms) == expected
 
 
 def test_the_waits_of_nodes_and_clients_overlap():

@@ -77,6 +77,32 @@ def test_a_late_recovery_is_unknown_unless_a_majority_refuses_promptly(tmp_path,
         assert any(" 39 % " in finding.sentence for finding in judgement.findings)
 
 
+@pytest.mark.parametrize("late", [{}, {"silent": ("n2",)}])
+@pytest.mark.parametrize(
+    ("meanwhile_ms", "expected"), [(0, "invalid"), (90, "invalid"), (110, "unknown")]
+)
+def test_load_at_other_times_excuses_no_dead_node(tmp_path, late, meanwhile_ms, expected):
+    """The load ends just after the heal, or drops to `meanwhile_ms` of each second."""
+    before = [replace(it, value=1_000) for it in STARVED[:20]]
+    meanwhile = [replace(it, value=meanwhile_ms) for it in STARVED[20:]]
+    dead = {**NEVER, "processor_percent": 25, "waited_percent": 0}
+
+    judgement = judged(tmp_path / "run", *before, *meanwhile, recovery=dead, **late)
+
+    assert of("recovery", judgement)[0] == expected
+
+
+@pytest.mark.parametrize(("heal_ms", "expected"), [(0, "unknown"), (19_000, "invalid")])
+def test_a_slow_restart_is_weighed_from_the_last_heal(tmp_path, heal_ms, expected):
+    """The run waits for silent nodes before it begins the phase `healed`."""
+    heal = Mark(heal_ms * MS, "heal", "kill", 0)
+    busy = [replace(it, value=700) for it in STARVED[:19]]
+
+    judgement = judged(tmp_path / "run", heal, *busy, silent=("n2",))
+
+    assert of("recovery", judgement)[0] == expected
+
+
 def test_a_final_read_that_hangs_is_unknown_on_a_starved_machine(tmp_path):
     hung = Mark(59_000 * MS, "unread", "finals")
     read = [Event(0, 41_000 * MS, 1, "invoke", "get", "k")]
