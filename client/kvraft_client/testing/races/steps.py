@@ -25,13 +25,7 @@ from kvraft_client.errors import KvraftError
 from kvraft_client.testing.races import faults
 from kvraft_client.testing.races.channels import Link
 from kvraft_client.testing.races.errors import EndlessRun
-from kvraft_client.testing.races.footprints import (
-    EVERYTHING,
-    Footprints,
-    named_by,
-    of_function,
-    single,
-)
+from kvraft_client.testing.races.footprints import EVERYTHING, Footprints, names_key, of_function
 from kvraft_client.testing.races.orders import Kind, Option, Order, Point
 from kvraft_client.testing.races.report import Step, name_of, request_text, response_text
 from kvraft_client.testing.races.scheduler import Actor, Fiber, Scheduler
