@@ -455,7 +455,6 @@ class Steps:
         """Return the leases that end with each TTL key that a call names. A key cannot outlive a
         key that its client has written later and with a TTL that is at least as long.
         """
-        named = list(named_by(call.request, is_write=False))
         leases = {key: each for key, each in self.store.leases().items() if each.is_of_key}
         owners = {it: link for link in self.links for it in link.leases | link.setup_keys}
         ids = sorted(leases.keys() & owners.keys())
@@ -466,7 +465,7 @@ class Steps:
                 if owners[it] is owners[last] and leases[it].ttl_s <= leases[last].ttl_s
             )
             for at, last in enumerate(ids)
-            if any(single("key", key).overlaps(it) for key in self.store.keys(last) for it in named)
+            if any(names_key(call, key) for key in self.store.keys(last))
         ]
 
     def _begin_fault(self, name: str, injection: faults.Injection, text: str) -> None:
