@@ -82,9 +82,11 @@ class Succession:
         if not (shared.disk.queue.is_saving or self._hangs(shared.disk_latency, now)):
             responsive.add(shared.name)
         for peer, follower in leader.replication.followers.items():
-            # No append is timed while a follower receives a snapshot, or leaves a probe unanswered.
-            is_untimed = not follower.latency.awaited and follower.match < shared.journal.last_index
-            hangs = fitness[peer].is_hung if is_untimed else self._hangs(follower.latency, now)
+            # The follower's own report decides if this leader cannot time it: at the start of the
+            # term, during a snapshot, and while an empty probe is unanswered.
+            latency, is_behind = follower.latency, follower.match < shared.journal.last_index
+            is_untimed = is_behind and not (latency.awaited and latency.last_s)
+            hangs = self._hangs(latency, now) or (is_untimed and fitness[peer].is_hung)
             if not hangs and peer not in silent:
                 responsive.add(peer)
         storing = {name for name in responsive if fitness[name].space is not Space.FULL}
