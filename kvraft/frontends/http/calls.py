@@ -21,6 +21,7 @@ from kvraft.api.common.errors import CallError, StatusCode, details_of
 from kvraft.api.execution.methods import Method
 from kvraft.api.services import Services
 from kvraft.core.format.commands import Outcome, Reason
+from kvraft.formats.duration import EXAMPLES, milliseconds_in
 from kvraft.frontends.http.connection import Headers, Request, Response
 from kvraft.frontends.http.json_steps import blocks_of, protobuf_pieces
 from kvraft.frontends.metadata import TOKEN_KEYS, token_credential
@@ -391,8 +392,8 @@ def _require_base64(kind: Any, content: object) -> None:
 
 INTEGER_MAX: Final = (1 << 63) - 2
 """Largest integer allowed in a request. Adding 1 to it must not overflow an int64."""
-DURATION: Final = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)(ms|s|m|h|)")
-UNITS: Final = {"ms": 0.001, "s": 1.0, "": 1.0, "m": 60.0, "h": 3600.0}
+DURATION_MAX_MS: Final = 10**16
+"""Largest duration allowed in a request. It fits into an int64, also after rounding as a float."""
 
 
 def whole_number(name: str, text: str) -> int:
@@ -435,14 +436,17 @@ class Query:
         return given in ("", "true", "1")
 
     def seconds(self, name: str) -> float | None:
-        """Consume a duration such as 10s, 500ms or 2m. A number without a unit means seconds."""
+        """Consume a duration such as 500ms or 1h30m. A number without a unit means seconds."""
         given = self.text(name)
         if given is None:
             return None
-        found = DURATION.fullmatch(given)
-        if found is None:
-            raise invalid(f"{name}: must be a duration such as 10s or 500ms, got {given!r}")
-        return float(found[1]) * UNITS[found[2]]
+        is_bare = given.replace(".", "", 1).isdigit()
+        milliseconds = milliseconds_in(f"{given}s" if is_bare else given)
+        if milliseconds is None:
+            raise invalid(f"{name}: must be a duration such as {EXAMPLES}, got {given!r:.99}")
+        if milliseconds > DURATION_MAX_MS:
+            raise invalid(f"{name}: the duration {given:.99} is too long")
+        return float(milliseconds / 1_000)
 
     def refuse(self, advice: Mapping[str, str]) -> None:
         """Reject the parameters that `advice` names, each with what to use instead."""

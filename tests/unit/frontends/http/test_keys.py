@@ -246,6 +246,18 @@ async def test_a_write_can_have_its_own_lease_or_keep_the_old_one(http):
     assert (await http.ask("GET", "/v1/kv/a")).status == 404
 
 
+@pytest.mark.parametrize(
+    ("ttl", "ttl_ms"),
+    [("10", 10_000), ("1.5", 1_500), ("1100ms", 1_100), ("1h30m", 5_400_000), ("1d", 86_400_000)],
+)
+async def test_a_duration_has_the_units_of_the_command_line(http, ttl, ttl_ms):
+    lease = (await http.ask("PUT", f"/v1/kv/a?ttl={ttl}", "1")).headers["kvraft-lease"]
+
+    described = await http.json("LeaseService/Describe", {"leaseId": lease})
+
+    assert described.json["ttlMs"] == str(ttl_ms)
+
+
 async def test_a_fence_is_checked(http):
     granted = await http.json("LeaseService/Grant", {"ttlMs": "60000"})
     lock = b64encode(b"jobs/a,b=c").decode()
@@ -265,6 +277,9 @@ async def test_a_fence_is_checked(http):
     [
         ("/v1/kv/a?tll=10s", {}, "ttl"),
         ("/v1/kv/a?ttl=10x", {}, "ttl:"),
+        ("/v1/kv/a?ttl=1h30", {}, "ttl:"),
+        ("/v1/kv/a?ttl=", {}, "ttl:"),
+        ("/v1/kv/a?ttl=99999999999999999999d", {}, "ttl:"),
         ("/v1/kv/a?ttl=1s&ttl=2s", {}, "ttl: given twice"),
         ("/v1/kv/a?lease=x", {}, "lease:"),
         ("/v1/kv/a?keep_lease=maybe", {}, "keep_lease:"),
