@@ -49,23 +49,39 @@ def looks_like_ms(seconds: float) -> bool:
     return 1_000 <= seconds < 1_000_000 and seconds % 1_000 == 0 and seconds % 3_600 != 0
 
 
-def warn_of_ms(what: str, seconds: float) -> None:
-    """Warn if a duration `looks_like_ms`. The command line warns itself, because only it knows
-    whether the user wrote a unit.
+class CheckedSeconds(float):
+    """Seconds that the client has already checked or computed, so `check_unit` accepts them."""
+
+
+def check_unit(what: str, given: object, seconds: float) -> float:
+    """Warn if a duration that was `given` as a bare number `looks_like_ms`.
+
+    The command line warns itself, because only it knows whether the user wrote a unit.
+
+    Returns:
+        `seconds`, in a form that causes no warning if the client passes it to another call.
     """
-    if looks_like_ms(seconds) and not is_on_command_line():
+    if not looks_like_ms(seconds):
+        return seconds
+    has_unit = hasattr(given, "total_seconds") or type(given).__name__ == "timedelta64"
+    if not (has_unit or isinstance(given, CheckedSeconds) or is_on_command_line()):
         warn(
             f"{what}={seconds:g} is {seconds / 60:.0f} minutes: times are in seconds, not in "
             f"milliseconds. Write {seconds / 1_000:g} if you meant milliseconds"
         )
+    return CheckedSeconds(seconds)
 
 
 def warn_of_pattern(prefix: bytes) -> None:
     """Warn about a prefix that ends in `*`, which was probably meant as a glob pattern."""
     if prefix.endswith(b"*"):
+        given, meant = (
+            each.decode(errors="replace") if is_on_command_line() else each
+            for each in (prefix, prefix.rstrip(b"*"))
+        )
         warn(
-            f"prefixes do not support wildcards, so {prefix!r} matches only keys with a literal "
-            f"star: write {prefix.rstrip(b'*')!r}"
+            f"prefixes do not support wildcards, so {given!r} matches only keys with a literal "
+            f"star: write {meant!r}"
         )
 
 
