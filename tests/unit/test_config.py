@@ -48,8 +48,9 @@ def test_every_setting_is_validated_in_the_environment_and_in_the_file(setting, 
     others.pop(setting.variable, None)
     file = tmp_path / "kvraft.toml"
     file.write_text(f"{setting.name} = {json.dumps(invalid)}\n")
+    variable = "" if setting.name == "config" else f"{setting.variable}: "
     for source, origin in (
-        ({setting.variable: invalid}, f"^{setting.flag}"),
+        ({setting.variable: invalid}, f"^{variable}{setting.flag}"),
         ({"KVRAFT_CONFIG": str(file)}, f"kvraft.toml: {setting.name}"),
     ):
         with pytest.raises(ConfigError, match=f"{origin}: .*no such"):
@@ -445,7 +446,7 @@ def test_an_overridden_value_in_the_file_is_not_blamed(tmp_path):
     (file := tmp_path / "kvraft.toml").write_text('state_mib = "x"')
     arguments, variables = [*GOOD, "--config", str(file)], {"KVRAFT_STATE_MIB": "y"}
 
-    with pytest.raises(ConfigError, match=r"^--state-mib: .*'y'"):
+    with pytest.raises(ConfigError, match=r"^KVRAFT_STATE_MIB: --state-mib: .*'y'"):
         load(arguments, variables)
     with pytest.raises(ConfigError, match=r"^--state-mib: .*'z'"):
         load([*arguments, "--state-mib", "z"], variables)
