@@ -12,7 +12,9 @@ from functools import cache
 from typing import NamedTuple
 
 import pytest
+from typer.testing import CliRunner
 
+from kvraft.cli.app import app
 from tests.compat.programs import LIMIT_S, environment, follower_of
 
 pytestmark = pytest.mark.tier("slow")
@@ -366,3 +368,24 @@ def test_the_output_and_the_exit_status_are_those_for_etcd(transcripts, name, st
 
     assert expected[0] == command.status or command.stop_after, expected
     assert actual == expected
+
+
+def commands_of(etcdctl, *words):
+    page = subprocess.run(
+        [etcdctl, *words, "--help"], capture_output=True, text=True, check=True, timeout=LIMIT_S
+    ).stdout
+    sections = re.findall(r"^.*[Cc]ommands:?\n((?:  .+\n)+)", page, re.MULTILINE)
+    return [line.split()[0] for section in sections for line in section.splitlines()]
+
+
+def test_each_command_of_etcdctl_exists_or_gets_advice(etcdctl):
+    typed = [
+        [name, *rest]
+        for name in commands_of(etcdctl)
+        for rest in [[each] for each in commands_of(etcdctl, name)] or [[]]
+    ]
+
+    assert ["endpoint", "health"] in typed
+    for words in typed:
+        told = CliRunner().invoke(app, [*words, "--help"])
+        assert told.exit_code == 0 or "'kvraft " in told.stderr.partition("(see")[0], words

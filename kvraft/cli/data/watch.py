@@ -16,9 +16,11 @@ import typer
 
 from kvraft import platforms
 from kvraft.cli.ui.arguments import End, OneKey, Prefix, Start, note_of_one_key, one_target
+from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, entry_json, print_json
 from kvraft.formats.printable import printable
+from kvraft_client.errors import Compacted
 
 if TYPE_CHECKING:
     from kvraft_client import Event, Watch
@@ -86,6 +88,12 @@ def watch(
                 Thread(target=_exit_when_unread, args=(sys.stdout.fileno(),), daemon=True).start()
             for event in events:
                 _show(event, as_json=settings.as_json)
+    except Compacted as error:
+        raise failure(
+            f"error: the watch needs compacted revisions; the oldest revision is "
+            f"{error.oldest_revision}: continue there with --from-revision, or print the existing "
+            f"keys first with --current [{error.reason}]"
+        ) from error
     finally:
         signal.signal(signal.SIGINT, before)
 

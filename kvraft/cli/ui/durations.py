@@ -8,7 +8,9 @@ import typer
 
 from kvraft.cli.ui.exit_status import note
 from kvraft.formats.duration import EXAMPLES, milliseconds_in
+from kvraft_client._arguments.conversions import duration_hint
 from kvraft_client._arguments.misuse import looks_like_ms
+from kvraft_client._arguments.wording import worded
 
 TIME = "TIME"
 """The placeholder of a duration on the help pages."""
@@ -22,6 +24,7 @@ def period_s(given: str | float) -> float:
     if not 0 < (seconds := _seconds(given)) <= LONGEST_S:
         raise typer.BadParameter(
             f"expected a positive number of seconds, up to 1e9 (30 years), got {given}"
+            + worded(duration_hint(seconds))
         )
     return seconds
 

@@ -12,8 +12,8 @@ _TABLE = {
     "del rm remove unset delete": ("delete", "remove", "revoke"),
     "ls keys scan range": ("list",),
     "read cat exists": ("get",),
-    "incr decr edit": ("update",),
-    "subscribe": ("watch",),
+    "incr decr incrby decrby edit": ("update",),
+    "subscribe psubscribe": ("watch",),
     "grant": ("set", "kvraft lease grant"),
     "revoke": ("remove", "kvraft lease revoke"),
     "keepalive renew refresh": ("keepalive", "kvraft lease keepalive"),
@@ -26,7 +26,7 @@ _TABLE = {
     "join": ("kvraft member add",),
     "leave force-leave remove-peer": ("kvraft member remove",),
     "show describe info timetolive": ("show", "status"),
-    "check verify status": ("status", "check"),
+    "check verify status inspect": ("status", "check"),
     "load": ("import",),
     "backup": ("save", "kvraft snapshot save"),
     "restore": ("kvraft cluster start --restore", "kvraft serve --restore"),
@@ -56,11 +56,18 @@ _TABLE = {
     "--key-file --client-key --private-key": ("--key FILE",),
     "-n --nonblock --nowait --no-wait": ("--wait 0",),
     "-r -R --recurse --recursive": ("--prefix P",),
-    "--from --rev --after --since": ("--from-revision N",),
+    "--from --after --since": ("--from-revision N",),
+    "--rev": ("--from-revision N", "--revision N"),
+    "--consistency --stale": ("--serializable",),
+    "--ignore-lease --keepttl": ("--keep-lease",),
+    "--keys-only": ("kvraft list PREFIX --keys-only",),
+    "--range": ("--start KEY",),
+    "--peer-urls": ("kvraft member add NAME=HOST:PORT",),
+    "--new-user-password": ("kvraft user passwd NAME --new-password-file FILE",),
     "--prev-kv": ("--previous",),
     "--expect": ("--expect-value VALUE",),
     "--prefix": ("kvraft list PREFIX",),
-    "--from-key": ("kvraft list --start KEY",),
+    "--from-key": ("--start KEY", "kvraft list --start KEY"),
 }
 _PHRASES = {
     # Commands of etcdctl, Consul and Redis whose meaning depends on their position or on their
@@ -72,24 +79,30 @@ _PHRASES = {
     "check datascale": "bench",
     "check perf": "bench",
     "completion": "--show-completion",
-    "diagnosis": "status --all",
     "elect": "lock",
     "endpoint hashkv": "hash",
     "endpoint health": "status --require-quorum",
     "expire": "put KEY VALUE --ttl TIME",
+    "getset": "txn --then OPERATION",
     "health": "status --require-quorum",
     "kv delete": "delete",
     "kv export": "list --prefix P -o json",
     "kv get": "get",
     "kv import": "import",
     "kv put": "put",
+    "leader": "status",
     "lease keep-alive": "lease keepalive",
     "lease ttl": "lease show",
     "move-leader": "transfer",
+    "mget": "txn --then OPERATION",
+    "mset": "txn --then OPERATION",
+    "operator raft": "member",
     "options": "--help",
+    "persist": "update KEY --detach",
     "ping": "status --require-quorum",
     "pttl": "get KEY --show-ttl",
     "role get": "role list",
+    "session": "lease",
     "setex": "put KEY VALUE --ttl TIME",
     "setnx": "cas KEY VALUE --expect-absent",
     "ttl": "get KEY --show-ttl",
@@ -97,6 +110,8 @@ _PHRASES = {
 }
 _WITHOUT_COMMAND = {
     "alarm disarm": "a warning of 'kvraft status' ends by itself, once its cause is gone",
+    "cluster logs": "each node writes to the file `log` in its own directory, below the --dir of "
+    "'kvraft cluster start'",
     "compaction": "kvraft compacts its history automatically; 'kvraft limits' shows and changes "
     "how much it keeps",
     "defrag": "kvraft needs no defragmentation, because its snapshots replace the old log; "
@@ -112,7 +127,7 @@ _WITHOUT_COMMAND = {
     "migrate": "kvraft does not read etcd's files; 'kvraft import --from-etcd' copies the keys of "
     "a running etcd",
 }
-"""etcdctl's commands that kvraft does not have, each with the reason."""
+"""Commands of other tools that kvraft does not have, each with the reason."""
 LOCAL_CLUSTER_COMMAND = "kvraft cluster "
 """Commands that start a local cluster. They are not suggested if a real cluster is configured."""
 _BY_NAME = {name: here for names, here in _TABLE.items() for name in names.split()}

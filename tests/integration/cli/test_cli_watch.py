@@ -50,7 +50,8 @@ def test_changes_as_json(kvraft, node):
     assert (third["type"], third["mod_revision"], third["previous"]["value"]) == ("delete", 5, "b")
     assert "value" not in third
     assert result.exit_code == 1
-    assert result.stderr.startswith("watching from revision 2\nkvraft: error: kept no more")
+    assert result.stderr.startswith("watching from revision 2\nkvraft: error: ")
+    assert "oldest revision is 9" in result.stderr
 
 
 def test_changes_for_people(kvraft, node):

@@ -112,3 +112,16 @@ def test_the_ttl_belongs_to_the_current_entry(kvraft, other):
     told = kvraft("get", "k", "--show-ttl", other)
 
     assert (told.exit_code, "--show-ttl" in told.stderr) == (1, True)
+
+
+def test_a_timestamp_is_recognized(kvraft):
+    told = kvraft("put", "k", "v", "--ttl", "1800000000")
+
+    assert (told.exit_code, "timestamp" in told.stderr, "()" in told.stderr) == (1, True, False)
+
+
+@pytest.mark.parametrize(("given", "shown"), [("90d", "90d"), ("1h", "1h"), ("604800", "604.8s")])
+def test_a_limit_outside_its_range_is_shown_with_units(kvraft, given, shown):
+    told = kvraft("limits", "set", f"ttl_max_ms={given}")
+
+    assert (told.exit_code, f"1d to 30d, got {shown}" in told.stderr) == (1, True), told.stderr

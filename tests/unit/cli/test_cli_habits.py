@@ -49,7 +49,6 @@ ETCDCTL = {
     "completion": "--show-completion",
     "defrag": "status",
     "del": "delete",
-    "diagnosis": "status --all",
     "downgrade enable": "upgrade hold",
     "elect": "lock",
     "endpoint hashkv": "hash",
@@ -86,6 +85,17 @@ OTHERS = {
     "lease ttl": "lease show",
     "expire": "put KEY VALUE --ttl TIME",
     "ping": "status --require-quorum",
+    "getset": "txn --then OPERATION",
+    "mget": "txn --then OPERATION",
+    "mset": "txn --then OPERATION",
+    "incrby": "update",
+    "persist": "update KEY --detach",
+    "psubscribe": "watch",
+    "leader": "status",
+    "operator raft": "member",
+    "session": "lease",
+    "snapshot inspect": "snapshot check",
+    "cluster logs": "cluster start",
 }
 
 
@@ -98,6 +108,41 @@ def test_a_command_of_another_tool_leads_to_one_that_exists(monkeypatch, tmp_pat
     assert (told.exit_code, f"'kvraft {meant}'" in told.stderr) == (1, True), told.stderr
     assert page.exit_code == 0
     assert all(option in page.stdout for option in re.findall(r"--[\w-]+", meant))
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("get --rev", "--revision N"),
+        ("get --consistency", "--serializable"),
+        ("get --keys-only", "kvraft list PREFIX --keys-only"),
+        ("get --from-key", "kvraft list --start KEY"),
+        ("delete --from-key", "--start KEY"),
+        ("delete --range", "--start KEY"),
+        ("put --ignore-lease", "--keep-lease"),
+        ("member add --peer-urls", "kvraft member add NAME=HOST:PORT"),
+        ("user add --new-user-password", "kvraft user passwd NAME --new-password-file FILE"),
+    ],
+)
+def test_an_option_of_etcdctl_leads_to_its_equivalent(typed, meant):
+    told = CliRunner().invoke(app, typed.split())
+
+    assert (told.exit_code, f"did you mean {meant}?" in told.stderr) == (1, True), told.stderr
+
+
+def test_a_watch_of_compacted_revisions_names_its_options(kvraft, node):
+    for value in (b"a", b"b"):
+        node.store.put(b"k", value)
+    node.store.compact()
+
+    told = kvraft("watch", "k", "--from-revision", "1")
+
+    assert (told.exit_code, "start_revision" in told.stderr) == (1, False)
+    assert re.search(r"is \d+: .*--from-revision.*--current", told.stderr)
+
+
+def test_a_prefix_with_a_star_is_quoted_as_it_was_typed(kvraft):
+    assert kvraft("list", "job/*").stderr.endswith(" 'job/'\n")
 
 
 @pytest.mark.parametrize(
