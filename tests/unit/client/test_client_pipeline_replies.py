@@ -164,12 +164,13 @@ def test_giving_up_a_repeated_acquire_withdraws_it(start):
     node = start()
     with Client(node.endpoint) as kv, kv.lock("l"):
         node.notifies_waiters = False
+        node.script["Release"] = [NO_QUORUM]  # a slow attempt would be repeated too
         with pytest.raises(LockTimeout):
             kv.lock("l", wait=0.2, timeout=1.0, owner=b"other").acquire()
         _, asked = node.named("Acquire")
         assert node.named("AcquireStream") == []
-        until(lambda: [each.key for each in node.named("Release")] == [asked.key])
         until(lambda: places(node) == [True])
+        assert {each.key for each in node.named("Release")} == {asked.key}
 
 
 def test_a_grant_after_a_refusal_needs_no_confirmation(start):
