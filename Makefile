@@ -31,11 +31,12 @@ partition: ## partition a temporary cluster, and check that there is no split br
 NODES := tests/readme chaos
 CLIENT := tests/unit/client
 SERVER := tests/unit/api tests/unit/frontends tests/unit/cli
-REST := tests $(addprefix --ignore ,$(NODES) $(CLIENT) $(SERVER))
+SIMULATOR := tests/simulation tests/property
+REST := tests $(addprefix --ignore ,$(NODES) $(CLIENT) $(SERVER) $(SIMULATOR))
 test: ## run the linters, the fast tests of every layer and the README's examples (2 to 3 minutes)
 	@scripts/bootstrap.sh dev
 	@exec $(BIN)/python scripts/run_tests.py nodes="--tier test $(NODES)" client="--tier test $(CLIENT)" \
-		server="--tier test $(SERVER)" rest="--tier test $(REST)"
+		server="--tier test $(SERVER)" simulator="--tier test $(SIMULATOR)" rest="--tier test $(REST)"
 
 lint: ## run ruff, mypy and the import contracts
 	@scripts/bootstrap.sh dev
