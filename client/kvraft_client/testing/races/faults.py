@@ -58,6 +58,7 @@ _AT_CALL = {
     "!unavailable": Injection("unavailable"),
 }
 """The injections by their words in a replay."""
+BORROWED = "!stall+client"
 AFTER_CALL = ("!stall_after", "!crash_after")
 """The words of the injections that can also fall before the code that follows the call."""
 
@@ -86,6 +87,15 @@ def before_code(holdings: Holdings, *, follows_read: bool) -> dict[str, Injectio
     found |= {"!crash": Injection("crash", own), **dict(_variants(holdings))}
     # A crash after a read has the same outcome as a crash before it.
     return {word: it for word, it in found.items() if not (follows_read and it.name == "crash")}
+
+
+def of_borrowed_client(holdings: Holdings, number: int) -> dict[str, Injection]:
+    """Return the stalls of a function that has yet to make a call with a client of the setup."""
+    leases, word = holdings.own | holdings.of_setup, f"{BORROWED}{number}"
+    found = {word: Injection("stall", leases)} if leases else {}
+    if holdings.own:
+        found[f"{word}+unnoticed"] = Injection("stall", leases, is_noticed=False)
+    return found
 
 
 def _variants(holdings: Holdings) -> Iterator[tuple[str, Injection]]:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from math import inf
 
-from kvraft_client.testing.races.faults import AFTER_CALL
+from kvraft_client.testing.races.faults import AFTER_CALL, BORROWED
 from kvraft_client.testing.races.footprints import EVERYTHING, Access, conflict, of_function
 from kvraft_client.testing.races.orders import Choice, Order, Point
 from kvraft_client.testing.races.steps import DELAY_MAX_S, IDLE_MAX_S, PAUSE, Racer, Steps
@@ -133,7 +133,8 @@ class _Guided(Order):
         position, fault = (choice.name, self._counts[choice.name]), self._search.fault
         words = {(*position, it.fault): word for word, it in choice.options.items() if it.fault}
         if choice.point is not Point.RESUME:
-            self._search.offered |= {it: None for it in words if it[2] not in AFTER_CALL}
+            covered = (*AFTER_CALL, BORROWED)  # A stall or a crash at a later step does the same.
+            self._search.offered |= {it: None for it in words if not it[2].startswith(covered)}
         if fault is None or fault[:2] != position or self.steps is None:
             return ""
         if choice.point is Point.GATE:

@@ -70,6 +70,7 @@ class Gate:
     """Whether the order has yet to decide if the code runs at once."""
     covered: Collection[str] = ()
     """The words of the faults that an earlier choice has offered with the same effect."""
+    is_start: bool = False
     follows_read: bool = False
     follows_only_a_call: bool = False
     """Whether the step before the gate has changed nothing but the store."""
@@ -86,6 +87,10 @@ class Racer(Actor):
         self.error: KvraftError | None = None
         self.calls: dict[Call, Link] = {}
         self.gates: list[Gate] = []
+        self.dormant: list[tuple[Link, dict[str, Option], str]] = []
+        """The stalls of a client of the setup, which a search tries only if the function turns out
+        to use that client. Each has the options of its choice, and its word.
+        """
         self.last_turn = 0
         self.is_polling = False
         """Whether the function's last call has had the same result twice before."""
@@ -96,9 +101,21 @@ class Racer(Actor):
         return [] if self.has_crashed else [each for each in self.calls if each.is_held]
 
     @property
+    def links(self) -> set[Link]:
+        """The clients with which the function has made calls."""
+        return set(self.calls.values())
+
+    @property
     def pending(self) -> list[Call | Gate]:
         """The steps that wait for their turn."""
         return [*self.held, *self.gates]
+
+    def hold(self, call: Call, link: Link) -> None:
+        """Add a call that waits for its turn."""
+        self.calls[call] = link
+        for client, options, word in self.dormant:
+            if client is link:
+                options[word] = options[word]._replace(kind=Kind.STEP)
 
     def resume(self, after: str, proceed: Callable[[], object]) -> None:
         if self.has_crashed:
@@ -124,7 +141,7 @@ class Steps:
         self.store, self.footprints = Store(scheduler), Footprints()
         self.racers: list[Racer] = []
         self.listing: list[Step] = []
-        self.links: set[Link] = set()
+        self.links: dict[Link, None] = {}
         self.fault: faults.FaultName | None = None
         self._last: Racer | None = None
         self._paused: Pause | None = None
@@ -273,7 +290,11 @@ class Steps:
             self._wake(racer)
         else:
             racer.has_started = True
-            Fiber(racer, partial(racer.main, racer), racer.context)
+            start = partial(Fiber, racer, partial(racer.main, racer), racer.context)
+            if any(each.has_setup_leases for each in self.links):  # It may stall with those leases.
+                racer.gates.append(Gate("its launch", start, self.scheduler.now, is_start=True))
+            else:
+                start()
             self.settle()
         if racer.held and not racer.gates and not self._pauses(point, racer, None):
             self._choose_step(racer)
@@ -325,7 +346,9 @@ class Steps:
         injections: dict[str, faults.Injection] = {}
         if self._may_fail() and call.method is not rpc.WATCH:
             expiries = self._expiries_at(call) if "expire" in self._fault_names else []
-            injections = faults.before_call(call.method.effect, self._holdings(racer), expiries)
+            injections = faults.before_call(
+                call.method.effect, self._holdings(racer.links), expiries
+            )
         options = {"": Option()} | {
             word: Option(0, Kind.STEP if each.is_variant else Kind.TURN, word)
             for word, each in injections.items()
@@ -412,18 +435,15 @@ class Steps:
         words carry the point's number in the turn, because a replay omits the other points.
         """
         self._points += 1
-        options, injections = {"": Option()}, {}
-        if gate is not None and self._may_fail():
-            injections = faults.before_code(self._holdings(racer), follows_read=gate.follows_read)
-            for word, each in injections.items():
-                kind = Kind.DUPLICATE if point is Point.GATE and word in gate.covered else Kind.STEP
-                if each.name in self._fault_names:
-                    options[f"{word}@{self._points}"] = Option(0, kind, word)
+        options = {"": Option()}
+        injections = {} if gate is None else self._offer_faults(point, racer, gate, options)
         # Code that closes a stream reaches the store, and so does not commute with a call.
         has_streams = any(call.is_open for each in self.racers for call in each.calls)
         pause = racer, gate is not None and gate.follows_only_a_call and not has_streams
         if point is not Point.RESUME:
             kind = min(each.kind for each in self._options_after(pause).values())
+            if gate is not None and gate.is_start:
+                kind = Kind.DUPLICATE
             options[f"{PAUSE}@{self._points}"] = Option(1, max(Kind.STEP, kind))
         where = "before its call" if gate is None else f"after {gate.after}"
         word = self.order.choose(point, racer.name, f"{racer.name} is {where}", options)
@@ -437,16 +457,38 @@ class Steps:
 
     # -- Faults
 
+    def _offer_faults(
+        self, point: Point, racer: Racer, gate: Gate, options: dict[str, Option]
+    ) -> dict[str, faults.Injection]:
+        """Add the faults that can fall before a gate to the options, and return them."""
+        if not self._may_fail():
+            return {}
+        own, suffix = racer.links, f"@{self._points}"
+        found = faults.before_code(self._holdings(own), follows_read=gate.follows_read)
+        for word, each in found.items():
+            is_covered = gate.is_start or (point is Point.GATE and word in gate.covered)
+            if each.name in self._fault_names:
+                options[word + suffix] = Option(
+                    0, Kind.DUPLICATE if is_covered else Kind.STEP, word
+                )
+        for number, link in enumerate(self.links, 1):
+            if link.has_setup_leases and link not in own and "stall" in self._fault_names:
+                stalls = faults.of_borrowed_client(self._holdings({*own, link}), number)
+                found |= stalls
+                options |= {word + suffix: Option(0, Kind.DUPLICATE, word) for word in stalls}
+                racer.dormant += [(link, options, word + suffix) for word in stalls]
+        return found
+
     def _may_fail(self) -> bool:
         return bool(self._fault_names) and self.fault is None
 
     def depend_on_leases(self, name: str) -> None:
         """Add all that a stall of a function can end to the footprint of the current turn."""
         racer = next(each for each in self.racers if each.name == name)
-        self.footprints.add_leased(set(racer.calls.values()))
+        self.footprints.add_leased(racer.links)
 
-    def _holdings(self, racer: Racer) -> faults.Holdings:
-        leases, links = self.store.leases(), set(racer.calls.values())
+    def _holdings(self, links: Collection[Link]) -> faults.Holdings:
+        leases = self.store.leases()
         own = frozenset(each for link in links for each in link.leases if each in leases)
         of_setup = frozenset(each for link in links for each in link.setup_keys if each in leases)
         return faults.Holdings(own, frozenset(it for it in own if leases[it].is_of_key), of_setup)
@@ -497,7 +539,8 @@ class Steps:
 
     def _stop(self, racer: Racer, step: Call | Gate, fault: faults.Injection, when: str) -> None:
         """Stall or crash a function before one of its steps."""
-        holdings, links = self._holdings(racer), set(racer.calls.values())
+        links = racer.links | {each for each in self.links if each.leases & (fault.leases or set())}
+        holdings = self._holdings(racer.links)
         leases = holdings.own if fault.leases is None else fault.leases
         stall_s = max((self.store.leases()[each].ttl_s for each in leases), default=0.0)
         what = "crashes" if fault.name == "crash" else f"stalls for {stall_s:g} s"
