@@ -9,6 +9,7 @@ import pytest
 
 from kvraft_client import (
     KeyReused,
+    OutcomeUnknown,
 )
 from kvraft_client.recipes import (
     Accounts,
@@ -26,7 +27,15 @@ def test_free_and_taken_seats_always_add_up(explore):
     def scenario(race):
         def take(guest):
             retried(race, Seats(race.kv, "r").open, 1)
-            return retried(race, Seats(race.kv, "r").take, guest)
+            return retried(race, take_or_settle, guest)
+
+        def take_or_settle(guest):
+            try:
+                return Seats(race.kv, "r").take(guest)
+            except OutcomeUnknown as error:
+                if guest == "bob":  # His request could arrive after he has given the seat back.
+                    race.kv.outcome(error.identity)
+                raise
 
         def bob():
             had_seat = take("bob")
