@@ -184,6 +184,7 @@ def test_a_permit_that_is_spent_late_stays_within_the_limit(explore, late_s):
         admitted = int(hoarder.take())
         race.sleep(1.5)
         admitted += sum(race.run(ann=later, bob=later).values())
-        assert race.fault in ("stall", "crash") or admitted <= 4  # these faults end TTLs early
+        # These faults end TTLs early.
+        assert race.fault in ("stall", "crash", "expire") or admitted <= 4
 
     explore(scenario)
