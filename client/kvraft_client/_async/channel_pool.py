@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any
+from weakref import WeakMethod
 
 import grpc
 
@@ -36,6 +37,10 @@ class ChannelPool:
         """
         self.on_open: Callable[[], None] | None = None
         """Called with the lock held, before a main channel to a real node is opened."""
+        self.on_overdue: WeakMethod[Callable[[str], object]] | None = None
+        """Called with the endpoint of a call that has had no response for `OVERDUE_S`. The
+        reference is weak, because gRPC's threads must not keep an unused client alive.
+        """
         self.pid = os.getpid()
         self._is_used = self._is_forking = False
 
@@ -60,7 +65,8 @@ class ChannelPool:
                 self._is_used = True
                 if self.on_open is not None and self._state.config.simulated is None:
                     self.on_open()
-                made = backend.open_channel(address, self._state.config, self.nesting)
+                overdue = partial(_report, self.on_overdue, address)
+                made = backend.open_channel(address, self._state.config, self.nesting, overdue)
                 channel = self.main.setdefault(address, made)
             return channel
 
@@ -70,7 +76,8 @@ class ChannelPool:
         """
         with self._state.lock:
             self.get(address)  # Raises an error if the client is closed.
-            made = backend.open_channel(address, self._state.config, self.nesting, shuffle=True)
+            config, overdue = self._state.config, partial(_report, self.on_overdue, address)
+            made = backend.open_channel(address, config, self.nesting, overdue, shuffle=True)
             return self._extra.setdefault(made, made)
 
     def adopt(self, channel: backend.Channel) -> None:
@@ -118,6 +125,19 @@ class ChannelPool:
         with self._state.lock:
             channel = group.pop(key, None)
         if channel is not None:
+            await self.close_removed([channel], reason)
+
+    def remove(self, address: str) -> list[backend.Channel]:
+        """Stop using the main channel of an endpoint, and those of earlier logins. Return the
+        channels to close. Must be called with the lock held.
+        """
+        older = [it for it in self._of_old_logins if it.address == address and self.is_extra(it)]
+        channels = [self._extra.pop(each) for each in older]
+        return [self.main.pop(address), *channels] if address in self.main else channels
+
+    async def close_removed(self, channels: list[backend.Channel], reason: str) -> None:
+        """Close channels that are no longer in the pool. Their calls are retried."""
+        for channel in channels:
             why = CallFailed(grpc.StatusCode.UNAVAILABLE, reason, sent=False)
             await backend.shielded(partial(channel.close, why))
 
@@ -178,6 +198,11 @@ class ChannelPool:
             self.inherited, self.main, self._extra = self.all(), {}, {}
             self._state.is_closed = True
         return was_connected
+
+
+def _report(listener: "WeakMethod[Callable[[str], object]] | None", address: str) -> None:
+    if listener is not None and (method := listener()) is not None:
+        method(address)
 
 
 def close_later(channels: list[backend.Channel], reason: str) -> None:

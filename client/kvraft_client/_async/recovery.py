@@ -68,6 +68,8 @@ class Recovery:
 
     def served(self) -> None:
         """End the outage, if there is one. Must be called with the Caller's lock held."""
+        if self.outage.failures and self.outage.is_on(self._state.addresses):
+            self._state.endpoints.expect_crowd(self._state.now())
         self.outage.failures.clear()
         self._turns = None
         self.wake()

@@ -81,6 +81,32 @@ class Outage:
         return replace(telling, sent=False)
 
 
+class CleanupDeadline:
+    """The deadline that consecutive lock releases and lease revocations share in an outage.
+
+    A program that leaves many `with` blocks would otherwise wait one timeout for each block. In
+    both methods, `responses` is the number of responses that the client has received so far.
+    """
+
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self._deadline = self._failed_at = -inf
+        self._responses = 0
+
+    def _is_shared(self, now: float, responses: int) -> bool:
+        return responses == self._responses and 0 <= now - self._failed_at < self._timeout_s
+
+    def left_s(self, now: float, responses: int) -> float:
+        """Return the timeout of a cleanup call that starts now. It is negative if none is left."""
+        return self._deadline - now if self._is_shared(now, responses) else self._timeout_s
+
+    def failed(self, begun: float, now: float, responses: int) -> None:
+        """Record that a cleanup call, which started at `begun`, has failed in an outage."""
+        if not self._is_shared(begun, responses):
+            self._deadline = begun + self._timeout_s
+        self._failed_at, self._responses = now, responses
+
+
 # -- The turns that the clients of one process share
 
 

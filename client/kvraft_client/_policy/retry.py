@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from enum import Enum, StrEnum
 
 from kvraft_client._policy.redial import Redials
+from kvraft_client._policy.silence import Doubt, Pace
 
 # -- Failures and their outcomes
 
@@ -171,7 +172,12 @@ class _EndpointState:
     """The node name, cluster ID and recent failures of one endpoint."""
 
     name: str | None = None
+    term: int = 0
+    """The Raft term in the endpoint's latest response."""
+    pace: Pace = field(default_factory=Pace)
     failures: int = 0
+    failed_at: float = float("-inf")
+    """The time of the latest failure. It counts only while `failures` is not 0."""
     avoid_until: float = 0.0
     asked_at: float = float("-inf")
     heard_at: float = float("-inf")
@@ -261,11 +267,14 @@ class Endpoints:
             return None
         return min(candidates, key=lambda address: self._rank(address, now))
 
-    def _rank(self, address: str, now: float) -> tuple[bool, bool, int, bool]:
+    def _rank(self, address: str, now: float) -> tuple[bool, bool, int, float, bool]:
+        """After its cool-down, a failed endpoint still comes last, unless it probably leads."""
         known = self._known[address]
         is_strange = known.cluster_id not in (0, self.cluster_id)
         is_avoided = now < known.avoid_until
-        return (is_strange, is_avoided, self._distance(address), address != self._current)
+        failed_at = known.failed_at if known.failures else float("-inf")
+        is_other = address != self._current
+        return (is_strange, is_avoided, self._distance(address), failed_at, is_other)
 
     def _distance(self, address: str) -> int:
         """Rank an endpoint by how likely it is to be the leader, from 0 (certain) to 3 (a known
@@ -306,7 +315,7 @@ class Endpoints:
         known = self._known[address]
         known.failures = 0
         known.avoid_until = 0.0
-        known.heard_at = now
+        known.heard_at, known.term = now, term
         self._current = address
         if node:
             known.name = node
@@ -315,6 +324,51 @@ class Endpoints:
             self.leader = None
             for each in self._known.values():
                 each.asked_at = float("-inf")
+
+    def observed(self, address: str, node: str, term: int, now: float) -> None:
+        """Like `answered`, for a background request, which must not attract the client's calls."""
+        current = self._current
+        self.answered(address, node, term, now)
+        self._current = current
+
+    def pace(self, address: str) -> Pace:
+        """Return the record of an endpoint's response times."""
+        return self._known[address].pace
+
+    def check_at(self, address: str, quiet_s: float) -> float:
+        """Return when to ask an endpoint for its status, if it may be quiet for `quiet_s`."""
+        known = self._known[address]
+        return known.pace.due_at(known.heard_at, quiet_s)
+
+    def expect_crowd(self, now: float) -> None:
+        """Postpone the checks for silence, because all clients return together after an outage."""
+        for each in self._known.values():
+            each.pace.spare(now)
+
+    def heard_at(self, address: str) -> float:
+        """Return the time of an endpoint's latest response, or -inf if it has failed since."""
+        return self._known[address].heard_at
+
+    def doubt(self, address: str, now: float) -> Doubt | None:
+        """Return a new check of an endpoint. Return None if the name of its node is unknown,
+        because other nodes can then say nothing about it.
+        """
+        known = self._known.get(address)
+        if known is None or known.name is None:
+            return None
+        return Doubt(known.name, known.term, known.pace.due_s, now)
+
+    def witnesses(self, busy: Collection[str]) -> list[str]:
+        """Return the endpoints to ask about a silent node. The leader alone knows enough."""
+        free = [address for address in self.addresses if address not in busy]
+        return [it for it in free if self.leader and self._known[it].name == self.leader] or free
+
+    def left(self, address: str, now: float) -> None:
+        """Skip an endpoint for the longest cool-down, because there is evidence against it."""
+        self.failed(address, now, 0.0)
+        known = self._known[address]
+        known.avoid_until = now + COOL_DOWN_MAX_S
+        known.redials.suspect(now, len(self.addresses))
 
     def heard(self, address: str, now: float) -> None:
         """Record that the node at an endpoint responded, even if with an error."""
@@ -406,7 +460,7 @@ class Endpoints:
             known.failures += 1
             pause = min(COOL_DOWN_MAX_S, COOL_DOWN_FIRST_S * 2.0 ** min(known.failures - 1, 10))
             known.avoid_until = now + pause * (0.5 + jitter / 2)
-        known.heard_at = float("-inf")
+        known.heard_at, known.failed_at = float("-inf"), now
         if known.name == self.leader:
             self.leader = None
 
@@ -617,6 +671,8 @@ class Attempts:
         self._settings = settings
         self._reserve_s = settings.reserve(timeout_s)
         self._tried: list[str] = []
+        self._has_others = False
+        """Whether any endpoint is untried, apart from the one that was chosen last."""
         self._failures = 0
         self._all_misfits = not settings.awaits_settings
         """Whether every attempt so far failed because of wrong TLS or port settings."""
@@ -667,6 +723,7 @@ class Attempts:
             chosen = endpoints.choose(now)
         if chosen is None:  # Cannot happen, because there is always at least one endpoint.
             raise AssertionError("no endpoint")
+        self._has_others = len(endpoints.addresses) > len(self._tried) + 1
         return chosen
 
     def probe_limit(self, now: float, patience: float = 1.0) -> float:
@@ -676,11 +733,16 @@ class Attempts:
         time.
         """
         left_s, usual_s = max(0.0, self.deadline - now), self._settings.probe_s
-        return min(left_s, max(usual_s, min(left_s / 2, usual_s * patience)))
+        return min(self._connect_limit(now), max(usual_s, min(left_s / 2, usual_s * patience)))
 
     def login_limit(self, now: float) -> float:
         """Return the timeout of a login."""
-        return min(max(0.0, self.deadline - now), self._settings.login_s)
+        return min(self._connect_limit(now), self._settings.login_s)
+
+    def _connect_limit(self, now: float) -> float:
+        """Return the time for reaching one endpoint, which leaves half for the untried ones."""
+        left_s = max(0.0, self.deadline - now)
+        return left_s / 2 if self._has_others else left_s
 
     def limit(self, now: float) -> float:
         """Return the timeout of the next attempt, or 0 if it is too late to send the request."""

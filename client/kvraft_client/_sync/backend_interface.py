@@ -131,9 +131,17 @@ class Backend(Protocol):
     INTERRUPTS: type[BaseException]
 
     def open_channel(
-        self, address: str, config: ClientConfig, nested: backend.Nesting, *, shuffle: bool = False
+        self,
+        address: str,
+        config: ClientConfig,
+        nested: backend.Nesting,
+        on_overdue: Callable[[], None],
+        *,
+        shuffle: bool = False,
     ) -> Channel:
-        """Create the channel to an endpoint, or to the race finder's store."""
+        """Create the channel to an endpoint, or to the race finder's store. The channel calls
+        `on_overdue` when a call has had no response for `OVERDUE_S`, or up to twice as long.
+        """
 
     def is_port_down(self, address: str, timeout_s: float, *, tls: bool) -> bool:
         """Return True if none of an endpoint's IP addresses responds to the first bytes of a TLS or

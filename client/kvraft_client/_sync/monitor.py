@@ -45,6 +45,8 @@ class EndpointMonitor:
         self.probes = SharedAttempts(self._send_probe)
         self.recovery = Recovery(state, channels.nesting, self.probe, self._disconnect)
         self._strangers = ""  # The last logged warning about endpoints of other clusters.
+        self.responses = 0
+        """The number of successful responses to calls, without probes."""
 
     def probe(self, address: str, patience: float = 1.0) -> None:
         """Ask an endpoint for its node name and cluster ID, and remember both. A failure is
@@ -63,7 +65,7 @@ class EndpointMonitor:
         quorum. If a call to the endpoint has failed, also try new connections, because the address
         may be a load balancer with a healthier node behind it.
         """
-        redials = self.state.endpoints.redials(address)
+        redials, sent_at = self.state.endpoints.redials(address), self.state.now()
         try:
             if redials.is_suspect and address in self.channels.main:
                 status = NodeSearch(self.state, self.channels, address, redials).run(limit_s)
@@ -96,10 +98,27 @@ class EndpointMonitor:
                 self.recovery.served()
             else:
                 self.recovery.failed(_without_quorum(address), self.state.now())
-            leader = status.leader if status.HasField("leader") else None
-            self.state.endpoints.leader_is(
-                leader or None, status.header.raft_term, status.leader_endpoint
-            )
+            self._note_status(address, status, sent_at)
+
+    def observe(self, address: str, status: cluster_pb2.StatusResponse, sent_at: float) -> bool:
+        """Learn from a status that no call has asked for. Return False if the node belongs to a
+        different cluster. Must be called with the client's lock held.
+        """
+        endpoints, header = self.state.endpoints, status.header
+        if not endpoints.is_of(address, header.cluster_id):
+            return False
+        endpoints.observed(address, header.node, header.raft_term, self.state.now())
+        if status.quorum_reachable and self.recovery.outage.failures:
+            self.recovery.served()
+        self._note_status(address, status, sent_at)
+        return True
+
+    def _note_status(
+        self, address: str, status: cluster_pb2.StatusResponse, sent_at: float
+    ) -> None:
+        endpoints = self.state.endpoints
+        endpoints.pace(address).measured(sent_at, self.state.now())
+        endpoints.leader_is(status.leader or None, status.header.raft_term, status.leader_endpoint)
 
     def learn(self, address: str, header: kv_pb2.ResponseHeader, *, sent: bool = True) -> None:
         """Update the endpoint's state from a response header. Raises AttemptError if the endpoint
@@ -113,6 +132,7 @@ class EndpointMonitor:
                     address, header.node, header.raft_term, self.state.now()
                 )
                 self.state.metrics.replayed += header.replayed
+                self.responses += sent
                 if sent and self.recovery.outage.failures:
                     self.recovery.served()
                 return

@@ -91,4 +91,4 @@ def test_a_release_without_a_thread_does_not_stay_pending(start, monkeypatch):
         with pytest.raises(KvraftError):
             kv._releases.later(b"key", owns_lease=True, lease=None)
 
-        assert not kv._releases.are_open
+        assert not kv._keeper.cleanup.is_open

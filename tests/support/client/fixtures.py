@@ -108,7 +108,7 @@ def start():
 def patient_close(monkeypatch):
     """Closed clients finish their releases and end their sessions, however busy the machine is."""
     for kind in ("_sync", "_async"):
-        for module in ("acquiring", "mutations"):
+        for module in ("cleanup", "mutations"):
             monkeypatch.setattr(f"kvraft_client.{kind}.{module}.CLOSE_TIMEOUT_S", 30.0)
 
 

@@ -151,7 +151,7 @@ REFUSED = grpc.StatusCode.FAILED_PRECONDITION
 def test_the_body_never_runs_unlocked(start, answer, error):
     node = start()
     node.script["Acquire"] = [answer]
-    with Client(node.endpoint) as kv, pytest.raises(error), kv.lock("jobs/1"):
+    with Client(node.endpoint) as kv, pytest.raises(error), kv.lock("jobs/1", owner="me"):
         raise AssertionError("the body must not run")
     assert len(node.named("Acquire")) == 1
     assert node.named("Release") == []  # there was nothing to give up

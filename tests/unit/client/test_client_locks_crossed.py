@@ -164,7 +164,7 @@ def test_acquiring_waits_for_its_own_unanswered_release(start):
     with Client(node.endpoint, clock=clock) as kv:
 
         def until_it_is_awaited(request, context):
-            if not kv._releases._awaited:
+            if not kv._keeper.cleanup._awaited:
                 NO_QUORUM(request, context)
 
         node.script["Release"] = [until_it_is_awaited] * 1_000

@@ -216,7 +216,7 @@ def test_an_unanswered_release_continues_in_the_background(start):
     with Client(node.endpoint) as kv:
         with kv.lock("a"):
             pass
-        until(lambda: not kv._releases._open)  # a node records a request before it executes it
+        until(lambda: not kv._keeper.cleanup.is_open)  # a node records a request, then executes it
         assert len(node.named("Release")) == 4
         assert node.store.lock_requests == []
 
@@ -280,7 +280,7 @@ def test_a_release_goes_on_after_its_lease_could_not_be_revoked(store):
             async with kv.lease(ttl=600) as lease, kv.lock("job", lease=lease):
                 store.cut()
             store.heal()
-            assert await kv._releases.settled(60)
+            assert await kv._keeper.cleanup.settled(60)
             assert await kv.describe_lock("job") is None
 
     asyncio.run(main())

@@ -255,7 +255,7 @@ def test_a_stream_closed_before_its_tasks_began_ends_its_calls():
 
 
 def test_a_channel_closed_under_a_call_is_an_error_of_grpc():
-    connection = threads.Connection("127.0.0.1:1", ClientConfig(("127.0.0.1:1",)))
+    connection = threads.Connection("127.0.0.1:1", ClientConfig(("127.0.0.1:1",)), lambda: None)
     made = threads.Pipeline(lambda: connection)
     connection.channel.close()
     with pytest.raises(grpc.RpcError, match="closed"):

@@ -20,6 +20,7 @@ REQUEST = lock_pb2.AcquireRequest()
 def test_no_reply_is_skipped_on_threads():
     class Connection:
         health, metadata, now = ChannelHealth(boot_time), None, staticmethod(boot_time)
+        on_overdue = staticmethod(lambda: None)
 
         def __init__(self):
             self.channel = self
@@ -61,6 +62,7 @@ def test_no_reply_is_skipped_on_an_event_loop():
 
     class Connection:
         health, metadata, now = ChannelHealth(boot_time), None, staticmethod(boot_time)
+        on_overdue = staticmethod(lambda: None)
 
         def __init__(self):
             self.channel = self

@@ -104,8 +104,21 @@ def test_a_refusal_by_a_follower_does_not_change_the_leader():
     assert endpoints.leader == "na"
 
 
-def test_a_failed_endpoint_is_skipped_for_longer_each_time():
+def test_a_failed_endpoint_stays_eligible_but_comes_last():
+    endpoints = Endpoints(["a:1", "b:1", "c:1"], 2.0)
+    endpoints.failed("b:1", 0.0, jitter=1.0)
+    endpoints.failed("a:1", 1.0, jitter=1.0)
+
+    order = []
+    while (chosen := endpoints.choose(60.0, order)) is not None:
+        order.append(chosen)
+
+    assert order == ["c:1", "b:1", "a:1"]
+
+
+def test_a_failed_leader_is_skipped_for_longer_each_time():
     endpoints = Endpoints(["a:1", "b:1"], 2.0)
+    endpoints.leader_is("na", 1, "a:1")
     pauses = []
     now = 0.0
     for _ in range(8):
@@ -119,6 +132,7 @@ def test_a_failed_endpoint_is_skipped_for_longer_each_time():
 
 def test_calls_ended_by_one_broken_connection_count_as_one_failure():
     endpoints = Endpoints(["a:1", "b:1"], 2.0)
+    endpoints.leader_is("na", 1, "a:1")
     for _ in range(64):
         endpoints.failed("a:1", 0.0, jitter=1.0)
 

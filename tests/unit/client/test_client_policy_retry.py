@@ -188,6 +188,19 @@ def test_a_read_leaves_time_for_another_endpoint_and_a_mutation_waits_for_its_an
     assert read.probe_limit(4.5) == 0.5
 
 
+def test_reaching_an_endpoint_gets_half_of_the_time_until_it_is_the_last_one():
+    endpoints = Endpoints(["a:1", "b:1"], 2.0)
+    attempts = Attempts(Effect.MUTATION, 0.0, 1.0, RetrySettings())
+
+    first = attempts.endpoint(endpoints, 0.0)
+    assert (attempts.probe_limit(0.0), attempts.login_limit(0.0)) == (0.5, 0.5)
+    assert attempts.limit(0.0) == 1.0
+    attempts.failed(failure(first, sent=False), endpoints, 0.5, lambda: 0.5)
+
+    assert attempts.endpoint(endpoints, 0.5) != first
+    assert (attempts.probe_limit(0.5), attempts.login_limit(0.5)) == (0.5, 0.5)
+
+
 def test_clients_that_start_together_do_not_all_leave_a_slow_node_at_once():
     """The first node answers after 1.5 s; callers with less time left try another one."""
     slow_s, clients = 1.5, 1_000

@@ -49,7 +49,17 @@ def enter(manager):
         return bool(manager)
 
 
-@pytest.mark.parametrize("kind", KINDS)
+def test_a_watch_stays_open_until_its_last_block_ends(kv):
+    with kv.watch("k") as watch, ThreadPoolExecutor() as pool:
+        assert enter(watch)
+        assert pool.submit(enter, watch).result()
+        assert WORKS["watch"](kv, watch)
+    assert list(watch) == []
+    with pytest.raises(InvalidRequest):
+        enter(watch)
+
+
+@pytest.mark.parametrize("kind", [each for each in KINDS if each != "watch"])
 def test_a_block_in_progress_refuses_other_entries_and_goes_on(kv, kind):
     with KINDS[kind](kv) as manager, ThreadPoolExecutor() as pool:
         with pytest.raises(REFUSALS):

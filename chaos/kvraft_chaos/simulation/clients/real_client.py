@@ -35,10 +35,14 @@ class RealClientProcess:
         """Start a coroutine function as a task of this process."""
         return self.loop.run(lambda: self.loop.create_task(work()))
 
-    def client(self, kind: type[AsyncClient] | None = None, **options: Any) -> AsyncClient:
-        """Return a new client that is configured with the addresses of all nodes."""
-        names = sorted(self._world.nodes)
-        addresses = [f"{name}:1" for name in self.chance.sample(names, len(names))]
+    def client(
+        self, kind: type[AsyncClient] | None = None, first: str = "", **options: Any
+    ) -> AsyncClient:
+        """Return a new client that is configured with the addresses of all nodes. Their order is
+        random, except that the node `first` comes first.
+        """
+        names = self.chance.sample(sorted(self._world.nodes), len(self._world.nodes))
+        addresses = [f"{name}:1" for name in sorted(names, key=lambda name: name != first)]
         return (kind or _Client)(
             addresses,
             network=self.dial,
