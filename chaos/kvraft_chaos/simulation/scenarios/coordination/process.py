@@ -61,7 +61,7 @@ class Process(RealClientProcess):
         super().__init__(name, network, chance)
         self.world, self.records, self.timeline = world, records, records.timeline
         self.kv = self.client(_Client, timeout=TIMEOUT_S)
-        self.is_stopped = self._is_disturbed = False
+        self.is_stopped = self.is_disturbed = False
 
     def unique(self) -> bytes:
         """Return a text that no other call of the run uses."""
@@ -74,8 +74,8 @@ class Process(RealClientProcess):
 
     def disturb(self, probability: float, within_s: float = 0.0) -> None:
         """With some probability, pause or disconnect this process within `within_s`."""
-        if not (self.is_stopped or self._is_disturbed) and self.chance.happens(probability):
-            self._is_disturbed = True
+        if not (self.is_stopped or self.is_disturbed) and self.chance.happens(probability):
+            self.is_disturbed = True
             self.world.scheduler.after(self.chance.between(0.0, within_s), self._strike)
 
     def _strike(self) -> None:
@@ -84,7 +84,7 @@ class Process(RealClientProcess):
         links = [self.world.front.links[self.name, node] for node in self.world.nodes]
 
         def switch(*, on: bool) -> None:
-            self._is_disturbed = on
+            self.is_disturbed = on
             if fault == "pause":
                 (self.loop.pause if on else self.loop.resume)()
             else:

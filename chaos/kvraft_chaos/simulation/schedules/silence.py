@@ -1,0 +1,18 @@
+"""Schedules in which the node that real clients use falls silent."""
+
+from kvraft_chaos.simulation.clients.silence import SilenceTrial
+from kvraft_chaos.simulation.cluster.node import Settings
+from kvraft_chaos.simulation.cluster.rpc import Grpc
+from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.randomness import RandomStream
+from kvraft_chaos.simulation.schedules.scripting import Findings, schedule
+
+
+@schedule(settings=Settings(replica=True))
+def clients_leave_a_frozen_leader(world: World) -> Findings:
+    """Calls, lock waiters, a watch and a new client are served soon after the election."""
+    world.boot("A")
+    network = Grpc(world.scheduler, world.front, world.nodes)
+    SilenceTrial(world, network, RandomStream(0, "silence"), "trial").run("frozen", of_leader=True)
+    network.close()
+    return set()
