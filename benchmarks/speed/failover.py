@@ -1,22 +1,28 @@
-"""Measures failover: the time from a leader failure until a write sent after it is acknowledged."""
+"""Measures failover: the time from a leader failure until a write sent after it is acknowledged.
+
+One case instead measures how long idle clients wait for a call, a lock and a watch event.
+"""
 
 import asyncio
+import random
 import signal
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 
 import grpc.aio
 
 from benchmarks import one_loop
+from benchmarks.loads.bystanders import WATCHED, Waits, etcd_clients, python_clients
 from benchmarks.loads.keys import VALUE
 from benchmarks.part import Figure, Part, Trial
 from kvraft.etcd.kv_pb2 import PutRequest
 from kvraft.etcd.kv_pb2_grpc import KVStub
 from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS
-from kvraft_client import AsyncClient, KvraftError
+from kvraft_client import AsyncClient, Client, KvraftError
 from tests.harness.cluster import Cluster, Node
-from tests.harness.waiting import eventually
+from tests.harness.waiting import LIMIT_S, eventually
 
 KEY = b"load"
 INTERVAL_S = 0.01
@@ -44,13 +50,17 @@ async def _by_the_client(cluster: Cluster, _leader: Node) -> AsyncIterator[Put]:
 
 
 OWN_CLIENT = "Python client"
-CASES = {"etcd's API at a follower": _at_a_follower, OWN_CLIENT: _by_the_client}
+AT_A_FOLLOWER = "etcd's API at a follower"
+CASES = {AT_A_FOLLOWER: _at_a_follower, OWN_CLIENT: _by_the_client}
+IDLE = "idle clients"
 
 
 def _measure(trial: Trial) -> Iterator[Figure]:
     with trial.store.cluster() as cluster:
         for case in trial.cases:
-            if not (case == OWN_CLIENT and trial.store.etcd):
+            if case == IDLE:
+                yield from _idle_failovers(cluster, trial)
+            elif not (case == OWN_CLIENT and trial.store.etcd):
                 yield from _failovers(cluster, case, trial)
 
 
@@ -100,5 +110,63 @@ async def _failover_s(
     return min(served) - failed if was_leader else None
 
 
-SIZES = {"kills": (4, 1), "pauses": (1, 1), "settle_s": (1.0, 0.1)}
-PART = Part(_measure, SIZES, CASES)
+def _idle_failovers(cluster: Cluster, trial: Trial) -> Iterator[Figure]:
+    remaining = trial.sizes["idle_pauses"]
+    while remaining:
+        leader = cluster.start().leader()
+        took_s = one_loop.run(_idle_failover_s(cluster, leader, trial.sizes["settle_s"]))
+        remaining -= bool(took_s)
+        for name, seconds in took_s.items():
+            yield Figure(f"{IDLE}, {name} after SIGSTOP of the leader, s", seconds)
+
+
+async def _idle_failover_s(cluster: Cluster, leader: Node, settle_s: float) -> dict[str, float]:
+    """Stop the leader, and return each client's delay. Return nothing if it no longer led."""
+
+    async def timed(wait: Callable[[], Awaitable[object]]) -> float:
+        await wait()
+        return time.monotonic() - failed
+
+    follower = next(node for node in cluster if node is not leader)
+    async with AsyncExitStack() as stack:
+        enter = stack.enter_async_context
+        channel = await enter(grpc.aio.insecure_channel(follower.endpoint, CHANNEL_OPTIONS))
+        put = partial(KVStub(channel).Put, PutRequest(key=WATCHED), timeout=CALL_S)
+        at_follower: Waits = {"call": partial(_until_success, put)}
+        groups = {AT_A_FOLLOWER: at_follower | await enter(etcd_clients(channel, _until_success))}
+        for kind in () if cluster.is_etcd else (AsyncClient, Client):
+            groups[f"`{kind.__name__}`"] = await enter(python_clients(kind, cluster.endpoints))
+        waits = {f"{by}: {it}": wait for by, group in groups.items() for it, wait in group.items()}
+        # The random part spreads the failures over the interval of the clients' heartbeats.
+        await asyncio.sleep(settle_s * (1 + random.random()))
+        was_leader = await asyncio.to_thread(leader.is_leader)
+        failed = time.monotonic()
+        leader.send_signal(signal.SIGSTOP)
+        try:
+            took_s = await asyncio.gather(*map(timed, waits.values()))
+        finally:
+            leader.resume()
+    return dict(zip(waits, took_s, strict=True)) if was_leader else {}
+
+
+async def _until_success(call: Put) -> None:
+    """Start a call every `INTERVAL_S`, until one has succeeded."""
+    succeeded = asyncio.Event()
+
+    async def attempt() -> None:
+        with suppress(grpc.RpcError):
+            await call()
+            succeeded.set()
+
+    attempts = []
+    async with asyncio.timeout(LIMIT_S):
+        while not succeeded.is_set():
+            attempts.append(asyncio.ensure_future(attempt()))
+            with suppress(TimeoutError):
+                await asyncio.wait_for(succeeded.wait(), INTERVAL_S)
+    for each in attempts:
+        each.cancel()
+
+
+SIZES = {"kills": (4, 1), "pauses": (1, 1), "idle_pauses": (3, 1), "settle_s": (1.0, 0.1)}
+PART = Part(_measure, SIZES, [*CASES, IDLE])
