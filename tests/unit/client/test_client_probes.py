@@ -7,21 +7,20 @@ import pytest
 from kvraft_client import AsyncClient, Client, Unreachable
 from kvraft_client._async.attempts import AttemptError, SharedAttempts
 from kvraft_client._backends import aio
-from kvraft_client._policy.retry import Attempts, Failure, RetrySettings
+from kvraft_client._policy.retry import Failure
 from tests.harness.waiting import until
 from tests.support.client.moved_clock import Clock
 
 DOWN = AttemptError(Failure("UNAVAILABLE", "refused", "a:1", sent=False))
+# On a busy machine, a late probe or write is rightly followed by another status request.
+pytestmark = pytest.mark.usefixtures("patient")
 
 
 @pytest.mark.asyncio
 async def test_a_hundred_simultaneous_writes_cause_one_probe(start, monkeypatch):
     monkeypatch.setattr(aio, "QUIET_S", 0.0)  # any pause is one
-    # On a busy machine, a probe or a write that times out is rightly followed by another probe.
-    monkeypatch.setattr(Attempts, "probe_limit", lambda *_: 60.0)
-    monkeypatch.setattr(RetrySettings, "attempt_limit", lambda *_: 60.0)
     node = start()
-    async with AsyncClient(node.endpoint) as kv:
+    async with AsyncClient(node.endpoint, timeout=60) as kv:
         await kv.put("k", "v")
         before = len(node.named("Status"))
         await asyncio.gather(*(kv.put(f"k/{number}", "v") for number in range(100)))
