@@ -132,7 +132,7 @@ class LastingFaults:
     def _await_settling(self, holder: LeaseHolder) -> str:
         """Run until the cluster has settled or the time is up. Return the violation, if any."""
         world, can_commit = self._world, self._has_healthy_majority()
-        must_stay, term = not can_commit and self._could_serve_reads(), self._term()
+        must_stay, term = not can_commit and self._has_no_cause_to_leave(), self._term()
         stable_since, renewals, end = world.now, holder.renewals, world.now + LIMIT_S
         finding = ""
         while world.now < end:
@@ -168,8 +168,13 @@ class LastingFaults:
     def _has_healthy_majority(self) -> bool:
         return any(self._reaches_majority(name, _STORING) for name in self._conditions)
 
-    def _could_serve_reads(self) -> bool:
-        """Return whether the first leader is healthy, and a majority answers its heartbeats."""
+    def _has_no_cause_to_leave(self) -> bool:
+        """Return whether a healthy first leader serves reads, and can know that no node commits.
+
+        A node without a leader writes nothing, so not even that node knows that its disk hangs.
+        """
+        if any(self._conditions[name] is HUNG for name in self._cut):
+            return False
         is_healthy = self._conditions[self._first_leader] is HEALTHY
         return is_healthy and self._reaches_majority(self._first_leader, set(Condition) - {DOWN})
 
