@@ -169,8 +169,9 @@ def test_giving_up_a_repeated_acquire_withdraws_it(start):
             kv.lock("l", wait=0.2, timeout=1.0, owner=b"other").acquire()
         _, asked = node.named("Acquire")
         assert node.named("AcquireStream") == []
-        until(lambda: places(node) == [True])
+        until(lambda: len(node.named("Release")) > 1)
         assert {each.key for each in node.named("Release")} == {asked.key}
+        until(lambda: places(node) == [True])
 
 
 def test_a_grant_after_a_refusal_needs_no_confirmation(start):
