@@ -50,7 +50,7 @@ def looks_like_ms(seconds: float) -> bool:
 
 
 class CheckedSeconds(float):
-    """Seconds that the client has already checked or computed, so `check_unit` accepts them."""
+    """A checked or computed number of seconds, which causes no warning about milliseconds."""
 
 
 def check_unit(what: str, given: object, seconds: float) -> float:

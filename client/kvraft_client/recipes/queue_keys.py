@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from kvraft_client import Entry
 from kvraft_client.conditions import Condition, exists, mod_revision
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.recipes.toolkit import as_bytes
+from kvraft_client.recipes.toolkit import CheckedSeconds, as_bytes
 
 PAUSE_MIN_S, PAUSE_MAX_S = 1.0, 86_400.0
 """Bounds of the retry delay. The delay is implemented as a key's TTL, so it must be a valid TTL."""
@@ -45,7 +45,7 @@ class Layout:
 
     def pause_after(self, attempt: int) -> float:
         """Return the seconds between a failed attempt and the next attempt."""
-        return min(self.pause_s * (1 << min(attempt - 1, 17)), PAUSE_MAX_S)
+        return CheckedSeconds(min(self.pause_s * (1 << min(attempt - 1, 17)), PAUSE_MAX_S))
 
 
 def parse_key(key: bytes) -> tuple[str, int]:

@@ -6,6 +6,7 @@ sleeps, random numbers and IDs.
 
 from kvraft_client import AsyncClient, Client
 from kvraft_client._arguments.conversions import as_switch, check_has_run
+from kvraft_client._arguments.misuse import CheckedSeconds
 from kvraft_client._backends.runtime import new_id, random, random_id
 from kvraft_client._backends.threads import sleep
 from kvraft_client._config.connection import DEFAULT_TIMEOUT_S, check_timeout
@@ -14,6 +15,7 @@ from kvraft_client._wire.requests import as_bytes, as_counter
 
 __all__ = [
     "DEFAULT_TIMEOUT_S",
+    "CheckedSeconds",
     "OneFence",
     "as_bytes",
     "as_counter",

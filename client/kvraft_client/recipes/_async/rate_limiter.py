@@ -6,7 +6,7 @@ from collections import deque
 from kvraft_client import AsyncClient, operations
 from kvraft_client.conditions import count
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.recipes.toolkit import check_timeout, now, random_id
+from kvraft_client.recipes.toolkit import CheckedSeconds, check_timeout, now, random_id
 
 BATCH_MAX = 200
 """Maximum number of permits in a batch. A transaction can have at most 256 operations."""
@@ -58,7 +58,7 @@ class AsyncRateLimiter:
         self._permits = f"{prefix}/"
         self._limit, self._batch = limit, batch
         spend_s = check_timeout(spend_within, "spend_within") if batch > 1 else 0.0
-        self._ttl = check_timeout(window, "window") + spend_s
+        self._ttl = CheckedSeconds(check_timeout(window, "window") + spend_s)
         self._spend_within = spend_s * (1 - CLOCK_MARGIN)
         self._lock = threading.RLock()
         self._left, self._until = 0, 0.0
