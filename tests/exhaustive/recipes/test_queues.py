@@ -216,7 +216,7 @@ def test_a_lost_message_before_the_handler_costs_no_attempt(explore):
         assert finish(race, tries=1) in ([b"1"], [b"1", b"2"])
         assert race.fault in ("stall", "crash") or handled or recorded(race) == [b"1"]
 
-    explore(scenario, "lost_response")
+    explore(scenario, "lost_response", "late_request")
 
 
 @pytest.mark.parametrize("tries", [1, 2])

@@ -55,8 +55,9 @@ class AsyncAttempt:
                 when=self._is_owner & ~exists(self._away),
                 then=[*self._move_away(), operations.put(self._held, marker, lease=lease)],
             )
-        except OutcomeUnknown:
+        except OutcomeUnknown as unknown:
             self._marker, self._is_owner = marker, has_marker
+            await self._outages.retry(partial(self._settle, unknown))
             await self._outages.retry(self._give_back)
             raise
         self._marker, self._is_owner = marker, has_marker
@@ -147,6 +148,15 @@ class AsyncAttempt:
             await self._commit([*self._move_away(), pause], ~exists(self._away))
         else:
             await self._commit([pause])
+
+    async def _settle(self, unknown: OutcomeUnknown) -> None:
+        """Make sure that a write with an unknown outcome cannot be applied later."""
+        try:
+            if unknown.identity is not None:
+                await self._kv.outcome(unknown.identity)
+        except OutcomeUnknown as error:
+            if error.reason != "SESSION_EXPIRED":  # The store rejects an expired session's writes.
+                raise
 
     async def _give_back(self) -> None:
         """Requeue an item that the handler has not seen, without counting the attempt."""

@@ -56,8 +56,9 @@ class Attempt:
                 when=self._is_owner & ~exists(self._away),
                 then=[*self._move_away(), operations.put(self._held, marker, lease=lease)],
             )
-        except OutcomeUnknown:
+        except OutcomeUnknown as unknown:
             self._marker, self._is_owner = marker, has_marker
+            self._outages.retry(partial(self._settle, unknown))
             self._outages.retry(self._give_back)
             raise
         self._marker, self._is_owner = marker, has_marker
@@ -148,6 +149,15 @@ class Attempt:
             self._commit([*self._move_away(), pause], ~exists(self._away))
         else:
             self._commit([pause])
+
+    def _settle(self, unknown: OutcomeUnknown) -> None:
+        """Make sure that a write with an unknown outcome cannot be applied later."""
+        try:
+            if unknown.identity is not None:
+                self._kv.outcome(unknown.identity)
+        except OutcomeUnknown as error:
+            if error.reason != "SESSION_EXPIRED":  # The store rejects an expired session's writes.
+                raise
 
     def _give_back(self) -> None:
         """Requeue an item that the handler has not seen, without counting the attempt."""
