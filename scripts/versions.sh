@@ -128,7 +128,7 @@ grep -oE '"[A-Za-z-]+>=[0-9.b]+' pyproject.toml | sed 's/"//; s/>=/==/' >build/v
 install "$first" oldest -e '.[frameworks]' -c build/versions/oldest.txt
 export KVRAFT_OTHER_PYTHON="$PWD/build/versions/python$last-newest/bin/python"
 # shellcheck disable=SC2086
-check $of_libraries $of_frameworks tests/exhaustive/simulation/test_other_python.py
+check $of_libraries $of_frameworks tests/exhaustive/simulation/test_other_python.py -k 'not gunicorn-asgi'  # a later worker class
 echo "== one cluster with the oldest and the newest Python"
 "$KVRAFT_OTHER_PYTHON" -m tests.support.processes.two_pythons "$PWD/$python" || failed "the cluster of two Pythons"
 

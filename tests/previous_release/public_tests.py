@@ -15,6 +15,9 @@ import pytest
 PRIVATE_PATH = re.compile(r"kvraft_client[\w.]*\.(_[a-z]|$)")
 """The path of a private module, or the beginning of a formatted string with one."""
 
+OUTDATED_FIXTURES = {"patient_close"}
+"""The shared fixtures of the last release that patch a private name which has moved since."""
+
 outcomes = {}
 
 
@@ -68,7 +71,8 @@ def private_names(source):
 def pytest_collection_modifyitems(config, items):
     def is_private(item):
         own = item.nodeid.split("::")[1].partition("[")[0]
-        return not private_names(item.path.read_text()).isdisjoint([own, *item.fixturenames])
+        private = private_names(item.path.read_text()) | OUTDATED_FIXTURES
+        return not private.isdisjoint([own, *item.fixturenames])
 
     config.hook.pytest_deselected(items=[each for each in items if is_private(each)])
     items[:] = [each for each in items if not is_private(each)]
