@@ -356,7 +356,7 @@ class Endpoints:
         known = self._known.get(address)
         if known is None or known.name is None:
             return None
-        return Doubt(known.name, known.term, known.pace.due_s, now)
+        return Doubt(known.name, known.term, known.pace.due_s(now), now)
 
     def witnesses(self, busy: Collection[str]) -> list[str]:
         """Return the endpoints to ask about a silent node. The leader alone knows enough."""

@@ -54,7 +54,8 @@ def test_heartbeats_slow_down_for_a_busy_node_but_not_for_a_distant_one():
     for seconds, heartbeat_s in [(0.1, 1.0), (0.2, 2.0), (1.4, 10.0), (0.11, 1.0)]:
         pace.measured(-seconds, 0.0)
         assert pace.due_at(0.0, 1.0) == pytest.approx(heartbeat_s)
-        assert pace.due_s > 2 * seconds
+        assert pace.due_s(0.0) > 2 * seconds
+        assert pace.due_s(10.0) == pytest.approx(0.35)
 
 
 def test_a_node_without_a_leader_is_left_only_if_it_still_has_none_after_the_evidence():
