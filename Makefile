@@ -1,7 +1,7 @@
 # Every target creates .venv if there is none. Plain `make` lists the targets.
 .DEFAULT_GOAL := help
 .PHONY: help up down partition test lint slow frameworks coverage platforms release soak chaos orders bench scale protos docs clean
-.PHONY: lint-rules lint-format lint-types lint-imports slow-parallel slow-exclusive chaos-scenarios chaos-long
+.PHONY: lint-rules lint-format lint-types lint-imports slow-parallel slow-chaos slow-tests slow-exclusive chaos-scenarios chaos-long
 
 BIN := .venv/bin
 # The linters skip the top directory, where readers save the examples of the tutorial.
@@ -50,13 +50,17 @@ lint-types:
 lint-imports:
 	@$(BIN)/lint-imports --no-logo
 
-# CONTRIBUTING.md explains the tiers. Many of these tests wait, so there are more workers than cores.
-# The chaos runs take longest, and therefore start first.
+# Many of these tests wait, so there are more processes than cores. The chaos runs share one process,
+# because several runs at once would starve each other.
 slow: ## run the tests that CI adds to `make test`: real processes, other programs, and the chaos suite
 	@scripts/bootstrap.sh dev,frameworks
 	@$(MAKE) $(RUN_ALL) -j1 slow-parallel slow-exclusive
 slow-parallel:
-	@$(BIN)/pytest -q --tier slow -m "not exclusive" -n 4 --dist loadfile --no-loadscope-reorder --durations 20 chaos tests
+	@$(MAKE) $(RUN_ALL) -j2 slow-chaos slow-tests
+slow-chaos:
+	@$(BIN)/pytest -q --tier slow -m "not exclusive" chaos
+slow-tests:
+	@$(BIN)/pytest -q --tier slow -m "not exclusive" -n 3 --dist loadfile --no-loadscope-reorder --durations 20 tests
 slow-exclusive:
 	@$(BIN)/pytest -q --tier slow -m exclusive chaos tests
 

@@ -34,13 +34,18 @@ def unseen(_scoreboard):
     yield lambda _mark: None
 
 
+def case(name):
+    """A missed time limit is invalid only on a machine that is not starved."""
+    return pytest.param(name, False, marks=[pytest.mark.exclusive] * (CHECKERS[name] == "served"))
+
+
 def test_every_control_is_listed_with_its_checker():
     assert CHECKERS.keys() == NEGATIVES.keys()
 
 
 @pytest.mark.parametrize(
     ("name", "http"),
-    [*((name, False) for name in sorted(NEGATIVES)), ("no-identity", True), ("local-reads", True)],
+    [*(case(name) for name in sorted(NEGATIVES)), ("no-identity", True), ("local-reads", True)],
 )
 def test_each_negative_control_is_found_invalid(name, http, tmp_path, proxies, progress):
     progress(f"{name}: {NEGATIVES[name].sentence}")
