@@ -49,10 +49,45 @@ def test_no_further_witness_is_asked_about_a_node_that_another_node_still_hears(
         assert doubt.witness(0.4, ["b:1"]) == witness
 
 
+def test_witnesses_are_asked_again_about_a_busy_node_because_it_may_freeze():
+    doubt = asked()
+    doubt.testified(replace(SAME_LEADER, contact_ages_s={"a": 0.05}), 0.3, 0.31)
+    assert doubt.witness(1.2, ["b:1"]) is None
+    assert doubt.witness(1.3, ["b:1"]) == "b:1"
+    assert doubt.testified(NEW_LEADER, 1.3, 1.31) is Verdict.SILENT
+
+
+def test_a_busy_node_behind_a_load_balancer_causes_one_new_connection_a_second():
+    doubt, dials = asked(), 0
+    for now in (tenths / 10 for tenths in range(10, 40)):
+        if doubt.starts_dial(now, 0.5):
+            dials += 1
+            doubt.dialed("b", now)
+            doubt.testified(replace(SAME_LEADER, contact_ages_s={"a": 0.05}), now, now)
+    assert dials == 3
+
+
+def test_the_link_is_tested_although_another_node_still_hears_the_node():
+    doubt = asked()
+    doubt.testified(replace(SAME_LEADER, contact_ages_s={"a": 0.05}), 2.1, 2.11)
+    assert doubt.starts_dial(2.2, 2.0)
+
+
+@pytest.mark.parametrize("earlier", [[], [0.01]], ids=["slow connect", "hiccup"])
+def test_one_slow_status_pauses_the_checks_only_briefly(earlier):
+    pace = Pace()
+    for seconds in [*earlier, 0.8]:
+        pace.measured(-seconds, 0.0)
+    assert pace.due_at(0.0, 1.0) == 2.0
+    assert pace.due_s(2.5) > 1.6
+    assert pace.due_s(4.0) < 0.5
+
+
 def test_heartbeats_slow_down_for_a_busy_node_but_not_for_a_distant_one():
     pace = Pace()
     for seconds, heartbeat_s in [(0.1, 1.0), (0.2, 2.0), (1.4, 10.0), (0.11, 1.0)]:
-        pace.measured(-seconds, 0.0)
+        for _ in range(2):
+            pace.measured(-seconds, 0.0)
         assert pace.due_at(0.0, 1.0) == pytest.approx(heartbeat_s)
         assert pace.due_s(0.0) > 2 * seconds
         assert pace.due_s(10.0) == pytest.approx(0.35)
