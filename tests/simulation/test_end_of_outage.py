@@ -1,6 +1,7 @@
 """Cleanup shares one deadline in an outage, and a lock that was left behind is only taken."""
 
 import asyncio
+import gc
 from contextlib import AsyncExitStack
 
 import pytest
@@ -52,6 +53,22 @@ def test_many_blocks_end_within_one_timeout_and_are_cleaned_up_later(cluster, en
     assert cluster.result(process.begin(left_over)) == []
 
 
+def test_a_revocation_that_the_shared_deadline_cuts_short_continues_in_the_background(cluster):
+    process, kv = cluster.connect(timeout=2.0)
+    stack = AsyncExitStack()
+
+    async def main():
+        await kv.put("k", "", lease=await stack.enter_async_context(kv.lease(ttl=60)))
+        await stack.enter_async_context(kv.lease(ttl=1.9))  # Its revocation ends with its TTL.
+        disconnect(cluster)
+        await stack.aclose()
+
+    cluster.result(process.begin(main))
+    cluster.world.front.heal()
+    cluster.world.run(2.0)
+    assert cluster.result(process.begin(lambda: kv.get("k"))) is None
+
+
 def test_cleanup_gets_its_whole_timeout_again_after_a_response(cluster):
     process, kv = cluster.connect(timeout=TIMEOUT_S)
     first, second = (cluster.result(process.begin(kv.lock(it).acquire)) for it in "ab")
@@ -84,6 +101,58 @@ def test_the_default_owner_waits_for_a_lock_that_it_has_left_behind(cluster):
         async with kv.lock("a", wait=10):
             with pytest.raises(AlreadyHeld):
                 await process.client(AsyncClient).try_lock("a")
+
+    cluster.result(process.begin(main))
+
+
+def test_a_wait_for_a_leftover_slows_down_to_one_request_a_second(cluster):
+    process, _ = cluster.connect()
+
+    async def main():
+        async with process.client(AsyncClient) as closed:
+            await closed.lock("a", ttl=8).acquire()
+        kv = process.client(AsyncClient)
+        async with kv.lock("a", wait=10):
+            assert kv.metrics().calls <= 11
+
+    cluster.result(process.begin(main))
+
+
+@pytest.mark.parametrize("releases", [False, True], ids=["kept", "released too late"])
+def test_a_lock_on_a_lease_that_the_process_still_renews_is_no_leftover(cluster, releases):
+    process, kv = cluster.connect(kind=AsyncClient)
+
+    async def leave_lock(lease):
+        async with process.client(AsyncClient) as closed:
+            lock = await closed.lock("a", lease=lease).acquire()
+        if releases:
+            await lock.release()
+
+    async def main():
+        async with kv.lease(ttl=2) as lease:
+            await leave_lock(lease)
+            await asyncio.sleep(1.5)
+            gc.collect()
+            for options in ({"lease": lease}, {}):
+                with pytest.raises(AlreadyHeld):
+                    await kv.lock("a", **options).acquire()
+            await lease.abandon()
+            assert lease.lost.is_set()
+            await kv.lock("a").acquire()
+
+    cluster.result(process.begin(main))
+
+
+def test_a_released_lock_on_another_clients_lease_is_not_reentry(cluster):
+    process, kv = cluster.connect(kind=AsyncClient)
+
+    async def main():
+        async with kv.lease(ttl=60) as lease, process.client(AsyncClient) as closed:
+            async with closed.lock("a", lease=lease):
+                pass
+            await closed.lock("a", ttl=1).acquire()
+            await closed.close()
+            await kv.lock("a").acquire()
 
     cluster.result(process.begin(main))
 

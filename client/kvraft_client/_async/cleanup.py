@@ -24,15 +24,18 @@ class Cleanup:
         share an event, because Ctrl-C in one waiter could leave the event's internal lock held.
         """
 
+    def left_s(self) -> float:
+        """Return the time that is left for cleanup."""
+        with self._caller.lock:
+            return self._deadline.left_s(self._caller.now(), self._caller.monitor.responses)
+
     async def attempt(self, send: Callable[[float], Awaitable[object]]) -> bool:
         """Call `send(timeout)` with the time that is left for cleanup, and raise its error.
 
         Return False without a call if earlier cleanup has used up that time in the present outage.
         """
         check_not_finalizing()  # No thread could continue the cleanup either.
-        caller, begun = self._caller, self._caller.now()
-        with caller.lock:
-            limit_s = self._deadline.left_s(begun, caller.monitor.responses)
+        caller, begun, limit_s = self._caller, self._caller.now(), self.left_s()
         if limit_s <= 0:
             return False
         number = self._opened()

@@ -79,11 +79,11 @@ class LockWait:
         await backend.wait(self._withdrawn, seconds)
         self.check()
 
-    async def retry_after(self, error: KvraftError) -> None:
+    async def retry_after(self, error: KvraftError, pause_s: float = RETRY_S) -> None:
         """Log why a call has failed, and pause before the waiter repeats it."""
         self.check()
         self.log_outage(not_acquired(error) if isinstance(error, OutcomeUnknown) else error)
-        await self.sleep(RETRY_S)
+        await self.sleep(pause_s)
 
     def log_outage(self, cause: Exception) -> None:
         """Log why the wait makes no progress. Only the first message of an outage is a warning."""
