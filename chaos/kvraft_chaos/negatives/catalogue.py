@@ -133,8 +133,9 @@ _ALL = (
         name="no-identity",
         sentence="clients retry without a request ID",
         workload="append",
-        duration_ms=4_000,
-        steps=(Step(700, 2_500, "half-open", {"node": "all", "where": "clients"}),),
+        duration_ms=5_500,
+        # The fault hides the bug unless all clients have connected, which a busy machine delays.
+        steps=(Step(2_200, 2_500, "half-open", {"node": "all", "where": "clients"}),),
         connect=without_request_ids,
         performer=BlindRetries,
     ),
