@@ -325,6 +325,9 @@ def _stops(ops, state, who):
     if "stall" not in state.faults or expired == replace(state, faults=()):
         return
     has_lock = who in state.queue
+    short = replace(expired, queue=state.queue, functions=state.functions)
+    if has_lock and short.keys != state.keys:  # The lock's TTL is longer than that of the keys.
+        yield short.change(who, time=inf)
     has_just_locked = function.phase == "code" and ops[function.at - 1].kind == "lock"
     if function.phase in ("joining", "granted") or has_just_locked:
         yield expired.change(who, phase="call", at=function.at - has_just_locked, time=inf)

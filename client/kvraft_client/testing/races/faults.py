@@ -1,6 +1,6 @@
 """The faults that the race finder injects, and the steps at which each of them can fall."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Literal, NamedTuple
 
 import grpc
@@ -30,6 +30,8 @@ class Injection(NamedTuple):
     """Whether the client knows of a stall as soon as the function continues. Otherwise the stall
     falls after the function's last look at its lock.
     """
+    stall_s: float | None = None
+    """The length of a stall. None stands for the longest TTL of the leases that end."""
 
     @property
     def is_variant(self) -> bool:
@@ -45,6 +47,8 @@ class Holdings(NamedTuple):
     """The part of `own` that writes with a TTL have created."""
     of_setup: frozenset[int]
     """The leases of the TTL keys that the setup has written."""
+    ending_within: Mapping[float, frozenset[int]]
+    """For each TTL of all these leases, the leases that a stall of that length ends."""
 
 
 _AT_CALL = {
@@ -85,6 +89,7 @@ def before_code(holdings: Holdings, *, follows_read: bool) -> dict[str, Injectio
     if own - holdings.ttl_keys:
         found["!stall+unnoticed"] = Injection("stall", own, is_noticed=False)
     found |= {"!crash": Injection("crash", own), **dict(_variants(holdings))}
+    found |= _short_stalls("!stall", holdings, is_noticed=False)
     # A crash after a read has the same outcome as a crash before it.
     return {word: it for word, it in found.items() if not (follows_read and it.name == "crash")}
 
@@ -95,6 +100,8 @@ def of_borrowed_client(holdings: Holdings, number: int) -> dict[str, Injection]:
     found = {word: Injection("stall", leases)} if leases else {}
     if holdings.own:
         found[f"{word}+unnoticed"] = Injection("stall", leases, is_noticed=False)
+    for is_noticed in (True, False):
+        found |= _short_stalls(word, holdings, is_noticed=is_noticed, offered=leases)
     return found
 
 
@@ -104,6 +111,23 @@ def _variants(holdings: Holdings) -> Iterator[tuple[str, Injection]]:
         yield "!crash+setup", Injection("crash", holdings.own | holdings.of_setup)
     if holdings.ttl_keys:
         yield "!crash+keys", Injection("crash", holdings.own - holdings.ttl_keys)
+    yield from _short_stalls("!stall", holdings, is_noticed=True).items()
+
+
+def _short_stalls(
+    word: str, holdings: Holdings, *, is_noticed: bool, offered: frozenset[int] | None = None
+) -> dict[str, Injection]:
+    """Return the stalls that the leases with longer TTLs survive. `offered` has the leases of the
+    stall that `word` itself stands for, by default the function's own.
+    """
+    seen = {holdings.own | holdings.of_setup, offered or holdings.own}
+    found, suffix = {}, "" if is_noticed else "+unnoticed"
+    for stall_s, leases in sorted(holdings.ending_within.items()):
+        if leases not in seen and (is_noticed or leases & (holdings.own - holdings.ttl_keys)):
+            stall = Injection("stall", leases, is_noticed=is_noticed, stall_s=stall_s)
+            found[f"{word}+{stall_s:g}s{suffix}"] = stall
+        seen.add(leases)
+    return found
 
 
 def error_of(name: FaultName) -> CallFailed:

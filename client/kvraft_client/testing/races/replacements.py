@@ -40,10 +40,17 @@ def _anyio() -> Any:
 def _wrap_future(
     original: Callable[..., Any], scheduler: Scheduler, future: Any, **more: Any
 ) -> Any:
-    """Refuse the future of a thread pool, whether or not its thread has finished yet."""
-    if isinstance(future, Future) and is_on_loop():
+    """Refuse the future of a new thread, whether or not it is done yet. Any other future may be
+    completed by a function, so the loop refuses it only if another thread completes it.
+    """
+    if not isinstance(future, Future) or not is_on_loop():
+        return original(future, **more)
+    if scheduler.new_threads():
         raise scheduler.refuse(AWAITED_THREAD)
-    return original(future, **more)
+    wrapped = original(future, **more)
+    scheduler.awaited_futures.add(future)
+    future.add_done_callback(scheduler.awaited_futures.discard)
+    return wrapped
 
 
 async def _run_sync(

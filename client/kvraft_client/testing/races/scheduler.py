@@ -81,6 +81,8 @@ class Scheduler:
         self._resumed_at = inf
         self._thread = threading.current_thread()
         self.known_threads = set(threading.enumerate())
+        self.awaited_futures: set[object] = set()
+        """The unfinished futures that a thread from before the run may be working on."""
         self.has_application_loop = False
         self.awaits_threads = True
         """Turns false once a thread has outlasted the wait, because each run may start one."""
@@ -121,13 +123,17 @@ class Scheduler:
         thread = threading.current_thread()
         return thread is self._thread or any(each.thread is thread for each in self.fibers)
 
+    def new_threads(self) -> set[threading.Thread]:
+        """Return the live threads that the application has started and the run has not awaited."""
+        return set(threading.enumerate()) - self.known_threads
+
     def _await_new_threads(self) -> None:
         """Give the application's own threads real time to call back, which ends the run. Otherwise
         a function that waits for such a thread would seem to time out, but only in some runs.
         """
-        new, until = set(threading.enumerate()) - self.known_threads, boot_time() + THREAD_WAIT_S
+        new, until = self.new_threads(), boot_time() + THREAD_WAIT_S
         self.known_threads |= new
-        while self.error is None and not new.isdisjoint(threading.enumerate()):
+        while self.error is None and (self.awaited_futures or new & set(threading.enumerate())):
             if boot_time() > until:
                 self.awaits_threads = False
                 break

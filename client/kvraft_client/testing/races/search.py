@@ -12,7 +12,7 @@ from unittest import SkipTest
 from kvraft_client._backends import runtime
 from kvraft_client.testing.races.errors import EndlessRun, RaceFound, SearchError
 from kvraft_client.testing.races.faults import FaultName
-from kvraft_client.testing.races.orders import NOT_REPEATABLE, Choice, Kind, Order, Replay
+from kvraft_client.testing.races.orders import NOT_REPEATABLE, Choice, Kind, Loan, Order, Replay
 from kvraft_client.testing.races.reduction import reduced_orders
 from kvraft_client.testing.races.report import cause_text, listing
 from kvraft_client.testing.races.run import Run
@@ -210,6 +210,9 @@ class _Frontier:
     def __init__(self, max_switches: int | None) -> None:
         self._max_switches, self._numbers = max_switches, count()
         self.branches: list[_Branch] = []
+        self._loans: set[Loan | None] = {None}
+        self._dormant: dict[Loan | None, list[_Branch]] = {}
+        """The stalls with a client of the setup that no run has seen the function use yet."""
         self.is_cut = False
         """Whether the bound has excluded an order."""
 
@@ -227,6 +230,10 @@ class _Frontier:
     def _branch_off(self, parent: _Branch, order: Order) -> None:
         if self.branches:
             heappop(self.branches)
+        self._loans |= order.loans
+        for loan in order.loans:
+            for branch in self._dormant.pop(loan, ()):
+                heappush(self.branches, branch)
         for at in range(len(order.prefix), len(order.choices)):
             for word, option in order.choices[at].options.items():
                 kind, switches = max(parent.kind, option.kind), parent.switches + option.switches
@@ -237,7 +244,11 @@ class _Frontier:
                     continue
                 has_fault = parent.has_fault or bool(option.fault)
                 rank = kind > Kind.TURN, switches + has_fault, has_fault, next(self._numbers)
-                heappush(self.branches, _Branch(*rank, kind, order.choices, at, word))
+                branch = _Branch(*rank, kind, order.choices, at, word)
+                if option.loan in self._loans:
+                    heappush(self.branches, branch)
+                else:
+                    self._dormant.setdefault(option.loan, []).append(branch)
 
     def _is_needless(self, kind: Kind, switches: int) -> bool:
         """Return whether another order has the same outcome. That order may have more switches, so

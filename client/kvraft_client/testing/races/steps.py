@@ -87,10 +87,6 @@ class Racer(Actor):
         self.error: KvraftError | None = None
         self.calls: dict[Call, Link] = {}
         self.gates: list[Gate] = []
-        self.dormant: list[tuple[Link, dict[str, Option], str]] = []
-        """The stalls of a client of the setup, which a search tries only if the function turns out
-        to use that client. Each has the options of its choice, and its word.
-        """
         self.last_turn = 0
         self.is_polling = False
         """Whether the function's last call has had the same result twice before."""
@@ -113,9 +109,9 @@ class Racer(Actor):
     def hold(self, call: Call, link: Link) -> None:
         """Add a call that waits for its turn."""
         self.calls[call] = link
-        for client, options, word in self.dormant:
-            if client is link:
-                options[word] = options[word]._replace(kind=Kind.STEP)
+        if link.has_setup_leases:
+            steps = self._steps
+            steps.order.loans.add((steps.races, self.name, list(steps.links).index(link) + 1))
 
     def resume(self, after: str, proceed: Callable[[], object]) -> None:
         if self.has_crashed:
@@ -140,6 +136,8 @@ class Steps:
         self._fault_names, self._polls_by_line = rules
         self.store, self.footprints = Store(scheduler), Footprints()
         self.racers: list[Racer] = []
+        self.races = 0
+        """The number of calls of `race.run` so far."""
         self.listing: list[Step] = []
         self.links: dict[Link, None] = {}
         self.fault: faults.FaultName | None = None
@@ -475,8 +473,8 @@ class Steps:
             if link.has_setup_leases and link not in own and "stall" in self._fault_names:
                 stalls = faults.of_borrowed_client(self._holdings({*own, link}), number)
                 found |= stalls
-                options |= {word + suffix: Option(0, Kind.DUPLICATE, word) for word in stalls}
-                racer.dormant += [(link, options, word + suffix) for word in stalls]
+                loan = self.races, racer.name, number
+                options |= {word + suffix: Option(0, Kind.STEP, word, loan) for word in stalls}
         return found
 
     def _may_fail(self) -> bool:
@@ -491,7 +489,14 @@ class Steps:
         leases = self.store.leases()
         own = frozenset(each for link in links for each in link.leases if each in leases)
         of_setup = frozenset(each for link in links for each in link.setup_keys if each in leases)
-        return faults.Holdings(own, frozenset(it for it in own if leases[it].is_of_key), of_setup)
+        held, now = {it: leases[it] for it in own | of_setup}, self.scheduler.now
+        left_s = {it: min(each.ttl_s, each.deadline - now) for it, each in held.items()}
+        ending_within = {
+            ttl_s: frozenset(it for it in held if left_s[it] <= ttl_s)
+            for ttl_s in {each.ttl_s for each in held.values()}
+        }
+        ttl_keys = frozenset(it for it in own if leases[it].is_of_key)
+        return faults.Holdings(own, ttl_keys, of_setup, ending_within)
 
     def _expiries_at(self, call: Call) -> list[frozenset[int]]:
         """Return the leases that end with each TTL key that a call names. A key cannot outlive a
@@ -542,10 +547,13 @@ class Steps:
         links = racer.links | {each for each in self.links if each.leases & (fault.leases or set())}
         holdings = self._holdings(racer.links)
         leases = holdings.own if fault.leases is None else fault.leases
-        stall_s = max((self.store.leases()[each].ttl_s for each in leases), default=0.0)
+        ttls_s = (self.store.leases()[each].ttl_s for each in leases)
+        stall_s = fault.stall_s or max(ttls_s, default=0.0)
         what = "crashes" if fault.name == "crash" else f"stalls for {stall_s:g} s"
         effect = ", and its locks and leases expire" if leases else ""
-        if kept := holdings.own - leases:
+        if fault.stall_s:
+            effect = ", and its shorter locks and leases expire"
+        elif kept := holdings.own - leases:
             effect += ", but its TTL keys remain"
             self._kept = self._turns + KEPT_TURNS, kept
         if not fault.is_noticed:
