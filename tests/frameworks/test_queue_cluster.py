@@ -241,4 +241,4 @@ def test_the_last_release_shares_a_full_queue_and_the_other_recipes(kv, old):
     rate = {"limit": 10, "window": 600, "batch": 5, "spend_within": 600}
     assert old(f"RateLimiter(kv, 'rate', **{rate}).take()") == "True"
     limiter = RateLimiter(kv, "rate", **rate)
-    assert sum(limiter.take() for _ in range(10)) == 5
+    assert sum(limiter.take() for _ in range(10)) == 9  # the first batch has one permit

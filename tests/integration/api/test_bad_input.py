@@ -84,8 +84,8 @@ CASES = {
     "an unknown lease": (lambda kv: kv.put("k", b"v", lease=987_654), LeaseNotFound, "987654"),
     "keepalive of it": (lambda kv: kv.leases.keep_alive(987_654), LeaseNotFound, "987654"),
     "revoke of it": (lambda kv: kv.leases.revoke(987_654), LeaseNotFound, "987654"),
-    "a TTL too short": (lambda kv: kv.leases.grant(ttl=0.5), InvalidRequest, "1000|1 s"),
-    "a TTL too long": (lambda kv: kv.leases.grant(ttl=90_000), InvalidRequest, "86400000|24 h"),
+    "a TTL too short": (lambda kv: kv.leases.grant(ttl=0.5), InvalidRequest, "of 1s"),
+    "a TTL too long": (lambda kv: kv.leases.grant(ttl=90_000), InvalidRequest, "of 1d"),
     "a condition 9 deep": (
         lambda kv: kv.put("k", b"v", when=deep(9)),
         InvalidRequest,
@@ -121,7 +121,7 @@ CASES = {
         TextError,
         r"\^",
     ),
-    "a TTL on a put too short": (lambda kv: kv.put("k", b"v", ttl=0.01), InvalidRequest, "1000"),
+    "a TTL on a put too short": (lambda kv: kv.put("k", b"v", ttl=0.01), InvalidRequest, "of 1s"),
 }
 
 
