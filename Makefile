@@ -54,7 +54,7 @@ lint-imports:
 # because several runs at once would starve each other.
 slow: ## run the tests that CI adds to `make test`: real processes, other programs, and the chaos suite
 	@scripts/bootstrap.sh dev,frameworks
-	@$(MAKE) $(RUN_ALL) -j1 slow-parallel slow-exclusive
+	@$(MAKE) $(RUN_ALL) -j1 slow-exclusive slow-parallel
 slow-parallel:
 	@$(MAKE) $(RUN_ALL) -j2 slow-chaos slow-tests
 slow-chaos:

@@ -20,6 +20,8 @@ from tests.support.frameworks.web_servers import (
     serving,
 )
 
+pytestmark = pytest.mark.tier("release")
+
 SEEDS = 100
 KINDS = "whole", "stream", "file"
 COMBINATIONS = [
@@ -126,6 +128,7 @@ def test_servers_of_a_release_and_new_ones_share_records(name, app, endpoints, t
             purchase.check(reply)
 
 
+@pytest.mark.tier("slow")
 def test_retry_true_completes_a_request_whose_server_was_killed(endpoints, tmp_path):
     purchase = Purchase(tmp_path, "killed", "whole", b"cents=125000")
     with serving("gunicorn-gthread", "store_only_wsgi", tmp_path, endpoints) as server:

@@ -11,6 +11,8 @@ from tests.harness.releases import environment_of
 from tests.harness.waiting import until
 from tests.support.processes.shell_jobs import machine  # noqa: F401 - a fixture
 
+pytestmark = pytest.mark.tier("release")
+
 COUNT = "--", "sh", "-c", "echo ran >>runs"
 UNTIL_TOLD = "--", "sh", "-c", "echo ran >>runs; until [ -e finish ]; do sleep 0.1; done"
 AT_FIXED_TIME = """

@@ -9,9 +9,13 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
+import pytest
+
 from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.waiting import until
+
+pytestmark = pytest.mark.tier("release")
 
 INSTRUMENTED = [Path(sys.executable).with_name("opentelemetry-instrument"), sys.executable]
 LIMIT_S = 120

@@ -12,6 +12,8 @@ import pytest
 from tests.harness.releases import environment_of
 from tests.harness.waiting import until
 
+pytestmark = pytest.mark.tier("release")
+
 NOTE = """
 import os
 def note(*words):
