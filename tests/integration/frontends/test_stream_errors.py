@@ -55,7 +55,8 @@ async def test_the_async_client_loses_neither_replies_nor_status_by_a_failed_wri
     nodes: NamedNodes, unread: int
 ) -> None:
     node = nodes.start("", limits=ServiceLimits(pipeline_reply_bytes=1))  # one reply per message
-    connection = Connection(node.endpoint, AsyncClient(node.endpoint)._caller.config)
+    config = AsyncClient(node.endpoint)._caller.config
+    connection = Connection(node.endpoint, config, on_overdue=lambda: None)
     stream = PipelineStream(connection)
     await stream.begin("put", PUT, 10.0)[1]
     node.hold = True
