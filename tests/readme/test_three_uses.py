@@ -36,7 +36,11 @@ def test_launch_a_cluster_and_compare_and_set(reader):
 
 
 def without_numbers(output):
-    """Mask the numbers, and the plural endings that depend on them."""
+    """Mask the numbers, and the plural endings that depend on them.
+
+    On a busy machine, the headline also gives the planned duration of a run that took longer.
+    """
+    output = re.sub(r" instead of \d+ s", "", output)
     return re.sub(r"\d+", "0", re.sub(r"s\b", "", output))
 
 

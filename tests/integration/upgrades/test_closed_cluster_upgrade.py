@@ -78,6 +78,7 @@ class Site:
         self.credentials: dict[str, dict[str, object]] = {}
 
     def certificate(self, common_name: str, *names: str) -> dict[str, bytes]:
+        names = names or ("127.0.0.1",)  # cryptography requires a name; no user has this one
         issued = self._authority.issue_cert(*names, common_name=common_name)
         return {"cert": issued.cert_chain_pems[0].bytes(), "key": issued.private_key_pem.bytes()}
 
