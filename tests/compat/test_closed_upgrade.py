@@ -67,7 +67,7 @@ def upgrade(cluster: Cluster, *workloads: Workload) -> list[float]:
 
     Return the times at which the steps began.
     """
-    began = []
+    began, has_new_format = [], VERSIONS[cluster.release] < NEWEST_VERSION
 
     def run(line: str, endpoints: str = cluster.endpoints, status: int = 0) -> None:
         files = (f"--{name}={file}" for name, file in root_of(cluster).items())
@@ -87,12 +87,13 @@ def upgrade(cluster: Cluster, *workloads: Workload) -> list[float]:
         begin_step()
         install(None, node)
         run("get any-key", node.endpoint, status=2)
-        if node is first:
+        if node is first and has_new_format:
             run(f"transfer {node.name}")
             run("upgrade hold")
     assert versions(cluster) == {VERSIONS[cluster.release]}
     begin_step()
-    run("upgrade go")
+    if has_new_format:
+        run("upgrade go")
     until(lambda: versions(cluster) == {NEWEST_VERSION}, what="the switch")
     run("upgrade --check")
     begin_step()
