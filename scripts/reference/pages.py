@@ -1,4 +1,4 @@
-"""The list of reference pages."""
+"""The generated reference pages. Pages in the same folder without `NOTICE` are written by hand."""
 
 from scripts.reference import command_line, grpc_api, node_tables, python_api
 from scripts.reference.source import ROOT

@@ -23,7 +23,7 @@ from kvraft_chaos.negatives.catalogue import NEGATIVES
 from kvraft_chaos.nemesis.plan import FAULTS
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_client._results.cluster import ClientWarningCode
-from scripts.reference.pages import FOLDER, pages
+from scripts.reference.pages import FOLDER, NOTICE, pages
 from scripts.reference.python_api import PAGES
 from tests.harness.paths import ROOT
 
@@ -48,7 +48,7 @@ def missing(names, name_of_page):
 def test_the_committed_pages_are_current():
     generated = pages()
 
-    assert {path.name for path in FOLDER.iterdir()} == generated.keys()
+    assert {path.name for path in FOLDER.glob("*.md") if NOTICE in page(path.name)} == {*generated}
     assert [name for name in generated if page(name) != generated[name]] == [], "run `make docs`"
 
 
