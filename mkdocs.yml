@@ -79,5 +79,7 @@ nav:
       - pysyncobj.md
       - reliability.md
       - CONTRIBUTING.md
+      - extending.md
+      - releasing.md
       - SECURITY.md
       - CHANGELOG.md
