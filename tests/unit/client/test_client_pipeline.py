@@ -322,3 +322,19 @@ def test_unsent_calls_are_sent_again_after_a_broken_stream(start, event, monkeyp
 
     asyncio.run(run())
     assert [each.key for each in node.named("Put")] == [b"warm", b"a", b"b"]
+
+
+@pytest.mark.parametrize("owner", ["channel", "stream"])
+def test_a_channel_counts_as_in_use_while_a_finaliser_holds_its_lock(start, monkeypatch, owner):
+    """The asking thread holds the client's lock, for which the finaliser may be waiting."""
+    monkeypatch.setattr("kvraft_client._backends.thread_pipeline.LOCKED_WAIT_S", 0.01)
+    with Client(start().endpoint) as kv:
+        kv.get("a")
+        (channel,) = kv._caller.channels.all()
+        answers = []
+        asking = threading.Thread(target=lambda: answers.append(channel.is_in_use))
+        with (channel if owner == "channel" else channel._pipeline._stream)._lock:
+            asking.start()
+            asking.join(20)
+        assert answers == [True]
+        until(lambda: not channel.is_in_use)
