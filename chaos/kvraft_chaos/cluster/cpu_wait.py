@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from kvraft_chaos.cluster.watcher import watching
 from kvraft_chaos.history.run_directory import Mark, Marks
 
 STARVED_PERCENT = 50
@@ -89,9 +90,8 @@ def waits_recorded(marks: Marks, node_pids: Callable[[], Iterable[int]]) -> Iter
 
     This process runs the clients, the probes and the built-in Toxiproxy server.
     """
-    done = threading.Event()
 
-    def watch() -> None:
+    def watch(done: threading.Event) -> None:
         while not done.is_set():
             begun = time.monotonic()
             nodes, clients = ProcessorShare(node_pids()), ProcessorShare([os.getpid()])
@@ -100,13 +100,8 @@ def waits_recorded(marks: Marks, node_pids: Callable[[], Iterable[int]]) -> Iter
                 if (ms := min(waited, round((time.monotonic() - begun) * 1_000))) >= NOTED_MS:
                     marks.add("busy", name, detail=f"{ms} ms", value=ms)
 
-    thread = threading.Thread(target=watch, name="waits", daemon=True)
-    thread.start()
-    try:
+    with watching("waits", watch):
         yield
-    finally:
-        done.set()
-        thread.join()
 
 
 def waited_ms(marks: Iterable[Mark], begun_ns: int, ended_ns: int) -> int:

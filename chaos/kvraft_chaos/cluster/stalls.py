@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 
+from kvraft_chaos.cluster.watcher import watching
 from kvraft_chaos.history.run_directory import Mark, Marks
 
 POLL_MS = 200
@@ -22,9 +23,8 @@ MS = 1_000_000
 @contextmanager
 def stalls_recorded(marks: Marks, *, of_disk: bool) -> Iterator[None]:
     """Record stalls during the block. `of_disk` includes the disk of the temporary directory."""
-    done = threading.Event()
 
-    def watch() -> None:
+    def watch(done: threading.Event) -> None:
         with tempfile.TemporaryFile(buffering=0) as file:
             begun_ns = time.monotonic_ns()
             while not done.wait(POLL_MS / 1_000):
@@ -37,13 +37,8 @@ def stalls_recorded(marks: Marks, *, of_disk: bool) -> Iterator[None]:
                 if ms >= STALL_MS:
                     marks.write(Mark(now_ns, "stall", "machine", detail=f"{ms} ms", value=ms))
 
-    thread = threading.Thread(target=watch, name="stalls", daemon=True)
-    thread.start()
-    try:
+    with watching("stalls", watch):
         yield
-    finally:
-        done.set()
-        thread.join()
 
 
 def stalls(marks: Iterable[Mark]) -> list[tuple[int, int]]:
