@@ -63,14 +63,14 @@ quorum. It is also short enough that each client makes several calls during a fa
 class CallHandler:
     """The functions that execute one kind of call and format its result for the history."""
 
-    ask: Callable[[Call], Awaitable[Any]]
-    tell: Callable[[Any], Any]
+    execute: Callable[[Call], Awaitable[Any]]
+    to_json: Callable[[Any], Any]
     """Converts the client's result to the JSON value that the history records."""
-    retold: bool = False
+    is_resolvable: bool = False
     """Whether the client can ask the store for the call's outcome after a timeout.
 
     This is possible only if the call is a single write. The store then returns the write's saved
-    response, which the function `tell` must be able to format.
+    response, which the function `to_json` must be able to format.
     """
     reads: bool = False
     """Whether the call is read-only. A read without a response is recorded as failed, not as
@@ -195,10 +195,10 @@ def key_handlers(client: AsyncClient) -> Mapping[str, CallHandler]:
     return {
         "get": CallHandler(keys.get, entry_json, reads=True),
         "list": CallHandler(keys.list, _entries_json, reads=True),
-        "put": CallHandler(keys.put, _written_json, retold=True),
-        "cas": CallHandler(keys.cas, _cas_json, retold=True),
-        "delete": CallHandler(keys.delete, _deleted_json, retold=True),
-        "update": CallHandler(keys.update, update_json, retold=True),
+        "put": CallHandler(keys.put, _written_json, is_resolvable=True),
+        "cas": CallHandler(keys.cas, _cas_json, is_resolvable=True),
+        "delete": CallHandler(keys.delete, _deleted_json, is_resolvable=True),
+        "update": CallHandler(keys.update, update_json, is_resolvable=True),
     }
 
 
@@ -337,7 +337,7 @@ def txn_handlers(client: AsyncClient) -> Mapping[str, CallHandler]:
             timeout=CALL_SECONDS,
         )
 
-    return {"txn": CallHandler(ask, txn_json, retold=True)}
+    return {"txn": CallHandler(ask, txn_json, is_resolvable=True)}
 
 
 def condition(clauses: Sequence[Sequence[Any]]) -> Condition | None:
@@ -779,7 +779,7 @@ class Performer:
                 f"unknown operation {call.f!r}: use one of {', '.join(sorted(self._handlers))}"
             )
         try:
-            return Answer("ok", handler.tell(await handler.ask(call)))
+            return Answer("ok", handler.to_json(await handler.execute(call)))
         except OutcomeUnknown as unknown:
             if handler.reads:
                 return Answer("fail", error=_words(unknown))
@@ -790,7 +790,7 @@ class Performer:
 
     async def _settled(self, handler: CallHandler, unknown: OutcomeUnknown) -> Answer:
         words = _words(unknown)
-        if unknown.identity is None or not handler.retold:
+        if unknown.identity is None or not handler.is_resolvable:
             return Answer("info", error=words)
         try:
             fate = await self._client.outcome(unknown.identity, timeout=SETTLE_SECONDS)
@@ -802,9 +802,9 @@ class Performer:
 def _answer(handler: CallHandler, fate: Applied | Refused | NeverApplied) -> Answer:
     match fate:
         case Applied():
-            return Answer("ok", handler.tell(fate.result))
+            return Answer("ok", handler.to_json(fate.result))
         case Refused(reason="CONFLICT"):  # a failed comparison is a valid result, not an error
-            return Answer("ok", handler.tell(CasResult(False, fate.current)))
+            return Answer("ok", handler.to_json(CasResult(False, fate.current)))
         case Refused():
             return Answer("fail", error=f"{fate.reason}: {fate.message}")
         case NeverApplied():

@@ -9,7 +9,7 @@ import typer
 
 from kvraft.cli.access.roles import grant_json, role_json
 from kvraft.cli.access.tokens import expiry, time_text, token_json
-from kvraft.cli.ui.exit_status import failure, tell
+from kvraft.cli.ui.exit_status import failure, print_stderr
 from kvraft.cli.ui.options import Commands, Settings, endpoints_of
 from kvraft.cli.ui.output import print_done, print_json, print_table
 from kvraft.formats.printable import printable
@@ -117,7 +117,9 @@ def refused(settings: Settings) -> None:
     else:
         typer.echo("no refusals")
     if found.dropped:
-        tell(f"warning: {found.dropped} more requests are not listed, because the lists are full")
+        print_stderr(
+            f"warning: {found.dropped} more requests are not listed, because the lists are full"
+        )
     if found.unanswered:
         names = ", ".join(found.unanswered)
         raise failure(f"error: the list is incomplete, because {names} did not respond")
@@ -147,7 +149,7 @@ def _switch(settings: Settings, mode: Mode, done: str) -> None:
         pending = kv.access.set_mode(mode)
     print_done(settings, done, {"mode": mode, **({"pending_members": pending} if pending else {})})
     if pending:
-        tell(f"warning: {Code.ACCESS_UNCONFIRMED.of(members=', '.join(pending))}")
+        print_stderr(f"warning: {Code.ACCESS_UNCONFIRMED.of(members=', '.join(pending))}")
 
 
 def _refusals(settings: Settings) -> Refusals:

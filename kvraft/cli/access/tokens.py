@@ -12,7 +12,7 @@ import typer
 
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.durations import TIME, period_s
-from kvraft.cli.ui.exit_status import failure, tell
+from kvraft.cli.ui.exit_status import failure, print_stderr
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_done, print_json, print_table
 from kvraft.formats.duration import UNITS_MS
@@ -61,7 +61,7 @@ def create_token(
     elif settings.as_json:
         print_json({**answer, "token": made.secret})
     else:
-        tell(f"{done}; it cannot be shown again")
+        print_stderr(f"{done}; it cannot be shown again")
         typer.echo(made.secret)
 
 
@@ -115,7 +115,7 @@ def revoke_token(
 def warn_of(change: AccessChange | UserRemoval) -> None:
     """Print a warning if the change removed the last administrator credential without an expiry."""
     if change.warning:
-        tell(f"warning: {change.warning}")
+        print_stderr(f"warning: {change.warning}")
 
 
 def token_json(token: Token) -> dict[str, Any]:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.exit_status import print_stderr
 from kvraft.problems import Code
 from kvraft_client._results.cluster import NodeStatus
 from kvraft_client.errors import InvalidRequest
@@ -41,7 +41,7 @@ def bootstrap_after_dns(
             return
         for obstacle in after:
             if obstacle not in told:
-                tell(f"waiting for up to {WAIT_S:g} s: {obstacle}")
+                print_stderr(f"waiting for up to {WAIT_S:g} s: {obstacle}")
         before, told = after, {*told, *after}
         time.sleep(POLL_S)
 

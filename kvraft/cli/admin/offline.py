@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kvraft.cli.ui.arguments import path_of
-from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.exit_status import print_stderr
 from kvraft.cli.ui.output import count_of_keys
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ def read_directories(
         if reasons and not allow_outdated:
             raise typer.BadParameter("; ".join([*reasons, OUTDATED]), param_hint="'--data-dir'")
         for reason in reasons:
-            tell(f"warning: {reason}")
+            print_stderr(f"warning: {reason}")
         if only_whole:
             return offline.stored_state(OsDisk(), paths[0], before)
         return offline.salvaged_state(OsDisk(), paths, before)
@@ -104,5 +104,7 @@ def leave_out(
             "or omit the option if a later entry created the item"
         ) from error
     if leases:
-        tell(f"this backup lacks {count_of_keys(keys - machine.key_count)} of the omitted leases")
+        print_stderr(
+            f"this backup lacks {count_of_keys(keys - machine.key_count)} of the omitted leases"
+        )
     return replace(stored, machine=machine)

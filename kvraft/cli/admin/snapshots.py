@@ -9,7 +9,7 @@ import typer
 
 from kvraft.cli.admin.offline import DataDirs, leave_out, read_directories
 from kvraft.cli.ui.arguments import Serializable, path_of
-from kvraft.cli.ui.exit_status import failure, tell
+from kvraft.cli.ui.exit_status import failure, print_stderr
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import count_of_keys, print_done, print_json, spinner, tell_if_old
 from kvraft.formats.printable import printable
@@ -135,7 +135,7 @@ def save(
     else:
         typer.echo(done, err=True)
     if info.is_incomplete:
-        tell(f"warning: {INCOMPLETE_BACKUP}")
+        print_stderr(f"warning: {INCOMPLETE_BACKUP}")
 
 
 @app.reporting_command("check", "kvraft snapshot check backup.kvraft")
@@ -175,7 +175,7 @@ def check(
         typer.echo(f"{printable(str(file))} is intact: {what}, {needed}")
         typer.echo(described_mode(state))
     if is_incomplete:
-        tell(f"warning: {INCOMPLETE_BACKUP}")
+        print_stderr(f"warning: {INCOMPLETE_BACKUP}")
 
 
 def _ask(settings: Settings, file: "Path | BinaryIO", *, serializable: bool) -> SnapshotInfo:
@@ -237,5 +237,5 @@ def _salvage(stored: "StoredState", before: int | None, file: "Path | BinaryIO")
     if before is not None:
         text = CUT_OFF.format(before=before, count=stored.left_out)
     for line in (text, *stored.doubts):
-        tell(line)
+        print_stderr(line)
     return info

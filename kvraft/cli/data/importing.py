@@ -13,7 +13,7 @@ from kvraft.cli.data.exports import Export, ExportError, read
 from kvraft.cli.data.migration import options as etcd
 from kvraft.cli.data.versions import is_below_version
 from kvraft.cli.ui.arguments import Fences, bytes_of, fences_in, path_of
-from kvraft.cli.ui.exit_status import INTERRUPTED, failure, note, printing_result, tell
+from kvraft.cli.ui.exit_status import INTERRUPTED, failure, note, print_stderr, printing_result
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, count_of_keys, print_json, progress_bar
 from kvraft.core.format.limits import RequestLimits
@@ -288,7 +288,7 @@ def _note_losses(file: str, export: Export, valueless: Collection[bytes]) -> Non
     for key in export.skipped or ():
         note(f"skipped {printable(key)}, which had a lease")
     if export.is_incomplete:
-        tell(f"warning: {INCOMPLETE_BACKUP}")
+        print_stderr(f"warning: {INCOMPLETE_BACKUP}")
     if export.flagged:
         note(
             f"Consul flags are not loaded: the file has {count_of_keys(export.flagged)} with flags"
@@ -337,6 +337,6 @@ def _print_summary(
         told.append(f"{len(export.skipped)} with a lease skipped")
     typer.echo(", ".join(told))
     if importer.is_refused:
-        tell(
+        print_stderr(
             "no key was replaced: use --overwrite to replace them, or --skip-existing to keep them"
         )

@@ -13,7 +13,7 @@ from kvraft.cli.deploy.kubernetes import Kubernetes
 from kvraft.cli.deploy.kubernetes_api import Api
 from kvraft.cli.deploy.restore import stage
 from kvraft.cli.deploy.site import DeployError
-from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.exit_status import print_stderr
 from kvraft.cli.ui.output import count_of_keys
 from kvraft_client.errors import KvraftError
 
@@ -43,7 +43,7 @@ def _restore() -> None:
     if not (data_dir := os.environ.get("KVRAFT_DATA_DIR")):
         raise DeployError("KVRAFT_DATA_DIR is not set: run this command in a node's container")
     keys = stage(sys.stdin.buffer, Path(data_dir))
-    tell(f"the node restores {count_of_keys(keys)} at its next start")
+    print_stderr(f"the node restores {count_of_keys(keys)} at its next start")
 
 
 def _kubernetes() -> Kubernetes:
@@ -77,17 +77,17 @@ def _change_credentials(given: Namespace, site: Kubernetes | Compose) -> None:
             setup.rotate_token(site, given.name)
         case "renew", _:
             certificates.renew(site)
-            tell("all running nodes use their new certificates")
+            print_stderr("all running nodes use their new certificates")
         case "ca", _:
             CA_STEPS[given.step](site)
-            tell("all running nodes have loaded the change")
+            print_stderr("all running nodes have loaded the change")
 
 
 def main(arguments: Sequence[str]) -> int:
     try:
         _run(_parser().parse_args(arguments))
     except (DeployError, KvraftError, OSError) as error:
-        tell(f"error: {error}")
+        print_stderr(f"error: {error}")
         return 1
     return 0
 

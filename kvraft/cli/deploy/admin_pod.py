@@ -12,7 +12,7 @@ from typing import Final, NoReturn
 from kvraft.cli.deploy import renewal
 from kvraft.cli.deploy.kubernetes import Kubernetes
 from kvraft.cli.deploy.site import DeployError
-from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.exit_status import print_stderr
 from kvraft_client.errors import KvraftError
 
 POLL_S: Final = 5.0
@@ -29,6 +29,6 @@ def run(make_site: Callable[[], Kubernetes]) -> NoReturn:
         try:
             make_site().finish_setup()
         except (DeployError, KvraftError, OSError) as error:
-            tell(f"error: {error}; retrying in {POLL_S:g} s")
+            print_stderr(f"error: {error}; retrying in {POLL_S:g} s")
         time.sleep(POLL_S)
     raise DeployError("the renewal of certificates has crashed, so this container restarts")

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from kvraft.cli.deploy.kubernetes_api import Api, quantity
 from kvraft.cli.deploy.site import DeployError, wait
-from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.exit_status import print_stderr
 
 NAME: Final = "kvraft-backups"
 CLAIM: Final = f"persistentvolumeclaims/{NAME}"
@@ -52,7 +52,7 @@ def provide(api: Api, values: Mapping[str, Any]) -> None:
                 f"cannot expand the claim {NAME} to {size}: {error}; set backup.size={present}"
             ) from error
     elif growth < 0:  # not refused, so that a rollback works after an expansion
-        tell(f"the claim {NAME} keeps its size of {present}, because volumes cannot shrink")
+        print_stderr(f"the claim {NAME} keeps its size of {present}, because volumes cannot shrink")
 
 
 def _bind(api: Api) -> None:

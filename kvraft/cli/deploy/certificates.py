@@ -19,7 +19,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from kvraft.cli.deploy.site import CLIENT_PORT, PEER_PORT, STATUS_S, DeployError, Secret, Site, wait
-from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.exit_status import print_stderr
 from kvraft.formats.crl import certificate_id, revocation_lists
 from kvraft.formats.x509 import Certificate, certificates_in, in_force
 from kvraft.net.revocation import Revocations
@@ -62,7 +62,7 @@ def provide(site: Site) -> None:
             _issue(site, port)
     renew_due(site, compare_names=True)
     for warning in expiry_warnings(site):
-        tell(warning)
+        print_stderr(warning)
 
 
 def renew_due(site: Site, *, compare_names: bool = False) -> None:
@@ -83,7 +83,7 @@ def renew_due(site: Site, *, compare_names: bool = False) -> None:
                 site.write(f"{port}-tls", {**kept, **_new_certificate(site, port)})
                 renewed.append(port)
     if renewed:
-        tell(f"renewed the nodes' certificates for these ports: {', '.join(renewed)}")
+        print_stderr(f"renewed the nodes' certificates for these ports: {', '.join(renewed)}")
         site.deliver()
 
 

@@ -26,7 +26,7 @@ from kvraft.cli.deploy.site import (
     Site,
     wait,
 )
-from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.exit_status import print_stderr
 
 SET: Final = "statefulsets/kvraft"
 NAME_LABEL: Final = "app.kubernetes.io/name"
@@ -209,7 +209,7 @@ class Kubernetes(Site):
         wait(self._start_pods)
         if self._values["restore"] and "restore" in self.read("setup"):
             wait(partial(self._starting_pod, 1))
-            tell("the nodes wait for a backup")
+            print_stderr("the nodes wait for a backup")
             return
         wait(self._unfinished_setup)
         self._deliver_to_admin()
@@ -219,7 +219,7 @@ class Kubernetes(Site):
         wait(self._add_members)
         wait(self._unready_admin)
         self.deliver()
-        tell("all pods are up to date, and all voters are ready")
+        print_stderr("all pods are up to date, and all voters are ready")
 
     def _check_claims(self, *, is_install: bool) -> None:
         if is_install and self._values["restore"]:
@@ -316,7 +316,7 @@ class Kubernetes(Site):
         else:
             done = self._api.request("DELETE", path, options, GONE_OR_CHANGED)
         if done:
-            tell(f"replacing {pod.name}")
+            print_stderr(f"replacing {pod.name}")
         return bool(done)
 
     def _start_pods(self) -> str | None:
@@ -395,7 +395,7 @@ class Kubernetes(Site):
             return f"{name} is terminating"
         with self.connect() as kv:
             kv.remove_member(name, allow_removed=True)
-        tell(f"{name} is no longer a member; its claim is kept")
+        print_stderr(f"{name} is no longer a member; its claim is kept")
         return None
 
     def _add_members(self) -> str | None:

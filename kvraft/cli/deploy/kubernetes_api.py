@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvraft.cli.deploy.site import POLL_S, DeployError
-from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.exit_status import print_stderr
 
 Object = dict[str, Any]
 ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -76,7 +76,7 @@ class Api:
                 if time.monotonic() >= end:
                     raise DeployError(f"gave up after {RETRY_S:g} s: {error}") from error
                 if str(error) != shown:
-                    tell(f"retrying: {error}")
+                    print_stderr(f"retrying: {error}")
                 shown = str(error)
             time.sleep(POLL_S)
 

@@ -10,7 +10,7 @@ from typing import Final, NoReturn
 
 from kvraft.cli.deploy import certificates
 from kvraft.cli.deploy.site import DeployError, Site
-from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.exit_status import print_stderr
 
 POLL_S: Final = 10.0
 """Allows several attempts in the last third of the shortest lifetime. The loop polls, because one
@@ -33,6 +33,6 @@ def run(make_site: Callable[[], Site], sleep: Callable[[float], None] = time.sle
             lines = [f"error: cannot renew certificates: {error}; retrying every {POLL_S:g} s"]
         for line in lines:
             if line not in shown:
-                tell(line)
+                print_stderr(line)
         shown = lines
         sleep(POLL_S)

@@ -13,7 +13,7 @@ from typing import Final, Literal
 
 from kvraft.cli.admin.voters import certificate_problem
 from kvraft.cli.deploy.site import STATUS_S, Site, wait
-from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.exit_status import print_stderr
 from kvraft.formats.tokens import new_token
 from kvraft_client import Client
 from kvraft_client.errors import InvalidRequest, Unauthenticated
@@ -57,7 +57,7 @@ def finish(site: Site) -> None:
     if "retired" in steps:
         _await_recovery_token(site, steps["retired"], is_accepted=False)
         site.write("setup", {})
-        tell("access control is on, and the recovery token is no longer valid")
+        print_stderr("access control is on, and the recovery token is no longer valid")
 
 
 def rotate_token(site: Site, name: str) -> None:
@@ -84,7 +84,7 @@ def _revoke_others(kv: Client, name: str, kept: int) -> None:
     for each in user.tokens:
         if each.label == LABEL and each.id != kept:
             kv.access.revoke_token(each.id)
-            tell(f"token {each.id} of {user.name} is revoked")
+            print_stderr(f"token {each.id} of {user.name} is revoked")
 
 
 def _await_recovery_token(site: Site, token: str, *, is_accepted: bool) -> None:
@@ -153,5 +153,5 @@ def _is_valid(site: Site, name: str) -> bool:
 def _store_token(site: Site, kv: Client, name: str) -> int:
     made = kv.access.create_token(USERS[name], label=LABEL)
     site.write(name, {"token": made.secret})
-    tell(f"the secret {name} holds token {made.id} of {USERS[name]}")
+    print_stderr(f"the secret {name} holds token {made.id} of {USERS[name]}")
     return made.id

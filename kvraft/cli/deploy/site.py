@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from kvraft.cli.admin.voters import certificate_problem, voter_problem
-from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.exit_status import print_stderr
 from kvraft.platforms import lock_file
 from kvraft_client import Client
 from kvraft_client._results.cluster import NodeStatus
@@ -45,7 +45,7 @@ def wait(obstacle: Callable[[], str | None], limit_s: float = WAIT_S) -> None:
         if time.monotonic() >= end:
             raise DeployError(f"gave up after {limit_s:g} s: {reason}")
         if reason != shown:
-            tell(f"waiting: {reason}")
+            print_stderr(f"waiting: {reason}")
         shown = reason
         time.sleep(POLL_S)
 

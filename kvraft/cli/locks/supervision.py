@@ -10,7 +10,7 @@ import typer
 
 from kvraft.cli.locks.child import NOT_FOUND, NOT_STARTED, Child, Signals
 from kvraft.cli.locks.descendants import adopting_orphans
-from kvraft.cli.ui.exit_status import failure, note, tell
+from kvraft.cli.ui.exit_status import failure, note, print_stderr
 from kvraft.cli.ui.options import Settings
 from kvraft.platforms import can_find_descendants
 
@@ -58,7 +58,7 @@ def grace_period(grace: float | None, ttl: float) -> float:
 
 def not_started(command: list[str], error: OSError) -> int:
     """Print why a command did not start, and return the matching exit status."""
-    tell(f"{command[0]}: {_why_not(command, error)}")
+    print_stderr(f"{command[0]}: {_why_not(command, error)}")
     return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_STARTED
 
 

@@ -18,7 +18,7 @@ from kvraft.cli.testing.closed_loop import Measured, closed_loop
 from kvraft.cli.testing.workloads import VALUE_BYTES, Workloads
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.durations import TIME, at_least
-from kvraft.cli.ui.exit_status import INTERRUPTED, tell
+from kvraft.cli.ui.exit_status import INTERRUPTED, print_stderr
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_json, print_table, progress_bar
 from kvraft_client.errors import KvraftError
@@ -135,7 +135,7 @@ def bench(
         print_table(COLUMNS, (row.cells() for row in rows))
     for row in rows:
         if row.measured.first_error:
-            tell(f"{row.workload}, {row.callers} callers: {row.measured.first_error}")
+            print_stderr(f"{row.workload}, {row.callers} callers: {row.measured.first_error}")
     if interrupted:
         raise typer.Exit(INTERRUPTED)
     if any(not row.measured.took_ms for row in rows):
@@ -175,7 +175,7 @@ async def _measure(
                 try:
                     await client.delete_prefix(prefix)
                 except KvraftError as error:
-                    tell(f"could not delete the benchmark keys under {prefix}: {error}")
+                    print_stderr(f"could not delete the benchmark keys under {prefix}: {error}")
     return stop.is_set()
 
 

@@ -45,7 +45,7 @@ def exit_status(run: Callable[[], Any]) -> int:
     except ModuleNotFoundError as error:  # commands load the server's code on demand
         if not (package := (error.name or "").partition(".")[0]) or package.startswith("kvraft"):
             raise
-        tell(missing_extra(package, "server,cli"))
+        print_stderr(missing_extra(package, "server,cli"))
         return 1
     except Exception as error:
         status = _status_of(error)
@@ -55,7 +55,7 @@ def exit_status(run: Callable[[], Any]) -> int:
     return result if isinstance(result, int) else 0
 
 
-def tell(text: str) -> None:
+def print_stderr(text: str) -> None:
     """Print one line on stderr, such as a progress report or an error."""
     try:
         typer.echo("kvraft: " + _TOKEN.sub("(a token)", printable(text)), err=True)
@@ -65,7 +65,7 @@ def tell(text: str) -> None:
 
 def failure(text: str, status: int = 1) -> typer.Exit:
     """Print an error on stderr, and return the exception that exits with `status`."""
-    tell(text)
+    print_stderr(text)
     return typer.Exit(status)
 
 
@@ -222,5 +222,5 @@ def _usage_status(error: Any) -> int:
 
 
 def _tell(text: str, status: int) -> int:
-    tell(" ".join(text.split()))
+    print_stderr(" ".join(text.split()))
     return status

@@ -60,23 +60,23 @@ from kvraft.core.machine import StateMachine
 # -- Cost estimates, which bound the time to apply an entry; one unit is a put (0.2 ms)
 
 
-JSON_BYTES_A_COST = 4_096
+JSON_BYTES_PER_COST_UNIT = 4_096
 """Parsing and serializing this many bytes of JSON takes as long as one put (0.2 ms)."""
-COPIED_BYTES_A_COST = 65_536
+COPIED_BYTES_PER_COST_UNIT = 65_536
 """Copying this many bytes into a new value takes as long as one put (0.2 ms)."""
-ENTRIES_A_COST = 40
+ENTRIES_PER_COST_UNIT = 40
 """Reading this many keys in a range takes as long as one put (0.2 ms)."""
-CLAUSES_A_COST = 4
+CLAUSES_PER_COST_UNIT = 4
 """Number of simple (non-JSON) comparisons that take as long to evaluate as one put."""
-NAMES_A_COST = 16
+NAMES_PER_COST_UNIT = 16
 """Number of lock queue insertions or removals that take as long as one put (0.2 ms)."""
-PLACES_A_COST = 40
+LOCK_REQUESTS_PER_COST_UNIT = 40
 """Number of lock request keepalives that take as long to apply as one put (0.2 ms)."""
-RENEWALS_A_COST = 8
+RENEWALS_PER_COST_UNIT = 8
 """Number of lease renewals, including their responses, that take as long as one put (0.2 ms)."""
-STEPS_A_COST = 200
+STEPS_PER_COST_UNIT = 200
 """Number of lock requests that deadlock detection can visit in the time of one put (0.2 ms)."""
-CHECKED_KEYS_A_COST = 500
+CHECKED_KEYS_PER_COST_UNIT = 500
 """Number of a lease's keys whose rights can be checked in the time of one put (0.2 ms)."""
 JSON_ACTIONS = {ActionKind.JSON_SET, ActionKind.JSON_ADD, ActionKind.JSON_REMOVE}
 
@@ -109,7 +109,7 @@ class EntryCosts:
         if self._caller is not None and (lease_id := getattr(command, "lease_id", None)):
             attaches = not isinstance(command, LeaseKeepAlive | LeaseRevoke)
             keys = self._machine.checked_keys(self._caller, lease_id, attaches=attaches)
-            condition += keys // CHECKED_KEYS_A_COST
+            condition += keys // CHECKED_KEYS_PER_COST_UNIT
         if isinstance(command, (Put, CompareAndSet, EtcdPut)):  # fast path
             key = command.key
             self._given[key] = self._given.get(key, 0) + len(command.value)
@@ -129,7 +129,7 @@ class EntryCosts:
 
     def etcd_txn(self, command: EtcdTxn) -> int:
         """Return the cost of an etcd transaction: its comparisons plus its costlier branch."""
-        cost = len(command.compares) // CLAUSES_A_COST
+        cost = len(command.compares) // CLAUSES_PER_COST_UNIT
         for compare in command.compares:
             if compare.range_end:
                 cost += self._wide
@@ -154,11 +154,11 @@ class EntryCosts:
         if given:
             self._given[command.key] = self._given.get(command.key, 0) + given
         if is_json:
-            return 1 + self._value_bytes(command.key) // JSON_BYTES_A_COST
-        return 1 + (self._value_bytes(command.key) // COPIED_BYTES_A_COST if copies else 0)
+            return 1 + self._value_bytes(command.key) // JSON_BYTES_PER_COST_UNIT
+        return 1 + (self._value_bytes(command.key) // COPIED_BYTES_PER_COST_UNIT if copies else 0)
 
     def get_range(self, command: GetRange) -> int:
-        return 1 + min(self._wide, command.limit // ENTRIES_A_COST)
+        return 1 + min(self._wide, command.limit // ENTRIES_PER_COST_UNIT)
 
     def wide(self, _command: DeleteRange | AccessCommand) -> int:
         return self._wide
@@ -167,33 +167,33 @@ class EntryCosts:
         """Return the cost of revoking a lease, which grows with the lease's keys and locks."""
         if isinstance(command, Release) and not command.end_lease:
             return 1
-        return 1 + min(self._wide, self._machine.lease_extent(command) // ENTRIES_A_COST)
+        return 1 + min(self._wide, self._machine.lease_extent(command) // ENTRIES_PER_COST_UNIT)
 
     def acquire(self, command: Acquire) -> int:
         """Return the cost of a lock request, including any deadlock detection that it causes."""
-        machine, cost = self._machine, 1 + len(command.names) // NAMES_A_COST
+        machine, cost = self._machine, 1 + len(command.names) // NAMES_PER_COST_UNIT
         if not command.owner or not machine.has_places(command.owner):
             return cost
-        return cost + min(machine.place_count, machine.limits.deadlock_steps) // STEPS_A_COST
+        return cost + min(machine.place_count, machine.limits.deadlock_steps) // STEPS_PER_COST_UNIT
 
     def attach(self, command: Attach) -> int:
-        return 1 + len(command.places) // PLACES_A_COST
+        return 1 + len(command.places) // LOCK_REQUESTS_PER_COST_UNIT
 
     def renewals(self, command: RenewLeases) -> int:
         """Return the cost of renewing leases, including the check of the caller's rights."""
-        cost = 1 + len(command.lease_ids) // RENEWALS_A_COST
+        cost = 1 + len(command.lease_ids) // RENEWALS_PER_COST_UNIT
         if self._caller is None:
             return cost
         checked = partial(self._machine.checked_keys, self._caller, attaches=False)
         keys = min(sum(map(checked, command.lease_ids)), RENEWAL_CHECKED_KEYS)
-        return cost + keys // CHECKED_KEYS_A_COST
+        return cost + keys // CHECKED_KEYS_PER_COST_UNIT
 
     def _condition(self, condition: Condition | None) -> int:
         """Return the cost of evaluating a condition, counting JSON parsing once per key."""
         clauses = clauses_of(condition)
         as_json = {each.key for each in clauses if each.pointer or each.target is Target.JSON}
-        read = sum(self._value_bytes(key) // JSON_BYTES_A_COST for key in as_json)
-        return len(clauses) // CLAUSES_A_COST + read
+        read = sum(self._value_bytes(key) // JSON_BYTES_PER_COST_UNIT for key in as_json)
+        return len(clauses) // CLAUSES_PER_COST_UNIT + read
 
     def _value_bytes(self, key: bytes) -> int:
         found = self._machine.get(key)

@@ -28,7 +28,7 @@ from kvraft.cli.data.migration.revisions import Separation, separate, versions_o
 from kvraft.cli.data.migration.stores import begin, connected
 from kvraft.cli.data.versions import is_below_version
 from kvraft.cli.ui.arguments import fences_in
-from kvraft.cli.ui.exit_status import failure, note, printing_result, tell
+from kvraft.cli.ui.exit_status import failure, note, print_stderr, printing_result
 from kvraft.cli.ui.options import Settings
 from kvraft.cli.ui.output import count_of_keys, print_json
 
@@ -89,9 +89,9 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices, fences: list
     if result is not None:
         _warn_of_losses(plan, obstacle)
     if result is not None and is_exposed:
-        tell(OPEN_TARGET)
+        print_stderr(OPEN_TARGET)
     for refusal in _refusals(plan):
-        tell(f"{NOTHING_WRITTEN}, because {refusal}")
+        print_stderr(f"{NOTHING_WRITTEN}, because {refusal}")
     if plan.is_refused:
         raise typer.Exit(2)
 
@@ -105,7 +105,7 @@ def _check_version(kv: "Client") -> None:
 
 
 def _warn_of_open_target(choices: Choices) -> None:
-    tell(OPEN_TARGET)
+    print_stderr(OPEN_TARGET)
     has_terminal = sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
     asks = has_terminal and not (choices.allow_open or choices.dry_run)
     if asks and not typer.confirm("Import into the open cluster?", err=True):
@@ -124,7 +124,7 @@ def _checked_plan(
     plan = make_plan(comparison, "checking")
     obstacles = [*Demand(comparison, guarded).obstacles(kv, plan), *accounts.obstacles()]
     for obstacle in obstacles:
-        tell(f"error: {NOTHING_WRITTEN}: {obstacle}")
+        print_stderr(f"error: {NOTHING_WRITTEN}: {obstacle}")
     if obstacles:
         raise typer.Exit(1)
     return plan
@@ -183,19 +183,19 @@ def _copy(
 
 def _warn_of_losses(plan: Plan, obstacle: str | None) -> None:
     if obstacle is not None:
-        tell(
+        print_stderr(
             "WARNING: this import DOES NOT KEEP the versions of keys, nor their order of creation "
             f"and modification outside lock queues, because {obstacle}. If a program counts with "
             "versions or sorts by revisions, remove that cause and run the command again"
         )
     if plan.unordered:
-        tell(
+        print_stderr(
             "WARNING: this import does not keep the order of "
             f"{count_of_keys(plan.unordered.count)} that another client has written to kvraft "
             f"({plan.unordered}): use --overwrite"
         )
     if plan.untied:
-        tell(
+        print_stderr(
             f"WARNING: this import does not keep the tie in the order of modification for "
             f"{count_of_keys(plan.untied.count)} ({plan.untied}), because one of etcd's "
             "transactions exceeds kvraft's limits. Its keys get consecutive revisions"
@@ -203,7 +203,7 @@ def _warn_of_losses(plan: Plan, obstacle: str | None) -> None:
 
 
 def _warn_of_low_revision(separation: Separation) -> None:
-    tell(
+    print_stderr(
         f"WARNING: kvraft's revision was not raised above etcd's, because {separation.obstacle}. "
         "Remove that cause and run the command again, or RESTART EVERY PROGRAM that remembers "
         "revisions, such as all Kubernetes components, Patroni and lock holders. Otherwise its "
@@ -267,7 +267,7 @@ def _print_consequences(comparison: Comparison, plan: Plan, result: Result) -> N
         )
     report.note_accounts(result.accounts, result.without_password, "kvraft user passwd")
     if not result.changes.is_empty:
-        tell(
+        print_stderr(
             f"WARNING: etcd has changed since revision {revision} ({result.changes}), and kvraft "
             "LACKS THESE CHANGES. Before any program moves to kvraft, stop the programs that write "
             "to etcd, and run the command again"

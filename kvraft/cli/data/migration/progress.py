@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from kvraft.cli.ui.exit_status import tell
+from kvraft.cli.ui.exit_status import print_stderr
 from kvraft.cli.ui.output import count_of_keys, progress_bar
 
 LINE_S = 5.0
@@ -24,6 +24,6 @@ def progress(label: str, total: int) -> Iterator[Callable[[], None]]:
             advance_bar(1, label)
             if not has_bar and time.monotonic() >= line_at:
                 line_at = time.monotonic() + LINE_S
-                tell(f"{label}: {done} of {count_of_keys(total)}")
+                print_stderr(f"{label}: {done} of {count_of_keys(total)}")
 
         yield advance

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from kvraft.cli.data.migration.accounts import Accounts
 from kvraft.cli.data.migration.comparison import Comparison, Order
 from kvraft.cli.data.migration.plan import Plan
-from kvraft.cli.ui.exit_status import note, tell
+from kvraft.cli.ui.exit_status import note, print_stderr
 from kvraft.cli.ui.output import bytes_json, count_of_keys
 
 NAMED = 20
@@ -109,7 +109,7 @@ def note_accounts(accounts: Accounts, without_password: Sequence[str], command: 
     if accounts.roles or accounts.users:
         note(f"roles copied: {len(accounts.roles)}; users copied: {len(accounts.users)}")
     if without_password:
-        tell(
+        print_stderr(
             f"TO DO: passwords cannot be copied. Run `{command} NAME` for each user that logs in "
             f"with a password: {listed(without_password)}"
         )
@@ -127,6 +127,8 @@ def note_planned_accounts(accounts: Accounts) -> None:
 
 def _note_differences(accounts: Accounts) -> None:
     for problem in accounts.problems:
-        tell(f"TO DO: {problem}")
+        print_stderr(f"TO DO: {problem}")
     for right in accounts.extra:
-        tell(f"TO DO: only the target has {right}, which is kept: remove it unless you intend it")
+        print_stderr(
+            f"TO DO: only the target has {right}, which is kept: remove it unless you intend it"
+        )

@@ -18,7 +18,7 @@ from kvraft.cli.data.migration.plan import Plan, make_plan
 from kvraft.cli.data.migration.reading import Changes, Source, count_of
 from kvraft.cli.data.migration.revisions import bump_for_etcd
 from kvraft.cli.data.migration.stores import begin, connected
-from kvraft.cli.ui.exit_status import failure, note, printing_result, tell
+from kvraft.cli.ui.exit_status import failure, note, print_stderr, printing_result
 from kvraft.cli.ui.options import Settings
 from kvraft.cli.ui.output import count_of_keys, print_json
 
@@ -56,7 +56,7 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
                     "anyone could read the keys: run `etcdctl auth enable`, or pass --allow-open",
                     2,
                 )
-            tell(VERSIONS_LOST)
+            print_stderr(VERSIONS_LOST)
             comparison.order = Order.CREATION
             if choices.keep_journal:
                 comparison.detached_until = _last_early_creation(comparison.source)
@@ -88,7 +88,7 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
             comparison, plan, inventory, result, bump, accounts=accounts, as_json=settings.as_json
         )
     if is_exposed:
-        tell(
+        print_stderr(
             "WARNING: etcd requires no logins, so ANYONE who can reach it can read and change the "
             "exported keys. Run `etcdctl auth enable`"
         )
@@ -174,20 +174,20 @@ def _print_report(
     report.note_leases(comparison)
     report.note_accounts(accounts, inventory.with_password, "etcdctl user passwd")
     if bump is not None:
-        tell(
+        print_stderr(
             f"TO DO: kvraft was at revision {revision}, and etcd is at {result.revision}. Before "
             "any program moves, save a snapshot of etcd, and start every member from the result of "
             f"`etcdutl snapshot restore --bump-revision {bump} --mark-compacted`. Otherwise "
             "restart every program that remembers revisions"
         )
     if comparison.choices.keep_journal and comparison.journal.exists:
-        tell(
+        print_stderr(
             f"TO DO: etcd LACKS ALL CHANGES after kvraft's revision {revision}. Before any program "
             "moves, stop the programs that write to kvraft, and run the command again without "
             "--keep-journal"
         )
     elif not result.changes.is_empty:
-        tell(
+        print_stderr(
             f"WARNING: kvraft has changed since revision {revision} ({result.changes}), and etcd "
             "LACKS THESE CHANGES. Stop the programs that write to kvraft, and export again into an "
             "empty etcd"
