@@ -28,6 +28,7 @@ nav:
   - Start:
       - Overview: README.md
       - tutorial.md
+      - install.md
       - guarantees.md
       - glossary.md
       - contents.md
@@ -56,7 +57,7 @@ nav:
   - Operations:
       - Installation: [operations.md, compose.md, kubernetes.md, kubernetes-platforms.md, kubernetes-manifest.md]
       - Configuration: [sizing.md, nodes.md, tls.md, security.md]
-      - Maintenance: [upgrading.md, members.md, performance.md]
+      - Maintenance: [backup.md, upgrading.md, members.md, performance.md]
       - Incidents: [monitoring.md, troubleshooting.md, recovery.md]
   - Reference:
       - Python:

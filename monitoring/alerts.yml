@@ -451,4 +451,4 @@ groups:
         annotations:
           summary: "The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
           description: "Check the backup job, and take a backup now with `kvraft snapshot save`."
-          manual: 'docs/operations.md, section "Back up"'
+          manual: 'docs/backup.md, section "Scheduling backups"'

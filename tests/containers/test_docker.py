@@ -326,7 +326,7 @@ class TestClosedCluster:
         assert orders(shop) == [*before, "orders/4"]
 
 
-# -- docker-compose.yml, as README.md and docs/chaos.md use it
+# -- docker-compose.yml, as docs/install.md and docs/chaos.md use it
 
 
 @pytest.fixture
@@ -370,7 +370,7 @@ def test_the_chaos_run_injects_faults_into_the_containers(checkout):
     assert "isolate-leader" in faults
 
 
-# -- docs/nodes.md
+# -- docs/install.md
 
 
 def test_a_container_runs_a_node_on_the_network_and_disk_of_its_machine(sandbox, image):

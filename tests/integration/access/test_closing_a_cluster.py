@@ -39,11 +39,11 @@ DRY_RUN = PAGE.take("4. Find missing rights in a dry run")
 (OFF,) = PAGE.take("Disabling access control")
 (DISTRUST,) = TLS.take("Disabling TLS")
 (INTEGRATIONS,) = PAGE.take("Grants for the Python integrations")
-(BACKUPS,) = PAGE.take("Backups")
+(BACKUPS,) = Page("backup.md").take("Scheduling backups")
 (NODES,) = PAGE.take("Compose and Kubernetes")
 NEVER_OPEN = OPERATIONS.take("A cluster that is never open")
 (NEVER_OPEN_SETTINGS,) = OPERATIONS.take("A cluster that is never open", ["toml"])
-TO_RESTORED, CLOSE_RESTORED = Page("recovery.md").take("Restoring the backup of an open cluster")
+TO_RESTORED, CLOSE_RESTORED = Page("backup.md").take("Restoring the backup of an open cluster")
 ROTATE = PAGE.take("Expiry and rotation")
 (DISABLE,) = PAGE.take("Revocation")
 (LEASES,) = PAGE.take("Leases")
@@ -338,7 +338,7 @@ def test_the_guide_creates_a_cluster_that_is_never_open_and_recovers_it(machines
     assert "only its recovery token" in shell.execute("kvraft --token-file alice.token get a")[1]
     shell.run(CLOSE_RESTORED)
     restart("n1", without_token(NEVER_OPEN_SETTINGS))
-    _, is_restored = Page("recovery.md").take("Restoring a backup")
+    _, is_restored = Page("backup.md").take("Restoring a backup")
     for name in NAMES:
         assert shell.execute(on(name, is_restored).strip())[0] == 2
     assert shell.execute("kvraft --token-file recovery.token status")[0] == 1

@@ -165,9 +165,9 @@ def test_compose_reads_the_file_as_these_tests_do(profiles):
         assert service["environment"] == environment(name, profiles)
 
 
-def test_the_addresses_in_comments_and_in_the_readme_are_published():
+def test_the_addresses_in_comments_and_in_the_manual_are_published():
     comments = re.findall(r"^#.*", (ROOT / "docker-compose.yml").read_text("utf-8"), re.MULTILINE)
-    blocks = (ROOT / "README.md").read_text("utf-8").split("```")[1::2]
+    blocks = (ROOT / "docs/install.md").read_text("utf-8").split("```")[1::2]
     texts = [*comments, *(block for block in blocks if "docker compose up" in block)]
     published = {port.rpartition(":")[0] for each in SERVICES.values() for port in each["ports"]}
     assert set(re.findall(r"127\.0\.0\.1:\d+", "\n".join(texts))) <= published

@@ -24,15 +24,19 @@ from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.releases import LAST_RELEASE
 from tests.harness.waiting import LIMIT_S, be_patient, until
-from tests.support.manual.guide import mutual_tls_settings
+from tests.support.manual.guide import Page, mutual_tls_settings
 from tests.support.processes.command_line import kvraft
 from tests.support.processes.upgrades import VERSIONS, in_use
 
 PAGES = (
     "operations", "upgrading", "sizing", "nodes", "members", "tls", "recovery", "monitoring",
-    "troubleshooting",
+    "troubleshooting", "install", "backup",
 )  # fmt: skip
-MANUAL = "".join((ROOT / f"docs/{name}.md").read_text() for name in PAGES)
+SECTIONS = [
+    text.split("\n", 1)
+    for name in PAGES
+    for text in (ROOT / f"docs/{name}.md").read_text().split("\n## ")[1:]
+]
 ELSEWHERE = {
     "Locks and contention",
     "A cluster that is never open",
@@ -42,6 +46,9 @@ ELSEWHERE = {
     "Undoing a mistaken delete",
     "A crash in an expiry",
     "Revoking certificates",
+    "Scheduling backups",
+    "Local cluster",
+    "Local cluster in Docker",
 }
 """Sections whose commands other tests run, such as `test_recovery_manual.py`."""
 PLAYED = set()
@@ -51,17 +58,18 @@ def shown(section, language="sh"):
     """Return what a section shows to type, block by block."""
     if language == "sh":
         PLAYED.add(section)
-    (text,) = re.findall(rf"^## {section}\n(.*?)(?=^## |\Z)", MANUAL, re.MULTILINE | re.DOTALL)
+    text = "".join(body for heading, body in SECTIONS if heading == section)
     found = re.findall(rf"^ *```{language}\n(.*?)^ *```", text, re.MULTILINE | re.DOTALL)
     return [block.strip() for block in found]
 
 
 INSTALL, ADD_USER = shown("Installation")
 ENABLE, STATUS = shown("An open cluster")
-FROM_WHEEL, FROM_GIT = shown("Installing from a wheel or a git URL")
+(FROM_CHECKOUT,) = Page("install.md").take("Installation")
+FROM_WHEEL, FROM_GIT = shown("Wheel or git URL")
 (SETTINGS,) = shown("An open cluster", "toml")
 (UNIT,) = shown("Installation", "ini")
-SAVE, CHECK = shown("Back up")[0].splitlines()
+SAVE, CHECK = re.findall("kvraft snapshot .*", *Page("backup.md").take("Backup and restore"))
 REPLACE, REJOIN = shown("Replacing a disk")
 (UPGRADE,) = shown("Rolling upgrade")
 CAUGHT_UP = UPGRADE.splitlines()[-1]
@@ -93,8 +101,7 @@ RESTORE, IS_RESTORED = shown("Restoring a backup")
 
 
 def test_every_section_with_commands_has_a_test():
-    sections = re.split(r"^## ", MANUAL, flags=re.MULTILINE)[1:]
-    found = [text.splitlines()[0] for text in sections if re.search("```(sh|console)", text)]
+    found = [heading for heading, body in SECTIONS if re.search("```(sh|console)", body)]
 
     assert sorted(found) == sorted(PLAYED | ELSEWHERE)
 
@@ -541,13 +548,16 @@ def test_systemd_finds_no_mistake_in_the_unit(tmp_path):
     assert (found.returncode, found.stdout + found.stderr) == (0, "")
 
 
-@pytest.mark.parametrize("source", [None, FROM_WHEEL, FROM_GIT], ids=["checkout", "wheel", "git"])
+@pytest.mark.parametrize(
+    "source", [FROM_CHECKOUT, FROM_WHEEL, FROM_GIT], ids=["checkout", "wheel", "git"]
+)
 def test_the_installation(site, monkeypatch, source):
     (site.folder / "bin").mkdir()
     (site.folder / "dist").mkdir()
     (site.folder / "dist/kvraft-0.4.0-py3-none-any.whl").touch()  # left by an earlier build
     create, from_checkout, link = INSTALL.splitlines()
-    command = "\n".join((create, source or from_checkout, link))
+    assert from_checkout == f"/opt/kvraft/bin/{FROM_CHECKOUT.strip()}"
+    command = "\n".join((create, *(f"/opt/kvraft/bin/{it}" for it in source.splitlines()), link))
     for typed, instead in {  # with the pip and the dependencies that `make test` has installed
         "-m venv": "-m venv --without-pip",
         "/opt/kvraft/bin/pip install": "/opt/kvraft/bin/pip install --no-deps --no-compile",

@@ -1,14 +1,16 @@
-"""Follows docs/recovery.md after a mistaken delete, and after a crash in an expiry."""
+"""Follows the manual through a local restore, a mistaken delete, and a crash in an expiry."""
 
 import re
 import shutil
 
 import pytest
 
+from kvraft_client import Client
 from tests.harness.cluster import Cluster
+from tests.harness.waiting import LIMIT_S
 from tests.support.manual.guide import Page, Shell
 
-PAGE = Page("recovery.md")
+PAGE, BACKUP = Page("recovery.md"), Page("backup.md")
 BUG = """
 from kvraft.core.tables.leases import Leases
 
@@ -36,10 +38,25 @@ def values_of(kv):
     return {each.key: each.value for each in kv.list("")}
 
 
+def test_a_local_cluster_is_started_backed_up_and_restored(dev_cluster, tmp_path):
+    start, status, stop = Page("install.md").take("Local cluster")[0].splitlines()
+    port = dev_cluster.nodes[0].endpoint.rpartition(":")[2]
+    shell = Shell(tmp_path, {"cluster start": f"cluster start --base-port {port}"})
+    shell.variables["KVRAFT_ENDPOINTS"] = dev_cluster.endpoints
+
+    assert "leader" in shell.run(start, status)[1]
+    shell.run(*BACKUP.take("Backup and restore"))
+
+    with Client(dev_cluster.endpoints, timeout=LIMIT_S) as kv:
+        assert kv.put("new", "v").mod_revision > 2**32, "only a restore raises the revision so far"
+    shell.run(stop)
+    assert [node.pid() for node in dev_cluster.nodes] == [None] * 3
+
+
 @pytest.mark.skipif(shutil.which("jq") is None, reason="needs jq")
 def test_a_mistaken_delete_is_undone_without_losing_newer_writes(cluster, shell):
-    find, from_history = PAGE.take("From the history")
-    (from_backup,) = PAGE.take("From a backup")
+    find, from_history = BACKUP.take("From the history")
+    (from_backup,) = BACKUP.take("From a backup")
     old = {
         b"app/config": "Käse\n".encode(),
         b"app/\xff": b"\xff",

@@ -34,8 +34,9 @@ CLOSED_PROJECT = page("deploy/compose/compose.yaml")
 (APPLICATION,) = blocks(page(COMPOSE), "python")
 (APPLICATION_IMAGE,) = blocks(page(COMPOSE), "dockerfile")
 
-QUICK_START = only(blocks(page("README.md"), "sh"), "docker")
-ON_A_MACHINE = only(blocks(page("docs/nodes.md"), "sh"), "docker")
-TRIAL = inline("docs/nodes.md")
+INSTALL = "docs/install.md"
+QUICK_START = only(blocks(page(INSTALL), "sh"), "docker compose")
+ON_A_MACHINE = only(blocks(page(INSTALL), "sh"), "docker run")
+TRIAL = inline(INSTALL)
 WITH_PROXIES = inline("docs/chaos.md")
 CHAOS_RUN = only(blocks(page("docs/chaos.md"), "console"), "docker").removeprefix("$ ")
