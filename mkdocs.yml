@@ -33,10 +33,11 @@ nav:
       - glossary.md
       - contents.md
   - Guides:
-      - Clients: [client.md, shell.md, conditions.md, locks.md, http.md, other-languages.md]
+      - Features: [cas.md, conditions.md, leases.md, locks.md, watches.md]
+      - Clients: [client.md, shell.md, http.md, other-languages.md]
       - Integrations: [frameworks.md, idempotency.md, middleware.md, schedulers.md, cron.md]
       - Migration: [etcd.md, patroni.md, moving-from-etcd.md, coming-from.md]
-      - Testing: [testing-your-program.md, race-finder.md, chaos.md]
+      - Testing: [chaos.md, testing-your-program.md, race-finder.md]
       - Recipes:
           - recipes/README.md
           - recipes/bookings.md
@@ -60,6 +61,12 @@ nav:
       - Maintenance: [backup.md, upgrading.md, members.md, performance.md]
       - Incidents: [monitoring.md, troubleshooting.md, recovery.md]
   - Reference:
+      - Behavior:
+          - reference/semantics.md
+          - reference/expressions.md
+          - reference/client-runtime.md
+          - reference/chaos-checks.md
+          - reference/race-search.md
       - Python:
           - Client: reference/python.md
           - Conditions, actions, operations and grants: reference/python-builders.md

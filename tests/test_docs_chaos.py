@@ -1,8 +1,10 @@
-"""docs/chaos.md lists all files, options and limits."""
+"""docs/chaos.md and its reference page list all files, options and limits."""
 
+import json
 import os
 import re
 import shlex
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
@@ -10,6 +12,7 @@ import pytest
 from kvraft.cli.testing.chaos import NO_VERDICT, STATUS
 from kvraft_chaos.history.events import MAX_EVENTS
 from kvraft_chaos.history.run_directory import RunDirectory
+from kvraft_chaos.nemesis.plan import Plan, Step, parse_plan
 from kvraft_chaos.run import probes
 from kvraft_chaos.run.external_cluster import ACTIONS, BY_COMMAND, UNDONE_BY, Commands, possible
 from kvraft_chaos.run_options import DEFAULT_FAULTS
@@ -17,9 +20,11 @@ from kvraft_chaos.verdict import availability, split_brain, starvation
 from kvraft_chaos.verdict.time_limits import DEFAULT_LIMITS
 from kvraft_chaos.workloads.perform import CALL_SECONDS
 from tests.harness.paths import ROOT
+from tests.support.manual.doc_examples import blocks
 from tests.support.manual.figures import missing_figures
 
 PAGE = (ROOT / "docs/chaos.md").read_text()
+REFERENCE = (ROOT / "docs/reference/chaos-checks.md").read_text()
 
 
 def table(head: str) -> list[list[str]]:
@@ -89,9 +94,17 @@ def test_the_exit_statuses_are_those_of_the_command() -> None:
     assert rows == {**{status: word for word, status in STATUS.items()}, NO_VERDICT: "no verdict"}
 
 
+def test_the_plan_of_the_reference_is_accepted_and_every_field_is_explained() -> None:
+    (example,) = blocks(REFERENCE, "json")
+    names = {each.name for each in (*fields(Plan), *fields(Step))}
+
+    assert [step.fault for step in parse_plan(json.loads(example), "the page").steps] == ["kill"]
+    assert names - set(re.findall(r'[`"](\w+)[`"]', REFERENCE)) == set()
+
+
 def test_the_bounds_are_those_of_the_code() -> None:
     assert not missing_figures(
-        PAGE,
+        f"{PAGE}\n{REFERENCE}",
         ("election", f"{DEFAULT_LIMITS.leader_ms // 1_000} s"),
         ("operations", f"{DEFAULT_LIMITS.operations_ms // 1_000} s"),
         ("succeed", f"{availability.SILENT_MS // 1_000} s"),

@@ -18,8 +18,10 @@ from kvraft_client._text.syntax import parse_action, parse_condition
 from kvraft_client._wire.requests import action_protos, condition_proto
 from tests.harness.paths import ROOT
 from tests.support.core.states import apply, upgraded
+from tests.support.manual.reader import section
 
 PAGE = (ROOT / "docs/conditions.md").read_text()
+EXPRESSIONS = "docs/reference/expressions.md"
 PROSE = " ".join(PAGE.split())
 KEY = b"item/456"
 BUILDERS = {name: getattr(conditions, name) for name in (
@@ -135,10 +137,27 @@ def test_a_mismatch_is_reported_as_documented(machine):
     assert tuple(result.mismatched) == (0,)
 
 
+def test_a_large_integer_differs_from_the_double_that_a_program_reads(machine):
+    stored, rounded = re.findall(r"`(\d{19})`", section(EXPRESSIONS, "Decimal numbers"))
+    apply(machine, Put(KEY, f'{{"id": {stored}}}'.encode()))
+
+    def is_equal(operand):
+        sent = condition_proto(conditions.json(KEY, "/id") == operand)
+        request = Request(Put(b"probe", b""), condition_of(sent, RequestLimits()), None)
+        return isinstance(apply(machine, request), PutResult)
+
+    assert float(stored) == float(rounded)
+    assert [is_equal(it) for it in (int(stored), int(rounded), float(stored))] == [
+        True,
+        False,
+        False,
+    ]
+
+
 def test_the_grammar_of_the_page_has_the_words_of_the_real_one():
     whole = (Path(conditions.__file__).parent / "_text/grammar.lark").read_text()
     grammar = "\n".join(line for line in whole.splitlines() if ": /" not in line)
-    page = PAGE[PAGE.index("## Grammar") : PAGE.index("Keywords are case-insensitive")]
+    (page,) = re.findall(r"```.*?```", section(EXPRESSIONS, "Grammar"), re.DOTALL)
     real = set(re.findall(r'"([^"]+)"', grammar)) - {"[", "]", "{", "}", ":"}
     scalars = {"true", "false", "null"}
     assert real

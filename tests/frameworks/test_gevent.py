@@ -11,6 +11,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.commands import captured, run_python
 from tests.harness.paths import ROOT
 from tests.support.manual.doc_examples import DEFAULT_ENDPOINTS, blocks
+from tests.support.manual.reader import section
 
 PROGRAMS = [sys.executable, "-P", ROOT / "tests/support/frameworks/gevent_programs.py"]
 LIMIT_S = 240
@@ -29,11 +30,10 @@ def run(cluster, *arguments, may_log=False):
 
 
 def test_the_examples_of_the_client_and_of_locks(cluster, tmp_path):
-    client, locks = (
-        blocks((ROOT / "docs" / page).read_text(), "python") for page in ("client.md", "locks.md")
-    )
+    sections = ("client", "Example"), ("locks", "Fencing tokens"), ("locks", "Elections")
+    examples = [blocks(section(f"docs/{page}.md", name), "python")[0] for page, name in sections]
     paths = [tmp_path / f"{number}.py" for number in range(3)]
-    for path, code in zip(paths, [client[0], *locks[:2]], strict=True):
+    for path, code in zip(paths, examples, strict=True):
         assert DEFAULT_ENDPOINTS in code
         path.write_text(code.replace(DEFAULT_ENDPOINTS, cluster.endpoints))
 

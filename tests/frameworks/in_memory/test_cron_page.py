@@ -15,8 +15,7 @@ from kvraft_client._policy.leases import LeaseClock
 from tests.harness.paths import ROOT
 from tests.support.processes import command_line
 
-DOCS = ROOT / "docs"
-PAGE = (DOCS / "cron.md").read_text()
+PAGE = (ROOT / "docs/cron.md").read_text()
 EXAMPLES = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL))
 COMMANDS = [shlex.split(each) for each in re.findall(r"\bkvraft (.+)", EXAMPLES)]
 JOBS = [words for words in COMMANDS if words[0] == "once"]
@@ -55,7 +54,7 @@ def test_a_failed_run_is_listed_and_repeated(kv, tmp_path):
 
 
 def test_the_documented_times_are_those_of_the_code():
-    section = (DOCS / "locks.md").read_text().split("## Commands under a lock")[1]
+    section = PAGE.split("## Commands under a lock")[1]
     prose = " ".join(PAGE.split())
     kill_s = LeaseClock(TTL_S, 0.0).deadline
 
@@ -63,4 +62,4 @@ def test_the_documented_times_are_those_of_the_code():
     assert times == [TTL_S / RENEWALS_PER_TTL, kill_s - GRACE_S, kill_s, TTL_S]
     assert f"at least {INTERVAL_MIN_S:g} s and at most {INTERVAL_MAX_S:g} s" in section
     assert f"{WAIT_TTLS:g} times `--ttl`, {WAIT_TTLS * TTL_S:g} s" in prose
-    assert f"{GRACE_S:g} s later SIGKILL" in prose
+    assert f"`--grace` ({GRACE_S:g} s by default" in section

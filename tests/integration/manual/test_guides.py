@@ -1,4 +1,4 @@
-"""The examples of the guides on conditions, the client, locks and the shell run as shown."""
+"""The examples of the guides on the core features, the client and the shell run as shown."""
 
 import json
 import os
@@ -20,14 +20,23 @@ from tests.support.manual.doc_examples import (
     run_shell,
     run_watch,
 )
+from tests.support.manual.reader import new_reader, section
 from tests.support.processes.command_line import kvraft
 
 DOCS = ROOT / "docs"
 CONDITIONS = (DOCS / "conditions.md").read_text()
 CLIENT = (DOCS / "client.md").read_text()
 LOCKS = (DOCS / "locks.md").read_text()
+_, SERVICE = blocks(section("docs/locks.md", "Elections"), "python")
 SHELL, _ = (DOCS / "shell.md").read_text().split("\n## Importing and exporting keys\n")
 """`cli/test_cli_import.py` runs the examples of the second part."""
+
+
+def test_the_examples_of_cas_watches_and_leases_after_make_up(tmp_path):
+    with new_reader(tmp_path) as reader:
+        reader.run("make up")
+        for name in ("cas", "watches", "leases"):
+            reader.follow((DOCS / f"{name}.md").read_text())
 
 
 def test_the_examples_of_conditions(module_cluster, tmp_path):
@@ -51,8 +60,8 @@ def test_the_first_example_of_the_client(module_cluster):
 
 
 def test_the_snippets_of_the_client(module_cluster):
-    # test_opentelemetry.py and test_client_network.py run the last two blocks.
-    _, strict, child, _, _ = blocks(CLIENT, "python")
+    _, strict, _ = blocks(CLIENT, "python")  # test_opentelemetry.py runs the last block
+    (child,) = blocks(section("docs/reference/client-runtime.md", "Processes"), "python")
     exec(child.replace('"nobody"', str(os.getuid())), {"subprocess": subprocess, "command": "true"})
     with warnings.catch_warnings(), Client(module_cluster.endpoints) as kv:
         exec(strict, {"warnings": warnings, "kvraft_client": kvraft_client})
@@ -65,11 +74,13 @@ def test_the_snippets_of_the_client(module_cluster):
 
 
 def test_the_examples_of_locks(module_cluster, tmp_path):
-    fenced, elected = (run_python(code, module_cluster) for code in blocks(LOCKS, "python")[:2])
+    examples = [code for code in blocks(LOCKS, "python") if code != SERVICE]
+    changed, fenced, elected = (run_python(code, module_cluster) for code in examples)
+    assert changed == "70\n"
     assert fenced == "rejected: STALE_FENCE\nrejected: FENCE_REQUIRED\n"
     assert elected == "True\nNone\n"
 
-    shown = commands(LOCKS, "kvraft")
+    shown = commands(section("docs/cron.md", "Commands under a lock"), "kvraft")
     assert [words[1] for words in shown] == ["lock", "guard", "locks", "contention"]
     for words in shown:
         run_shell(words, module_cluster, tmp_path)
@@ -92,7 +103,7 @@ with contextlib.suppress(asyncio.CancelledError):
 """
 
 
-@pytest.mark.parametrize("code", [blocks(LOCKS, "python")[2], IN_ASYNCIO], ids=["sync", "asyncio"])
+@pytest.mark.parametrize("code", [SERVICE, IN_ASYNCIO], ids=["sync", "asyncio"])
 def test_an_elected_service_hands_over_on_sigterm(module_cluster, code):
     command = [sys.executable, "-c", code.replace(DEFAULT_ENDPOINTS, module_cluster.endpoints)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as service:

@@ -10,7 +10,7 @@ import trustme
 from kvraft_client import Client
 from tests.harness.paths import ROOT
 
-MANUAL = ROOT / "docs/client.md"
+MANUAL = ROOT / "docs/reference/client-runtime.md"
 
 
 def test_an_endpoint_is_reached_as_the_program_says(start, connect):

@@ -137,7 +137,7 @@ def test_a_campaign_in_the_wrong_cluster_fails(start, background):
 
 
 def test_the_example_of_the_manual(store, capsys):
-    page = (ROOT / "docs" / "locks.md").read_text()
+    page = (ROOT / "docs/reference/client-runtime.md").read_text()
     section = page.split("## Withdrawing a request")[1]
     for code in re.findall(r"```python\n(.*?)```", section, re.DOTALL):
         exec(re.sub(r'"127[^"]*"', repr(store.endpoints), code), {})
