@@ -445,6 +445,8 @@ class Journal:
         index = self.entries[0].log_index + at
         if self.on_cut is not None:
             self.on_cut(index)
+        if index <= self.commit:
+            raise JournalError(f"entry {index} is committed, and cannot be truncated")
         self._append(CUT, _CUT.pack(index))
         del self.entries[at:], self._sequences[at:], self._sizes[at:], self._checksums[at:]
         del self._totals[at:]
@@ -496,6 +498,12 @@ class Journal:
         return len(self.entries)
 
     def setRaftCommitIndex(self, index: int) -> None:  # noqa: N802 (SyncObj's name)
+        # The bound is not `durable_index`: a majority can commit an entry without this disk.
+        if not self.commit <= index <= self.entries[-1].log_index:
+            raise JournalError(
+                f"the commit index cannot move from {self.commit} to {index} "
+                f"in a log that ends at entry {self.last_index}"
+            )
         self.commit = index
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802 (SyncObj's name)
@@ -505,6 +513,8 @@ class Journal:
     def setCurrentTerm(self, term: int, voted_for: str | None) -> None:  # noqa: N802
         if term < self.vote.term:
             raise JournalError(f"the term cannot go back from {self.vote.term} to {term}")
+        if term == self.vote.term and self.vote.voted_for not in (None, voted_for):
+            raise JournalError(f"the vote for {self.vote.voted_for} in term {term} cannot change")
         spent = self.vote.spent and term == self.vote.term
         self._set_vote(Vote(term, voted_for, spent, self.vote.rejoined))
 

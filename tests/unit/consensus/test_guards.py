@@ -23,7 +23,16 @@ from kvraft.consensus.settings import Flow
 from kvraft.problems import Code
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.schedules.scripting import inject, ledger, process
-from tests.support.consensus.engines import ask, hear, restart, status, stopped, tell, write
+from tests.support.consensus.engines import (
+    ask,
+    engine_of,
+    hear,
+    restart,
+    status,
+    stopped,
+    tell,
+    write,
+)
 
 
 @pytest.fixture
@@ -69,6 +78,23 @@ def test_an_exception_in_apply_stops_the_node(world, monkeypatch):
     world.write("A")
     world.run(0.2)
     assert "KeyError" in stopped(world, "B")
+
+
+def test_applying_an_entry_twice_stops_the_node(world):
+    machine = engine_of(world, "B")._shared.syncobj._machine
+    machine._SyncObj__raftLastApplied -= 1
+    world.run(0.1)
+    assert "must not be applied" in stopped(world, "B")
+
+
+def test_applying_an_uncommitted_entry_stops_the_node(world):
+    node, syncobj = world["B"], engine_of(world, "B")._shared.syncobj
+    last, entry = node.log.last_index, Entry(journal.wrap(b"x"), node.log.last_index + 1, node.term)
+    tell(world, "A", "B", Append(node.term, 10**6, last, node.term, last, (entry,)))
+    syncobj._machine._SyncObj__raftCommitIndex, syncobj.pressing = last + 1, True
+    world.cut_off("B")
+    world.run(0.1)
+    assert f"entry {last + 1} must not be applied" in stopped(world, "B")
 
 
 def test_a_name_twice_is_refused():

@@ -128,6 +128,42 @@ def test_the_term_never_falls():
         journal.setCurrentTerm(2, None)
 
 
+@pytest.mark.parametrize("other", ["c", None])
+def test_a_vote_never_changes_within_its_term(other):
+    journal = Journal(Log())
+    journal.setCurrentTerm(3, None)
+    journal.setCurrentTerm(3, "b")
+    with pytest.raises(JournalError, match="vote for b in term 3"):
+        journal.setCurrentTerm(3, other)
+    journal.setCurrentTerm(4, other)
+    assert reopened(journal).vote == Vote(4, other)
+
+
+@pytest.mark.parametrize("index", [3, 7])
+def test_the_commit_index_neither_falls_nor_passes_the_end_of_the_log(index):
+    journal = filled(5)
+    journal.setRaftCommitIndex(4)
+    with pytest.raises(JournalError, match=f"from 4 to {index}"):
+        journal.setRaftCommitIndex(index)
+    assert journal.commit == 4
+
+
+def test_the_commit_index_may_pass_the_durable_end_of_the_log():
+    journal = filled(5)
+    journal.setRaftCommitIndex(6)
+    assert (journal.durable_index, journal.commit) == (1, 6)
+
+
+def test_only_uncommitted_entries_are_truncated():
+    journal = filled(5)
+    journal.setRaftCommitIndex(4)
+    with pytest.raises(JournalError, match="entry 4 is committed"):
+        journal.deleteEntriesFrom(3)
+    assert reopened(journal).last_index == 6
+    journal.deleteEntriesFrom(4)
+    assert journal.last_index == 4
+
+
 def test_syncobj_may_neither_clear_nor_compact():
     journal = filled(2)
     with pytest.raises(JournalError):
@@ -307,12 +343,11 @@ def test_every_prefix_on_disk_is_a_valid_earlier_log(operations, survive):
 def grown(count, **flow):
     """Return a journal whose entries are committed and durable, but for the last three."""
     limits = Flow(**{"log_tail_bytes": 16 * 16 * 20} | flow)
-    journal = Journal(Log(), limits, applied=lambda: journal.commit)
+    journal = Journal(Log(), limits, applied=lambda: journal.last_index - 3)
     terms = {index: 1 + index // 40 for index in range(2, count + 2)}
     for index, term in terms.items():
         journal.setCurrentTerm(term, None)
         journal.add(command(f"c{index}"), index, term)
-        journal.setRaftCommitIndex(index - 3)
         journal.on_durable(journal.sequence)
     return journal, [journal.entries[0], *(Entry(command(f"c{i}"), i, t) for i, t in terms.items())]
 
@@ -358,7 +393,7 @@ def test_what_is_not_applied_or_not_durable_stays_in_memory():
         journal = Journal(Log(), Flow(log_tail_bytes=0), applied=lambda applied=applied: applied)
         for index in range(2, 200):
             journal.add(command("x"), index, 1)
-            journal.setRaftCommitIndex(200)
+            journal.setRaftCommitIndex(index)
             journal.on_durable(min(durable, journal.sequence))
         assert all(entry.command for entry in journal.entries)
 

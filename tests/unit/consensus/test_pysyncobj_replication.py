@@ -1,10 +1,11 @@
 """What the guards rely on in PySyncObj's replication, following and snapshots (raw SyncObj)."""
 
 import pysyncobj.syncobj as library
+import pytest
 from pysyncobj import SyncObjConf
 
 from kvraft.consensus.log import syncobj
-from kvraft.consensus.log.journal import NO_OP
+from kvraft.consensus.log.journal import NO_OP, JournalError
 from kvraft.consensus.log.syncobj import (
     FOLLOWER,
     _configuration,
@@ -238,6 +239,14 @@ def test_a_failing_load_is_swallowed_so_the_result_is_checked(raw, monkeypatch):
         assert not raw.core.load(9, 1)
     finally:
         library.logger.disabled = False
+
+
+def test_a_snapshot_cannot_discard_committed_entries(raw):
+    """PySyncObj swallows errors during a load, but reports the commit index again afterwards."""
+    raw.core.append("b", 1, (1, 0), entries((2, 1), (3, 1), (4, 1)), 4)
+    raw.journal.reset(3, 1)
+    with pytest.raises(JournalError, match="from 4 to 3"):
+        raw.core.load(3, 1)
 
 
 def test_it_never_compacts_by_itself(raw):
