@@ -86,6 +86,7 @@ nav:
       - membership-protocol.md
       - pysyncobj.md
       - reliability.md
+      - benchmarks/README.md
       - CONTRIBUTING.md
       - extending.md
       - releasing.md

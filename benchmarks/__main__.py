@@ -11,9 +11,17 @@ from importlib.metadata import version
 from typing import Any
 from unittest import SkipTest
 
-from benchmarks import machine, one_loop, rounds, tables
+from benchmarks import machine, one_loop, rounds, summary, tables
 from benchmarks.catalog import PARTS, TESTS, WORK
-from benchmarks.options import ETCD, PUBLISHED_ROUNDS, cases_of, parse, selection_of, sizes_of
+from benchmarks.options import (
+    ETCD,
+    PUBLISHED_ROUNDS,
+    cases_of,
+    options_of,
+    parse,
+    selection_of,
+    sizes_of,
+)
 from benchmarks.part import OWN, Part, Store
 from benchmarks.work import record
 from tests.harness import tools
@@ -44,8 +52,7 @@ def _measure(name: str, options: Namespace, saved: dict[str, Any]) -> list[str]:
         part, stores, rounds=count, cases=cases_of(name, options.case), sizes=sizes
     )
 
-    chosen = f", with `{selection}`" if (selection := selection_of(options)) else ""
-    caption = f"Release: {version('kvraft')}. Rounds: {count}{chosen}. Machine: {where}."
+    caption = tables.caption(version("kvraft"), count, selection_of(options), where)
     text = f"{tables.table(results, part.columns)}\n\n{caption}"
     print(text, flush=True)
     if options.quick:
@@ -59,6 +66,7 @@ def _measure(name: str, options: Namespace, saved: dict[str, Any]) -> list[str]:
         return [*results.failures(), "the page was not updated, because a round is incomplete"]
     if is_published:
         tables.publish(name, text)
+        summary.main()
     return results.failures()
 
 
@@ -73,7 +81,7 @@ def _run(name: str, options: Namespace, saved: dict[str, Any]) -> list[str]:
         releases = [each for each in options.beside if each in RELEASES]
         operations = cases_of(name, options.case)
         return record.run(operations, releases, write=options.write, functions=options.functions)
-    return _measure(name, options, saved)
+    return _measure(name, options_of(name, options), saved)
 
 
 def main(arguments: list[str] | None = None) -> int:

@@ -1,5 +1,7 @@
 """All parts of the benchmarks, by the names that the command line uses."""
 
+from typing import Any
+
 from benchmarks.size import churn, large_store, leases, overload, pairs, watches
 from benchmarks.speed import (
     access,
@@ -49,6 +51,25 @@ TESTS = {
 """The parts that are long tests, which print their own figures."""
 WORK = "work"
 GROUPS = {"speed": [*_SPEED], "size": [*_SIZE, *TESTS]}
+PUBLISHED: dict[str, dict[str, Any]] = {
+    "sync": {},
+    "throughput": {
+        "case": [
+            "256 callers",
+            "clientv3, 1 caller",
+            "put by clientv3, 64 con",
+            "read by clientv3, 64 con",
+        ],
+        "size": {"seconds": 0.7},
+    },
+    "failover": {},
+    "distance": {
+        "case": ["50 ms: put, 16", "50 ms: linearizable read,"],
+        "size": {"seconds": 0.8},
+        "rounds": 3,
+    },
+}
+"""The parts that have a table in README.md, with the options that `--published` gives them."""
 NAMES = (*GROUPS, *PARTS, *TESTS, WORK)
 ALIASES = {
     **dict.fromkeys(("cas", "reads", "unary", "go", "clientv3", "unbatched"), "throughput"),

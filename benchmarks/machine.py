@@ -5,6 +5,7 @@ import platform
 import statistics
 import tempfile
 import time
+from functools import cache
 from pathlib import Path
 
 from kvraft.node.file_system import IN_MEMORY, file_system
@@ -37,7 +38,9 @@ def _processor() -> str:
     return names[0] if names else platform.machine()
 
 
+@cache
 def _fsync_ms() -> float:
+    """Measure once, so that all tables of a run describe the machine in the same words."""
     took = []
     with tempfile.TemporaryFile() as file:
         for _ in range(FSYNCS):

@@ -8,7 +8,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.catalog import ALIASES, GROUPS, NAMES, PARTS, TESTS, WORK
+from benchmarks.catalog import ALIASES, GROUPS, NAMES, PARTS, PUBLISHED, TESTS, WORK
 from benchmarks.work.operations import OPERATIONS
 from tests.harness.releases import RELEASES
 
@@ -25,23 +25,33 @@ def parse(arguments: list[str] | None) -> Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add, repeated = parser.add_argument, {"action": "append", "default": []}
-    add("parts", nargs="*", default=["speed"], metavar="PART", help="a part or a group (speed)")
+    add("parts", nargs="*", metavar="PART", help="a part or a group (speed)")
     add("--beside", choices=[ETCD, *RELEASES, NONE], help="compare with this (etcd)", **repeated)
     add("--case", metavar="TEXT", help="run the cases whose names contain TEXT", **repeated)
     add("--size", type=size, metavar="NAME=N", help="change a size", **repeated)
     add("--rounds", type=count, metavar="N", help="number of rounds")
     add("--quick", action="store_true", help="run one round at tiny sizes, as a test")
-    add("--write", action="store_true", help="update docs/performance.md, or the record of `work`")
+    add("--published", action="store_true", help="run the parts and cases of the published tables")
+    add("--write", action="store_true", help="update the published tables, or the record of `work`")
     add("--json", type=Path, default=Path("runs/bench.json"), help="raw results (%(default)s)")
     add("--functions", type=count, default=0, metavar="N", help="list `work` by function")
     options = parser.parse_intermixed_args(arguments)
-    names = [ALIASES.get(name, name) for name in options.parts]
+    default = PUBLISHED if options.published else ["speed"]
+    names = [ALIASES.get(name, name) for name in options.parts or default]
     options.parts = list(dict.fromkeys(it for x in names for it in GROUPS.get(x, [x])))
     options.size = dict(options.size)
     for check in (_unknown_names, _conflicts):
         for problem in check(options):
             parser.error(problem)
     return options
+
+
+def options_of(name: str, options: Namespace) -> Namespace:
+    """Return the options of one part. `--quick` keeps its own sizes and its single round."""
+    if not options.published:
+        return options
+    chosen = {"case": PUBLISHED[name].get("case", [])} if options.quick else PUBLISHED[name]
+    return Namespace(**vars(options) | chosen)
 
 
 def count(text: str) -> int:
@@ -108,6 +118,10 @@ def _conflicts(options: Namespace) -> Iterator[str]:
         yield f"--write needs at least {PUBLISHED_ROUNDS} rounds"
     if options.functions and WORK not in options.parts:
         yield f"--functions needs the part {WORK}"
+    if options.published and (selection_of(options) or options.rounds):
+        yield "--published chooses the options itself: remove --beside, --case, --size and --rounds"
     for name in options.parts:
+        if options.published and name not in PUBLISHED:
+            yield f"{name} has no published table; choose from {', '.join(PUBLISHED)}"
         if name in TESTS and (options.quick or options.beside):
             yield f"{name} is a test, which has neither --quick nor --beside; name the other parts"

@@ -1,4 +1,4 @@
-"""Formats results as Markdown tables, and writes them into the performance page."""
+"""Formats results as Markdown tables, and writes them into benchmarks/README.md."""
 
 import re
 from collections.abc import Sequence
@@ -8,7 +8,8 @@ from benchmarks.part import Figure
 from benchmarks.rounds import Results
 from tests.harness.paths import ROOT
 
-PAGE = ROOT / "docs" / "performance.md"
+PAGE = ROOT / "benchmarks" / "README.md"
+BLOCK = re.compile(r"(<!-- results: (\S+) -->)(.*?)(<!-- end of results -->)", re.DOTALL)
 QUARTILE_ROUNDS = 10
 """From this number of rounds on, a table also has the quartiles of the ratios."""
 
@@ -62,14 +63,27 @@ def _detail(figures: Sequence[Figure], name: str) -> str:
     return _number(median(values)) if values else "-"
 
 
-def published() -> list[str]:
-    """Return the parts whose results are on the page."""
-    return re.findall(r"<!-- results: (\S+) -->", PAGE.read_text())
+def caption(release: str, rounds: int, options: str, machine: str) -> str:
+    chosen = f", with `{options}`" if options else ""
+    return f"Release: {release}. Rounds: {rounds}{chosen}. Machine: {machine}."
+
+
+def origin_of(text: str) -> tuple[str, str]:
+    """Return the release and the machine in the caption of a table."""
+    (origin,) = re.findall(r"^Release: (\S+)\. .*Machine: (.+)\.$", text, re.MULTILINE)
+    return origin
+
+
+def published() -> dict[str, str]:
+    """Return the table and caption of each part whose results are on the page."""
+    return {block[2]: block[3] for block in BLOCK.finditer(PAGE.read_text("utf-8"))}
+
+
+def replaced(page: str, name: str, text: str) -> str:
+    """Return a page's text with new text between the markers of the given name."""
+    return BLOCK.sub(lambda it: f"{it[1]}\n\n{text}\n\n{it[4]}" if it[2] == name else it[0], page)
 
 
 def publish(part: str, text: str) -> None:
-    """Replace the text between a part's markers on the page."""
-    begin, end = f"<!-- results: {part} -->", "<!-- end of results -->"
-    before, rest = PAGE.read_text().split(begin)
-    _, after = rest.split(end, 1)
-    PAGE.write_text(f"{before}{begin}\n\n{text}\n\n{end}{after}")
+    """Replace a part's table on the page."""
+    PAGE.write_text(replaced(PAGE.read_text("utf-8"), part, text), "utf-8")

@@ -14,6 +14,7 @@ DOCS = ROOT / "docs"
 STAGE = ROOT / "build/pages"
 OUTSIDE_DOCS = (
     "*.md",
+    "benchmarks/README.md",
     "monitoring/*",
     "deploy/*.*",
     "deploy/compose/*",

@@ -14,7 +14,7 @@ from scripts import release, soak
 from tests.harness.paths import ROOT
 
 TARGETS = set(re.findall(r"^([a-z]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "benchmarks/README.md"])
 CHANGELOG = ROOT / "CHANGELOG.md"
 """It also names what is gone."""
 TEST_FILES = [

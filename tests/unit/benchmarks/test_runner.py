@@ -12,18 +12,33 @@ from types import SimpleNamespace
 import pytest
 
 from benchmarks import __main__ as runner
-from benchmarks import machine, one_loop, process, tables
-from benchmarks.catalog import PARTS
+from benchmarks import machine, one_loop, process, summary, tables
+from benchmarks.catalog import PARTS, PUBLISHED
 from benchmarks.loads import sync_client
 from benchmarks.loads.callers import added
-from benchmarks.options import cases_of, parse
+from benchmarks.options import cases_of, options_of, parse, selection_of
 from benchmarks.part import OWN, Figure, Part, Store
 from benchmarks.work import record
 from kvraft.cli.testing.closed_loop import Measured
 from kvraft_client import LockTimeout, OutcomeUnknown
 
 END = "<!-- end of results -->"
-PAGE = f"Before\n<!-- results: memory -->\nold\n{END}\n<!-- results: mixed -->\nother\n{END}\n"
+OTHER = """
+| case | kvraft | kvraft 0.5 | etcd 3 | ratio to etcd 3 |
+|---|---|---|---|---|
+| pause, s | 0.05 (0.04 to 0.06) | 9 (8 to 10) | - | - |
+
+Release: 0.1.0. Rounds: 3. Machine: N.
+"""
+PAGE = f"Before\n<!-- results: memory -->\nold\n{END}\n<!-- results: mixed -->{OTHER}{END}\n"
+SUMMARY = f"""| case | kvraft | etcd | client |
+|---|---|---|---|
+| rate | - | - | Python |
+| pause, s | 1.00 | 1,000 | Go |
+| removed | 7 | 8 | Go |
+
+<!-- results: origin -->{END}
+"""
 
 
 @pytest.fixture
@@ -39,6 +54,8 @@ def run(monkeypatch, tmp_path, trials):
     monkeypatch.setattr(machine, "describe", lambda: "M")
     monkeypatch.setattr(tables, "PAGE", tmp_path / "page.md")
     tables.PAGE.write_text(PAGE)
+    monkeypatch.setattr(summary, "PAGES", [tmp_path / "summary.md"])
+    summary.PAGES[0].write_text(SUMMARY)
 
     def run(own, etcd, *options, is_fault=False):
         values = {"kvraft": iter(own), "etcd": iter(etcd)}
@@ -51,7 +68,8 @@ def run(monkeypatch, tmp_path, trials):
 
         sizes = {"keys": (100, 1), "seconds": (9.0, 0.1)}
         monkeypatch.setitem(PARTS, "memory", Part(measure, sizes, ("put", "get"), ("cost",)))
-        return runner.main(["memory", f"--rounds={len(own)}", *options])
+        rounds = [] if "--published" in options else [f"--rounds={len(own)}"]
+        return runner.main(["memory", *rounds, *options])
 
     return run
 
@@ -72,7 +90,7 @@ def test_the_page_gets_medians_ranges_and_ratios_within_rounds(run):
     assert run([3_000, 2_000, 150], [1_000, 4_000, 100], "--write") == 0
 
     page = tables.PAGE.read_text()
-    head, row = rows(page)
+    head, row, *_ = rows(page)
     assert dict(zip(head, row, strict=True)) == {
         "case": "rate",
         "kvraft": "2,000 (150 to 3,000)",
@@ -82,6 +100,41 @@ def test_the_page_gets_medians_ranges_and_ratios_within_rounds(run):
     }
     before, after = PAGE.split("old")
     assert (page.startswith(before), page.endswith(after), "old" in page) == (True, True, False)
+
+
+def test_the_summary_gets_the_medians_of_its_cases_and_their_origins(run):
+    assert run([3_000, 2_000, 150], [1_000, 4_000, 100], "--write") == 0
+
+    page = summary.PAGES[0].read_text()
+    assert rows(page)[1:] == [
+        ["rate", "2,000", "1,000", "Python"],
+        ["pause, s", "0.05", "-", "Go"],
+        ["removed", "-", "-", "Go"],
+    ]
+    assert re.findall(r"kvraft (\S+) and (.+) on (.+)\.", page) == [
+        (version("kvraft"), "etcd", "M"),
+        ("0.1.0", "etcd 3", "N"),
+    ]
+
+
+@pytest.mark.parametrize(("options", "rounds", "keys"), [([], 2, 7), (["--quick"], 1, 1)])
+def test_a_published_run_gives_a_part_its_own_options(
+    run, trials, monkeypatch, options, rounds, keys
+):
+    monkeypatch.setitem(PUBLISHED, "memory", {"case": ["pu"], "size": {"keys": 7}, "rounds": 2})
+
+    assert run([1, 1], [1, 1], "--published", *options) == 0
+
+    assert [(each.cases, each.sizes["keys"]) for each in trials] == [(["put"], keys)] * 2 * rounds
+
+
+def test_a_published_run_measures_every_table_with_valid_options():
+    options = parse(["--published", "--write"])
+
+    assert options.parts == list(tables.published())
+    for name in options.parts:
+        chosen = options_of(name, options)
+        assert parse([name, *shlex.split(selection_of(chosen))]).case == chosen.case
 
 
 def test_many_rounds_add_quartiles(run, capsys):
@@ -102,7 +155,7 @@ def test_an_incomplete_round_is_neither_paired_nor_published(run, capsys):
     assert run([10, 20, 30], [None, 10, 10], "--write") == 1
 
     assert rows(capsys.readouterr().out)[1][3] == "2.50 (2.00 to 3.00)"
-    assert tables.PAGE.read_text() == PAGE
+    assert (tables.PAGE.read_text(), summary.PAGES[0].read_text()) == (PAGE, SUMMARY)
 
 
 @pytest.mark.parametrize(
@@ -126,6 +179,9 @@ def test_only_faults_and_errors_of_this_code_fail_a_run(run, own, etcd, status):
         "memory --functions 3",
         "work --write --case put",
         "kubernetes --quick",
+        "memory --published",
+        "sync --published --rounds 3",
+        "sync --published --beside 0.7",
     ],
 )
 def test_invalid_options_are_refused(arguments):
@@ -155,25 +211,9 @@ def test_a_run_closes_its_event_loop(run):
     assert loop.is_closed()
 
 
-def test_each_marker_on_the_page_names_a_part_and_has_an_end():
-    published = tables.published()
-
-    assert {"throughput", "distance", "large-store"} <= set(published) <= set(PARTS)
-    assert len(published) == len(set(published)) == tables.PAGE.read_text().count(END)
-
-
-def test_each_table_on_the_page_names_its_release():
-    filled = re.findall(
-        rf"<!-- results: (\S+) -->\s+\|(.+?){END}", tables.PAGE.read_text(), re.DOTALL
-    )
-
-    assert filled
-    assert [part for part, text in filled if not re.search(r"\nRelease: \d+\.\d+", text)] == []
-
-
 @pytest.mark.parametrize("part", ["throughput", "distance"])
 def test_the_options_in_a_caption_select_the_rows_of_its_table(part):
-    results = tables.PAGE.read_text().split(f"<!-- results: {part} -->")[1].split(END)[0]
+    results = tables.published()[part]
     selection = " ".join(re.findall("`(.+)`", results))
 
     chosen = parse([part, *shlex.split(selection)])
