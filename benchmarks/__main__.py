@@ -4,10 +4,10 @@ import json
 import os
 import subprocess
 import sys
+import tomllib
 from argparse import Namespace
 from contextlib import closing
 from dataclasses import asdict
-from importlib.metadata import version
 from typing import Any
 from unittest import SkipTest
 
@@ -27,6 +27,9 @@ from benchmarks.work import record
 from tests.harness import tools
 from tests.harness.paths import ROOT
 from tests.harness.releases import RELEASES, commit_of
+
+VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
+"""The measured release. The metadata of an editable installation can name an older one."""
 
 
 def _stores(part: Part, beside: list[str]) -> list[Store]:
@@ -52,7 +55,7 @@ def _measure(name: str, options: Namespace, saved: dict[str, Any]) -> list[str]:
         part, stores, rounds=count, cases=cases_of(name, options.case), sizes=sizes
     )
 
-    caption = tables.caption(version("kvraft"), count, selection_of(options), where)
+    caption = tables.caption(VERSION, count, selection_of(options), where)
     text = f"{tables.table(results, part.columns)}\n\n{caption}"
     print(text, flush=True)
     if options.quick:

@@ -131,6 +131,7 @@ def test_the_counts_of_work_repeat():
 def test_a_tenth_more_work_per_put_fails(tmp_path):
     for folder in ("kvraft", "benchmarks", "tests/harness"):
         shutil.copytree(ROOT / folder, tmp_path / folder)
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
     counts = record.count(["put", "lone-put"], None)
     (tmp_path / record.RECORD.relative_to(ROOT)).write_text(json.dumps({record.PYTHON: counts}))
     handlers, line = tmp_path / "kvraft/api/etcd/keys.py", "command = put_command(request)"

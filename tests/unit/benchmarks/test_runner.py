@@ -6,7 +6,6 @@ import os
 import re
 import shlex
 import time
-from importlib.metadata import version
 from types import SimpleNamespace
 
 import pytest
@@ -112,7 +111,7 @@ def test_the_summary_gets_the_medians_of_its_cases_and_their_origins(run):
         ["removed", "-", "-", "Go"],
     ]
     assert re.findall(r"kvraft (\S+) and (.+) on (.+)\.", page) == [
-        (version("kvraft"), "etcd", "M"),
+        (runner.VERSION, "etcd", "M"),
         ("0.1.0", "etcd 3", "N"),
     ]
 
@@ -148,7 +147,7 @@ def test_the_page_names_the_release_and_the_options_that_repeat_a_partial_run(ru
     assert run([1, 1, 1], [1, 1, 1], *options) == 0
 
     caption = "Rounds: 3, with `--beside 0.5 --case pu --size keys=7`. Machine: M."
-    assert f"Release: {version('kvraft')}. {caption}" in tables.PAGE.read_text()
+    assert f"Release: {runner.VERSION}. {caption}" in tables.PAGE.read_text()
 
 
 def test_an_incomplete_round_is_neither_paired_nor_published(run, capsys):
