@@ -1,10 +1,12 @@
 """The race finder reaches exactly the outcomes of an independent model of its steps and faults."""
 
+from itertools import count
+
 import pytest
 
 from kvraft_client.testing import SearchError, find_races
 from kvraft_client.testing.races import search
-from tests.support.client.race_model import outcomes_of, random_program, scenario_of
+from tests.support.client.race_model import orders_of, outcomes_of, random_program, scenario_of
 
 MAX_RUNS = 200_000
 SHORT = 7, 26, 29, 34, 39, 41, 48, 65, 73, 142
@@ -42,8 +44,16 @@ def test_a_small_program_has_the_outcomes_of_the_model(seed, monkeypatch):
     compare(random_program(seed, size=2), monkeypatch)
 
 
+def affordable_program(number):
+    """Return a random program whose full search takes seconds, or about a minute with locks."""
+    has_locks = number % 40 == 39
+    size, orders = (2, 3_600) if has_locks else (2 + number % 3, 200)
+    programs = (random_program(seed, size) for seed in count(number * 10_000))
+    return next(it for it in programs if it.has_locks == has_locks and orders_of(it) <= orders)
+
+
 @pytest.mark.long
 @pytest.mark.timeout(3_600)
-@pytest.mark.parametrize("seed", range(1_000))
-def test_a_program_has_the_outcomes_of_the_model(seed, monkeypatch):
-    compare(random_program(seed, size=2 + seed % 3), monkeypatch)
+@pytest.mark.parametrize("number", range(1_000))
+def test_a_program_has_the_outcomes_of_the_model(number, monkeypatch):
+    compare(affordable_program(number), monkeypatch)

@@ -10,7 +10,7 @@ The model visits every state that these rules can reach:
 
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 from math import inf
 from random import Random
 from typing import NamedTuple
@@ -35,6 +35,10 @@ class Program(NamedTuple):
     functions: tuple[tuple[Op, ...], ...]
     has_setup_key: bool
     faults: tuple[str, ...]
+
+    @property
+    def has_locks(self):
+        return any(op.kind == "lock" for each in self.functions for op in each)
 
     @property
     def shares_only_the_store(self):
@@ -180,10 +184,24 @@ class State:
 PENDING = "code", "call", "joining", "granted"
 
 
+def _first_state(program):
+    keys = [Key("x", "setup", TTL_MS, SETUP, 0)] * program.has_setup_key
+    return State(tuple(Function() for _ in program.functions), frozenset(keys), program.faults)
+
+
+def orders_of(program):
+    """Return the number of orders of a program's steps, which predicts the cost of a search."""
+
+    @cache
+    def orders_from(state):
+        return sum(map(orders_from, set(_steps(program.functions, state)))) or 1
+
+    return orders_from(_first_state(program))
+
+
 def outcomes_of(program):
     """Return every outcome of a program, in the form of `scenario_of`."""
-    keys = [Key("x", "setup", TTL_MS, SETUP, 0)] * program.has_setup_key
-    first = State(tuple(Function() for _ in program.functions), frozenset(keys), program.faults)
+    first = _first_state(program)
     visited, stack, outcomes = {first}, [first], set()
     while stack:
         state = stack.pop()
