@@ -36,7 +36,7 @@ nav:
       - Features: [cas.md, conditions.md, leases.md, locks.md, watches.md]
       - Clients: [client.md, shell.md, http.md, other-languages.md]
       - Integrations: [frameworks.md, idempotency.md, middleware.md, schedulers.md, cron.md]
-      - Migration: [etcd.md, patroni.md, moving-from-etcd.md, coming-from.md]
+      - Migration: [etcd.md, patroni.md, moving-from-etcd.md, moving-to-etcd.md, coming-from.md]
       - Testing: [chaos.md, testing-your-program.md, race-finder.md]
       - Recipes:
           - recipes/README.md
@@ -81,6 +81,11 @@ nav:
           - reference/warnings.md
           - reference/limits.md
           - reference/metrics.md
+          - reference/diagnostics.md
+          - reference/node-behavior.md
+          - reference/access-control.md
+          - reference/etcd-compatibility.md
+          - reference/earlier-releases.md
   - Internals:
       - ARCHITECTURE.md
       - membership-protocol.md

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-GUIDE: Final = "docs/moving-from-etcd.md"
+GUIDE: Final = "docs/reference/etcd-compatibility.md"
 _ADDRESS: Final = " with one HOST:PORT, without a scheme"
 EQUIVALENTS: Final = {
     "name": "--name",

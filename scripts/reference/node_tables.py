@@ -22,6 +22,7 @@ from kvraft_client._results.cluster import ClientWarningCode
 from kvraft_client.errors import Failure, Outcome, error_for
 from scripts.reference.grpc_api import error_info
 from scripts.reference.markdown import code, line, prose, table
+from scripts.reference.remedies import REMEDIES
 from scripts.reference.source import definition, member_docstring
 
 
@@ -99,7 +100,8 @@ def warnings() -> Iterator[str]:
         "Nodes report warnings in `kvraft status -o json`, in the API and in the metrics. Each "
         "warning has a code, machine-readable fields and a message. Codes and fields are stable "
         "across releases, but the wording of messages may change. "
-        "[Troubleshooting](../troubleshooting.md) gives the remedy for each code."
+        "The advice is part of the message; where a code has no remedy, follow its advice. "
+        "[Troubleshooting](../troubleshooting.md) starts from symptoms instead."
     )
     yield (
         "In the table below, a placeholder such as `{node}` stands for the warning's field of the "
@@ -111,13 +113,17 @@ def warnings() -> Iterator[str]:
             line(member_docstring(Code, each.name)),
             line(each.fact),
             line(each.advice),
+            REMEDIES.get(each, ""),
         ]
         for each in sorted(Code, key=lambda each: each.name)
     )
-    yield table(["Code", "Condition", "Message", "Advice"], rows)
+    yield table(["Code", "Condition", "Message", "Advice", "Remedy"], rows)
     yield "The Python client and `kvraft status` add these warnings, with the field `endpoint`."
-    rows = ([code(each), line(member_docstring(type(each), each))] for each in ClientWarningCode)
-    yield table(["Code", "Condition"], rows)
+    rows = (
+        [code(each), line(member_docstring(type(each), each)), REMEDIES[each]]
+        for each in ClientWarningCode
+    )
+    yield table(["Code", "Condition", "Remedy"], rows)
 
 
 def limits() -> Iterator[str]:

@@ -17,7 +17,7 @@ from tests.support.processes.command_line import kvraft
 
 PAGE, PATRONI_PAGE = Page("etcd.md"), Page("patroni.md")
 (CONNECT,) = PAGE.take("Connecting")
-(GATEWAY,) = PAGE.take("The JSON gateway", ["toml"])
+(GATEWAY,) = Page("nodes.md").take("Listeners", ["toml"])
 (WITH_TLS,) = PAGE.take("Connecting with TLS")
 ROOT_USER, WITHOUT_ROOT = PAGE.take("1. Create the user root")
 USERS = PAGE.take("2. Create a user for each program")

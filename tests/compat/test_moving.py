@@ -29,7 +29,8 @@ from tests.harness.paths import ROOT
 from tests.harness.waiting import until
 from tests.support.manual.reader import section
 
-GUIDE = (ROOT / "docs/moving-from-etcd.md").read_text()
+PAGES = "moving-from-etcd", "moving-to-etcd", "reference/etcd-compatibility"
+GUIDE = "".join((ROOT / f"docs/{name}.md").read_text() for name in PAGES)
 SECTIONS = dict(re.findall(r"^#+ ([^\n]*)\n(.*?)(?=^#|\Z)", GUIDE, re.MULTILINE | re.DOTALL))
 SECTIONS["Patroni"] = section("docs/patroni.md", "Moving from etcd")  # the guide links to it
 OBJECTS = int(os.environ.get("KVRAFT_TEST_OBJECTS", "20000"))

@@ -6,8 +6,15 @@ import pytest
 
 from kvraft.cli.admin.serve import main
 from kvraft.config import SETTINGS, load
-from kvraft.etcd_settings import DIFFERENCES, EQUIVALENTS, RESTRICTIONS, about_variables, advice
-from tests.support.manual.guide import Page
+from kvraft.etcd_settings import (
+    DIFFERENCES,
+    EQUIVALENTS,
+    GUIDE,
+    RESTRICTIONS,
+    about_variables,
+    advice,
+)
+from tests.support.manual.reader import section
 
 OWN_FLAGS = {each.flag for each in SETTINGS.values()}
 
@@ -27,8 +34,7 @@ def test_every_equivalent_exists_and_no_own_flag_is_taken_for_etcds():
     ],
 )
 def test_the_guide_classifies_each_flag_like_the_command(heading, table):
-    section = Page("moving-from-etcd.md").text.split(f"## {heading}\n")[1].split("\n## ")[0]
-    without_later_columns = re.sub(r" \| .*", "", section)
+    without_later_columns = re.sub(r" \| .*", "", section(GUIDE, heading))
     assert {*re.findall(r"`--(?:experimental-)?([\w-]+)`", without_later_columns)} == table.keys()
 
 

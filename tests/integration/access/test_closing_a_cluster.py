@@ -27,6 +27,7 @@ from tests.support.processes.command_line import kvraft
 from tests.support.processes.dev_clusters import start
 
 PAGE, TLS, OPERATIONS = Page("security.md"), Page("tls.md"), Page("operations.md")
+RULES = Page("reference/access-control.md")
 (ENDPOINTS,) = PAGE.take("Access control")
 INSTALL, RESTART, TRUST = TLS.take("Enabling TLS")
 PEER_TLS, CLIENT_TLS = TLS.take("Enabling TLS", ["toml"])
@@ -40,13 +41,13 @@ DRY_RUN = PAGE.take("4. Find missing rights in a dry run")
 (DISTRUST,) = TLS.take("Disabling TLS")
 (INTEGRATIONS,) = PAGE.take("Grants for the Python integrations")
 (BACKUPS,) = Page("backup.md").take("Scheduling backups")
-(NODES,) = PAGE.take("Compose and Kubernetes")
-NEVER_OPEN = OPERATIONS.take("A cluster that is never open")
-(NEVER_OPEN_SETTINGS,) = OPERATIONS.take("A cluster that is never open", ["toml"])
+(NODES,) = RULES.take("Compose and Kubernetes")
+NEVER_OPEN = OPERATIONS.take("A closed cluster")
+(NEVER_OPEN_SETTINGS,) = OPERATIONS.take("A closed cluster", ["toml"])
 TO_RESTORED, CLOSE_RESTORED = Page("backup.md").take("Restoring the backup of an open cluster")
 ROTATE = PAGE.take("Expiry and rotation")
 (DISABLE,) = PAGE.take("Revocation")
-(LEASES,) = PAGE.take("Leases")
+(LEASES,) = RULES.take("Leases")
 (QUOTAS,) = PAGE.take("Quotas")
 RANDOM, INSTALL_TOKEN, RECOVER = PAGE.take("Recovery")
 (RECOVERY_SETTING,) = PAGE.take("Recovery", ["toml"])
@@ -151,7 +152,7 @@ def test_a_cluster_under_traffic_closes_without_a_failed_call(cluster, caplog):
 
 
 def test_every_block_of_the_security_page_has_a_test():
-    assert PAGE.untested() == []
+    assert PAGE.untested() + RULES.untested() == []
 
 
 def test_the_guide_enables_tls_and_access_control_and_disables_both(machines, tmp_path):

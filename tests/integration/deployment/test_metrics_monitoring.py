@@ -14,7 +14,10 @@ from kvraft.config import load
 from kvraft.frontends.http.metrics import METRICS, PREFIX, Kind
 from tests.harness.paths import ROOT
 
-MANUAL = (ROOT / "docs/monitoring.md").read_text()
+MANUAL = "".join(
+    (ROOT / f"docs/{name}.md").read_text() for name in ("monitoring", "reference/diagnostics")
+)
+NODES = (ROOT / "docs/nodes.md").read_text()
 OPERATIONS = (ROOT / "docs/operations.md").read_text()
 RULES = [
     rule
@@ -90,7 +93,7 @@ def test_every_alert_says_what_to_do_and_names_a_section_of_the_manual() -> None
 
 
 def test_the_port_is_opened_as_the_manual_says(tmp_path: Path) -> None:
-    (settings,) = re.findall(r"^```toml\n(http_listen.*?)^```", MANUAL, re.MULTILINE | re.DOTALL)
+    (settings,) = re.findall(r"^```toml\n(http_listen.*?)^```", NODES, re.MULTILINE | re.DOTALL)
     (whole,) = re.findall(r'^```toml\n(name = "n1".*?)^```', OPERATIONS, re.MULTILINE | re.DOTALL)
     file = tmp_path / "kvraft.toml"
     file.write_text(settings + whole)

@@ -39,7 +39,7 @@ SECTIONS = [
 ]
 ELSEWHERE = {
     "Locks and contention",
-    "A cluster that is never open",
+    "A closed cluster",
     "Enabling TLS",
     "Disabling TLS",
     "Restoring the backup of an open cluster",

@@ -16,7 +16,7 @@ from tests.support.nodes.closed_node import bearer, closed_node
 
 pytestmark = pytest.mark.asyncio
 
-MANUAL = ROOT / "docs/monitoring.md"
+MANUAL = ROOT / "docs/reference/diagnostics.md"
 
 
 def warnings(node):
