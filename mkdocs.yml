@@ -65,6 +65,8 @@ nav:
           - reference/semantics.md
           - reference/expressions.md
           - reference/client-runtime.md
+          - reference/protocols.md
+          - reference/integrations.md
           - reference/chaos-checks.md
           - reference/race-search.md
       - Python:

@@ -11,6 +11,7 @@ import pytest
 
 from tests.harness.paths import ROOT
 from tests.harness.waiting import until
+from tests.support.manual.reader import new_reader
 from tests.support.processes.dev_clusters import start
 
 pytestmark = pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
@@ -46,13 +47,20 @@ def run(command, node, variables):
         return "".join(lines)
 
 
-def test_every_line_of_the_manual_works_on_a_used_store(dev_cluster):
-    start(dev_cluster, http=True)
+@pytest.fixture
+def nodes(tmp_path):
+    """The nodes of `make up`, with the keys that it writes."""
+    with new_reader(tmp_path) as reader:
+        reader.run("make up")
+        yield reader.cluster.nodes
+
+
+def test_every_line_of_the_manual_works_after_make_up(nodes):
     lines, variables = shown("docs/http.md"), dict(os.environ)
-    run("curl -X PUT -d free 'localhost:4381/v1/kv/seat?ttl=1h'", dev_cluster.nodes[0], variables)
+    run("curl -X PUT -d free 'localhost:4381/v1/kv/seat?ttl=1h'", nodes[0], variables)
     assert len(lines) == 13
     for number, line in enumerate(lines):
-        told = run(line, dev_cluster.nodes[number % 3], variables)
+        told = run(line, nodes[number % 3], variables)
         assert not told.startswith("failed"), (line, told)
         if "KeepAlive" in line:
             assert json.loads(told)["ttlMs"] == json.loads(variables["GRANT"])["ttlMs"]
