@@ -43,7 +43,7 @@ from kvraft.core.format.results import (
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import restored
 from tests.harness.paths import DATA
-from tests.support.core.states import digest, encoding, loaded
+from tests.support.core.states import apply_entry, digest, encoding, loaded
 
 TRANSCRIPTS = sorted((DATA / "transcripts").glob("*.txt"))
 REGENERATE = os.environ.get("KVRAFT_REGENERATE") == "1"
@@ -160,7 +160,7 @@ class Transcript:
         told = []
         if stamp_ms is not None or commands:
             entry = Entry(stamp_ms, tuple(commands))
-            told += map(show, self.machine.apply(self.machine.index + 1, entry))
+            told += map(show, apply_entry(self.machine, entry))
         for verb, words in reads:
             told += getattr(self, f"read_{verb}")(*words)
         machine = self.machine

@@ -20,11 +20,12 @@ revision, the time, the limits and the caller through an `ApplyContext`.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from math import inf
 from operator import itemgetter
-from typing import Self
+from typing import NamedTuple, Self
 
 from kvraft.core.apply import concealment
 from kvraft.core.apply.access_changes import remove_expired_tokens
@@ -36,7 +37,7 @@ from kvraft.core.apply.keys import Keys, KeyWrite
 from kvraft.core.apply.lease_grants import Lessor
 from kvraft.core.apply.lease_lifecycle import Lifetimes
 from kvraft.core.apply.lock_queues import LockQueues
-from kvraft.core.apply.removal import Steps, Unfinished
+from kvraft.core.apply.removal import Unfinished
 from kvraft.core.apply.writes import unmet
 from kvraft.core.checks.rights import AccessDenial, Rights
 from kvraft.core.checks.validation import invalid
@@ -124,19 +125,36 @@ from kvraft.core.tables.state import State
 _OFF, _ON = Mode.OFF, Mode.ON
 
 
-class Paused(Exception):  # noqa: N818 - no error
-    """Raised by `StateMachine.apply` at a command that must be applied in steps, if `may_pause` is
-    set.
+@dataclass(slots=True)
+class EntryResult:
+    """Everything that happened when one log entry was applied."""
+
+    commands: Sequence[BareCommand | Request]
+    """The entry's commands, without `As`."""
+    results: list[Result]
+    """One result for each command."""
+    revisions: list[int]
+    """The store's revision after each command."""
+    changes: list[Revision]
+    """The key changes, grouped by revision."""
+    lock_changes: list[LockChange]
+    """The state changes of lock requests, in order."""
+    audit: list[AuditRecord]
+    """The denials and the access commands."""
+    rights_changed: bool = False
+    """Whether a user, a role, a credential or the mode has changed."""
+
+
+class InProgress(NamedTuple):
+    """A partly applied entry, which has reached a command that deletes many keys.
+
+    Until `steps` is exhausted, no other entry may be applied, and no snapshot may begin.
     """
 
-    def __init__(self, steps: Steps[list[Result]]) -> None:
-        self.steps = steps
-        """A generator that applies the rest of the entry in steps.
-
-        Between two steps, queries see the state before the large command, including the entry's
-        earlier `changes`. Until the last step, no other entry may be applied, and no snapshot may
-        begin.
-        """
+    applied: EntryResult
+    """What has happened so far, which readers see. It is complete after the last step."""
+    steps: Iterator[None]
+    """Applies the rest of the entry, with a bounded amount of work in each step."""
 
 
 class StateMachine:
@@ -163,20 +181,6 @@ class StateMachine:
         self._lifetimes = Lifetimes(context, state, self._keys, self._locks)
         self._control = AccessControl(context, state, self._keys)
         self._tables = state.tables()
-        self.may_pause = False
-        """Whether `apply` leaves the steps of a large command to its caller."""
-        self.revisions: list[int] = []
-        """The store's revision after each command of the last entry."""
-        self.changes: list[Revision] = []
-        """The key changes made by the last applied log entry, grouped by revision."""
-        self.lock_changes: list[LockChange] = []
-        """The state changes of lock requests in the last applied entry, in order."""
-        self.rights_changed = False
-        """Whether the last entry changed a user, a role, a credential or the mode."""
-        self.audit: list[AuditRecord] = []
-        """The denials and the access commands of the last entry."""
-        self.commands: Sequence[BareCommand | Request] = ()
-        """The commands of the last entry, without `As`."""
 
     @property
     def revision(self) -> int:
@@ -203,99 +207,98 @@ class StateMachine:
     def version(self, version: int) -> None:
         self._context.version = version
 
-    def apply(self, index: int, entry: Entry) -> list[Result]:
-        """Apply one committed entry and return one result per command.
+    def apply(self, index: int, entry: Entry) -> EntryResult | InProgress:
+        """Apply one committed entry, as far as that takes a bounded amount of work.
 
         Indexes increase but may have gaps, because Raft's internal entries are not passed here.
         """
         assert index > self.index, f"index {index} after {self.index}"
         previous, self.index = self.index, index
-        context, keys, locks, access = self._context, self._keys, self._locks, self.access
+        context, access, control = self._context, self.access, self._control
         stamp_ms = entry.stamp_ms
         if stamp_ms is not None and stamp_ms > context.cluster_time_ms:
             context.cluster_time_ms = stamp_ms
         context.unix_ms = entry.unix_ms if context.version >= ACCESS_SINCE else 0
         begun = context.revision, access.revision + access.logins.removals
-        self.changes = keys.changes = []
-        self.lock_changes = locks.changes = []
-        self.audit = self._control.audit = []
-        results: list[Result] = []
-        self.revisions = []
-        try:
-            self._expire(len(entry.commands))
-            self._run(entry, results, begun)
-        except Unfinished as rest:
-            index, self.index = self.index, previous
-            steps = self._resume(rest.with_traceback(None), index, entry, results, begun)
-        else:
-            return results
+        applied = EntryResult(entry.commands, [], [], [], [], [])  # type: ignore[arg-type]  # `_run` removes `As`
+        self._keys.changes, self._locks.changes = applied.changes, applied.lock_changes
+        control.audit, control.results = applied.audit, applied.results
+        large = self._expire(len(entry.commands)) or self._run(entry, applied, begun)
+        if large is None:
+            return applied
+        steps = self._steps(large, previous, entry, applied, begun)
         next(steps)
-        if self.may_pause:
-            raise Paused(steps)
-        for _ in steps:
+        return InProgress(applied, steps)
+
+    def apply_whole(self, index: int, entry: Entry) -> EntryResult:
+        """Like `apply`, but take all steps at once. A serving node would stall."""
+        outcome = self.apply(index, entry)
+        if isinstance(outcome, EntryResult):
+            return outcome
+        for _ in outcome.steps:
             pass
-        return results
+        return outcome.applied
 
-    def _resume(
+    def _steps(
         self,
-        rest: Unfinished,
-        index: int,
+        large: Unfinished | None,
+        previous: int,
         entry: Entry,
-        results: list[Result],
+        applied: EntryResult,
         begun: tuple[int, int],
-    ) -> Steps[list[Result]]:
-        """Apply a large command and the rest of its entry in steps.
-
-        Between two steps, queries see the state before the large command.
-        """
-        previous, live = self.index, (self._keyspace, self._leases)
-        while True:
+    ) -> Iterator[None]:
+        """Apply a large command in steps, and then the rest of its entry."""
+        index, live = self.index, (self._keyspace, self._leases)
+        while large is not None:
             self.index = previous
-            self._keyspace, self._leases = rest.removal.earlier_keys, rest.removal.earlier_leases
+            self._keyspace, self._leases = large.removal.earlier_keys, large.removal.earlier_leases
             yield
             try:
-                result = yield from rest.steps
+                result = yield from large.steps
             except Exception as error:
-                error.add_note(", ".join(rest.__notes__))  # they name the command or lease
+                error.add_note(large.note)
                 raise
             self.index, (self._keyspace, self._leases) = index, live
             self._forget_caller()
             if result is not None:  # an expiry has no result
-                results.append(result)
-                self.revisions.append(self.revision)
-            try:
-                self._run(entry, results, begun)
-            except Unfinished as again:
-                rest = again.with_traceback(None)
-            else:
-                return results
+                applied.results.append(result)
+                applied.revisions.append(self._context.revision)
+            large = self._run(entry, applied, begun)
 
-    def _run(self, entry: Entry, results: list[Result], begun: tuple[int, int]) -> None:
-        """Execute the commands that have no result yet, and end the entry."""
-        context, keys, locks, access = self._context, self._keys, self._locks, self.access
-        revisions, (begun_at, rights) = self.revisions, begun
+    def _run(self, entry: Entry, applied: EntryResult, begun: tuple[int, int]) -> Unfinished | None:
+        """Execute the commands that have no result yet, up to a large one, or end the entry."""
+        context, access = self._context, self.access
+        results, revisions = applied.results, applied.revisions
         has_callers = bool(results)
         try:
             for command in entry.commands[len(results) :]:
                 if access.mode is _OFF and isinstance(command, Request):  # the hot path
-                    results.append(self._request(command))
+                    result = self._request(command)
                 elif isinstance(command, As):
-                    results.append(self._as(command))
-                    has_callers = True
+                    result, has_callers = self._as(command), True
                 elif access.mode is not _OFF:
-                    results.append(self._without_caller(command))
+                    result = self._without_caller(command)
                 else:
-                    results.append(self._execute(command))  # type: ignore[arg-type]  # not a Request
+                    result = self._execute(command)  # type: ignore[arg-type]  # not a Request
+                if isinstance(result, Unfinished):
+                    return result.within(f"in {described(command)}")
+                results.append(result)
                 revisions.append(context.revision)
         except Exception as error:
             error.add_note(f"in {described(command)}")
             raise
-        self.commands = (
-            [each.command if each.__class__ is As else each for each in entry.commands]  # type: ignore[misc]
-            if has_callers
-            else entry.commands  # type: ignore[assignment]
-        )
-        self.rights_changed = rights != access.revision + access.logins.removals
+        if has_callers:
+            applied.commands = [it.command if it.__class__ is As else it for it in entry.commands]  # type: ignore[misc]
+        self._end_entry(applied, *begun)
+        return None
+
+    def _end_entry(self, applied: EntryResult, begun_at: int, rights: int) -> None:
+        """Do the work that follows an entry's commands.
+
+        `begun_at` is the revision, and `rights` counts the changes of rights, before the entry.
+        """
+        context, keys, locks, access = self._context, self._keys, self._locks, self.access
+        applied.rights_changed = rights != access.revision + access.logins.removals
         try:
             if keys.quotas.counting:
                 keys.quotas.count_some(self._keyspace)
@@ -306,10 +309,10 @@ class StateMachine:
             self._history.trim(context.cluster_time_ms, context.limits, context.version)
             self._discard(2 * (context.revision - begun_at) + DISCARDED_PER_APPLY)
         except Exception as error:
-            error.add_note(at_the_end(entry.commands))
+            error.add_note(at_the_end(applied.commands))
             raise
 
-    def _expire(self, commands: int) -> None:
+    def _expire(self, commands: int) -> Unfinished | None:
         """Remove a bounded amount of what has expired, before an entry's commands are executed."""
         now_ms, limits = self._context.cluster_time_ms, self._context.limits
         try:
@@ -323,12 +326,14 @@ class StateMachine:
             try:
                 if self.access.token_deadlines.next_removal_ms is not None:
                     remove_expired_tokens(self.access, self._context)
-                self._lifetimes.expire()
+                if (large := self._lifetimes.expire()) is not None:
+                    return large.within("during an expiry")
             except Exception as error:
                 error.add_note("during an expiry")
                 raise
+        return None
 
-    def _execute(self, command: BareCommand) -> Result:  # noqa: C901, PLR0911, PLR0912 - one line for each command
+    def _execute(self, command: BareCommand) -> Result | Unfinished:  # noqa: C901, PLR0911, PLR0912 - one line for each command
         """Execute a command. A rejected command changes nothing."""
         context = self._context
         if isinstance(command, KeyWrite):
@@ -391,7 +396,7 @@ class StateMachine:
                 return self._name_cluster(command)
         if isinstance(command, LoginCommand):
             return self._control.change_logins(command)
-        return self._control.change(command, len(self.revisions))
+        return self._control.change(command)
 
     def _discard(self, budget: int) -> None:
         for each in self._tables:
@@ -400,18 +405,19 @@ class StateMachine:
 
     # -- callers
 
-    def _without_caller(self, command: BareCommand | Request) -> Result:
+    def _without_caller(self, command: BareCommand | Request) -> Result | Unfinished:
         denial = self._control.authorizer.denial(command)
-        if denial is not None and self._control.enforce(denial, command, len(self.revisions)):
+        if denial is not None and self._control.enforce(denial, command):
             return denial.refused
         return self._request(command) if isinstance(command, Request) else self._execute(command)
 
-    def _as(self, wrapper: As) -> Result:
+    def _as(self, wrapper: As) -> Result | Unfinished:
         command, check, context = wrapper.command, self._control.authorizer, self._context
         if (rights := check.plain_write(wrapper)) is not None:  # the hot path
             context.user, context.user_id = rights.user, rights.user_id
             result = self._request(command)  # type: ignore[arg-type]  # a Request
-            context.user, context.user_id = "", 0
+            if not isinstance(result, Unfinished):
+                context.user, context.user_id = "", 0
             return result
         denial = check.denial(wrapper)
         rights = check.rights if check.session_owner else None
@@ -419,7 +425,7 @@ class StateMachine:
         if denial is None:
             for owners, item_id, owner in check.claims:
                 owners.put(item_id, owner)
-        elif self._control.enforce(denial, command, len(self.revisions)):
+        elif self._control.enforce(denial, command):
             self._forget_caller()
             return denial.refused
         if rights is not None:
@@ -429,25 +435,29 @@ class StateMachine:
         result = (
             self._request(command) if isinstance(command, Request) else self._bare(command, rights)
         )
+        if isinstance(result, Unfinished):
+            return result  # a large command keeps its caller until its last step
         if context.blind is not None:
             result = concealment.of_blind_write(result, context.blind)
-        self._forget_caller()  # a large command keeps its caller until its last step
+        self._forget_caller()
         return result
 
     def _forget_caller(self) -> None:
         context = self._context
         context.caller, context.user, context.user_id, context.blind = ANONYMOUS, "", 0, None
 
-    def _bare(self, command: BareCommand, rights: Rights | None) -> Result:
+    def _bare(self, command: BareCommand, rights: Rights | None) -> Result | Unfinished:
         """Execute a wrapped command that is not a `Request`."""
         if isinstance(command, Configure | MemberDisk):
             return invalid("a change of members cannot have a caller in the log")
         result = self._execute(command)
-        return result if rights is None else self._control.for_user(command, result, rights)
+        if rights is None or isinstance(result, Unfinished):
+            return result
+        return self._control.for_user(command, result, rights)
 
     # -- requests
 
-    def _request(self, command: Request) -> Result:
+    def _request(self, command: Request) -> Result | Unfinished:
         identity = command.identity
         if identity is None:
             return self._decide(command)
@@ -457,11 +467,10 @@ class StateMachine:
         known = self._deduplication.find(identity, digest, now_ms, limits, user_id)
         if known is not None:
             return known
-        try:
-            return self._record(identity, digest, self._decide(command))
-        except Unfinished as rest:
-            rest.then(partial(self._record, identity, digest))
-            raise
+        result = self._decide(command)
+        if isinstance(result, Unfinished):
+            return result.then(partial(self._record, identity, digest))
+        return self._record(identity, digest, result)
 
     def _record(self, identity: RequestId, digest: bytes, result: Result) -> Result:
         if isinstance(result, Refused) and result.reason is Reason.OVERLOAD:
@@ -478,7 +487,7 @@ class StateMachine:
         )
         return result
 
-    def _decide(self, command: Request) -> Result:
+    def _decide(self, command: Request) -> Result | Unfinished:
         plan, mutation = self._keys.plan(), command.mutation
         if command.fences:
             refused = refuse_fences(self._lock_requests, command.fences)

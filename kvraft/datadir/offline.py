@@ -155,7 +155,7 @@ def _applied(
 
 def _apply(machine: StateMachine, entry: Entry) -> None:
     try:
-        machine.apply(entry.log_index, decode_entry(bytes(payload_of(entry.command))))
+        machine.apply_whole(entry.log_index, decode_entry(bytes(payload_of(entry.command))))
     except Exception as error:
         raise ApplyError(entry.log_index, entry.term, error) from error
 

@@ -53,6 +53,7 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.versions import NEWEST_VERSION
+from kvraft.core.machine import EntryResult
 from kvraft.frontends.in_process import InProcessCall
 from kvraft.node.iteration import LoopIteration
 from kvraft.replica.limits import ReplicaLimits
@@ -289,7 +290,6 @@ class MemoryNode(Replica):
             limits=environment.limits,
             version="in memory",
         )
-        self.machine.may_pause = False  # this node has no heartbeats to keep up
         self._writes = 0
         self._unanswered: set[int] = set()
         """The numbers of the writes whose responses are dropped."""
@@ -302,6 +302,9 @@ class MemoryNode(Replica):
         self.on_leading(log.term)
         self.services = Services(self)
         environment.start()
+
+    def _apply_entry(self, index: int, entry: Entry) -> EntryResult:
+        return self.machine.apply_whole(index, entry)  # this node has no heartbeats to keep up
 
     def serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> InProcessCall:
         return InProcessCall(self.services, path, answer, **more)

@@ -12,9 +12,7 @@ from weakref import ref
 
 from kvraft.consensus.interface import Applying, Consensus
 from kvraft.core.apply.crash_notes import at_the_end
-from kvraft.core.apply.removal import Steps
-from kvraft.core.format.results import Result
-from kvraft.core.machine import StateMachine
+from kvraft.core.machine import EntryResult, InProgress
 from kvraft.core.tables.history import Revision
 from kvraft.core.tables.large_events import CommandEvents, Deleted
 from kvraft.replica.limits import KEY_BYTES
@@ -24,8 +22,8 @@ from kvraft.scheduling.scheduler import Job, Priority, Scheduler
 FREED_KEYS: Final = 4_096
 """Number of deleted records that one step frees (about 1 ms)."""
 
-Finish = Callable[[list[Result], Sequence[Revision]], object]
-"""Callback that completes a log entry, given its results and the changes that have not been passed
+Finish = Callable[[EntryResult, Sequence[Revision]], None]
+"""Callback that completes a log entry, given its result and the changes that have not been passed
 to the watches yet.
 """
 
@@ -52,42 +50,35 @@ class LargeCommands:
         self._held: list[_Held] = []
         self._least_spare = inf
 
-    def begin(self, machine: StateMachine, steps: Steps[list[Result]], finish: Finish) -> Applying:
-        """Continue applying, in time slices, a log entry that the state machine has paused."""
-        slices = self._slices(machine, steps, finish)
+    def begin(self, entry: InProgress, finish: Finish) -> Applying:
+        """Apply the rest of a partly applied log entry in time slices."""
+        slices = self._slices(entry, finish)
         self.is_applying = True
         next(slices)
         self._applying.wake()
         return Applying(slices.__next__)
 
-    def _slices(
-        self, machine: StateMachine, steps: Steps[list[Result]], finish: Finish
-    ) -> Iterator[object | None]:
+    def _slices(self, entry: InProgress, finish: Finish) -> Iterator[EntryResult | None]:
         """Apply the entry, yielding None after each time slice and finally the entry's result."""
-        fed = 0
+        (applied, steps), fed, has_steps = entry, 0, True
+        while has_steps:
+            # Queries see the entry's earlier commands, so the watches must know of them too.
+            self._watches.feed(applied.changes[fed:])
+            fed = len(applied.changes)
+            yield None
+            has_steps = any(self._should_yield() for _ in steps)
         try:
-            while True:
-                # Queries see the entry's earlier commands, so the watches must know of them too.
-                self._watches.feed(machine.changes[fed:])
-                fed = len(machine.changes)
-                yield None
-                next(steps)
-                while not self._should_yield():
-                    next(steps)
-        except StopIteration as end:
-            results = end.value
-        try:
-            result = finish(results, machine.changes[fed:])
+            finish(applied, applied.changes[fed:])
         except Exception as error:
-            error.add_note(at_the_end(machine.commands))
+            error.add_note(at_the_end(applied.commands))
             raise
-        self._hold(machine.changes)
-        machine.changes.clear()
+        self._hold(applied.changes)
+        applied.changes.clear()
         # A node that replays its log must free the records before later entries fill the store.
         while self._watches.match_some() or self._free():
             yield None
         self.is_applying = False
-        yield result
+        yield applied
 
     def _hold(self, changes: Sequence[Revision]) -> None:
         for _, _, events, _, _ in changes:

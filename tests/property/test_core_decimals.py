@@ -62,7 +62,7 @@ def results_of(stored, *commands, version=7):
     machine, model = StateMachine(), Model()
     setup = (Bootstrap(7, MEMBERS, ApplyLimits()), *knowing(version), Upgrade(version))
     for index, batch in enumerate([(*setup, Put(b"k", stored.encode())), commands], 1):
-        results = machine.apply(index, Entry(index, batch))
+        results = machine.apply_whole(index, Entry(index, batch)).results
         assert results == model.apply(index, Entry(index, batch))
     return results
 

@@ -13,7 +13,7 @@ from kvraft_chaos.model.locks import NEVER
 from kvraft_chaos.model.state import Place
 from tests.support.core.locks import COUNTED, EXCLUSIVE, LEASE, SHARED, acquire, tokens, with_lease
 from tests.support.core.pair import Pair
-from tests.support.core.states import apply, bootstrapped, encoding, loaded
+from tests.support.core.states import apply, bootstrapped, encoding, last_entry, loaded
 
 NAMES = (b"a", b"b", b"c", b"d")
 name_sets = st.sets(st.sampled_from(NAMES), min_size=1).map(lambda names: tuple(sorted(names)))
@@ -45,7 +45,7 @@ def check_holders(machine):
 
 def check_order(machine, last_token, last_place):
     """Tokens only grow and, of one lock, in the order of its places."""
-    for change in machine.lock_changes:
+    for change in last_entry(machine).lock_changes:
         if change.kind is not LockRequestState.GRANTED:
             continue
         for name, token in zip(change.names, change.tokens, strict=True):
@@ -122,7 +122,7 @@ def test_small_bounds_only_delay_grants_and_a_loaded_state_behaves_the_same(run,
         )
         at = machine.cluster_time_ms + pause
         assert apply(other, *entry, at=at) == apply(machine, *entry, at=at)
-        assert other.lock_changes == machine.lock_changes
+        assert last_entry(other).lock_changes == last_entry(machine).lock_changes
         assert other.next_deadline_ms() == machine.next_deadline_ms()
         assert encoding(other) == encoding(machine)
     while machine.place_count:

@@ -1,5 +1,7 @@
 """The applied log and the tally of mutations report contradictions in hand-made logs."""
 
+from dataclasses import replace
+
 import pytest
 
 from kvraft.core.format.commands import (
@@ -14,7 +16,6 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.results import DeleteResult, KeyValue, PutResult
 from kvraft.core.machine import StateMachine
-from kvraft.replica.writes.batcher import AppliedBatch
 from tests.support.chaos.watched_log import WatchedLog
 
 
@@ -28,8 +29,8 @@ PUT = Put(b"k", b"1")
 
 def apply(log, *commands):
     """Return the index of the entry, and what the replica returns of it."""
-    results = log.at(0.0, *commands)
-    return log.machine.index, AppliedBatch(results, log.machine.revisions)
+    log.at(0.0, *commands)
+    return log.machine.index, log.last
 
 
 def test_a_correct_run_has_no_finding(log):
@@ -51,9 +52,9 @@ def test_a_different_result_on_another_node_is_reported(log, change):
     revisions = [9] if change == "revisions" else batch.revisions
     if change == "time":
         log.machine._context.cluster_time_ms = 5
-    if change == "events":
-        log.machine.changes = []
-    log.applied_log.compare("B", index, payload, AppliedBatch(results, revisions), log.machine)
+    changes = [] if change == "events" else batch.changes
+    other = replace(batch, results=results, revisions=revisions, changes=changes)
+    log.applied_log.compare("B", index, payload, other, log.machine)
     assert log.reported == ["state-divergence"]
 
 
@@ -69,7 +70,7 @@ def test_different_states_at_one_index_are_reported(log):
     log.applied_log.compare_state("B", log.machine)
     assert log.reported == []
     other = StateMachine()
-    other.apply(log.machine.index, Entry(0, (Put(b"k", b"2"),)))
+    other.apply_whole(log.machine.index, Entry(0, (Put(b"k", b"2"),)))
     log.applied_log.compare_state("C", other)
     assert log.reported == ["state-hash"]
 

@@ -263,20 +263,20 @@ def test_a_mutant_is_detected_from_the_log_alone(name, play):
 # -- What else is compared
 
 
-def other_result(results, _machine):
-    results[0] = DeleteResult(1)
+def other_result(applied):
+    applied.results[0] = DeleteResult(1)
 
 
-def other_revision(_results, machine):
-    machine.revisions = [9]
+def other_revision(applied):
+    applied.revisions = [9]
 
 
-def no_events(_results, machine):
-    machine.changes = []
+def no_events(applied):
+    applied.changes = []
 
 
-def no_lock_changes(_results, machine):
-    machine.lock_changes = []
+def no_lock_changes(applied):
+    applied.lock_changes = []
 
 
 @pytest.mark.parametrize(

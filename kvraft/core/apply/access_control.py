@@ -38,20 +38,31 @@ from kvraft.core.tables.state import State
 
 
 class AccessControl:
-    __slots__ = ("_access", "_context", "_keys", "_leases", "_sessions", "audit", "authorizer")
+    __slots__ = (
+        "_access",
+        "_context",
+        "_keys",
+        "_leases",
+        "_sessions",
+        "audit",
+        "authorizer",
+        "results",
+    )
 
     def __init__(self, context: ApplyContext, state: State, keys: Keys) -> None:
         self._context, self._keys, self._access = context, keys, state.access
         self._leases, self._sessions = state.leases, state.deduplication.sessions
         self.authorizer = Authorizer(context, state)
         self.audit: list[AuditRecord] = []
+        self.results: list[Result] = []
+        """The entry's results so far. Their number is the position of the current command."""
 
-    def enforce(self, denial: AccessDenial, command: BareCommand | Request, position: int) -> bool:
+    def enforce(self, denial: AccessDenial, command: BareCommand | Request) -> bool:
         """Report a denial unless the mode is OFF, and return whether the command is refused."""
         mode = self._access.mode
         if mode is not Mode.OFF:
             bare = command.mutation if isinstance(command, Request) else command
-            record = AuditRecord(position, self._context.caller, bare, denial.refused)
+            record = AuditRecord(len(self.results), self._context.caller, bare, denial.refused)
             self.audit.append(
                 record._replace(
                     is_denial=True, is_dry_run=mode is not Mode.ON, requirement=denial.requirement
@@ -59,7 +70,7 @@ class AccessControl:
             )
         return mode is Mode.ON
 
-    def change(self, command: AccessCommand, position: int) -> AccessResult | Refused:
+    def change(self, command: AccessCommand) -> AccessResult | Refused:
         access, before = self._access, self._access.revision
         if isinstance(command, SetQuota):
             refused = self._keys.quotas.replace(command, self._keys.keyspace, self._context.limits)
@@ -76,7 +87,7 @@ class AccessControl:
             ):
                 result = self._leave_leases(removed)
         refused = result if isinstance(result, Refused) else None
-        self.audit.append(AuditRecord(position, self._context.caller, command, refused))
+        self.audit.append(AuditRecord(len(self.results), self._context.caller, command, refused))
         return result
 
     def _leave_leases(self, removed: User) -> AccessResult:

@@ -57,10 +57,10 @@ class Keys:
             plan.guards = self.guards
         return plan
 
-    def write(self, plan: Plan, mutation: KeyWrite) -> Result:
+    def write(self, plan: Plan, mutation: KeyWrite) -> Result | Unfinished:
         """Execute a mutation. A rejected mutation changes nothing.
 
-        Raises `Unfinished` if the mutation is so large that it must be applied in steps.
+        Returns `Unfinished` if the mutation is so large that it must be applied in steps.
         """
         result: Result
         if (planner := PLANNERS.get(mutation.__class__)) is not None:  # type: ignore[arg-type]
@@ -70,7 +70,7 @@ class Keys:
         if isinstance(result, Refused):
             is_large = result.reason is Reason.TOO_MANY_ENTRIES and isinstance(mutation, EtcdWrite)
             if is_large and plan.version >= LARGE_COMMANDS_SINCE:
-                result = self._begin_large(LargePlan(plan), mutation)  # type: ignore[arg-type]
+                return self._begin_large(LargePlan(plan), mutation)  # type: ignore[arg-type]
             return self._concealed(result)
         if plan.steps:
             if self.quotas.by_prefix and (refused := self.quotas.refuse(plan.steps)):
@@ -165,16 +165,16 @@ class Keys:
         step_keys = min(LARGE_STEP_KEYS, self._context.limits.touched_entries)
         return Removal(self.keyspace, self._leases, cause, step_keys)
 
-    def _begin_large(self, plan: LargePlan, command: EtcdWrite) -> Refused:
-        """Plan a write that exceeds `touched_entries`, and raise `Unfinished` to apply it in steps.
+    def _begin_large(self, plan: LargePlan, command: EtcdWrite) -> Result | Unfinished:
+        """Plan a write that exceeds `touched_entries`, and return the steps that apply it.
 
         If the write is rejected for a reason other than its size, return that error instead.
         """
         result = plan_etcd(plan, command, self.history, plan.version)
         if isinstance(result, Refused):
-            return result
+            return self._concealed(result)
         removal = self.removal(plan.cause)
-        raise Unfinished(removal, self._write_large(plan, removal, command, result))
+        return Unfinished(removal, self._write_large(plan, removal, command, result))
 
     def _write_large(
         self, plan: LargePlan, removal: Removal, command: EtcdWrite, planned: EtcdResult

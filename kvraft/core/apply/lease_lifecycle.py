@@ -1,7 +1,7 @@
 """Renews and ends leases and lock requests. Ending a lease can end a request, and vice versa.
 
 When a lease expires or is revoked, its keys are deleted, its lock requests are removed and its
-locks pass to the next waiters. All of this happens in one revision. Ending a large lease raises
+locks pass to the next waiters. All of this happens in one revision. Ending a large lease returns
 `Unfinished`.
 """
 
@@ -56,18 +56,14 @@ class Lifetimes:
             self._locks.confirm_request(request_id)
         return self._leases.renew(lease_id, self._context.cluster_time_ms) or 0
 
-    def revoke(self, command: LeaseRevoke) -> RevokeResult | Refused:
+    def revoke(self, command: LeaseRevoke) -> RevokeResult | Refused | Unfinished:
         if command.lease_id not in self._leases:
             return lease_not_found(command.lease_id)
-        try:
-            return RevokeResult(command.lease_id, self._end_lease(command.lease_id, Cause.REVOKED))
-        except Exception as error:
-            error.add_note(f"in the end of lease {command.lease_id}")
-            if isinstance(error, Unfinished):
-                error.then(partial(RevokeResult, command.lease_id))
-            raise
+        ended = self._revoke(command.lease_id, Cause.REVOKED)
+        result = partial(RevokeResult, command.lease_id)
+        return ended.then(result) if isinstance(ended, Unfinished) else result(ended)
 
-    def release(self, command: Release) -> ReleaseResult | Refused:
+    def release(self, command: Release) -> ReleaseResult | Refused | Unfinished:
         request_id = self._requests.released_by(command)
         if request_id is None:
             return (
@@ -77,16 +73,12 @@ class Lifetimes:
             )
         if command.unless_confirmed and self._requests.live(request_id).attach_deadline_ms is None:
             return ReleaseResult(False)
-        try:
-            self._end_request(
-                request_id, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease
-            )
-        except Unfinished as rest:
-            rest.then(lambda _: ReleaseResult(True))
-            raise
-        return ReleaseResult(True)
+        large = self._end_request(
+            request_id, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease
+        )
+        return ReleaseResult(True) if large is None else large.then(lambda _: ReleaseResult(True))
 
-    def expire(self) -> None:
+    def expire(self) -> Unfinished | None:
         """Expire overdue leases and lock requests in deadline order, each in its own revision.
 
         The work per log entry is limited, but at least one always expires. All of them are selected
@@ -96,36 +88,35 @@ class Lifetimes:
         requests = self._locks.keep_unconfirmed(requests)
         if not leases and not requests:
             self._locks.resume_grants()
-            return
+            return None
         own = (self._requests.live(request_id) for request_id in requests)
         self._locks.ending_leases = {record.lease_id for record in own if record.own_lease}
         self._locks.ending_leases.update(leases)
         self._locks.ending_requests = frozenset(requests)
         self._locks.resume_grants()
-        try:
-            self._expire(leases, requests)
-        except Unfinished as rest:  # a large lease expires alone, as it exceeds the work limit
-            rest.then(lambda _: self._end_expiry())
-            raise
+        if (large := self._expire(leases, requests)) is not None:
+            return large.then(lambda _: self._end_expiry())
         self._end_expiry()
+        return None
 
-    def _expire(self, leases: list[int], requests: list[int]) -> None:
+    def _expire(self, leases: list[int], requests: list[int]) -> Unfinished | None:
+        """A large lease exceeds the work limit, so `_due` has selected nothing beside it."""
         for lease_id in leases:
-            try:
-                self._end_lease(lease_id, Cause.EXPIRED)
-            except Exception as error:
-                error.add_note(f"in the end of lease {lease_id}")
-                raise
+            if isinstance(ended := self._revoke(lease_id, Cause.EXPIRED), Unfinished):
+                return ended
         for request_id in requests:
             record = self._requests.table.get(request_id)
             if record is not None:  # revoking a lease above may already have removed the request
                 waited = record.deadline_ms == record.wait_deadline_ms
                 ending = Ending.TIMED_OUT if waited else Ending.UNATTENDED
+                note = f"in the end of lock request {request_id}"
                 try:
-                    self._end_request(request_id, ending, Cause.EXPIRED)
+                    if large := self._end_request(request_id, ending, Cause.EXPIRED):
+                        return large.within(note)
                 except Exception as error:
-                    error.add_note(f"in the end of lock request {request_id}")
+                    error.add_note(note)
                     raise
+        return None
 
     def _end_expiry(self) -> None:
         self._locks.ending_leases, self._locks.ending_requests = set(), frozenset()
@@ -159,9 +150,29 @@ class Lifetimes:
             error.add_note(f"in the end of lease {lease_id}")
             raise
 
+    def _revoke(
+        self, lease_id: int, cause: Cause, first: tuple[int, Ending] | None = None
+    ) -> int | Unfinished:
+        """End a lease and return its key count, or return the steps if it has too many keys.
+
+        `first` names a lock request that must end before the lease does, and the reason why it
+        ends.
+        """
+        try:
+            is_large = self._leases.key_count(lease_id) > self._context.limits.touched_entries
+            if is_large and self._context.version >= LARGE_COMMANDS_SINCE:
+                removal = self._keys.removal(cause)
+                steps = self._end_large_lease(lease_id, removal, first)
+                return Unfinished(removal, steps, f"in the end of lease {lease_id}")
+            if first is not None:
+                self._locks.leave(*first)
+            return self._end_lease(lease_id, cause)
+        except Exception as error:
+            error.add_note(f"in the end of lease {lease_id}")
+            raise
+
     def _end_lease(self, lease_id: int, cause: Cause) -> int:
         """Remove a lease with its keys and lock requests in one revision; return the key count."""
-        self._pause_if_large(lease_id, cause)
         self._leave_locks(lease_id, cause)
         is_etcd = self._leases.live(lease_id).is_etcd
         keys = self._leases.end(lease_id)
@@ -180,19 +191,6 @@ class Lifetimes:
         for request_id in self._requests.of_lease(lease_id):
             self._locks.leave(request_id, ending)
 
-    def _pause_if_large(
-        self, lease_id: int, cause: Cause, first: tuple[int, Ending] | None = None
-    ) -> None:
-        """If a lease has too many keys to delete at once, raise `Unfinished` to end it in steps.
-
-        `first` names a lock request that must end before the lease does, and the reason why it
-        ends.
-        """
-        is_large = self._leases.key_count(lease_id) > self._context.limits.touched_entries
-        if is_large and self._context.version >= LARGE_COMMANDS_SINCE:
-            removal = self._keys.removal(cause)
-            raise Unfinished(removal, self._end_large_lease(lease_id, removal, first))
-
     def _end_large_lease(
         self, lease_id: int, removal: Removal, first: tuple[int, Ending] | None
     ) -> Steps[int]:
@@ -210,21 +208,16 @@ class Lifetimes:
 
     def _end_request(
         self, request_id: int, ending: Ending, cause: Cause, *, with_lease: bool = False
-    ) -> None:
+    ) -> Unfinished | None:
         """Remove a lock request. If the client never received the lock, also revoke any lease that
         was created for the request.
         """
         record = self._requests.live(request_id)
         unused = record.own_lease and (not record.tokens or ending is Ending.UNATTENDED)
         if with_lease or unused:
-            try:
-                self._pause_if_large(record.lease_id, cause, (request_id, ending))
-                self._locks.leave(request_id, ending)
-                self._end_lease(record.lease_id, cause)
-            except Exception as error:
-                error.add_note(f"in the end of lease {record.lease_id}")
-                raise
-            return
+            ended = self._revoke(record.lease_id, cause, (request_id, ending))
+            return ended if isinstance(ended, Unfinished) else None
         self._locks.leave(request_id, ending)
         self._locks.settle()
         self._context.revision += 1
+        return None

@@ -1,6 +1,6 @@
 """Deletes any number of keys in steps. Queries see all of these keys until the last step.
 
-A command that turns out to be large raises `Unfinished`, before it has changed anything that a
+A command that turns out to be large returns `Unfinished`, before it has changed anything that a
 query can see. No other command runs until its steps are done:
 
 1. Collect the keys and their records. The command can still be rejected.
@@ -13,6 +13,7 @@ query can see. No other command runs until its steps are done:
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from heapq import merge
 from itertools import repeat
 from typing import Any, Self, TypeVar, cast
@@ -165,14 +166,19 @@ class Removal:
             yield
 
 
-class Unfinished(Exception):  # noqa: N818 - no error
-    """Raised by a large command, whose remaining work is in `steps`.
+@dataclass(slots=True)
+class Unfinished:
+    """What a large command returns instead of its result. `steps` does the work, and returns it."""
 
-    An exception costs ordinary commands nothing, whereas generators would slow down each of them.
-    """
+    removal: Removal
+    steps: Steps[Any]
+    note: str = ""
+    """Names the lease or the command, in case a step crashes: see `crash_notes`."""
 
-    def __init__(self, removal: Removal, steps: Steps[Any]) -> None:
-        self.removal, self.steps = removal, steps
+    def within(self, note: str) -> Self:
+        """Add the enclosing operation to `note`."""
+        self.note = f"{self.note}, {note}" if self.note else note
+        return self
 
     def then(self, finish: Callable[[Any], Any]) -> Self:
         """Pass the result through `finish`, within the last step."""

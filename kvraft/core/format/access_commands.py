@@ -40,7 +40,7 @@ class Mode(IntEnum):
     OFF = 1
     """Everything is allowed. A command that names a valid caller is still attributed to it."""
     DRY_RUN = 2
-    """Like OFF, but each command that mode ON would refuse is reported in `StateMachine.audit`."""
+    """Like OFF, but each command that mode ON would refuse is reported in `EntryResult.audit`."""
     ON = 3
 
 

@@ -1,7 +1,7 @@
 """Tracks the clients that wait for locks, and releases their requests if they disconnect."""
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import takewhile
 from math import inf
@@ -10,7 +10,7 @@ from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.core.format.commands import Acquire, Attach, Command, Outcome, Reason, Release
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import AcquireResult, LockRequestState, Refused
-from kvraft.core.machine import StateMachine
+from kvraft.core.machine import EntryResult, StateMachine
 from kvraft.replica.access.credentials import (
     ANONYMOUS_PERMIT,
     Permit,
@@ -346,25 +346,21 @@ class LockHub:
         (submit or self._submit)(sent, deadline, lambda outcome: self._answered(waiter, outcome))
         return waiter
 
-    def feed(self, commands: Sequence[Command]) -> None:
-        """Notify the streams whose lock requests changed.
-
-        Call this after applying each log entry, and pass the entry's commands without their `As`
-        wrappers.
-        """
+    def feed(self, applied: EntryResult) -> None:
+        """Notify the streams whose lock requests changed. Call this after each log entry."""
         if not self._waiters and not self._pending.by_key:
             return
         machine = self._machine()
-        if machine.rights_changed:
+        if applied.rights_changed:
             self._permits.review(machine)
-        for command in commands:
+        for command in applied.commands:
             if isinstance(command, Acquire):
                 self._on_asked(command.key, machine.index)
-        for change in machine.lock_changes:
+        for change in applied.lock_changes:
             for waiter in self._by_key.get(change.key, ()):
                 waiter.has_entered |= change.kind is not LockRequestState.ENDED
                 self._refresh(waiter)
-        for command in commands:
+        for command in applied.commands:
             if isinstance(command, Acquire):
                 self._forget_closed(self._by_key.get(command.key, ()))
         # Wake the streams at once, so that the next holder gets a released lock without delay.

@@ -22,10 +22,7 @@ from kvraft.core.format.commands import (
     encode_known,
     rebinds,
 )
-from kvraft.core.format.layouts import value
-from kvraft.core.format.results import Result
-from kvraft.core.machine import StateMachine
-from kvraft.core.tables.access import AuditRecord
+from kvraft.core.machine import EntryResult, StateMachine
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Done, RequestFailure
 from kvraft.replica.writes.admission import LeaderPolicy
@@ -94,15 +91,6 @@ class InFlightEntry(NamedTuple):
     proposed_at: float
     costs: EntryCosts
     cost: int
-
-
-@value
-class AppliedBatch:
-    """The results of a log entry's commands, and the store's revision after each command."""
-
-    results: Sequence[Result]
-    revisions: Sequence[int]
-    audit: Sequence[AuditRecord] = ()
 
 
 class Batcher:
@@ -425,7 +413,7 @@ class Batcher:
                 self._finish(waiting, failure)
             return
         applied = outcome.result
-        assert isinstance(applied, AppliedBatch), "apply answers with a batch"
+        assert isinstance(applied, EntryResult), "apply answers with a batch"
         index, forget = outcome.index, self.deadlines.discard
         denials: list[AccessDenial | None] = [None] * len(batch)
         for record in applied.audit:

@@ -19,6 +19,7 @@ from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.frontends.grpc.nghttp2.stream import Stream
 from kvraft.frontends.grpc.server import Nghttp2Server
 from tests.harness.waiting import eventually
+from tests.support.core.states import apply_entry
 from tests.support.net import raw_http2 as h2
 from tests.support.nodes.etcd_requests import ALL, failure, then
 from tests.support.nodes.grpc_wire import FRONTENDS, failing
@@ -37,7 +38,7 @@ def kv(etcd):
 
 def apply(etcd, *commands):
     machine = etcd.node.machine
-    machine.apply(machine.index + 1, Entry(None, commands))
+    apply_entry(machine, Entry(None, commands))
     etcd.node.consensus.index = machine.index
 
 

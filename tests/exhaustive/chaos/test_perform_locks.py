@@ -59,8 +59,8 @@ def passing(node, monkeypatch):
 
     async def pause(call):
         node.time_ms += call.argument["ms"]
-        node.machine.apply(node.machine.index + 1, Entry(node.time_ms, ()))
-        node.watches.feed(node.machine.changes)
+        applied = node.machine.apply_whole(node.machine.index + 1, Entry(node.time_ms, ()))
+        node.watches.feed(applied.changes)
 
     monkeypatch.setattr(perform, "_pause", pause)
 

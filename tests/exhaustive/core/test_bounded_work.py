@@ -38,7 +38,7 @@ from kvraft.core.tables.etcd_reads import PageRead
 from kvraft.core.tables.history import Chunk
 from kvraft.core.tables.keyspace import Keyspace, Table
 from kvraft_chaos.simulation.checks.past_reads import page_at
-from tests.support.core.states import apply, bootstrapped
+from tests.support.core.states import apply, bootstrapped, last_entry
 
 LIMITS = ApplyLimits()
 OPERATIONS = RequestLimits().txn_operations
@@ -212,7 +212,7 @@ def test_a_transaction_of_many_writes_touches_each_key_once(touched):
     writes += [Update(b"k%06d" % number, add) for number in range(1, OPERATIONS, 2)]
     assert len(apply(machine, Txn(None, tuple(writes))).results) == OPERATIONS
     assert touched == {"put": OPERATIONS}
-    assert len(machine.changes[0].events) == OPERATIONS
+    assert len(last_entry(machine).changes[0].events) == OPERATIONS
 
 
 def test_a_transaction_deletes_no_more_than_a_range_may(touched):

@@ -9,7 +9,7 @@ from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.tables import keyspace
 from kvraft.core.tables.keyspace import Table
 from tests.support.core.locks import SHARED, acquire, free, standings, tokens, with_lease
-from tests.support.core.states import apply, bootstrapped
+from tests.support.core.states import apply, bootstrapped, last_entry
 
 LIMITS = ApplyLimits()
 
@@ -74,7 +74,7 @@ def test_a_change_in_a_full_queue_only_checks_its_first_waiter(touched):
     assert touched.total() < 20
     touched.clear()
     apply(machine, at=LIMITS.attach_ms)
-    assert len(machine.lock_changes) <= 2 * LIMITS.expiries_per_entry
+    assert len(last_entry(machine).lock_changes) <= 2 * LIMITS.expiries_per_entry
     assert touched.total() < 10 * LIMITS.expiries_per_entry
 
 
@@ -108,7 +108,7 @@ def test_a_release_admits_a_thousand_readers_and_no_more_in_one_entry(touched):
     crowd(machine, 2_000, "x", mode=SHARED)
     touched.clear()
     apply(machine, free("h"))
-    assert len(machine.lock_changes) == 1 + LIMITS.grants_per_entry
+    assert len(last_entry(machine).lock_changes) == 1 + LIMITS.grants_per_entry
     assert touched["put"] == 1 + LIMITS.grants_per_entry
 
 
@@ -120,7 +120,7 @@ def test_a_lease_with_a_thousand_locks_ends_and_hands_over_each_once(touched):
         apply(machine, *(acquire(f"w{n}", f"l{n}", lease_id=2) for n in numbers))
     touched.clear()
     apply(machine, LeaseRevoke(1))
-    assert len(machine.lock_changes) == 2 * LIMITS.locks_per_lease
+    assert len(last_entry(machine).lock_changes) == 2 * LIMITS.locks_per_lease
     assert touched["put"] == touched["remove"] - 1 + LIMITS.locks_per_lease
 
 
@@ -131,7 +131,7 @@ def test_leases_with_many_places_share_the_bound_of_an_entry():
         names = (f"{lease_id}.{n}" for n in range(50))
         apply(machine, *(acquire(name, name, lease_id=lease_id) for name in names))
     apply(machine, at=1_000)
-    assert len(machine.lock_changes) == 2_000, "each counts for five of touched_entries"
+    assert len(last_entry(machine).lock_changes) == 2_000, "each counts for five of touched_entries"
     apply(machine)
     apply(machine)
     assert (machine.place_count, machine.lease_count) == (0, 0)

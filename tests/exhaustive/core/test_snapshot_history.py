@@ -8,7 +8,7 @@ import pytest
 from kvraft.core.format.commands import Entry
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
 from kvraft.core.format.limits import HISTORY_CHUNK_EVENTS
-from tests.support.core.states import encoding, loaded, upgraded
+from tests.support.core.states import apply_entry, encoding, loaded, upgraded
 
 REVISIONS = 600
 
@@ -23,7 +23,7 @@ def with_long_history(version):
             for key in keys
         ]
         unix_ms = number // 3 if number < REVISIONS - 5 else 0
-        machine.apply(machine.index + 1, Entry(number, (EtcdTxn((), tuple(writes)),), unix_ms))
+        apply_entry(machine, Entry(number, (EtcdTxn((), tuple(writes)),), unix_ms))
     assert machine.amounts().events > HISTORY_CHUNK_EVENTS
     return machine
 
@@ -37,7 +37,7 @@ def test_a_loaded_history_has_the_same_events_and_is_trimmed_alike(version, piec
     assert twin.amounts() == saved.amounts()
     for machine in (saved, twin):
         machine.limits = replace(machine.limits, history_revisions=100, history_ms=1)
-        machine.apply(machine.index + 1, Entry(REVISIONS, ()))
+        apply_entry(machine, Entry(REVISIONS, ()))
     assert saved.compacted_revision > 1
     assert encoding(twin) == encoding(saved)
     assert encoding(loaded(encoding(twin))) == encoding(saved)

@@ -2,13 +2,14 @@
 
 from collections import Counter
 from dataclasses import replace
+from itertools import chain
 
 import pytest
 
 from kvraft.core.format.commands import Acquire, LeaseRevoke, Put, Release, Upgrade
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
 from kvraft.core.format.versions import NEWEST_VERSION
-from kvraft.core.machine import Paused, StateMachine
+from kvraft.core.machine import InProgress, StateMachine
 from kvraft.core.tables.history import Cause
 from tests.support.core.states import knowing
 from tests.support.core.traffic import KEYS, SMALL_LIMITS
@@ -41,28 +42,22 @@ def visible(machine):
 @pytest.fixture
 def paused(monkeypatch):
     """Check in each pause that nothing has changed. Count the large revisions by their cause."""
-    kinds, apply = Counter(), StateMachine.apply
+    kinds = Counter()
 
     def apply_in_steps(machine, index, entry):
-        machine.may_pause = True
-        try:
-            return apply(machine, index, entry)
-        except Paused as pause:
-            steps = pause.steps
-        seen = {}
-        try:
-            while True:
-                position = machine.revision, len(machine.revisions)
-                now = visible(machine)
-                assert seen.setdefault(position, now) == now
-                next(steps)
-        except StopIteration as end:
-            kinds.update(each.events[0].cause for each in machine.changes if is_large(each))
-            return end.value
+        outcome = machine.apply(index, entry)
+        if not isinstance(outcome, InProgress):
+            return outcome
+        (applied, steps), seen = outcome, {}
+        for _ in chain([None], steps):
+            now = visible(machine)
+            assert seen.setdefault((machine.revision, len(applied.results)), now) == now
+        kinds.update(each.events[0].cause for each in applied.changes if is_large(each))
+        return applied
 
     for name, size in (SMALL_PIECES | LARGE_AT_ONCE).items():
         monkeypatch.setattr(name, size)
-    monkeypatch.setattr(StateMachine, "apply", apply_in_steps)
+    monkeypatch.setattr(StateMachine, "apply_whole", apply_in_steps)
     return kinds
 
 

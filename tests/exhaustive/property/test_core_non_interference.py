@@ -37,7 +37,7 @@ from kvraft_chaos.simulation.cluster.applied_log import bare
 from kvraft_chaos.simulation.mutants import MUTANTS
 from tests.support.core.etcd import EtcdTraffic
 from tests.support.core.pair import name_of
-from tests.support.core.states import MEMBERS, encoding, knowing, loaded
+from tests.support.core.states import MEMBERS, apply_entry, encoding, knowing, last_entry, loaded
 from tests.support.core.traffic import KEYS, PASSED_MS
 
 OPEN, READ_ONLY, WRITE_ONLY, HIDDEN = (Verb.READ, Verb.WRITE), (Verb.READ,), (Verb.WRITE,), ()
@@ -75,7 +75,7 @@ class Twins:
         machine, entry = self.machines[which], c.Entry(stamp_ms, (command,))
         if which == 0:
             self.model.apply(machine.index + 1, entry)
-        return machine.apply(machine.index + 1, entry)[0]
+        return apply_entry(machine, entry)[0]
 
     def both(self, command, stamp_ms=None):
         return [self.apply(which, command, stamp_ms) for which in (0, 1)]
@@ -100,7 +100,7 @@ class Twins:
             command = next(allowed, c.As(caller, c.SessionOpen()))
         results = self.both(command, self.model.now_ms + random.choice(PASSED_MS) // 4)
         first, second = (
-            (result, reply(machine, bare(command), result), machine.lock_changes)
+            (result, reply(machine, bare(command), result), last_entry(machine).lock_changes)
             for machine, result in zip(self.machines, results, strict=True)
         )
         assert first == second, command

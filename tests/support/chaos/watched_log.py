@@ -3,7 +3,6 @@
 from kvraft.core.format.commands import Bootstrap, Entry, encode_entry
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
-from kvraft.replica.writes.batcher import AppliedBatch
 from kvraft_chaos.simulation.checks.leases import Availability, LeaseChecks
 from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.cluster.applied_log import AppliedLog, MutationTally
@@ -27,9 +26,8 @@ class WatchedLog:
         """Apply an entry; `tamper` may change its results or the recorded changes."""
         self.now = seconds
         entry = Entry(round(seconds * 1000) if stamp_ms is None else stamp_ms, commands)
-        results = self.machine.apply(self.machine.index + 1, entry)
+        self.last = self.machine.apply_whole(self.machine.index + 1, entry)
         if tamper is not None:
-            tamper(results, self.machine)
-        batch = AppliedBatch(results, self.machine.revisions)
-        self.applied_log.write(self.machine.index, encode_entry(entry), batch, self.machine)
-        return results
+            tamper(self.last)
+        self.applied_log.write(self.machine.index, encode_entry(entry), self.last, self.machine)
+        return self.last.results

@@ -51,7 +51,7 @@ from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import AccessResult
 from kvraft.core.machine import StateMachine
-from tests.support.core.states import MEMBERS, apply, digest, knowing, upgraded
+from tests.support.core.states import MEMBERS, apply, apply_entry, digest, knowing, upgraded
 
 ADA, ALICE, BOB = Caller("ada", 2), Caller("alice", 4), Caller("bob", 6)
 """The callers of `SETUP`. Ada is the administrator."""
@@ -151,5 +151,5 @@ def _lines(*batches):
     machine = StateMachine()
     for index, batch in enumerate(batches, 1):
         entry = Entry(1_000 * index, batch, 0 if index == 1 else 1_800_000_000_000 + index)
-        machine.apply(index, entry)
+        apply_entry(machine, entry, index)
         yield f"{b64encode(encode_entry(entry)).decode()} {digest(machine)[:16]}"

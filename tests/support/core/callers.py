@@ -35,6 +35,7 @@ from kvraft_chaos.simulation.cluster.applied_log import bare
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from tests.support.core.etcd import EtcdPair, EtcdTraffic
 from tests.support.core.pair import name_of
+from tests.support.core.states import last_entry
 from tests.support.core.traffic import KEYS
 from tests.support.core.traffic_locks import LOCKS
 
@@ -190,13 +191,15 @@ class CallerPair(EtcdPair):
         results = super().apply(commands, **timing)
         audit = [
             (it.position, it.refused and it.refused.reason, it.is_denial, it.is_dry_run)
-            for it in self.machine.audit
+            for it in last_entry(self.machine).audit
         ]
         assert audit == self.model.audit, commands
         if before.revision != self.model.access.revision or logins - set(self.model.logins):
-            assert self.machine.rights_changed
+            assert last_entry(self.machine).rights_changed
         elif not any(isinstance(bare(each), a.LoginCommand) for each in commands):
-            assert not self.machine.rights_changed  # a login can also start and end in one entry
+            assert not last_entry(
+                self.machine
+            ).rights_changed  # a login can also start and end in one entry
         for command, result in zip(commands, results, strict=True):
             if before.mode == Mode.ON or isinstance(bare(command), AccessCommand | a.LoginCommand):
                 self.closed[name_of(result)] += 1

@@ -2,7 +2,7 @@
 
 from kvraft.core.format.commands import Acquire, Fence, LeaseGrant, LockMode, Release
 from kvraft.core.format.results import LockRequestState
-from tests.support.core.states import apply
+from tests.support.core.states import apply, last_entry
 
 EXCLUSIVE, SHARED, COUNTED = LockMode.EXCLUSIVE, LockMode.SHARED, LockMode.COUNTED
 LEASE = 900
@@ -57,5 +57,5 @@ def changed(machine):
             change.tokens,
             None if change.ending is None else change.ending.name,
         )
-        for change in machine.lock_changes
+        for change in last_entry(machine).lock_changes
     ]

@@ -10,7 +10,7 @@ from kvraft.core.format import commands as c
 from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
-from tests.support.core.states import MEMBERS, digest, knowing
+from tests.support.core.states import MEMBERS, apply_entry, digest, knowing
 
 CASES = [
     (b"0.30", -0.1),
@@ -65,7 +65,7 @@ def main(versions):
     machine = StateMachine()
     for index, batch in enumerate(batches(versions), 1):
         entry = c.Entry(index, batch)
-        machine.apply(index, entry)
+        apply_entry(machine, entry, index)
         sys.stdout.write(f"{b64encode(c.encode_entry(entry)).decode()} {digest(machine)[:16]}\n")
     assert machine.version == versions[-1]
 

@@ -9,7 +9,7 @@ from kvraft.core.machine import StateMachine
 from kvraft_chaos.model.locks import NEVER
 from kvraft_chaos.model.store import Model, without_messages
 from kvraft_chaos.simulation.checks.past_reads import get_at, page_at
-from tests.support.core.states import MEMBERS, digest, encoding, loaded
+from tests.support.core.states import MEMBERS, apply_entry, digest, encoding, last_entry, loaded
 from tests.support.core.traffic_locks import LOCKS
 
 FAR = 1 << 40
@@ -28,13 +28,13 @@ class Pair:
         stamp = None if passed_ms is None else self.model.now_ms + passed_ms - 1
         index = self.machine.index + gap
         entry = decode_entry(encode_entry(Entry(stamp, tuple(commands), unix_ms=index % 7)))
-        told = list(map(without_messages, self.machine.apply(index, entry)))
+        told = list(map(without_messages, apply_entry(self.machine, entry, index)))
         expected = self.model.apply(index, entry)
         for command, one, other in zip(entry.commands, told, expected, strict=True):
             assert one == other, (command, one, other)
-        assert self.machine.revisions == self.model.revisions, (entry.commands, told)
-        assert list(self.machine.changes) == self.model.changes
-        assert self.machine.lock_changes == self.model.lock_changes
+        assert last_entry(self.machine).revisions == self.model.revisions, (entry.commands, told)
+        assert list(last_entry(self.machine).changes) == self.model.changes
+        assert last_entry(self.machine).lock_changes == self.model.lock_changes
         return told
 
     def freeze(self):

@@ -33,7 +33,7 @@ def random_log(commands, version=None):
         index += 1
         data = encode_entry(Entry(model.now_ms + random.choice(PASSED_MS), tuple(batch)))
         model.apply(index, decode_entry(data))
-        machine.apply(index, decode_entry(data))
+        machine.apply_whole(index, decode_entry(data))
         yield f"{b64encode(data).decode()} {digest(machine)[:16]}"
         commands -= len(batch)
         batch = [traffic.command(random) for _ in range(random.randint(1, 6))]
@@ -44,7 +44,7 @@ def first_difference(lines):
     machine = StateMachine()
     for index, line in enumerate(lines, 1):
         data, state = line.split()
-        machine.apply(index, decode_entry(b64decode(data)))
+        machine.apply_whole(index, decode_entry(b64decode(data)))
         if digest(machine)[:16] != state:
             return index
     return None

@@ -1,6 +1,7 @@
 """Helpers that create state machines in the unit tests of the core."""
 
 from dataclasses import replace
+from weakref import WeakKeyDictionary
 
 from kvraft.core.format.commands import (
     Acquire,
@@ -28,6 +29,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader, state_hash
 
 MEMBERS = (Member("n1", 11), Member("n2", 12), Member("n3", 13))
+_LAST = WeakKeyDictionary()
 
 
 def bootstrapped(**limits):
@@ -50,8 +52,19 @@ def upgraded(version=3, **limits):
 
 def apply(machine, *commands, at=None):
     """Apply one entry at a cluster time; return its results, or the only one."""
-    results = machine.apply(machine.index + 1, Entry(at, commands))
+    results = apply_entry(machine, Entry(at, commands))
     return results[0] if len(results) == 1 else results
+
+
+def apply_entry(machine, entry, index=None):
+    """Apply a whole entry, by default at the next index, and return its commands' results."""
+    _LAST[machine] = machine.apply_whole(index or machine.index + 1, entry)
+    return _LAST[machine].results
+
+
+def last_entry(machine):
+    """Return the `EntryResult` of the last entry that `apply` or `apply_entry` has applied."""
+    return _LAST[machine]
 
 
 def encoding(machine):

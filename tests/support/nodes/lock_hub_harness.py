@@ -95,12 +95,12 @@ class LockHubHarness:
     def apply(self, *commands: Command) -> Answer:
         leader = self.elsewhere
         entry = Entry(int(self.time * 1000), commands)
-        results = leader.apply(leader.index + 1, entry)
+        applied = leader.apply_whole(leader.index + 1, entry)
         if leader is self.machine:
-            self.hub.feed(commands)
+            self.hub.feed(applied)
         else:
             self.behind.append(entry)
-        return Answer(results[0] if results else None, leader.revision, leader.index)
+        return Answer(applied.results[0] if commands else None, leader.revision, leader.index)
 
     def lag(self) -> None:
         """Apply later entries only on another node."""
@@ -111,8 +111,7 @@ class LockHubHarness:
     def catch_up(self) -> None:
         behind, self.behind = self.behind, []
         for entry in behind:
-            self.machine.apply(self.machine.index + 1, entry)
-            self.hub.feed(entry.commands)
+            self.hub.feed(self.machine.apply_whole(self.machine.index + 1, entry))
 
     def deny(self, denied: RequestFailure) -> None:
         """Refuse all submitted commands."""

@@ -117,11 +117,11 @@ class ScriptedNode:
 
     def apply(self, command: Command) -> Answer:
         machine = self.machine
-        (result,) = machine.apply(machine.index + 1, Entry(self.time_ms, (command,)))
-        self.watches.feed(machine.changes)
-        self.locks.feed(machine.commands)
-        self.contention.observe(machine.commands, (result,), machine.lock_changes)
-        return Answer(result, machine.revision, machine.index)
+        applied = machine.apply_whole(machine.index + 1, Entry(self.time_ms, (command,)))
+        self.watches.feed(applied.changes)
+        self.locks.feed(applied)
+        self.contention.observe(applied.commands, applied.results, applied.lock_changes)
+        return Answer(applied.results[0], machine.revision, machine.index)
 
     # -- what the hub asks of a node's driver
 

@@ -50,7 +50,15 @@ from kvraft.core.format.results import AccessResult, decode_result, encode_resul
 from kvraft.core.frozen import Section, section
 from kvraft.core.machine import StateMachine
 from tests.support.core.access import ADA, ALICE, BOB, access_log, by, on_prefix, with_users
-from tests.support.core.states import apply, digest, encoding, loaded, upgraded
+from tests.support.core.states import (
+    apply,
+    apply_entry,
+    digest,
+    encoding,
+    last_entry,
+    loaded,
+    upgraded,
+)
 
 READ, WRITE = Verb.READ, Verb.WRITE
 DIGEST = token_digest(b"token")
@@ -59,7 +67,7 @@ DIGEST = token_digest(b"token")
 def replayed_log():
     machine = StateMachine()
     for index, line in enumerate(access_log(), 1):
-        machine.apply(index, decode_entry(b64decode(line.split()[0])))
+        machine.apply_whole(index, decode_entry(b64decode(line.split()[0])))
     return machine
 
 
@@ -196,8 +204,8 @@ def test_a_rejected_change_changes_nothing(command, why):
     apply(twin)
     assert validate(As(ADA, command), RequestLimits()) is None
     refused = by(machine, ADA, command)
-    assert (refused.reason, machine.rights_changed) == (why, False)
-    assert [(it.command, it.refused, it.is_denial) for it in machine.audit] == [
+    assert (refused.reason, last_entry(machine).rights_changed) == (why, False)
+    assert [(it.command, it.refused, it.is_denial) for it in last_entry(machine).audit] == [
         (command, refused, False)
     ]
     assert digest(machine) == digest(twin)
@@ -222,7 +230,7 @@ def test_a_change_without_effect_is_no_change():
     before = AccessResult(machine.access.revision)
     same = ChangeUser("bob", True, ("b",), add_certificates=("bob.example",))
     assert by(machine, ADA, same, SetAccess(Mode.ON)) == [before, before]
-    assert not machine.rights_changed
+    assert not last_entry(machine).rights_changed
 
 
 def test_a_permission_is_replaced_and_a_deleted_role_is_taken_from_its_users():
@@ -246,7 +254,7 @@ def test_an_expired_token_does_not_count_as_the_last_credential():
     by(machine, ADA, AddToken("ada", DIGEST, expires_unix_ms=2_000))
 
     def change(unix_ms, caller, command):
-        return machine.apply(machine.index + 1, Entry(None, (As(caller, command),), unix_ms))[0]
+        return apply_entry(machine, Entry(None, (As(caller, command),), unix_ms))[0]
 
     removal = ChangeUser("ada", remove_certificates=("ada.example",))
     assert change(2_000, ADA, removal).reason is Reason.LOCKOUT
@@ -374,8 +382,8 @@ def test_sections_that_announce_what_they_lack_are_refused():
 def test_events_carry_their_user_and_time_through_a_snapshot():
     machine = with_users()
     puts = (As(ALICE, Put(b"s/1", b"")), As(BOB, Put(b"s/2", b"")))
-    machine.apply(20, Entry(1, (*puts, As(BOB, Put(b"b/1", b"", ttl_ms=1_000))), 7_000))
-    machine.apply(21, Entry(2_000, (As(ADA, DeleteRange(b"s/", None)),), 6_000))
+    machine.apply_whole(20, Entry(1, (*puts, As(BOB, Put(b"b/1", b"", ttl_ms=1_000))), 7_000))
+    machine.apply_whole(21, Entry(2_000, (As(ADA, DeleteRange(b"s/", None)),), 6_000))
     expected = [("alice", 7_000), ("bob", 7_000), ("bob", 7_000), ("", 6_000), ("ada", 6_000)]
     for each in (machine, loaded(encoding(machine))):
         assert [(it.user, it.unix_ms) for it in each.history_after(1, 9)] == expected
@@ -386,9 +394,9 @@ def test_events_carry_their_user_and_time_through_a_snapshot():
 
 def test_older_versions_record_no_time():
     plain, dated = upgraded(4), upgraded(4)
-    plain.apply(9, Entry(1, (Put(b"k", b""),)))
-    dated.apply(9, Entry(1, (Put(b"k", b""),), 7_000))
-    assert (digest(dated), dated.changes) == (digest(plain), plain.changes)
+    without = plain.apply(9, Entry(1, (Put(b"k", b""),)))
+    with_time = dated.apply(9, Entry(1, (Put(b"k", b""),), 7_000))
+    assert (digest(dated), with_time.changes) == (digest(plain), without.changes)
 
 
 def test_a_snapshot_with_access_control_on_needs_an_access_revision():

@@ -24,7 +24,7 @@ from kvraft.core.tables.history import History
 from kvraft.core.tables.leases import Leases
 from kvraft.core.tables.locks import EndedLockRequests
 from tests.support.core.access import ADA, ALICE, BOB, by, with_users
-from tests.support.core.states import apply, encoding, loaded, upgraded, with_locks
+from tests.support.core.states import apply, apply_entry, encoding, loaded, upgraded, with_locks
 
 LATE_MS = 1 << 41
 EXPIRY = Entry(LATE_MS, (), LATE_MS)
@@ -46,7 +46,7 @@ def with_waiter():
 
 def with_token():
     machine = with_users(version=6)
-    machine.apply(machine.index + 1, Entry(0, (As(ADA, CreateToken("bob", bytes(32), "", 9)),), 1))
+    apply_entry(machine, Entry(0, (As(ADA, CreateToken("bob", bytes(32), "", 9)),), 1))
     return machine
 
 
@@ -81,7 +81,7 @@ def test_a_crash_names_its_cause(monkeypatch, build, bug, failing, names):
     machine = build()
     monkeypatch.setattr(*bug, lambda *_: 1 // 0)
     with pytest.raises(ZeroDivisionError) as crash:
-        machine.apply(machine.index + 1, failing)
+        apply_entry(machine, failing)
     notes = ", ".join(crash.value.__notes__)
     assert [name for name in names if name in notes] == names, notes
 

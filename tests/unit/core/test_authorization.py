@@ -89,7 +89,7 @@ from kvraft.core.format.results import (
 from kvraft.core.snapshot import restored
 from kvraft.replica.writes.traits import EntryCosts
 from tests.support.core.access import ADA, ALICE, BOB, SHARED, by, on_prefix, with_users
-from tests.support.core.states import MEMBERS, apply, digest, encoding, loaded
+from tests.support.core.states import MEMBERS, apply, digest, encoding, last_entry, loaded
 
 DENIED, UNKNOWN = Reason.PERMISSION_DENIED, Reason.UNAUTHENTICATED
 ADD = (Action(ActionKind.ADD, 1),)
@@ -110,7 +110,9 @@ def assert_denied(machine, caller, command, why=DENIED):
     twin = loaded(encoding(machine))
     apply(twin)
     assert reason(apply(machine, command if caller is None else As(caller, command))) is why
-    assert [(each.is_denial, each.is_dry_run) for each in machine.audit] == [(True, False)]
+    assert [(each.is_denial, each.is_dry_run) for each in last_entry(machine).audit] == [
+        (True, False)
+    ]
     assert digest(machine) == digest(twin)
 
 
@@ -232,8 +234,13 @@ def test_a_user_works_within_its_grants():
         DeleteRange(b"w/", b"w0"),
     )
     assert [reason(each) for each in results] == [None] * 4
-    assert machine.audit == []
-    assert [type(each) for each in machine.commands] == [Request, Txn, EtcdDelete, DeleteRange]
+    assert last_entry(machine).audit == []
+    assert [type(each) for each in last_entry(machine).commands] == [
+        Request,
+        Txn,
+        EtcdDelete,
+        DeleteRange,
+    ]
 
 
 @pytest.mark.parametrize(
@@ -314,10 +321,13 @@ def test_a_revocation_takes_effect_within_its_entry(revocation, why):
     machine, write = with_users(), As(ALICE, Put(b"s/1", b""))
     results = apply(machine, write, As(ADA, revocation), write)
     assert [reason(each) for each in results] == [None, None, why]
-    assert machine.rights_changed
-    assert [(each.position, each.caller) for each in machine.audit] == [(1, ADA), (2, ALICE)]
+    assert last_entry(machine).rights_changed
+    assert [(each.position, each.caller) for each in last_entry(machine).audit] == [
+        (1, ADA),
+        (2, ALICE),
+    ]
     apply(machine)
-    assert not machine.rights_changed
+    assert not last_entry(machine).rights_changed
 
 
 def test_a_new_user_with_an_old_name_inherits_nothing():
@@ -347,9 +357,10 @@ def test_everything_is_allowed_before_the_switch_and_a_dry_run_reports_it(mode):
     machine, put = with_users(mode), Put(b"b/1", b"", return_previous=True)
     results = apply(machine, put, As(ALICE, put), As(BOB, put), As(ANONYMOUS, put))
     assert [each.entry.version for each in results] == [1, 2, 3, 4]
-    assert [each.user for each in machine.changes] == ["", "alice", "bob", ""]
+    assert [each.user for each in last_entry(machine).changes] == ["", "alice", "bob", ""]
     reported = [
-        (it.position, it.refused.reason, it.requirement, it.is_dry_run) for it in machine.audit
+        (it.position, it.refused.reason, it.requirement, it.is_dry_run)
+        for it in last_entry(machine).audit
     ]
     lacking = Grant.of_key(Verb.WRITE, b"b/1")
     expected = [(0, UNKNOWN, None, True), (1, DENIED, lacking, True), (3, UNKNOWN, None, True)]
@@ -418,7 +429,7 @@ def test_a_session_of_a_node_serves_all_users_but_no_client():
         identity = SessionRequestId(session, sequence, 1)
         request = Request(EtcdPut(b"s/1", b""), None, identity)
         result = apply(machine, As(caller, request, in_node_session=True))
-        assert machine.changes[0].user == caller.user
+        assert last_entry(machine).changes[0].user == caller.user
         assert by(machine, NODE, Resolve(identity)).result == result
         assert_denied(machine, caller, Resolve(identity), Reason.SESSION_EXPIRED)
 
@@ -532,7 +543,7 @@ def test_only_the_owner_or_an_admin_uses_a_lease(caller):
     for command in uses_of(lease):
         assert_denied(machine, BOB, command)
     assert [reason(each) for each in by(machine, caller, *uses_of(lease))] == [None] * 7
-    assert (machine.changes[-1].user, machine.lease_owner(lease)) == (caller.user, 0)
+    assert (last_entry(machine).changes[-1].user, machine.lease_owner(lease)) == (caller.user, 0)
     assert reason(by(machine, BOB, LeaseKeepAlive(lease))) is Reason.LEASE_NOT_FOUND
 
 
@@ -656,7 +667,7 @@ def test_a_revoked_waiter_is_never_granted():
     by(machine, ADA, REVOKE_SHARED, Release(b"ada"))
     for each in (loaded(encoding(machine)), machine):
         by(each, ADA, ChangeRole("a", on_prefix(b"s/", Verb.LOCK)))
-        assert [it.key for it in each.lock_changes if it.tokens] == [b"bob"]
+        assert [it.key for it in last_entry(each).lock_changes if it.tokens] == [b"bob"]
 
 
 @pytest.mark.parametrize("user", ["ada", "alice"])

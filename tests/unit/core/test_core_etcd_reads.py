@@ -16,7 +16,7 @@ from kvraft.core.format.etcd_commands import (
 from kvraft.core.tables import etcd_reads, history
 from kvraft.core.tables.etcd_reads import RangeRead, steps
 from kvraft.core.tables.history import HistoryPoint
-from tests.support.core.states import apply, encoding, loaded, upgraded
+from tests.support.core.states import apply, encoding, last_entry, loaded, upgraded
 
 KEYS = [bytes([letter]) for letter in b"abcdefghijkl"]
 
@@ -71,7 +71,7 @@ def test_a_read_returns_its_moment_despite_writes_and_snapshots(monkeypatch, see
 
     def write():
         apply(machine, random_write(random))
-        for revision, _, events, _, _ in machine.changes:
+        for revision, _, events, _, _ in last_entry(machine).changes:
             for count, (key, record, _, _) in enumerate(events):
                 states[HistoryPoint(revision - 1, count)] = dict(state)
                 state[key] = record

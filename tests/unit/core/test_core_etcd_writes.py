@@ -33,7 +33,7 @@ from kvraft.core.format.results import EtcdResult, KeyValue, LeaseResult, Replay
 from kvraft.core.frozen import HISTORY_WITH_FLOOR, Section, section
 from kvraft.core.snapshot import restored
 from kvraft_chaos.simulation.checks.past_reads import get_at
-from tests.support.core.states import apply, digest, encoding, loaded, upgraded
+from tests.support.core.states import apply, digest, encoding, last_entry, loaded, upgraded
 
 EQ, NE, LT, GT = Operator.EQ, Operator.NE, Operator.LT, Operator.GT
 VERSION, VALUE, MOD = Target.VERSION, Target.VALUE, Target.MOD_REVISION
@@ -132,7 +132,7 @@ def test_overlapping_deletes_count_each_key_once(machine):
         EtcdDelete(b"a", b"\0"),
     )
     assert apply(machine, then(*deletes)) == EtcdResult(6, 3, (1, 1, 1, 0, 1, 1))
-    assert [event.key for event in machine.changes[0].events] == [b"b", b"a", b"c"]
+    assert [event.key for event in last_entry(machine).changes[0].events] == [b"b", b"a", b"c"]
     assert machine.describe_lease(9).keys == ()
 
 
@@ -308,7 +308,7 @@ def test_a_lease_takes_a_revision_only_to_delete_keys(machine, reload):
 def test_a_lease_that_ends_with_a_lock_takes_a_revision(machine, ending):
     apply(machine, EtcdLeaseGrant(2_000, 1), EtcdLeaseGrant(2_000, 2))
     apply(machine, Acquire(b"id", (b"l",), lease_id=1), ending, LeaseRevoke(2))
-    assert machine.revisions == [6, 7, 7]
+    assert last_entry(machine).revisions == [6, 7, 7]
 
 
 def test_a_lease_may_last_as_long_as_in_etcd(machine):

@@ -36,7 +36,15 @@ from kvraft.core.format.results import (
     Unmet,
     UpdateResult,
 )
-from tests.support.core.states import apply, bootstrapped, digest, encoding, loaded
+from tests.support.core.states import (
+    apply,
+    apply_entry,
+    bootstrapped,
+    digest,
+    encoding,
+    last_entry,
+    loaded,
+)
 
 ADD = Update(b"n", (Action(ActionKind.ADD, 1),))
 KEYED = Request(ADD, identity=KeyRequestId(b"once"))
@@ -53,7 +61,7 @@ def test_two_copies_in_one_entry_have_one_effect():
     assert isinstance(first, UpdateResult)
     assert second == Replayed(first, 2)
     assert machine.get(b"n").value == b"2"
-    assert machine.revisions == [2, 3, 3]
+    assert last_entry(machine).revisions == [2, 3, 3]
     assert other.entry.value == b"2"
 
 
@@ -62,7 +70,7 @@ def test_copies_decoded_from_the_wire_are_the_same_request(request_):
     machine = bootstrapped()
     apply(machine, SessionOpen())
     entry = decode_entry(encode_entry(Entry(None, (request_,))))
-    (first,) = machine.apply(machine.index + 1, entry)
+    (first,) = apply_entry(machine, entry)
     assert isinstance(first, UpdateResult)
     assert apply(machine, request_) == Replayed(first, 2)
 

@@ -25,7 +25,7 @@ from kvraft.core.format.results import GuardResult, PutResult, Refused, Replayed
 from kvraft.core.tables.guards import Guards
 from kvraft.core.tables.history import Cause
 from tests.support.core.locks import EXCLUSIVE, SHARED, acquire, fence, free
-from tests.support.core.states import apply, bootstrapped
+from tests.support.core.states import apply, bootstrapped, last_entry
 
 
 def fenced(mutation, *fences, **how):
@@ -42,11 +42,11 @@ def clause(lock, operator, token):
 def test_a_write_with_the_holders_fence_is_applied_and_says_so(machine):
     apply(machine, acquire("a", "x"))
     assert isinstance(apply(machine, fenced(Put(b"k", b""), fence(machine, "x"))), PutResult)
-    assert [event.cause for event in machine.changes[0].events] == [Cause.FENCED]
+    assert [event.cause for event in last_entry(machine).changes[0].events] == [Cause.FENCED]
     apply(machine, fenced(DeleteRange(b"", None), fence(machine, "x")))
-    assert [event.cause for event in machine.changes[0].events] == [Cause.FENCED]
+    assert [event.cause for event in last_entry(machine).changes[0].events] == [Cause.FENCED]
     apply(machine, Put(b"k", b""))
-    assert [event.cause for event in machine.changes[0].events] == [Cause.REQUEST]
+    assert [event.cause for event in last_entry(machine).changes[0].events] == [Cause.REQUEST]
 
 
 def test_a_superseded_token_is_refused_and_the_holders_named(machine):

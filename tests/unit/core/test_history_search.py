@@ -5,7 +5,7 @@ import pytest
 from kvraft.core.format.commands import Delete, Entry, Put, Txn
 from kvraft.core.format.etcd_commands import EtcdDelete
 from kvraft.core.tables.etcd_reads import PageRead
-from tests.support.core.states import apply, upgraded
+from tests.support.core.states import apply, apply_entry, upgraded
 
 KEYS = [b"%02d" % number for number in range(12)]
 RANGES = [(b"", b"z"), (b"03", b"10"), (b"05", b"06"), (b"x", b"z")]
@@ -72,7 +72,7 @@ def test_the_times_of_the_oldest_event():
     machine = upgraded(6)
     assert (machine.oldest_event_ms, machine.oldest_event_unix_ms) == (None, 0)
     for time_ms in (5, 6):
-        machine.apply(machine.index + 1, Entry(time_ms, (Put(b"k", b""),), 1_000 + time_ms))
+        apply_entry(machine, Entry(time_ms, (Put(b"k", b""),), 1_000 + time_ms))
     assert (machine.oldest_event_ms, machine.oldest_event_unix_ms) == (5, 1_005)
 
 

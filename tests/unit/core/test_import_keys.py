@@ -22,7 +22,7 @@ from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.limits import IMPORTED_KEYS, RAISED_REVISION_MAX, ApplyLimits, RequestLimits
 from kvraft.core.format.results import EtcdResult
 from tests.support.core.pair import Pair
-from tests.support.core.states import knowing
+from tests.support.core.states import knowing, last_entry
 
 A = ImportedKey(b"a", b"1", 9, create_revision=3, mod_revision=8, version=50)
 B = replace(A, key=b"b")
@@ -65,7 +65,7 @@ def test_a_backdated_key_reaches_running_watches_and_compacts_the_history(pair):
     pair.apply([ImportKeys(8, (A, replace(B, mod_revision=10)))])
 
     assert (numbers(pair, b"a"), numbers(pair, b"b")) == ((3, 8, 50), (3, 12, 50))
-    assert [it.revision for it in pair.machine.changes] == [11, 12]
+    assert [it.revision for it in last_entry(pair.machine).changes] == [11, 12]
     assert (pair.machine.compacted_revision, pair.machine.etcd_floor) == (12, 12)
 
 

@@ -25,7 +25,7 @@ from kvraft.core.format.results import (
     Refused,
     UpdateResult,
 )
-from tests.support.core.states import apply, bootstrapped, digest, encoding, loaded
+from tests.support.core.states import apply, bootstrapped, digest, encoding, last_entry, loaded
 
 KEY = b"acct/1"
 BALANCE = SetInvariant(b"acct/", True, minimum=0, maximum=100)
@@ -77,7 +77,7 @@ def test_a_value_that_violates_an_invariant_is_refused(write, value, why):
     machine = demanding(BALANCE)
     refused = apply(machine, write(value))
     assert refused == broken(f"the invariant of prefix 'acct/': {why}")
-    assert (machine.key_count, machine.changes) == (0, [])
+    assert (machine.key_count, last_entry(machine).changes) == (0, [])
     inside = (
         apply(machine, Txn(None, (write(value),)))
         if not isinstance(write(value), CompareAndSet)
@@ -196,7 +196,7 @@ def test_setting_an_invariant_takes_a_revision_only_if_it_changes():
     assert apply(machine, BALANCE) == InvariantResult(b"acct/", True)
     assert machine.revision == 2
     apply(machine, BALANCE, SetInvariant(b"acct/", False), SetInvariant(b"no", True))
-    assert (machine.revision, machine.changes) == (2, [])
+    assert (machine.revision, last_entry(machine).changes) == (2, [])
     wider = SetInvariant(b"acct/", True, minimum=-5)
     apply(machine, wider)
     assert (machine.revision, machine.invariants()) == (3, (wider,))

@@ -6,11 +6,18 @@ import pytest
 
 from kvraft.core.apply.removal import EarlierKeys
 from kvraft.core.format.access_commands import SetLeaseQuota, SetQuota
-from kvraft.core.format.commands import DeleteRange, Entry, LeaseGrant, Put, Reason, SetInvariant
+from kvraft.core.format.commands import (
+    As,
+    DeleteRange,
+    Entry,
+    LeaseGrant,
+    Put,
+    Reason,
+    SetInvariant,
+)
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
 from kvraft.core.format.limits import LARGE_EVENTS, LARGE_STEP_KEYS
 from kvraft.core.format.results import EtcdResult
-from kvraft.core.machine import Paused
 from kvraft.core.tables.history import Cause, HistoryPoint
 from kvraft.core.tables.keyspace import Keyspace
 from kvraft.core.tables.large_events import Deleted
@@ -83,11 +90,10 @@ def test_a_delete_beyond_the_history_needs_little_memory_of_its_own():
 def test_a_large_revision_is_written_and_read_in_bounded_steps():
     count = LARGE_EVENTS + 1_000
     machine = filled(count)
-    machine.may_pause, before = True, machine.revision
-    with pytest.raises(Paused) as paused:
-        machine.apply(machine.index + 1, Entry(None, (ALL,)))
+    before = machine.revision
+    _, steps = machine.apply(machine.index + 1, Entry(None, (ALL,)))
 
-    assert len(list(paused.value.steps)) >= 3 * count // LARGE_STEP_KEYS
+    assert len(list(steps)) >= 3 * count // LARGE_STEP_KEYS
     keys, moment = machine.changed_keys(HistoryPoint(before), 100)
     assert (len(list(keys)), moment) == (100, HistoryPoint(before, 100))
     keys, moment = machine.changed_keys(moment, 1_000)
@@ -125,11 +131,9 @@ def test_keys_with_a_ttl_count_for_their_user_until_a_large_delete_ends():
     machine = with_users(version=6, touched_entries=2)
     by(machine, ADA, SetLeaseQuota("alice", 9))
     by(machine, ALICE, *(Put(b"a/%d" % number, b"", ttl_ms=9_000) for number in range(5)))
-    machine.may_pause = True
-    with pytest.raises(Paused) as paused:
-        by(machine, ADA, ALL)
+    _, steps = machine.apply(machine.index + 1, Entry(None, (As(ADA, ALL),)))
 
-    assert {machine.lease_quotas()[0] for _ in paused.value.steps} == {("alice", 9, 5)}
+    assert {machine.lease_quotas()[0] for _ in steps} == {("alice", 9, 5)}
     assert machine.lease_quotas() == [("alice", 9, 0)]
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.core.format.commands import Put
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
-from tests.support.core.states import apply, upgraded
+from tests.support.core.states import apply, last_entry, upgraded
 
 
 def events_of(**limits):
@@ -15,7 +15,7 @@ def events_of(**limits):
     apply(
         machine, EtcdTxn((), (EtcdDelete(b"f", b"i"), EtcdPut(b"e", b""), EtcdDelete(b"b", b"e")))
     )
-    return machine.changes[0].events
+    return last_entry(machine).changes[0].events
 
 
 @pytest.fixture

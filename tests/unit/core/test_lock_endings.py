@@ -31,7 +31,7 @@ from tests.support.core.locks import (
     tokens,
 )
 from tests.support.core.locks import with_lease as with_long_lease
-from tests.support.core.states import apply, bootstrapped, encoding, loaded
+from tests.support.core.states import apply, bootstrapped, encoding, last_entry, loaded
 
 
 @pytest.fixture
@@ -122,8 +122,8 @@ def test_an_expired_lease_hands_its_locks_over_in_the_same_revision(machine):
         ("GRANTED", "b", (3,), None),
     ]
     assert (machine.revision, machine.key_count) == (revision + 1, 0)
-    assert {change.revision for change in machine.lock_changes} == {machine.revision}
-    assert [event.cause for event in machine.changes[0].events] == [Cause.EXPIRED]
+    assert {change.revision for change in last_entry(machine).lock_changes} == {machine.revision}
+    assert [event.cause for event in last_entry(machine).changes[0].events] == [Cause.EXPIRED]
 
 
 def test_a_revoked_lease_ends_its_places(machine):
@@ -144,7 +144,7 @@ def test_a_place_that_ends_in_an_entry_gets_no_lock_in_it(machine):
         ("ENDED", "c", (), "TIMED_OUT"),
         ("GRANTED", "d", (2,), None),
     ]
-    assert [change.revision for change in machine.lock_changes] == [
+    assert [change.revision for change in last_entry(machine).lock_changes] == [
         machine.revision - 2,
         machine.revision - 1,
         machine.revision,
@@ -257,7 +257,7 @@ def test_the_own_lease_of_a_released_place_stays_unless_requested(machine):
     assert machine.describe_lease(granted[0].lease_id) is not None
     assert machine.describe_lease(granted[1].lease_id) is None
     assert (machine.revision, machine.key_count) == (revision + 2, 0)
-    assert [event.cause for event in machine.changes[0].events] == [Cause.REVOKED]
+    assert [event.cause for event in last_entry(machine).changes[0].events] == [Cause.REVOKED]
 
 
 def test_release_can_end_the_lease_with_all_that_hangs_on_it(machine):
@@ -298,10 +298,10 @@ def test_a_reloaded_state_behaves_the_same(machine):
     other = loaded(encoding(machine))
     for step in ([free("a")], [free("b")], [free("d")], [free("c"), acquire("g", "y")]):
         assert apply(other, *step, at=90) == apply(machine, *step, at=90)
-        assert other.lock_changes == machine.lock_changes
+        assert last_entry(other).lock_changes == last_entry(machine).lock_changes
         assert encoding(other) == encoding(machine)
     assert apply(other, at=20_000) == apply(machine, at=20_000)
-    assert other.lock_changes == machine.lock_changes
+    assert last_entry(other).lock_changes == last_entry(machine).lock_changes
 
 
 def test_grants_that_are_left_over_are_made_by_a_loaded_state_too():
@@ -315,7 +315,7 @@ def test_grants_that_are_left_over_are_made_by_a_loaded_state_too():
     while machine.next_deadline_ms() == machine.cluster_time_ms:
         apply(machine)
         apply(other)
-        assert other.lock_changes == machine.lock_changes
+        assert last_entry(other).lock_changes == last_entry(machine).lock_changes
     assert other.next_deadline_ms() == machine.next_deadline_ms()
     assert tokens(machine, "d") != ()
 

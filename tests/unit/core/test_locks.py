@@ -34,7 +34,7 @@ from tests.support.core.locks import (
     tokens,
     with_lease,
 )
-from tests.support.core.states import apply, bootstrapped
+from tests.support.core.states import apply, bootstrapped, last_entry
 
 
 def test_a_free_lock_is_granted_at_once_with_a_token(machine):
@@ -43,7 +43,7 @@ def test_a_free_lock_is_granted_at_once_with_a_token(machine):
     assert granted == AcquireResult(1, LockRequestState.GRANTED, LEASE, (Fence(b"x", 1),))
     assert machine.revision == revision + 1
     assert changed(machine) == [("GRANTED", "a", (1,), None)]
-    assert machine.lock_changes[0].revision == machine.revision
+    assert last_entry(machine).lock_changes[0].revision == machine.revision
     assert machine.holds(b"x", 1)
     assert not machine.holds(b"x", 2)
 
@@ -54,7 +54,7 @@ def test_waiters_are_served_first_in_first_out_in_the_revision_of_the_release(ma
     revision = machine.revision
     assert apply(machine, free("a")) == ReleaseResult(True)
     assert changed(machine) == [("ENDED", "a", (1,), "RELEASED"), ("GRANTED", "b", (2,), None)]
-    assert {change.revision for change in machine.lock_changes} == {revision + 1}
+    assert {change.revision for change in last_entry(machine).lock_changes} == {revision + 1}
     assert machine.revision == revision + 1
     apply(machine, free("c"), free("b"))
     assert standings(machine, "abcd") == "eeeg"
@@ -166,7 +166,7 @@ def test_a_try_is_granted_or_ends_at_once(machine):
     tried = apply(machine, acquire("b", "x", wait_ms=0, ttl_ms=5_000))
     assert tried == AcquireResult(2, LockRequestState.ENDED, ending=Ending.TIMED_OUT)
     assert (machine.revision, machine.lease_count) == (revision, leases)
-    assert machine.lock_changes == []
+    assert last_entry(machine).lock_changes == []
     apply(machine, free("a"))
     assert apply(machine, acquire("b", "x", wait_ms=0, ttl_ms=5_000)) == tried
 
@@ -339,7 +339,7 @@ def test_grants_beyond_the_bound_of_an_entry_follow_in_the_next():
     apply(machine)
     assert standings(machine, "abcde") == "ggggq"
     assert machine.revision == revision + 1
-    assert {change.revision for change in machine.lock_changes} == {machine.revision}
+    assert {change.revision for change in last_entry(machine).lock_changes} == {machine.revision}
     assert apply(machine, acquire("f", "y")).standing is LockRequestState.GRANTED
     assert standings(machine, "abcde") == "ggggg"
     assert machine.next_deadline_ms() == 7 + 10_000

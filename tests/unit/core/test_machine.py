@@ -30,7 +30,7 @@ from kvraft.core.format.results import (
     Refused,
 )
 from kvraft.core.machine import StateMachine
-from tests.support.core.states import MEMBERS, apply, bootstrapped
+from tests.support.core.states import MEMBERS, apply, bootstrapped, last_entry
 
 ABSENT = Expect(absent=True)
 
@@ -88,9 +88,9 @@ def test_commands_that_change_no_key_take_an_index_but_no_revision():
 def test_revisions_tell_the_store_revision_after_each_command():
     machine = bootstrapped()
     apply(machine, Put(b"a", b""), Delete(b"no"), Put(b"b", b""), HashMarker(1))
-    assert machine.revisions == [2, 2, 3, 3]
+    assert last_entry(machine).revisions == [2, 2, 3, 3]
     apply(machine)
-    assert machine.revisions == []
+    assert last_entry(machine).revisions == []
 
 
 @pytest.mark.parametrize(
@@ -197,9 +197,9 @@ def test_state_bytes_follow_every_change():
 
 def test_indexes_increase_and_may_have_gaps():
     machine = bootstrapped()
-    machine.apply(9, Entry(None, ()))
+    machine.apply_whole(9, Entry(None, ()))
     with pytest.raises(AssertionError, match="index 9 after 9"):
-        machine.apply(9, Entry(None, ()))
+        machine.apply_whole(9, Entry(None, ()))
 
 
 def test_cluster_time_never_decreases_and_needs_a_stamp_to_advance():

@@ -21,7 +21,7 @@ from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.core.format.results import Refused
 from kvraft.core.tables.history import Cause, Event
 from kvraft_chaos.simulation.checks.past_reads import get_at, page_at
-from tests.support.core.states import apply, bootstrapped
+from tests.support.core.states import apply, bootstrapped, last_entry
 
 WHOLE = {"limit": 9, "max_bytes": 999}
 
@@ -29,7 +29,7 @@ WHOLE = {"limit": 9, "max_bytes": 999}
 def told(machine):
     return [
         (one.revision, [(event.key, event.record is not None) for event in one.events])
-        for one in machine.changes
+        for one in last_entry(machine).changes
     ]
 
 
@@ -37,15 +37,15 @@ def test_each_revision_has_the_previous_values():
     machine = bootstrapped()
     apply(machine, Put(b"k", b"1"), Put(b"k", b"2"), Delete(b"k"), at=7)
     first, second = (b"1", 2, 2, 1, 0), (b"2", 2, 3, 2, 0)
-    assert [(one.revision, one.time_ms, one.events) for one in machine.changes] == [
+    assert [(one.revision, one.time_ms, one.events) for one in last_entry(machine).changes] == [
         (2, 7, (Event(b"k", first, None, Cause.REQUEST),)),
         (3, 7, (Event(b"k", second, first, Cause.REQUEST),)),
         (4, 7, (Event(b"k", None, second, Cause.REQUEST),)),
     ]
-    assert machine.history_after(1, 9) == machine.changes
-    assert machine.history_after(2, 1) == machine.changes[1:2]
+    assert machine.history_after(1, 9) == last_entry(machine).changes
+    assert machine.history_after(2, 1) == last_entry(machine).changes[1:2]
     apply(machine)
-    assert machine.changes == []
+    assert last_entry(machine).changes == []
 
 
 def test_every_change_of_a_key_is_in_the_history():
@@ -77,9 +77,9 @@ def test_an_entry_without_changes_is_not_in_the_history():
     apply(machine, LeaseGrant(1_000, 5), SetInvariant(b"k", False, minimum=0), SessionOpen())
     results = apply(machine, LeaseKeepAlive(5), Delete(b"k"), set_then_deleted, Txn(None, ()))
     assert not any(isinstance(result, Refused) for result in results)
-    assert (machine.changes, machine.revision) == ([], 3)
+    assert (last_entry(machine).changes, machine.revision) == ([], 3)
     apply(machine, LeaseRevoke(5))
-    assert (machine.changes, machine.revision) == ([], 4)
+    assert (last_entry(machine).changes, machine.revision) == ([], 4)
 
 
 def test_the_history_says_that_a_lease_ended():
@@ -96,9 +96,9 @@ def test_the_history_says_that_a_lease_ended():
         (12, [(b"e", True)]),
         (13, [(b"d", False)]),
     ], "by id: 5 had no keys, and 8 is implicit"
-    causes = [event.cause for one in machine.changes for event in one.events]
+    causes = [event.cause for one in last_entry(machine).changes for event in one.events]
     assert causes == [*[Cause.EXPIRED] * 3, Cause.REQUEST, Cause.REVOKED]
-    assert machine.changes[0].events[0].before == (b"v", 6, 6, 1, 6)
+    assert last_entry(machine).changes[0].events[0].before == (b"v", 6, 6, 1, 6)
 
 
 def test_older_revisions_can_be_read():

@@ -23,10 +23,12 @@ HIGH = 1 << 40
 
 def test_the_revision_only_rises_and_the_past_stays_readable():
     machine = StateMachine()
-    machine.apply(1, Entry(0, (Bootstrap(7, MEMBERS, ApplyLimits()), *knowing(6), Upgrade(6))))
+    machine.apply_whole(
+        1, Entry(0, (Bootstrap(7, MEMBERS, ApplyLimits()), *knowing(6), Upgrade(6)))
+    )
     commands = (Put(b"a", b"1"), RaiseRevision(HIGH), Put(b"a", b"2"), RaiseRevision(HIGH))
 
-    results = machine.apply(2, Entry(0, commands))
+    results = machine.apply_whole(2, Entry(0, commands)).results
 
     assert results[1::2] == [RevisionResult(HIGH), RevisionResult(HIGH + 1)]
     copy = loaded(encoding(machine))

@@ -161,9 +161,8 @@ def test_every_attribute_of_the_machine_and_its_parts_is_stored_or_accounted_for
     assert {name.lstrip("_") for name in names - {*parts}} - {*State.__slots__} == {
         *("authorizer", "blind", "caller", "user", "user_id"),  # of the present command
         *("unix_ms", "ending_leases", "ending_requests", "grants_left"),  # of the present entry
-        *("audit", "changes", "commands", "lock_changes", "revisions", "rights_changed"),  # reports
+        *("audit", "changes", "results"),  # parts of the `EntryResult`
         *("requests", "sessions", "tables"),  # other names of stored tables
-        "may_pause",  # a choice of the caller, which changes no result
         "next_version",  # equal to `version` between entries
         "unsettled",  # follows from the lock requests
     }

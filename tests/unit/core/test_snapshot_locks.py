@@ -25,7 +25,15 @@ from tests.support.core.sections import (
     section,
     state,
 )
-from tests.support.core.states import apply, bootstrapped, digest, encoding, loaded, with_locks
+from tests.support.core.states import (
+    apply,
+    bootstrapped,
+    digest,
+    encoding,
+    last_entry,
+    loaded,
+    with_locks,
+)
 
 SHARED, COUNTED = int(LockMode.SHARED), int(LockMode.COUNTED)
 LEASES = leases((4, 9, 90, 1), (5, 9, 200, 0), (6, 9, 200, 0))
@@ -66,7 +74,7 @@ def test_a_reloaded_state_behaves_the_same():
     for one in (machine, returned):
         apply(one, Release(b"both"), Release(b"r1"), Release(b"r2"), at=400)
         apply(one, Acquire(b"new", (b"x",), lease_id=5), Release(b"next"), at=1_000)
-    assert returned.lock_changes == machine.lock_changes
+    assert last_entry(returned).lock_changes == last_entry(machine).lock_changes
     assert digest(returned) == digest(machine)
     assert machine.acquisition(b"new").standing == LockRequestState.GRANTED
 

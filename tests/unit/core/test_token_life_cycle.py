@@ -35,7 +35,16 @@ from kvraft.core.frozen import Section, section
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import restored
 from tests.support.core.access import ADA, ALICE, BOB, by, life_cycle_log, upgrade, with_users
-from tests.support.core.states import MEMBERS, apply, asked, encoding, loaded, upgraded
+from tests.support.core.states import (
+    MEMBERS,
+    apply,
+    apply_entry,
+    asked,
+    encoding,
+    last_entry,
+    loaded,
+    upgraded,
+)
 
 NOW, HOUR_MS = 1_800_000_000_000, 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS
@@ -53,7 +62,7 @@ def secret(name):
 def after(machine, passed_ms, *commands, skew_ms=0, caller=RECOVERY):
     """Apply an entry at a cluster time, by a leader whose wall clock is ahead by `skew_ms`."""
     wrapped = tuple(As(caller, each) for each in commands)
-    return machine.apply(machine.index + 1, Entry(passed_ms, wrapped, NOW + passed_ms + skew_ms))
+    return apply_entry(machine, Entry(passed_ms, wrapped, NOW + passed_ms + skew_ms))
 
 
 def labels(machine, user="bob"):
@@ -82,7 +91,7 @@ def test_an_expired_token_is_removed_after_a_day_without_any_command(machine):
     after(machine, machine.next_deadline_ms() - 1)
     assert labels(machine) == ["short", "long", "permanent"]
     after(machine, machine.next_deadline_ms())
-    assert (labels(machine), machine.rights_changed) == (["long", "permanent"], True)
+    assert (labels(machine), last_entry(machine).rights_changed) == (["long", "permanent"], True)
     assert machine.access.by_proof(secret("short")) is None
 
 
@@ -167,7 +176,7 @@ def test_a_logout_ends_one_login_of_the_callers_user(machine):
     assert machine.access.login(secret(1)) == (alice, 99)
     assert (machine.access.revision, machine.access.by_proof(secret(1))) == (revision, None)
     by(machine, alice, EndLogin(secret(1)))
-    assert (logins(machine, [1, 2]), machine.rights_changed) == ([2], True)
+    assert (logins(machine, [1, 2]), last_entry(machine).rights_changed) == ([2], True)
     assert machine.access.revision == revision
     assert machine.access.rights(alice) is not None
 
@@ -287,7 +296,7 @@ def test_a_restore_ends_all_logins(machine):
 def full():
     machine = StateMachine()
     for index, line in enumerate(life_cycle_log(), 1):
-        machine.apply(index, decode_entry(b64decode(line.split()[0])))
+        machine.apply_whole(index, decode_entry(b64decode(line.split()[0])))
     return machine
 
 

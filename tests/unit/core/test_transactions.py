@@ -32,7 +32,7 @@ from kvraft.core.format.results import (
     UpdateResult,
 )
 from kvraft.core.tables.history import Cause, Event
-from tests.support.core.states import apply, bootstrapped, digest
+from tests.support.core.states import apply, bootstrapped, digest, last_entry
 
 LEASE = 5
 
@@ -100,7 +100,7 @@ def test_a_transaction_without_changes_takes_no_revision():
     result = apply(machine, then(Get(b"a"), Delete(b"no"), minimum, DeleteRange(b"x", None)))
     a = KeyValue(b"a", b"1", 2, 2, 1, 0)
     assert result.results[2] == UpdateResult(a, a)
-    assert (machine.revision, machine.changes) == (7, [])
+    assert (machine.revision, last_entry(machine).changes) == (7, [])
 
 
 def test_a_range_read_sees_what_was_written_and_deleted_before_it():
@@ -326,7 +326,7 @@ def test_events_are_in_the_order_of_the_actions():
     machine = stored()
     before = {key: machine._keyspace.get(key) for key in (b"a", b"b", b"c")}
     apply(machine, then(Put(b"z", b""), DeleteRange(b"b", b"d"), add(b"a", 1)), at=70)
-    (revision,) = machine.changes
+    (revision,) = last_entry(machine).changes
     assert (revision.revision, revision.time_ms) == (8, 70)
     assert revision.events == (
         Event(b"z", (b"", 8, 8, 1, 0), None, Cause.REQUEST),

@@ -23,6 +23,7 @@ from kvraft.core.format.conditions import All, AnyOf, Clause, Operator, Target
 from kvraft.core.format.results import AcquireResult
 from kvraft.core.machine import StateMachine
 from kvraft.replica.stats.contention import BOUNDS_MS, Contention, Histogram, KeyRow, SpaceSaving
+from tests.support.core.states import apply_entry, last_entry
 
 ABSENT = Expect(absent=True)
 
@@ -38,8 +39,8 @@ class Seen:
     def do(self, *commands, at_ms: int | None = None) -> list:
         self.now_ms = self.now_ms if at_ms is None else at_ms
         machine = self.machine
-        results = machine.apply(machine.index + 1, Entry(self.now_ms, commands))
-        self.contention.observe(commands, results, machine.lock_changes)
+        results = apply_entry(machine, Entry(self.now_ms, commands))
+        self.contention.observe(commands, results, last_entry(machine).lock_changes)
         return results
 
     def keys(self) -> dict[bytes, tuple[int, int, int]]:

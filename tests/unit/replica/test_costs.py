@@ -42,6 +42,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.writes.batcher import OVERHEAD_BYTES
 from kvraft.replica.writes.traits import TRAITS, EntryCosts, takes_space
+from tests.support.core.states import apply_entry
 
 KIB = 1 << 10
 WIDE = 256
@@ -59,7 +60,7 @@ def update(*kinds: ActionKind, key: bytes = b"json", operand=None) -> Update:
 def machine() -> StateMachine:
     """A state with 800 KiB of JSON at one key."""
     machine = StateMachine()
-    machine.apply(1, Entry(None, (Put(b"json", b'"%s"' % (b"x" * 800 * KIB)),)))
+    machine.apply_whole(1, Entry(None, (Put(b"json", b'"%s"' % (b"x" * 800 * KIB)),)))
     return machine
 
 
@@ -138,7 +139,7 @@ def test_the_estimated_cost_of_lock_commands() -> None:
         return EntryCosts(machine, WIDE).of(command)
 
     def apply(*commands) -> list:
-        return machine.apply(machine.index + 1, Entry(None, commands))
+        return apply_entry(machine, Entry(None, commands))
 
     held = Acquire(b"held", (b"l",), owner=b"me", ttl_ms=60_000)
     other = Acquire(b"other", (b"m",), owner=b"me", ttl_ms=60_000)

@@ -80,8 +80,10 @@ def test_a_snapshot_keeps_the_default(quota):
 @pytest.mark.parametrize(("version", "reason"), [(5, Reason.INVALID), (6, None)])
 def test_a_history_above_256_mib_needs_cluster_version_6(version, reason):
     machine = StateMachine()
-    machine.apply(1, Entry(0, (Upgrade(version),)))
-    (result,) = machine.apply(2, Entry(0, (SetLimits((Limit("history_bytes", 1 << 30),)),)))
+    machine.apply_whole(1, Entry(0, (Upgrade(version),)))
+    (result,) = machine.apply_whole(
+        2, Entry(0, (SetLimits((Limit("history_bytes", 1 << 30),)),))
+    ).results
     assert getattr(result, "reason", None) is reason
 
 

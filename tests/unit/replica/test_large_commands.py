@@ -24,7 +24,6 @@ class Node:
         self.rig, self.replica = rig, rig.replica
         rig.consensus.continue_applying = bool  # the test takes the steps itself
         self.replica.machine = self.machine = upgraded(6, touched_entries=2, history_bytes=3_000)
-        self.machine.may_pause = True
         self.apply(*(Put(key, b"") for key in KEYS))
 
     def begin(self, *commands):

@@ -38,11 +38,10 @@ from kvraft.core.format.results import (
     Unmet,
 )
 from kvraft.core.frozen import state_hash
-from kvraft.core.machine import StateMachine
+from kvraft.core.machine import EntryResult, StateMachine
 from kvraft.core.tables.history import Revision
 from kvraft.core.tables.leases import lease_not_found
 from kvraft.core.tables.locks import LockChange
-from kvraft.replica.writes.batcher import AppliedBatch
 
 # -- The applied log: every entry with its results and the time when it was first applied
 #
@@ -157,7 +156,7 @@ class AppliedLog:
         return entry
 
     def write(
-        self, index: int, payload: bytes, batch: AppliedBatch, machine: StateMachine
+        self, index: int, payload: bytes, batch: EntryResult, machine: StateMachine
     ) -> list[int]:
         """Record a log entry when the first node applies it, and return the IDs of the test writes
         that the entry contains.
@@ -174,8 +173,8 @@ class AppliedLog:
             batch.results,
             batch.revisions,
             machine.revision,
-            [each._replace(events=tuple(each.events)) for each in machine.changes],
-            machine.lock_changes,
+            [each._replace(events=tuple(each.events)) for each in batch.changes],
+            batch.lock_changes,
             machine.cluster_time_ms,
             self._identities,
         )
@@ -194,7 +193,7 @@ class AppliedLog:
         return identities
 
     def compare(
-        self, name: str, index: int, payload: bytes, batch: AppliedBatch, machine: StateMachine
+        self, name: str, index: int, payload: bytes, batch: EntryResult, machine: StateMachine
     ) -> None:
         """Check that a node's log entry and its results equal those of the first node that applied
         the same index.
@@ -206,8 +205,8 @@ class AppliedLog:
             batch.results != applied.results
             or batch.revisions != applied.revisions
             or machine.cluster_time_ms != applied.cluster_time_ms
-            or machine.changes != applied.changes
-            or machine.lock_changes != applied.lock_changes
+            or batch.changes != applied.changes
+            or batch.lock_changes != applied.lock_changes
         ):
             detail = f"{name} has other results at entry {index}"
             self.report("state-divergence", detail)

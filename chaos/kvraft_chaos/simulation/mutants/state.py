@@ -11,6 +11,7 @@ from kvraft.core import machine as core_machine
 from kvraft.core.apply import writes
 from kvraft.core.apply.keys import Keys, KeyWrite
 from kvraft.core.apply.lease_lifecycle import Lifetimes
+from kvraft.core.apply.removal import Unfinished
 from kvraft.core.apply.writes import PLANNERS, KeyMutation, Plan, transact, unmet
 from kvraft.core.format.commands import (
     Bootstrap,
@@ -41,7 +42,7 @@ from kvraft.core.format.results import (
 )
 from kvraft.core.format.versions import NEWEST_VERSION, known_version
 from kvraft.core.frozen import FrozenState, Section, section
-from kvraft.core.machine import StateMachine
+from kvraft.core.machine import EntryResult, InProgress, StateMachine
 from kvraft.core.snapshot import LoadedHistory
 from kvraft.core.tables.deduplication import Deduplication
 from kvraft.core.tables.guards import Invariants
@@ -55,7 +56,6 @@ from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.replica import Replica
 from kvraft.replica.snapshots import StateLoading
 from kvraft.replica.streams.watches import Change, Message, Watcher
-from kvraft.replica.writes.batcher import AppliedBatch
 from kvraft.replica.writes.forwarding import Forwarder
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
 from kvraft_client._policy.watches import WatchPosition
@@ -71,7 +71,7 @@ def lease_expired_by_local_clock() -> Patch:
     """Bug: each node expires leases by its own clock instead of by the timestamps in the log."""
     apply = Replica.apply
 
-    def by_own_clock(self: Replica, index: int, payload: bytes) -> AppliedBatch | Applying:
+    def by_own_clock(self: Replica, index: int, payload: bytes) -> EntryResult | Applying:
         own_ms = int(self.now() * 1000)
         context = self.machine._context  # noqa: SLF001 - the bug is injected here
         context.cluster_time_ms = max(context.cluster_time_ms, own_ms)
@@ -121,7 +121,7 @@ def cluster_time_backwards_after_failover() -> Patch:
     def from_nothing(self: ClusterClock, _: int, now: float, *limits_ms: int) -> None:
         start(self, 0, now, *limits_ms)
 
-    def as_it_comes(self: StateMachine, index: int, entry: Entry) -> list[Result]:
+    def as_it_comes(self: StateMachine, index: int, entry: Entry) -> EntryResult | InProgress:
         if entry.stamp_ms is not None:
             self._context.cluster_time_ms = entry.stamp_ms
         return apply(self, index, entry)
@@ -243,7 +243,7 @@ def identities_of_a_batch_checked_up_front() -> Patch:
     apply, find, record = StateMachine.apply, Deduplication.find, Deduplication.record
     new: set[RequestId] = set()
 
-    def looks_first(self: StateMachine, index: int, entry: Entry) -> list[Result]:
+    def looks_first(self: StateMachine, index: int, entry: Entry) -> EntryResult | InProgress:
         new.clear()
         for each in entry.commands:
             identity = each.identity if isinstance(each, Request) else None
@@ -329,7 +329,7 @@ def transaction_half_applied() -> Patch:
     """Bug: if one operation of a transaction is rejected, earlier operations still apply."""
     write = Keys.write
 
-    def does_what_it_can(self: Keys, plan: Plan, mutation: KeyWrite) -> Result:
+    def does_what_it_can(self: Keys, plan: Plan, mutation: KeyWrite) -> Result | Unfinished:
         if not isinstance(mutation, KeyMutation):
             return write(self, plan, mutation)
         result = PLANNERS[type(mutation)](plan, mutation)
@@ -346,14 +346,14 @@ def condition_on_the_state_before_the_entry() -> Patch:
     apply, decide = StateMachine.apply, StateMachine._decide  # noqa: SLF001 - the bug is injected here
     before: dict[int, Unmet | None] = {}
 
-    def decides_first(self: StateMachine, index: int, entry: Entry) -> list[Result]:
+    def decides_first(self: StateMachine, index: int, entry: Entry) -> EntryResult | InProgress:
         before.clear()
         for each in entry.commands:
             if isinstance(each, Request) and each.condition is not None:
                 before[id(each)] = unmet(self._keys.plan(), each.condition)
         return apply(self, index, entry)
 
-    def as_decided(self: StateMachine, command: Request) -> Result:
+    def as_decided(self: StateMachine, command: Request) -> Result | Unfinished:
         if command.condition is None:
             return decide(self, command)
         return before[id(command)] or decide(self, replace(command, condition=None))
@@ -397,7 +397,7 @@ def history_trimmed_by_local_clock() -> Patch:
     apply, trim = Replica.apply, History.trim
     now_ms = [0]
 
-    def notes_clock(self: Replica, index: int, payload: bytes) -> AppliedBatch | Applying:
+    def notes_clock(self: Replica, index: int, payload: bytes) -> EntryResult | Applying:
         now_ms[0] = int(self.now() * 1000)
         return apply(self, index, payload)
 
@@ -548,7 +548,7 @@ def meaning_by_the_header_of_an_entry() -> Patch:
     """Bug: followers use the newest protocol version while the leader still uses the old one."""
     apply = Replica.apply
 
-    def by_header(self: Replica, index: int, payload: bytes) -> AppliedBatch | Applying:
+    def by_header(self: Replica, index: int, payload: bytes) -> EntryResult | Applying:
         if self.leader != self.name:
             self.machine.version = NEWEST_VERSION
         return apply(self, index, payload)
