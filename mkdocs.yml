@@ -31,7 +31,6 @@ nav:
       - install.md
       - guarantees.md
       - glossary.md
-      - contents.md
   - Guides:
       - Features: [cas.md, conditions.md, leases.md, locks.md, watches.md]
       - Clients: [client.md, shell.md, http.md, other-languages.md]

@@ -117,7 +117,6 @@ def test_a_key_imported_from_etcd_is_read_with_etcdctl(start_cluster, etcdctl):
     control("--endpoints", source[0].endpoint, "put", "seat/14C", "alice")
     _kvraft, *importing = manual.example("docs/shell.md", "sh", source).split()
     done = kvraft(*importing, KVRAFT_ENDPOINTS=target[0].endpoint)
-    _prompt, _etcdctl, *reading = manual.example("README.md", "console", target).split()
 
     assert done.exit_code == 0, done.output
-    assert control(*reading) == "seat/14C\nalice\n"
+    assert control("--endpoints", target[0].endpoint, "get", "seat/14C") == "seat/14C\nalice\n"

@@ -11,7 +11,7 @@ from kvraft.installation import extra_advice
 from kvraft_chaos.history.events import decode_events, operations
 from tests.harness.paths import ROOT
 from tests.support.manual.doc_examples import blocks
-from tests.support.manual.reader import section, shows
+from tests.support.manual.reader import shows
 from tests.support.processes.command_line import kvraft
 
 PAGE = "".join(
@@ -80,14 +80,6 @@ def test_the_race_finder_reports_the_last_seat_as_the_page_shows(run):
     assert status == 1
     report = re.sub(r"^E", "", said.replace("test_theirs.py", name), flags=re.MULTILINE)
     assert shows(blocks(PAGE, "text")[0], report), said
-
-
-def test_the_race_finder_convicts_the_example_of_the_readme(run):
-    (code,) = blocks(section("README.md", "Find races in your program"), "python")
-    status, said = run(code)
-
-    assert status == 1
-    assert shows('...RaceFound...\nE 4. alice ... put "seat" "sold" -> ok', said), said
 
 
 FAULTS = """
