@@ -85,6 +85,7 @@ nav:
           - reference/diagnostics.md
           - reference/node-behavior.md
           - reference/access-control.md
+          - reference/helm-chart.md
           - reference/etcd-compatibility.md
           - reference/earlier-releases.md
   - Internals:

@@ -20,7 +20,8 @@ PAGE, PATRONI_PAGE = Page("etcd.md"), Page("patroni.md")
 (GATEWAY,) = Page("nodes.md").take("Listeners", ["toml"])
 (WITH_TLS,) = PAGE.take("Connecting with TLS")
 ROOT_USER, WITHOUT_ROOT = PAGE.take("1. Create the user root")
-USERS = PAGE.take("2. Create a user for each program")
+REFERENCE = Page("reference/etcd-compatibility.md")
+USERS = PAGE.take("2. Create a user for each program") + REFERENCE.take("A user without a password")
 ENABLE, LOG_IN = PAGE.take("3. Enable authentication and log in")
 NEW_PASSWORD = re.sub(r"\$ patronictl .*\n", "", "".join(PATRONI_PAGE.take("Changing a password")))
 """test_patroni.py runs the whole procedure."""
@@ -46,7 +47,7 @@ assert store.attempt_to_acquire_leader()
 
 
 def test_every_block_of_the_pages_on_etcd_and_patroni_has_a_test():
-    assert PAGE.untested() + PATRONI_PAGE.untested() == []
+    assert PAGE.untested() + REFERENCE.untested() + PATRONI_PAGE.untested() == []
 
 
 @pytest.fixture
