@@ -28,8 +28,8 @@ if _version_not_supported:
 class AccessServiceStub(object):
     """Manages users, roles, tokens, quotas and the access mode. A caller sends its token as the metadata
     `authorization: Bearer TOKEN`, or presents a client certificate. While access control is on, the methods
-    need the right `admin` unless their description says otherwise. Changes need a cluster whose format version
-    (`StatusResponse.command_version`) is at least 5. No response contains a hash or a salt.
+    need the right `admin` unless their description says otherwise. Changes need a cluster version
+    (`StatusResponse.command_version`) of at least 5. No response contains a hash or a salt.
     """
 
     def __init__(self, channel):
@@ -148,8 +148,8 @@ class AccessServiceStub(object):
 class AccessServiceServicer(object):
     """Manages users, roles, tokens, quotas and the access mode. A caller sends its token as the metadata
     `authorization: Bearer TOKEN`, or presents a client certificate. While access control is on, the methods
-    need the right `admin` unless their description says otherwise. Changes need a cluster whose format version
-    (`StatusResponse.command_version`) is at least 5. No response contains a hash or a salt.
+    need the right `admin` unless their description says otherwise. Changes need a cluster version
+    (`StatusResponse.command_version`) of at least 5. No response contains a hash or a salt.
     """
 
     def Login(self, request, context):
@@ -421,8 +421,8 @@ def add_AccessServiceServicer_to_server(servicer, server):
 class AccessService(object):
     """Manages users, roles, tokens, quotas and the access mode. A caller sends its token as the metadata
     `authorization: Bearer TOKEN`, or presents a client certificate. While access control is on, the methods
-    need the right `admin` unless their description says otherwise. Changes need a cluster whose format version
-    (`StatusResponse.command_version`) is at least 5. No response contains a hash or a salt.
+    need the right `admin` unless their description says otherwise. Changes need a cluster version
+    (`StatusResponse.command_version`) of at least 5. No response contains a hash or a salt.
     """
 
     @staticmethod

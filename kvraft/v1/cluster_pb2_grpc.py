@@ -165,7 +165,7 @@ class ClusterServiceServicer(object):
 
     def AddMembers(self, request, context):
         """Adds members as learners. The leader promotes each learner to voter once it has caught up. An
-        existing member with the same name and address is left unchanged. The cluster's format version
+        existing member with the same name and address is left unchanged. The cluster version
         (`StatusResponse.command_version`) must be at least 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -174,7 +174,7 @@ class ClusterServiceServicer(object):
 
     def RemoveMember(self, request, context):
         """Removes a voter or a learner. If that member is the leader, it transfers leadership first. The
-        cluster's format version (`StatusResponse.command_version`) must be at least 4.
+        cluster version (`StatusResponse.command_version`) must be at least 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -183,7 +183,7 @@ class ClusterServiceServicer(object):
     def ReplaceMember(self, request, context):
         """Records the replacement of a member by a new node, and returns. The leader then adds the node, promotes it
         and removes the old member. The call can be repeated. To cancel the replacement, remove the new member. The
-        cluster's format version (`StatusResponse.command_version`) must be at least 5.
+        cluster version (`StatusResponse.command_version`) must be at least 5.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -271,7 +271,7 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def SetLimits(self, request, context):
-        """Changes limits for the whole cluster. The cluster's format version
+        """Changes limits for the whole cluster. The cluster version
         (`StatusResponse.command_version`) must be at least 3.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -279,7 +279,7 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def HoldUpgrade(self, request, context):
-        """Prevents or allows the switch to a newer format version after a rolling upgrade. Only the leader accepts
+        """Prevents or allows the switch to a newer cluster version after a rolling upgrade. Only the leader accepts
         this call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -288,7 +288,7 @@ class ClusterServiceServicer(object):
 
     def RaiseRevision(self, request, context):
         """Raises the store's revision, so that it issues no revision that clients remember from another store. The
-        call changes no key, and can be repeated. The cluster's format version (`StatusResponse.command_version`)
+        call changes no key, and can be repeated. The cluster version (`StatusResponse.command_version`)
         must be at least 6.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

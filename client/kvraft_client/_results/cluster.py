@@ -92,8 +92,8 @@ class NodeStatus:
         disk_free_bytes: The free space on the node's data disk, or None if not reported.
         certificate_end_s: The earliest expiry of the node's certificates as a Unix time, or None
             without TLS.
-        command_version: The data format version that the cluster uses, or None if not reported.
-        upgrade_waits_for: The reasons why the cluster does not yet use the newest format version
+        command_version: The cluster version in use, or None if not reported.
+        upgrade_waits_for: The reasons why the cluster does not yet use the newest cluster version
             that this node supports.
         cluster_name: The name of the cluster (`kvraft serve --cluster`). Empty if the cluster has
             no name.
@@ -181,7 +181,7 @@ class Member:
         waits_for: The reason why the member has not been promoted yet, or has not replaced the old
             member yet. In release 0.3, only the leader reports this field.
         disk_id: The ID of the member's data directory. Empty until the member has joined.
-        command_version: The newest data format version that the member supports, or None if
+        command_version: The newest cluster version that the member supports, or None if
             unknown.
         reachable: Whether the responding node is in contact with the member. None if that node runs
             release 0.3 or older.
