@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvraft.config import ServerConfig
-from kvraft.consensus.interface import Committed, TermStart
 from kvraft.consensus.log.journal import (
     FIRST_INDEX,
     NO_OP,
@@ -39,9 +38,7 @@ from kvraft.storage.errors import (
     StorageError,
     WrongDirectory,
 )
-from kvraft.storage.node_metadata import NodeMetadata
 from kvraft.storage.read_only import ReadOnlyDisk
-from kvraft.storage.serving_floor import ServingFloor
 from kvraft.storage.snapshot_file import INCOMPLETE, SnapshotFile, verify_backup
 from kvraft.storage.snapshots import SnapshotStore, remove_snapshots
 from kvraft.storage.wal import WriteAheadLog
@@ -81,39 +78,6 @@ class OpenDisk:
     def idle_s(self) -> float:
         """Return the wall-clock seconds since this node last recorded a commit."""
         return time.time() - Path(self.directory.path, "committed").stat().st_mtime
-
-    def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - a callback
-        """Durably save the cluster ID, and whether the node is rejoining after losing its data."""
-        identity = self.directory.identity
-        self.directory.save_identity(
-            dataclasses.replace(identity, cluster_id=cluster_id, rejoining=rejoining)
-        )
-
-    def save_metadata(self, metadata: NodeMetadata) -> None:
-        """Durably save the node metadata, before the node acts on it."""
-        self.directory.facts.save(metadata)
-
-    def save_name(self, name: str) -> None:
-        """Save the cluster name that the members have agreed on."""
-        self.directory.save_name(name)
-
-    def save_floor(self, floor: ServingFloor) -> None:
-        """Durably save the serving floor: the log entry to reapply before serving after a restart.
-
-        The floor must be saved before the node acts on it.
-        """
-        self.directory.floor.save(floor)
-
-    @property
-    def committed(self) -> Committed | None:
-        """The newest log entry that the data directory records as committed."""
-        record = self.directory.facts.committed
-        return None if record is None else Committed(*record)
-
-    @property
-    def term_starts(self) -> Sequence[TermStart]:
-        """The first log entry of each past term, kept even after the log is compacted."""
-        return [TermStart(*start) for start in self.directory.facts.term_starts]
 
     def prepare_for_the_next_start(self) -> None:
         """Before exit, report a missing data directory, and free reserved space if needed."""

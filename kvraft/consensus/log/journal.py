@@ -842,9 +842,9 @@ class NodeDisk:
     def __init__(
         self, wal: WriteAheadLog, store: SnapshotStore, directory: DataDirectory, writer: Writer
     ) -> None:
-        self._wal = wal
+        self.wal = wal
         self._store = store
-        self._metadata = directory.facts
+        self.directory = directory
         self._scrubber = Scrubber(directory, wal, store)
         self._writer = self.queue = DiskQueue(wal, writer)
         self.gauge = DiskGauge(directory, wal, store)
@@ -877,7 +877,11 @@ class NodeDisk:
 
     def has_segment_before(self, sequence: int) -> bool:
         """Return whether `drop_before` would delete a segment."""
-        return any(first <= sequence for first in self._wal.segments()[1:2])
+        return any(first <= sequence for first in self.wal.segments()[1:2])
+
+    def save(self, write: Callable[[], None]) -> None:
+        """Run a write of the node's metadata before all later writes; see `DiskQueue.save`."""
+        self.queue.save(write)
 
     def kick(self) -> None:
         """Write and fsync the buffered log records. A fast disk is done when this returns."""
@@ -888,7 +892,7 @@ class NodeDisk:
 
     def drop_before(self, sequence: int) -> None:
         """Delete the log segments whose records are all below this sequence number."""
-        self._writer.submit(lambda: self._wal.drop_before(sequence), lambda _: None)
+        self._writer.submit(lambda: self.wal.drop_before(sequence), lambda _: None)
 
     def scrub(self, done: Callable[[Damage | Progress], None], *, restart: bool) -> None:
         """Verify the checksums of the next chunk on disk, or of the first if `restart` is set."""
@@ -896,8 +900,8 @@ class NodeDisk:
 
     def keep_committed(self, committed: Committed) -> None:
         """Save the position of the newest committed entry in the commit index file."""
-        self._writer.submit(lambda: self._metadata.remember(committed), lambda _: None)
+        self._writer.submit(lambda: self.directory.facts.remember(committed), lambda _: None)
 
     def keep_term_starts(self, starts: Sequence[TermStart]) -> None:
         """Store the first entry of each term, before those entries are trimmed from the log."""
-        self._writer.submit(lambda: self._metadata.save_term_starts(starts), lambda _: None)
+        self._writer.submit(lambda: self.directory.facts.save_term_starts(starts), lambda _: None)

@@ -1,13 +1,14 @@
 """This node's identity, and the node metadata that its data directory stores."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 from kvraft.consensus.interface import Committed, Frontends, TermStart
-from kvraft.consensus.log.disk_queue import DiskQueue
+from kvraft.consensus.log.journal import NodeDisk
 from kvraft.consensus.membership.addresses import Addresses
+from kvraft.storage.directory import DataDirectory
 from kvraft.storage.node_metadata import NodeMetadata
 from kvraft.storage.serving_floor import ServingFloor
 
@@ -17,54 +18,67 @@ ROTATED_BITS: Final = 32
 """A disk ID rotation replaces this many low bits of the ID, and keeps the high bits."""
 
 
-@dataclass(frozen=True, slots=True)
-class NodeIdentity:
-    """This node's identity: its disk, boot and cluster IDs, settings and stored metadata."""
+@dataclass(frozen=True)
+class NodeConfig:
+    """The part of a node's identity that comes from its settings and its process.
+
+    No field has a default, so that the server and the simulator must both state a new field.
+    """
+
+    name: str
+    initial_members: Collection[str]
+    """The names in `--peers`, which may include this node's name."""
+    boot_id: int
+    command_version: int
+    endpoint: str
+    cluster_name: str
+    """The name of the cluster; may be empty."""
+    memory_limit: int
+    """Bytes of memory that this process may use; 0 if unknown."""
+    addresses: Addresses
+    bootstrap_size: int
+    """Number of initial members in the settings; 0 if `rejoin` prevents an automatic bootstrap."""
+    frontends: Frontends | None
+
+
+@dataclass(frozen=True)
+class NodeIdentity(NodeConfig):
+    """A node's configuration, together with the IDs and the metadata in its data directory."""
 
     disk_id: int
-    boot_id: int
+    next_disk_id: int
+    """The ID that this node's disk will have after the pending disk ID rotation; 0 if none."""
     cluster_id: int
     """The cluster's ID; 0 until this node has applied the bootstrap entry."""
     origin: int
     """Digest of the backup that the state was restored from; 0 if the store started empty."""
     rejoining: bool
-    command_version: int
-    endpoint: str
-    cluster_name: str = ""
-    """The cluster name that all members agreed on, or else the configured name; may be empty."""
-    memory_limit: int = 0
-    """Bytes of memory that this process may use; 0 if unknown."""
-    metadata: NodeMetadata = field(default_factory=NodeMetadata)
-    committed: Committed | None = None
+    metadata: NodeMetadata
+    committed: Committed | None
     """The newest committed entry that is recorded on this disk."""
-    term_starts: Sequence[TermStart] = ()
+    term_starts: Sequence[TermStart]
     """The log index at which each recent term starts, even if that entry has been trimmed."""
-    next_disk_id: int = 0
-    """The ID that this node's disk will have after the pending disk ID rotation; 0 if none."""
-    addresses: Addresses = field(default_factory=Addresses)
-    bootstrap_size: int = 0
-    """Number of initial members in the settings; 0 if `rejoin` prevents an automatic bootstrap."""
-    frontends: Frontends | None = None
-    floor: ServingFloor | None = None
+    floor: ServingFloor | None
     """The log position that a restarted node must apply again before it serves data. None if the
     data directory is new, or was written by an older release.
     """
 
 
-class Directory(Protocol):
-    """Saves metadata in the data directory. Calls are rare, and block until the data is durable."""
-
-    def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - as stored
-        """Save the cluster ID, and whether the node is rejoining."""
-
-    def save_metadata(self, metadata: NodeMetadata) -> None:
-        """Save the node metadata."""
-
-    def save_name(self, name: str) -> None:
-        """Save the cluster name that all members have agreed on."""
-
-    def save_floor(self, floor: ServingFloor) -> None:
-        """Save the serving floor."""
+def read_identity(config: NodeConfig, directory: DataDirectory) -> NodeIdentity:
+    """Complete a node's configuration from its open data directory."""
+    stored, facts = directory.identity, directory.facts
+    return NodeIdentity(
+        **vars(config) | {"cluster_name": directory.cluster_name or config.cluster_name},
+        disk_id=stored.disk_id,
+        next_disk_id=facts.metadata.next_disk_id,
+        cluster_id=stored.cluster_id,
+        origin=stored.origin,
+        rejoining=stored.rejoining,
+        metadata=facts.metadata,
+        committed=None if facts.committed is None else Committed(*facts.committed),
+        term_starts=[TermStart(*start) for start in facts.term_starts],
+        floor=directory.floor.stored,
+    )
 
 
 class LocalNode:
@@ -74,8 +88,8 @@ class LocalNode:
     change from peers until it is durable.
     """
 
-    def __init__(self, identity: NodeIdentity, directory: Directory, queue: DiskQueue) -> None:
-        self._directory, self._save = directory, queue.save
+    def __init__(self, identity: NodeIdentity, disk: NodeDisk) -> None:
+        self._directory, self._save = disk.directory, disk.save
         self._saved_floor = identity.floor
         self.original_disk_id = identity.disk_id
         self.identity = identity
@@ -94,11 +108,12 @@ class LocalNode:
 
     def save_metadata(self, metadata: NodeMetadata) -> None:
         self._adopt(metadata)
-        self._save(partial(self._directory.save_metadata, metadata))
+        self._save(partial(self._directory.facts.save, metadata))
 
     def save_cluster(self, cluster_id: int, *, rejoining: bool) -> None:
         self.identity = replace(self.identity, cluster_id=cluster_id, rejoining=rejoining)
-        self._save(partial(self._directory.save_identity, cluster_id, rejoining))
+        stored = replace(self._directory.identity, cluster_id=cluster_id, rejoining=rejoining)
+        self._save(partial(self._directory.save_identity, stored))
 
     def save_name(self, name: str) -> None:
         self._save(partial(self._directory.save_name, name))
@@ -109,7 +124,7 @@ class LocalNode:
 
     def save_floor(self, floor: ServingFloor) -> None:
         def write() -> None:
-            self._directory.save_floor(floor)
+            self._directory.floor.save(floor)
             self._saved_floor = floor
 
         self._save(write)

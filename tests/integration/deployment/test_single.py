@@ -2,6 +2,7 @@
 
 import os
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -51,8 +52,8 @@ def test_forgotten_or_needless_peers_are_refused(words, told):
 def test_data_of_another_size_is_refused_once_it_has_voted(tmp_path, before, now, cluster_id):
     config = load([*before, "--data-dir", str(tmp_path / "d")], {})
     with closing(open_disk(config)) as opened:
-        opened.save_metadata(NodeMetadata(members=dict.fromkeys(config.peers or ["n1"], 1)))
-        opened.save_identity(cluster_id, rejoining=False)
+        opened.directory.facts.save(NodeMetadata(members=dict.fromkeys(config.peers or ["n1"], 1)))
+        opened.directory.save_identity(replace(opened.directory.identity, cluster_id=cluster_id))
 
     with pytest.raises(
         WrongDirectory, match=r"a cluster with the members n1.*as before, with --.*--restore"
@@ -64,7 +65,7 @@ def test_a_store_that_has_grown_needs_its_port_for_peers(tmp_path):
     where = ["--data-dir", str(tmp_path / "d")]
     with closing(open_disk(load(["--single", *where], {}))) as opened:
         grown = dict.fromkeys(("n1", "n4", "n5"), "h:1")
-        opened.save_metadata(NodeMetadata(members={"n1": 1}, addresses=grown))
+        opened.directory.facts.save(NodeMetadata(members={"n1": 1}, addresses=grown))
 
     with pytest.raises(WrongDirectory, match="a cluster with the members n1, n4, n5"):
         open_disk(load(["--single", *where], {}))
@@ -75,7 +76,7 @@ def test_a_store_that_has_grown_needs_its_port_for_peers(tmp_path):
 def test_it_does_not_join_with_its_data(tmp_path):
     where = ["--name", "n1", "--data-dir", str(tmp_path / "d"), "--peer-listen", "127.0.0.1:1"]
     with closing(open_disk(load(["--single", *where], {}))) as opened:
-        opened.save_metadata(NodeMetadata(members={"n1": 1}))
+        opened.directory.facts.save(NodeMetadata(members={"n1": 1}))
 
     with pytest.raises(WrongDirectory, match="holds the data of a single-node store"):
         open_disk(load(["--join", "127.0.0.1:2", *where], {}))
@@ -120,7 +121,8 @@ def test_an_unfinished_copy_is_outdated_unless_a_current_directory_is_read_too(t
     paths = {name: str(tmp_path / name) for name in ("copying", "empty", "current")}
     for name, path in paths.items():
         with closing(open_disk(load([*THREE, "--data-dir", path], {}))) as opened:
-            opened.save_identity(0 if name == "empty" else 5, rejoining=name != "current")
+            identity = replace(opened.directory.identity, cluster_id=0 if name == "empty" else 5)
+            opened.directory.save_identity(replace(identity, rejoining=name != "current"))
 
     (reason,) = outdated(OsDisk(), [paths["copying"], paths["empty"]])
     assert reason.startswith(f"{paths['copying']}: its node had not finished copying")

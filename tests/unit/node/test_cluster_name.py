@@ -16,7 +16,7 @@ def config(tmp_path):
     config = load(["--name", "n1", "--data-dir", str(tmp_path / "n1"), "--peers", peers], {})
     opened = open_disk(config)
     assert opened.directory.cluster_name == ""
-    opened.save_name("shop")
+    opened.directory.save_name("shop")
     opened.close()
     return config
 

@@ -3,17 +3,17 @@
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from typing import NoReturn
 
 from kvraft.consensus import messages as wire
 from kvraft.consensus.engine import RaftEngine
-from kvraft.consensus.interface import Application, Committed, Consensus, Hello, Role, TermStart
+from kvraft.consensus.interface import Application, Consensus, Hello, Role
 from kvraft.consensus.log.journal import JournalError, NodeDisk, QueuedSnapshot, payload_of
 from kvraft.consensus.log.syncobj import LEADER
 from kvraft.consensus.membership.addresses import Addresses
-from kvraft.consensus.membership.identity import NodeIdentity
+from kvraft.consensus.membership.identity import NodeConfig
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
 from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.core.checks.members import voters
@@ -28,7 +28,6 @@ from kvraft.scheduling.scheduler import Scheduler as NodeScheduler
 from kvraft.storage.directory import DamagedDirectory, DataDirectory
 from kvraft.storage.errors import DamagedFile, StorageError
 from kvraft.storage.node_metadata import NodeMetadata, read_metadata
-from kvraft.storage.serving_floor import ServingFloor
 from kvraft.storage.snapshots import SnapshotStore
 from kvraft.storage.wal import WriteAheadLog
 from kvraft_chaos.simulation.cluster.application import WIDE, Bounds, Ledger, Release, Store
@@ -111,18 +110,21 @@ class SelfRestartError(BaseException):
 
 
 class _WatchedDisk(NodeDisk):
-    """A node's storage, with a callback that is called whenever a snapshot file is created."""
+    """A node's storage, which reports new snapshot files and failed metadata writes."""
 
-    def __init__(
-        self,
-        wal: WriteAheadLog,
-        store: SnapshotStore,
-        directory: DataDirectory,
-        writer: SimulatedWriter,
-        begun: Callable[[], None],
-    ) -> None:
-        super().__init__(wal, store, directory, writer)
-        self._begun = begun
+    def __init__(self, process: "Process", store: SnapshotStore, begun: Callable[[], None]) -> None:
+        super().__init__(process.wal, store, process.directory, process.writer)
+        self._process, self._begun = process, begun
+
+    def save(self, write: Callable[[], None]) -> None:
+        def watched() -> None:
+            try:
+                write()
+            except StorageError:
+                self._process.disk_failed = True  # so the resulting fatal error is not a violation
+                raise
+
+        super().save(watched)
 
     def create(self, index: int, term: int) -> QueuedSnapshot:
         self._begun()
@@ -240,62 +242,29 @@ class Process:
         return ledger
 
     def _build_engine(self, application: Application) -> RaftEngine:
-        node, settings, mine = self._node, self._settings, self.directory.identity
-        mark = self.directory.facts.committed
-        identity = NodeIdentity(
-            disk_id=mine.disk_id,
+        node, settings = self._node, self._settings
+        config = NodeConfig(
+            name=node.name,
+            initial_members=node.peers,
             boot_id=node.chance.below(_ID_BITS) | 1,
-            cluster_id=mine.cluster_id,
-            origin=mine.origin,
-            rejoining=mine.rejoining,
-            cluster_name=self.directory.cluster_name or node.cluster_name,
             command_version=node.command_version,
             endpoint=f"{node.name}:4379",
-            metadata=self.directory.facts.metadata,
-            floor=self.directory.floor.stored,
-            committed=None if mark is None else Committed(*mark),
-            term_starts=[TermStart(*start) for start in self.directory.facts.term_starts],
+            cluster_name=node.cluster_name,
+            memory_limit=0,
             addresses=node.addresses,
             bootstrap_size=len(node.peers) if settings.heeds_rejoin and not node.rejoin else 0,
+            frontends=None,
         )
         self.engine = RaftEngine(
-            node.name,
-            tuple(name for name in node.peers if name != node.name),
-            identity=identity,
-            directory=self,
-            log=self.wal,
-            disk=_WatchedDisk(
-                self.wal, self._store, self.directory, self.writer, self._snapshot_begun
-            ),
-            runtime=self,
-            application=application,
+            config,
+            _WatchedDisk(self, self._store, self._snapshot_begun),
+            self,
+            application,
             timing=node.timing,
             flow=settings.flow,
             switches=node.switches,
         )
         return self.engine
-
-    def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - an interface
-        """Save the cluster ID, and whether the node is rejoining, in the data directory."""
-        mine = replace(self.directory.identity, cluster_id=cluster_id, rejoining=rejoining)
-        self._save(lambda: self.directory.save_identity(mine))
-
-    def save_metadata(self, metadata: NodeMetadata) -> None:
-        self._save(lambda: self.directory.facts.save(metadata))
-
-    def save_floor(self, floor: ServingFloor) -> None:
-        self._save(lambda: self.directory.floor.save(floor))
-
-    def save_name(self, name: str) -> None:
-        self._save(lambda: self.directory.save_name(name))
-
-    def _save(self, action: Callable[[], None]) -> None:
-        try:
-            action()
-        except StorageError:
-            # Record the disk failure, so that the resulting fatal error is not reported as a bug.
-            self.disk_failed = True
-            raise
 
     def soon(self, action: Callable[[], object]) -> None:
         """Run a callback after the earlier ones, as an event loop does. Load may delay it."""
