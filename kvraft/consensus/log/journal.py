@@ -1,7 +1,5 @@
 """The Raft log: a journal for PySyncObj that is stored in kvraft's write-ahead log."""
 
-import gzip
-import pickle
 from array import array
 from bisect import bisect_right
 from collections import deque
@@ -58,12 +56,6 @@ _NOT_LOADED = wrap(b"")
 def payload_of(command: bytes) -> memoryview:
     """Return the payload of a command built by `wrap`; the payload of a no-op is empty."""
     return memoryview(command)[PAYLOAD_AT : -len(_TAIL)]
-
-
-def snapshot_notice(index: int, term: int) -> bytes:
-    """Return an empty snapshot in PySyncObj's format that carries only the last index and term."""
-    last, before = (NO_OP, index, term), (NO_OP, index - 1, term)
-    return gzip.compress(pickle.dumps((None, last, before, ())), mtime=0)
 
 
 # -- Records in the write-ahead log, and their replay

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
-from typing import Any
 
 from kvraft.consensus import messages
 from kvraft.consensus.interface import Applied, Failure, ProposeDone
@@ -390,23 +389,20 @@ class Replication:
             self._shared.syncobj.disconnected(peer)
 
     # -- sending, when SyncObj asks for it
-    def on_append(self, peer: str, message: dict[str, Any]) -> bool:
-        """Send an append that PySyncObj has produced, unless flow control holds it back."""
+    def send_append(self, peer: str, previous: int | None, entries: Sequence[Entry] | None) -> None:
+        """Send the entries that PySyncObj has chosen, unless flow control holds them back."""
         shared, follower = self._shared, self.followers[peer]
-        if message["term"] != shared.term:
-            return False
         if self._disk.is_saving:
             follower.missed = True
-            return False
+            return
         if follower.paused is not None or not self._links[peer].outbound:
-            return False
-        if "serialized" in message:
+            return
+        if entries is None:  # they have been trimmed from the log
             self._send_snapshot(peer)
-            return True
-        previous, entries = message["prevLogIdx"], message["entries"]
+            return
         if previous is None:  # PySyncObj's next index for this peer is beyond the end of the log
             shared.syncobj.next_index(peer, shared.journal.last_index + 1)
-            return True
+            return
         if entries and follower.next is not None and follower.next - 1 > previous:
             skip = min(len(entries), follower.next - 1 - previous)
             shared.counters["resends_trimmed"] += skip
@@ -415,7 +411,6 @@ class Replication:
             entries = ()
         if entries or follower.state is State.PROBE:
             self._send(peer, follower, previous, entries)
-        return True
 
     def _send(self, peer: str, follower: Follower, previous: int, entries: Sequence[Entry]) -> None:
         shared = self._shared

@@ -4,10 +4,7 @@ import pysyncobj.syncobj as library
 
 from kvraft.consensus.log import journal
 from kvraft.consensus.log.journal import Journal
-from kvraft.consensus.log.syncobj import (
-    LEADER,
-    SyncObjNode,
-)
+from kvraft.consensus.log.syncobj import SyncObjNode
 from kvraft.consensus.settings import Timing
 
 
@@ -27,16 +24,20 @@ class Raw:
     def __init__(self, monkeypatch, peers="bc"):
         self.now = 10.0
         monkeypatch.setattr(library, "monotonicTime", self.clock)
-        self.sent, self.applied, self.states = [], [], []
+        self.sent, self.applied, self.roles = [], [], []
+        self.calls = []
+        """The calls into which the adapter has translated the messages in `sent`."""
         self.journal = Journal(Log())
         self.core = SyncObjNode(
             "a",
             self.journal,
             Timing(),
-            send=self.send,
+            send_append=lambda *append: self.calls.append(append),
+            request_votes=lambda: self.calls.append("request_votes"),
             on_entry=self.applied.append,
-            on_state=lambda old, new: self.states.append((old, new)),
+            on_role=lambda: self.roles.append(self.core.role),
         )
+        self._translate, self.core._outlet.send = self.core._outlet.send, self.send
         for peer in peers:
             self.core.add(peer)
 
@@ -44,9 +45,9 @@ class Raw:
         self.now += 1e-6
         return self.now
 
-    def send(self, peer, message):
-        self.sent.append((peer, message))
-        return True
+    def send(self, node, message):
+        self.sent.append((node.id, message))
+        self._translate(node, message)
 
     def take(self, kind=None):
         sent, self.sent = self.sent, []
@@ -60,7 +61,7 @@ class Raw:
         self.core.connected("c")
         self.core.campaign()
         self.core.elected(self.core.term)
-        assert self.core.state == LEADER
+        assert self.core.is_leader
         return self
 
 

@@ -11,12 +11,10 @@ from types import SimpleNamespace
 import pysyncobj.syncobj as library
 import pytest
 
+from kvraft.consensus.interface import Role
 from kvraft.consensus.log import journal
 from kvraft.consensus.log.journal import NO_OP
 from kvraft.consensus.log.syncobj import (
-    CANDIDATE,
-    FOLLOWER,
-    LEADER,
     TESTED_SHA256,
     TESTED_VERSION,
     PeerNode,
@@ -114,6 +112,11 @@ def test_its_clock_costs_no_call_into_python():
     assert library.SyncObj.doTick.__globals__["monotonicTime"] is time.monotonic
 
 
+def test_a_message_of_an_unknown_type_is_an_error(raw):
+    with pytest.raises(UntestedLibraryError, match="unknown type timeout_now"):
+        raw.send(PeerNode(3, "b"), {"type": "timeout_now", "term": 1})
+
+
 # -- commands
 
 
@@ -146,16 +149,16 @@ def test_each_change_of_the_commit_index_is_reported_before_it_has_effects(raw):
         return True
 
     raw.core._machine._on_entry = look
-    raw.core._outlet._forward = look
+    raw.core._outlet.send = look
     look()
     raw.core.append("b", 1, (1, 0), entries((2, 1), (3, 1), (4, 1)), 3)
     raw.core.tick()
     raw.core.append("b", 2, (3, 1), entries((4, 2)), 4)  # truncates
     raw.core.tick()
     look()
-    raw.core._machine._on_entry, raw.core._outlet._forward = look, raw.send
+    raw.core._machine._on_entry, raw.core._outlet.send = look, raw.send
     raw.lead()
-    raw.core._outlet._forward = look
+    raw.core._outlet.send = look
     for at in range(5, 8):
         raw.core.propose(b"x")
         raw.core.tick()
@@ -226,14 +229,14 @@ def test_its_own_election_timer_never_fires(raw):
     raw.core.connected("b")
     raw.now += 1e9
     raw.core.tick()
-    assert raw.core.state == FOLLOWER
+    assert raw.core.role is Role.FOLLOWER
     assert raw.core.term == 0
 
 
 def test_campaign_asks_the_quorum_in_the_next_term(raw):
     raw.core.connected("b")
     raw.core.campaign()
-    assert raw.core.state == CANDIDATE
+    assert raw.core.role is Role.CANDIDATE
     request = {"type": "request_vote", "term": 1, "last_log_index": 1, "last_log_term": 0}
     assert raw.take() == [("(quorum)", request)]
     assert (raw.journal.vote.term, raw.journal.vote.voted_for) == (1, "a")
@@ -243,7 +246,7 @@ def test_campaign_works_while_another_is_followed(raw):
     raw.core.append("b", 3, (1, 0), [], 0)
     raw.core.connected("b")
     raw.core.campaign()
-    assert raw.core.state == CANDIDATE
+    assert raw.core.role is Role.CANDIDATE
     assert raw.core.term == 4
 
 
@@ -253,9 +256,9 @@ def test_it_leads_once_the_quorum_has_voted_however_many_there_are(monkeypatch, 
     raw.core.connected("b")
     raw.core.campaign()
     raw.core.tick()
-    assert raw.core.state == CANDIDATE
+    assert raw.core.role is Role.CANDIDATE
     raw.core.elected(1)
-    assert raw.core.state == LEADER
+    assert raw.core.role is Role.LEADER
 
 
 def test_a_vote_is_granted_once_a_term_and_recorded(raw):
@@ -271,10 +274,10 @@ def test_a_request_with_last_term_minus_one_bumps_the_term_and_votes_for_nobody(
     raw.lead()
     raw.take()
     raw.core.adopt_term(7)
-    assert (raw.core.state, raw.core.term) == (FOLLOWER, 7)
+    assert (raw.core.role, raw.core.term) == (Role.FOLLOWER, 7)
     assert raw.journal.vote.voted_for is None
     assert raw.take() == []
-    assert raw.states[-1] == (LEADER, FOLLOWER)
+    assert raw.roles[-2:] == [Role.LEADER, Role.FOLLOWER]
 
 
 def test_an_older_log_gets_no_vote(raw):
@@ -287,7 +290,7 @@ def test_an_older_log_gets_no_vote(raw):
 def test_resigning_steps_down_in_the_same_term(raw):
     raw.lead()
     raw.core.resign()
-    assert (raw.core.state, raw.core.term) == (FOLLOWER, 1)
+    assert (raw.core.role, raw.core.term) == (Role.FOLLOWER, 1)
     raw.core.tick()
     assert raw.core._configuration.leaderFallbackTimeout == 1e12
 
@@ -296,10 +299,10 @@ def test_a_leader_never_steps_down_by_itself(raw):
     raw.lead()
     raw.now += 1e6
     raw.core.tick()
-    assert raw.core.state == LEADER
+    assert raw.core.role is Role.LEADER
 
 
 def test_a_new_leader_appends_a_no_op(raw):
     raw.lead()
     assert raw.journal.entries[-1] == (NO_OP, 2, 1)
-    assert raw.states == [(FOLLOWER, CANDIDATE), (CANDIDATE, LEADER)]
+    assert raw.roles == [Role.CANDIDATE, Role.LEADER]

@@ -4,10 +4,10 @@ import pysyncobj.syncobj as library
 import pytest
 from pysyncobj import SyncObjConf
 
+from kvraft.consensus.interface import Role
 from kvraft.consensus.log import syncobj
 from kvraft.consensus.log.journal import NO_OP, JournalError
 from kvraft.consensus.log.syncobj import (
-    FOLLOWER,
     _configuration,
 )
 from kvraft.consensus.settings import Timing
@@ -28,6 +28,7 @@ def test_appends_go_to_connected_peers_only_and_move_next_index(raw):
         "prevLogIdx": 1,
         "prevLogTerm": 0,
     }
+    assert raw.calls[:2] == ["request_votes", ("b", 1, [(NO_OP, 2, 1)])]
     raw.core.disconnected("c")
     raw.core.propose(b"x")
     raw.core.tick()
@@ -46,7 +47,7 @@ def test_disconnecting_while_sending_ends_the_burst(raw):
     raw.core.tick()
     assert raw.take() == []
     raw.core.connected("b")
-    raw.core._outlet._forward = lambda p, m: (raw.sent.append((p, m)), raw.core.disconnected(p))
+    raw.core._outlet.send = lambda to, m: (raw.send(to, m), raw.core.disconnected(to.id))
     raw.now += 1
     raw.core.tick()
     assert len(raw.take()) == 1
@@ -135,6 +136,7 @@ def test_an_unknown_position_is_sent_with_no_previous_entry(raw):
     raw.now += 1
     raw.core.tick()
     assert next(m for p, m in raw.take() if p == "b")["prevLogIdx"] is None
+    assert ("b", None, []) in raw.calls
 
 
 def test_a_follower_behind_the_log_is_offered_a_snapshot(raw):
@@ -142,11 +144,12 @@ def test_a_follower_behind_the_log_is_offered_a_snapshot(raw):
     raw.lead()
     raw.take()
     raw.core.next_index("b", 1)
-    raw.core._outlet._forward = lambda p, m: (raw.sent.append((p, m)), raw.core.disconnected(p))
+    raw.core._outlet.send = lambda to, m: (raw.send(to, m), raw.core.disconnected(to.id))
     raw.now += 1
     raw.core.tick()
     kinds = [set(m) for p, m in raw.take() if p == "b"]
     assert kinds == [{"type", "term", "commit_index", "serialized"}]
+    assert ("b", None, None) in raw.calls
 
 
 def test_large_entries_are_never_split(raw):
@@ -183,13 +186,14 @@ def test_a_normalised_append_is_added_and_answered(raw):
         "b",
         {"type": "next_node_idx", "next_node_idx": 3, "reset": False, "success": True},
     )
+    assert raw.calls == [], "kvraft sends its own response, after the fsync"
 
 
 def test_a_candidate_follows_an_append_of_its_term(raw):
     raw.core.connected("b")
     raw.core.campaign()
     raw.core.append("b", 1, (1, 0), [], 0)
-    assert raw.core.state == FOLLOWER
+    assert raw.core.role is Role.FOLLOWER
 
 
 def test_commit_is_bounded_by_the_log(raw):
@@ -228,7 +232,7 @@ def test_load_does_not_change_the_role_or_the_term(raw):
     raw.core.append("b", 6, (1, 0), [], 0)
     raw.journal.reset(9, 5)
     assert raw.core.load(9, 5)
-    assert (raw.core.state, raw.core.term, raw.states) == (FOLLOWER, 6, [])
+    assert (raw.core.role, raw.core.term, raw.roles) == (Role.FOLLOWER, 6, [])
 
 
 def test_a_failing_load_is_swallowed_so_the_result_is_checked(raw, monkeypatch):

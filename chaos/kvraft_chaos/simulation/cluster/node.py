@@ -11,7 +11,6 @@ from kvraft.consensus import messages as wire
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.interface import Application, Consensus, Hello, Role
 from kvraft.consensus.log.journal import JournalError, NodeDisk, QueuedSnapshot, payload_of
-from kvraft.consensus.log.syncobj import LEADER
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.membership.identity import NodeConfig
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
@@ -396,7 +395,7 @@ class Process:
 
     @property
     def leads(self) -> bool:
-        return self._inside.syncobj.state == LEADER
+        return self._inside.syncobj.is_leader
 
     @property
     def receives_snapshot(self) -> bool:
@@ -448,11 +447,11 @@ class Process:
             journal.commit == self._seen_commit
             and history is self._seen_history
             and len(history) == self._seen_length
-            and (self._inside.syncobj.state != LEADER or journal.vote.term == self._seen_term_led)
+            and (not self._inside.syncobj.is_leader or journal.vote.term == self._seen_term_led)
         ):
             return False
         self._seen_commit = journal.commit
-        self._seen_term_led = journal.vote.term if self._inside.syncobj.state == LEADER else 0
+        self._seen_term_led = journal.vote.term if self._inside.syncobj.is_leader else 0
         self._seen_history, self._seen_length = history, len(history)
         return True
 

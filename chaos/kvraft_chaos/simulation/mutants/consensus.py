@@ -10,7 +10,7 @@ from kvraft.consensus.interface import BarrierDone, Committed, Failure
 from kvraft.consensus.links import Links
 from kvraft.consensus.log.disk_queue import Writer
 from kvraft.consensus.log.journal import NO_OP, Entry, Journal, Members, NodeDisk, QueuedSnapshot
-from kvraft.consensus.log.syncobj import LEADER, SyncObjNode
+from kvraft.consensus.log.syncobj import SyncObjNode
 from kvraft.consensus.membership.disks import DiskTable
 from kvraft.consensus.membership.divergence import CommittedHistory
 from kvraft.consensus.membership.id_rotation import DiskIdRotation
@@ -56,7 +56,7 @@ def commit_of_an_old_term_by_count() -> Patch:
     tick = SyncObjNode.tick
 
     def counts_any_term(self: SyncObjNode) -> None:
-        if self.state == LEADER:
+        if self.is_leader:
             machine = self._machine
             commit = max(self.commit, getattr(machine, MATCHES)[self._quorum])
             setattr(machine, COMMIT, commit)
