@@ -62,7 +62,7 @@ def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredStat
         current, journal = opened.snapshots.current, Journal(opened.wal)
         index, term = _end_of(current)
         journal.align(index, term)
-        behind = journal.whole(index + 1 - journal.first_index, len(journal))
+        behind = journal.read_range(index + 1 - journal.first_index, len(journal))
         stored = _applied(node, current, behind, journal.last_index - index, before)
     if not stored.machine.cluster_id:
         raise WrongDirectory(f"{path}: {node} had not joined its cluster yet")

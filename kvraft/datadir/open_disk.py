@@ -267,7 +267,7 @@ def _members_on_disk(opened: OpenDisk) -> Mapping[str, int]:
     members = [] if current is None else [*load_state(current).members.values()]
     if not members:
         journal = Journal(opened.wal)
-        for entry in journal.whole(0, len(journal)):
+        for entry in journal.read_range(0, len(journal)):
             commands = [] if entry.command == NO_OP else _commands(entry)
             members = [m for each in commands if isinstance(each, Bootstrap) for m in each.members]
             if members:

@@ -748,7 +748,7 @@ class Journal:
         self._sequences = [*range(self.sequence - len(tail), self.sequence + 1)]
         return True
 
-    def whole(self, at: int, stop: int) -> Iterator[Entry]:
+    def read_range(self, at: int, stop: int) -> Iterator[Entry]:
         """Yield a range of log entries with their commands. Reading evicted commands blocks."""
         found: dict[int, Entry] = {}
         for entry, sequence in zip(self.entries[at:stop], self._sequences[at:stop], strict=True):

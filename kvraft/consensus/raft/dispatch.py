@@ -195,7 +195,7 @@ class Dispatcher:
         if leader := self._answers(peer, message, message.request_term):
             if isinstance(message, m.Progress) and message.success:
                 leader.replication.snapshot_done(peer, message.index, counts=False)
-            leader.replication.on_answer(peer, message)
+            leader.replication.on_response(peer, message)
 
     def _heartbeat_ack(self, peer: str, message: m.HeartbeatAck) -> None:
         if leader := self._answers(peer, message, message.term):

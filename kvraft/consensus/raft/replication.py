@@ -151,7 +151,7 @@ class AppendReceiver:
         term = message.entries[skip - 1].term if skip else message.previous_term
         ours = journal.term_at(previous)
         if ours is None:
-            self._answer(peer, message, index=journal.last_index + 1, success=False)
+            self._respond(peer, message, index=journal.last_index + 1, success=False)
         elif ours != term:
             self._conflict(peer, message, previous, ours)
         else:
@@ -173,7 +173,7 @@ class AppendReceiver:
         if skip == len(entries):
             return
         previous = base + skip
-        if previous < journal.last_index and previous + 1 <= self._settled:
+        if previous < journal.last_index and previous + 1 <= self._known_committed:
             self._membership.stop_permanently(
                 f"{peer} would overwrite entry {previous + 1}, which is committed here"
             )
@@ -190,7 +190,7 @@ class AppendReceiver:
         The response names the first entry of the conflicting term, so that the leader backtracks by
         whole terms instead of single entries.
         """
-        floor, journal = self._settled, self._shared.journal
+        floor, journal = self._known_committed, self._shared.journal
         if previous <= floor:
             self._membership.stop_permanently(
                 f"{peer} contradicts entry {previous} (its term {message.previous_term}, "
@@ -201,15 +201,15 @@ class AppendReceiver:
         if self._shared.switches.fast_backtracking:
             while retry - 1 > floor and journal.term_at(retry - 1) == ours:
                 retry -= 1
-        self._answer(peer, message, index=retry, success=False)
+        self._respond(peer, message, index=retry, success=False)
 
     def _accept(self, peer: str, message: Append, end: int) -> None:
         matched = self._matched[1] if self._matched[0] == message.term else 0
         self._matched = (message.term, max(matched, end))
         self.note_commit(peer, message.term, message.commit)
-        self._answer(peer, message, index=end, success=True)
+        self._respond(peer, message, index=end, success=True)
 
-    def _answer(self, peer: str, message: Append, *, index: int, success: bool) -> None:
+    def _respond(self, peer: str, message: Append, *, index: int, success: bool) -> None:
         term, request = self._shared.term, message.term
         kind = AppendAck if self._membership.permissions.may_vote else Progress
         answer = kind(term, request, message.sequence, success, index)
@@ -230,13 +230,13 @@ class AppendReceiver:
         previous = (message.previous_index, message.previous_term)
         self._shared.syncobj.append(peer, message.term, previous, message.entries, message.commit)
         if journal.term_at(base) != message.previous_term:
-            self._answer(peer, message, index=min(base, journal.last_index + 1), success=False)
+            self._respond(peer, message, index=min(base, journal.last_index + 1), success=False)
         else:
             self._matched = (message.term, end)
-            self._answer(peer, message, index=end, success=True)
+            self._respond(peer, message, index=end, success=True)
 
     @property
-    def _settled(self) -> int:
+    def _known_committed(self) -> int:
         return self._membership.committed_history.settled
 
 
@@ -487,7 +487,7 @@ class Replication:
         return parts
 
     # -- responses
-    def on_answer(self, peer: str, message: AppendAck | Progress) -> None:
+    def on_response(self, peer: str, message: AppendAck | Progress) -> None:
         shared, follower = self._shared, self.followers[peer]
         in_flight, latency = follower.in_flight, follower.latency
         while in_flight and in_flight[0][0] <= message.sequence:
@@ -499,9 +499,9 @@ class Replication:
             if in_flight and in_flight[0][2]:
                 latency.awaited, latency.since, _ = in_flight[0]
         if message.success:
-            self._accepted(peer, follower, message)
+            self._on_success(peer, follower, message)
         else:
-            self._refused(peer, follower, message)
+            self._on_rejection(peer, follower, message)
         if (
             follower.paused is Pause.WINDOW
             and len(in_flight) <= shared.flow.window_appends // 2
@@ -509,7 +509,7 @@ class Replication:
         ):
             self._resume(peer, follower)
 
-    def _accepted(self, peer: str, follower: Follower, message: AppendAck | Progress) -> None:
+    def _on_success(self, peer: str, follower: Follower, message: AppendAck | Progress) -> None:
         shared = self._shared
         if message.index > shared.journal.last_index:
             if shared.switches.term_on_acks and self._membership.counts(peer):
@@ -520,14 +520,14 @@ class Replication:
             return
         self._membership.has_compared(peer)
         follower.has_lost &= message.index < follower.match
-        self.note_position(peer, message.index, counts=isinstance(message, AppendAck))
+        self._record_match(peer, message.index, counts=isinstance(message, AppendAck))
         if follower.probe_sequence and message.sequence > follower.stale_upto:
             follower.state = State.REPLICATE
             follower.probe_sequence, follower.probe_empty = 0, False
             follower.next = follower.resume_at
             self._resume(peer, follower)
 
-    def note_position(self, peer: str, index: int, *, counts: bool) -> None:
+    def _record_match(self, peer: str, index: int, *, counts: bool) -> None:
         """Record that the peer's log matches the leader's log up to `index`.
 
         `counts` is False for a rejoining peer, which does not count toward the commit quorum.
@@ -539,7 +539,7 @@ class Replication:
             if index > self._reported:
                 self.report_majority()
 
-    def _refused(self, peer: str, follower: Follower, message: AppendAck | Progress) -> None:
+    def _on_rejection(self, peer: str, follower: Follower, message: AppendAck | Progress) -> None:
         expected = follower.state is State.REPLICATE or follower.probe_sequence
         is_stale = message.sequence <= follower.stale_upto or not expected
         if is_stale and self._shared.switches.probe:
@@ -598,7 +598,7 @@ class Replication:
         follower, out = self.followers[peer], self._sender.sending(peer)
         if out is not None and index >= out.snapshot.index:
             self._sender.stop(peer)
-            self.note_position(peer, out.snapshot.index, counts=counts)
+            self._record_match(peer, out.snapshot.index, counts=counts)
             follower.paused = None
             self._probe_from(peer, follower, out.snapshot.index + 1)
 
@@ -624,7 +624,7 @@ class Replication:
             return False
         self._reported = index
         commits = index > shared.syncobj.commit
-        shared.syncobj.held(index)
+        shared.syncobj.majority_stored(index)
         return commits
 
     def send_commit(self, least: int) -> None:

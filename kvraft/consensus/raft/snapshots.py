@@ -252,7 +252,7 @@ class SnapshotReceiver:
         """Store the next snapshot chunk, and schedule an ack with the next expected offset."""
         shared = self._shared
         if not shared.switches.clamp_snapshot_commit:
-            shared.syncobj.snapshot_piece(peer, message.term, message.commit)
+            shared.syncobj.snapshot_chunk(peer, message.term, message.commit)
         if self._is_known(message.index, message.snapshot_term):
             self._installed(peer, message.term, message.index)
             return
@@ -391,17 +391,17 @@ class SnapshotReceiver:
         shared.runtime.event(f"installed snapshot {index} from {incoming.peer}")
         self._finish(incoming)
 
-    def when_done(self, told: Callable[[], None]) -> None:
+    def when_done(self, callback: Callable[[], None]) -> None:
         """Run the callback as soon as no snapshot is being finalized or installed on this node."""
         if self.index or self.disk_busy:
-            self._waiting.append(told)
+            self._waiting.append(callback)
         else:
-            told()
+            callback()
 
     def notify_waiting(self) -> None:
         waiting, self._waiting = self._waiting, []
-        for told in waiting:
-            self.when_done(told)
+        for callback in waiting:
+            self.when_done(callback)
 
     def _finish(self, incoming: _Incoming) -> None:
         self.incoming = None

@@ -37,7 +37,7 @@ class Raw:
             on_entry=self.applied.append,
             on_role=lambda: self.roles.append(self.core.role),
         )
-        self._translate, self.core._outlet.send = self.core._outlet.send, self.send
+        self._translate, self.core._transport.send = self.core._transport.send, self.send
         for peer in peers:
             self.core.add(peer)
 
@@ -54,7 +54,7 @@ class Raw:
         return [(p, m) for p, m in sent if kind is None or m["type"] == kind]
 
     def deliver(self, peer, **message):
-        self.core._outlet.deliver(self.core._nodes[peer] if peer else None, message)
+        self.core._transport.deliver(self.core._nodes[peer] if peer else None, message)
 
     def lead(self):
         self.core.connected("b")

@@ -91,7 +91,7 @@ def test_applying_an_uncommitted_entry_stops_the_node(world):
     node, syncobj = world["B"], engine_of(world, "B")._shared.syncobj
     last, entry = node.log.last_index, Entry(journal.wrap(b"x"), node.log.last_index + 1, node.term)
     tell(world, "A", "B", Append(node.term, 10**6, last, node.term, last, (entry,)))
-    syncobj._machine._SyncObj__raftCommitIndex, syncobj.pressing = last + 1, True
+    syncobj._machine._SyncObj__raftCommitIndex, syncobj.must_tick = last + 1, True
     world.cut_off("B")
     world.run(0.1)
     assert f"entry {last + 1} must not be applied" in stopped(world, "B")
@@ -216,7 +216,7 @@ def test_messages_that_await_a_connection_are_bounded_in_bytes(world):
     assert [message[0] for message in links.peek("B").waiting] == [3, 4]
 
 
-# -- who leads with another disk than the one known here
+# -- a leader with an unknown disk ID
 
 
 @pytest.fixture
@@ -267,7 +267,7 @@ def test_a_newcomer_need_not_show_its_history_if_a_known_member_names_its_disk(w
     assert ask(world, "A", lambda engine: engine.check_hello(silent)) is None
 
 
-# -- who answers is not replaced
+# -- a live peer keeps its name when a second process claims it
 
 
 @pytest.fixture
@@ -290,7 +290,7 @@ def test_a_process_with_another_disk_is_told_of_the_addresses(world, rival):
     assert "correct the address that B has for A" in rival(disk_id=77).advice
 
 
-def test_who_does_not_answer_within_an_election_timeout_loses_the_name(world, rival):
+def test_a_peer_that_does_not_answer_within_an_election_timeout_loses_the_name(world, rival):
     world.cut_off("B")
     assert rival().code is Code.NAME_CONTESTED
     world.run(0.9)

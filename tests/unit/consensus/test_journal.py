@@ -406,7 +406,7 @@ def test_a_log_is_cut_and_trimmed_as_if_all_was_in_memory():
     for each in (journal, whole):
         each.trim(250, keep_bytes=1_000)
         each.deleteEntriesFrom(280 - each.first_index)
-    assert [*journal.whole(0, 999)] == whole.entries
+    assert [*journal.read_range(0, 999)] == whole.entries
     assert whole.entries == entries[whole.first_index - 1 : 279]
     assert journal.term_starts(278) == whole.term_starts(278)
     assert len(starts) > 5
@@ -417,7 +417,7 @@ def test_a_restart_forgets_old_commands_soon():
     again = Journal(Log(journal._log.found), Flow(log_tail_bytes=16 * 16 * 20), applied=lambda: 301)
     again.on_durable(again.sequence)
     assert in_memory(again) < in_memory(journal) + 100
-    assert [*again.whole(0, 999)] == entries
+    assert [*again.read_range(0, 999)] == entries
 
 
 def test_a_restart_loads_only_the_newest_and_the_needed_commands():
@@ -431,7 +431,7 @@ def test_a_restart_loads_only_the_newest_and_the_needed_commands():
 
     second_of_term = range(41, 251, 40)
     assert [it.log_index for it in again.entries if it.command] == [1, 3, 7, *second_of_term, 251]
-    assert [*again.whole(0, 250)] == entries[:250]
+    assert [*again.read_range(0, 250)] == entries[:250]
     assert again.term_starts(250) == journal.term_starts(250)
     assert all(again.holds(it.log_index, it.command) for it in entries[:250])
 

@@ -134,7 +134,7 @@ def test_a_proposal_is_appended_at_the_next_tick_and_applied_once(raw):
     assert raw.journal.last_index == 2
     raw.core.tick()
     assert raw.journal.entries[-1].command == journal.wrap(b"hello")
-    raw.core.held(3)
+    raw.core.majority_stored(3)
     raw.core.tick()
     assert raw.applied == [b"hello"]
     assert raw.core.applied == raw.core.commit == 3
@@ -149,20 +149,20 @@ def test_each_change_of_the_commit_index_is_reported_before_it_has_effects(raw):
         return True
 
     raw.core._machine._on_entry = look
-    raw.core._outlet.send = look
+    raw.core._transport.send = look
     look()
     raw.core.append("b", 1, (1, 0), entries((2, 1), (3, 1), (4, 1)), 3)
     raw.core.tick()
     raw.core.append("b", 2, (3, 1), entries((4, 2)), 4)  # truncates
     raw.core.tick()
     look()
-    raw.core._machine._on_entry, raw.core._outlet.send = look, raw.send
+    raw.core._machine._on_entry, raw.core._transport.send = look, raw.send
     raw.lead()
-    raw.core._outlet.send = look
+    raw.core._transport.send = look
     for at in range(5, 8):
         raw.core.propose(b"x")
         raw.core.tick()
-        raw.core.held(at + 1)
+        raw.core.majority_stored(at + 1)
         raw.core.tick()
         look()
     raw.journal.reset(40, 3)
@@ -178,7 +178,7 @@ def test_the_applied_index_is_one_behind_while_an_entry_is_applied(raw):
     raw.lead()
     raw.core.propose(b"x")
     raw.core.tick()
-    raw.core.held(3)
+    raw.core.majority_stored(3)
     raw.core.tick()
     assert seen == [2]
 
@@ -191,7 +191,7 @@ def test_an_exception_in_apply_leaves_the_tick(raw):
     raw.lead()
     raw.core.propose(b"x")
     raw.core.tick()
-    raw.core.held(3)
+    raw.core.majority_stored(3)
     with pytest.raises(RuntimeError):
         raw.core.tick()
     assert raw.core.applied == 2, "it would be applied again: the node must stop"
@@ -289,7 +289,7 @@ def test_an_older_log_gets_no_vote(raw):
 
 def test_resigning_steps_down_in_the_same_term(raw):
     raw.lead()
-    raw.core.resign()
+    raw.core.step_down()
     assert (raw.core.role, raw.core.term) == (Role.FOLLOWER, 1)
     raw.core.tick()
     assert raw.core._configuration.leaderFallbackTimeout == 1e12

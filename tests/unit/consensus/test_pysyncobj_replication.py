@@ -47,7 +47,7 @@ def test_disconnecting_while_sending_ends_the_burst(raw):
     raw.core.tick()
     assert raw.take() == []
     raw.core.connected("b")
-    raw.core._outlet.send = lambda to, m: (raw.send(to, m), raw.core.disconnected(to.id))
+    raw.core._transport.send = lambda to, m: (raw.send(to, m), raw.core.disconnected(to.id))
     raw.now += 1
     raw.core.tick()
     assert len(raw.take()) == 1
@@ -67,7 +67,7 @@ def test_reset_moves_next_index_and_leaves_match(raw):
 
 
 def test_peers_receive_everything_and_commit_nothing(monkeypatch):
-    """So only `held` decides a commit."""
+    """So only `majority_stored` decides a commit."""
     raw = Raw(monkeypatch, peers="bcde").lead()
     raw.core.connected("d")
     raw.core.connected("e")
@@ -82,7 +82,7 @@ def test_peers_receive_everything_and_commit_nothing(monkeypatch):
         raw.deliver(peer, type="next_node_idx", next_node_idx=4, reset=False, success=True)
     raw.core.tick()
     assert raw.core.commit == 1
-    raw.core.held(3)
+    raw.core.majority_stored(3)
     raw.core.tick()
     assert raw.core.commit == 3
 
@@ -102,7 +102,7 @@ def test_what_a_majority_holds_moves_no_next_index(raw):
         raw.core.propose(b"%d" % at)
     raw.core.tick()
     raw.take()
-    raw.core.held(3)
+    raw.core.majority_stored(3)
     raw.now += 1
     raw.core.tick()
     assert [m["prevLogIdx"] for _, m in raw.take()] == [5, 5]
@@ -112,7 +112,7 @@ def test_a_leader_counts_itself_before_its_entry_is_durable(raw):
     """Why matches are clamped to our own durable index."""
     raw.lead()
     assert raw.journal.durable_index == 1
-    raw.core.held(2)
+    raw.core.majority_stored(2)
     raw.core.tick()
     assert raw.core.commit == 2
 
@@ -121,10 +121,10 @@ def test_only_entries_of_the_own_term_commit_by_counting(monkeypatch):
     raw = Raw(monkeypatch)
     raw.core.append("b", 1, (1, 0), entries((2, 1), (3, 1)), 0)
     raw.lead()
-    raw.core.held(3)
+    raw.core.majority_stored(3)
     raw.core.tick()
     assert raw.core.commit == 1
-    raw.core.held(4)
+    raw.core.majority_stored(4)
     raw.core.tick()
     assert raw.core.commit == 4
 
@@ -144,7 +144,7 @@ def test_a_follower_behind_the_log_is_offered_a_snapshot(raw):
     raw.lead()
     raw.take()
     raw.core.next_index("b", 1)
-    raw.core._outlet.send = lambda to, m: (raw.send(to, m), raw.core.disconnected(to.id))
+    raw.core._transport.send = lambda to, m: (raw.send(to, m), raw.core.disconnected(to.id))
     raw.now += 1
     raw.core.tick()
     kinds = [set(m) for p, m in raw.take() if p == "b"]
@@ -204,7 +204,7 @@ def test_commit_is_bounded_by_the_log(raw):
 def test_a_snapshot_chunk_commits_entries_that_are_present(raw):
     """The reason why SyncObj never sees one."""
     raw.core.append("b", 1, (1, 0), entries((2, 1)), 0)
-    raw.core.snapshot_piece("b", 1, 2)
+    raw.core.snapshot_chunk("b", 1, 2)
     assert raw.core.commit == 2
 
 
@@ -258,7 +258,7 @@ def test_it_never_compacts_by_itself(raw):
     for at in range(50):
         raw.core.propose(b"%d" % at)
     raw.core.tick()
-    raw.core.held(raw.journal.last_index)
+    raw.core.majority_stored(raw.journal.last_index)
     for _ in range(20):
         raw.now += 1e6
         raw.core.tick()

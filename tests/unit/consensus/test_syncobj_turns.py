@@ -89,10 +89,10 @@ def test_only_a_match_index_beyond_the_commit_index_takes_effect_in_the_next_tur
     counted.lead()
     counted.core.propose(b"x")
     counted.rest()
-    counted.core.held(3)
+    counted.core.majority_stored(3)
     assert counted.turns(1e-6) == 1
     assert counted.applied == [b"x"]
-    counted.core.held(3)
+    counted.core.majority_stored(3)
     assert counted.turns(1e-6) == 0
 
 

@@ -399,7 +399,7 @@ class Process:
 
     @property
     def receives_snapshot(self) -> bool:
-        return self.engine._receiver.incoming is not None  # noqa: SLF001 - as `_inside`
+        return self.engine._snapshot_receiver.incoming is not None  # noqa: SLF001 - as `_inside`
 
     def queued_bytes(self) -> dict[str, int]:
         """Measure the log entries in each of the node's queues, without its own accounting."""

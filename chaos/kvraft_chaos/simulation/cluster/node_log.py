@@ -59,7 +59,7 @@ class LiveLog:
         """Return the entries from `first` to `last`, or an empty list if any of them is corrupt."""
         below = self._journal.first_index
         try:
-            return list(self._journal.whole(first - below, last + 1 - below))
+            return list(self._journal.read_range(first - below, last + 1 - below))
         except StorageError:
             return []
 

@@ -108,13 +108,13 @@ def new_identities_forgotten_at_a_restart() -> Patch:
 @mutant("what_a_disk_has_lost_is_not_counted", "acknowledged-by-a-minority")
 def lost_entries_counted() -> Patch:
     """Bug: entries that a follower acknowledged and then lost still count towards a quorum."""
-    refused = vars(Replication)["_refused"]
+    refused = vars(Replication)["_on_rejection"]
 
     def counts(self: Replication, peer: str, follower: Follower, message: Any) -> None:
         refused(self, peer, follower, message)
         follower.has_lost = False
 
-    return replaced(Replication, "_refused", counts)
+    return replaced(Replication, "_on_rejection", counts)
 
 
 @mutant("who_has_a_new_disk_votes_after_a_power_loss", "no-leader")
