@@ -22,19 +22,9 @@ Each line of a log has an entry, and the hash of the state after that entry. A s
 from base64 import b64decode
 from typing import get_args
 
-from kvraft.core.format.access_commands import (
-    ACCESS_LAYOUTS,
-    LIFE_CYCLE_LAYOUTS,
-    Mode,
-    token_digest,
-)
-from kvraft.core.format.commands import (
-    ENTRY_VERSION,
-    RaiseRevision,
-    RenewLeases,
-    decode_entry,
-    unwrapped,
-)
+from kvraft.core.format.access_commands import AccessCommand, Mode, token_digest
+from kvraft.core.format.commands import ENTRY_VERSION, SetDefaults, decode_entry, unwrapped
+from kvraft.core.format.declarations import DECLARATIONS
 from kvraft.core.format.etcd_commands import EtcdCommand
 from tests.harness.paths import DATA
 from tests.support.core.random_log import first_difference
@@ -44,6 +34,10 @@ LOG = DATA / "stored/stored_log.txt"
 STATE = DATA / "stored/stored_state.txt"
 LOG_4, STATE_4 = LOG.with_stem("stored_log_4"), STATE.with_stem("stored_state_4")
 LOG_5, STATE_5 = LOG.with_stem("stored_log_5"), STATE.with_stem("stored_state_5")
+
+
+def introduced_in(version):
+    return {kind for kind, each in DECLARATIONS.items() if each.since == version}
 
 
 def test_a_stored_log_comes_to_the_same_states():
@@ -94,7 +88,7 @@ def test_a_log_and_a_state_with_users_stay_the_same():
     lines = LOG.with_stem("stored_log_5_access").read_text().splitlines()
     entries = [decode_entry(b64decode(line.split()[0])) for line in lines]
     kinds = {type(unwrapped(each)) for entry in entries for each in entry.commands}
-    assert kinds >= {form.kind for form in ACCESS_LAYOUTS.values()}
+    assert kinds >= introduced_in(5) & set(get_args(AccessCommand))
     assert first_difference(lines) is None
     stored = b64decode(STATE.with_stem("stored_state_5_access").read_text())
     machine = loaded(stored)
@@ -126,8 +120,7 @@ def test_a_log_and_a_state_of_version_6_stay_the_same():
     entries = [decode_entry(b64decode(line.split()[0])) for line in lines]
     commands = [unwrapped(each) for entry in entries for each in entry.commands]
     kinds = {type(getattr(each, "mutation", each)) for each in commands}
-    assert kinds >= {form.kind for form in LIFE_CYCLE_LAYOUTS.values()}
-    assert kinds >= {RaiseRevision, RenewLeases}
+    assert kinds >= introduced_in(6) - {SetDefaults}
     assert first_difference(lines) is None
     stored = b64decode(STATE.with_stem("stored_state_6").read_text())
     machine = loaded(stored)

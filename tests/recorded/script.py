@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.outcomes import RequestFailure
-from tests.support.nodes.method_samples import ETCD_PREFIX, KEY, METHODS, sample
+from tests.support.nodes.samples import ETCD_PREFIX, KEY, METHODS, sample
 
 NO_SPACE = RequestFailure(Reason.NO_SPACE, Outcome.NOT_APPLIED, "scripted failure")
 TIMED_OUT = RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, "scripted failure")

@@ -7,14 +7,13 @@ appears on one node, and a node that replays its log repeats no line.
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import StrEnum
-from typing import Final, Protocol, get_args
+from typing import Final, Protocol
 
 from kvraft.api.access.refusals import DeniedRequest
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.core.checks.rights import UNRANGED, Rights, described
 from kvraft.core.format.access_commands import (
-    AccessCommand,
     AddEtcdUser,
     AddToken,
     AddUser,
@@ -33,6 +32,7 @@ from kvraft.core.format.access_commands import (
     SetRole,
 )
 from kvraft.core.format.commands import (
+    Command,
     GuardPrefix,
     LeaseRevoke,
     Outcome,
@@ -42,6 +42,7 @@ from kvraft.core.format.commands import (
     SetInvariant,
     SetLimits,
 )
+from kvraft.core.format.declarations import DECLARATIONS
 from kvraft.core.format.etcd_commands import Compact
 from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import GRANTS_PER_ROLE
@@ -53,17 +54,7 @@ Value = str | bytes | int | Sequence[str] | None
 OK: Final = "OK"
 Revocation = LeaseRevoke | Release
 """The commands that are recorded only if they end another user's lease or lock."""
-Audited = (
-    AccessCommand
-    | SetLimits
-    | SetInvariant
-    | GuardPrefix
-    | Compact
-    | RaiseRevision
-    | ImportKeys
-    | Revocation
-)
-AUDITED: Final = frozenset(get_args(Audited))
+AUDITED: Final = frozenset(kind for kind, each in DECLARATIONS.items() if each.audited)
 """The types of the commands that are recorded as changes."""
 _NAMED_AS: Final[Mapping[type, type]] = {
     AddEtcdUser: AddUser,
@@ -195,7 +186,7 @@ class Audit:
         self,
         context: RequestContext,
         rights: GetRights,
-        command: Audited,
+        command: Command,
         done: Done,
         **more: Value,
     ) -> Done:
@@ -228,7 +219,7 @@ def outcome_of(error: BaseException) -> str:
     return error.reason.value if isinstance(error, CallError) else "CANCELLED"
 
 
-def _details(command: Audited) -> dict[str, Value]:  # noqa: C901, PLR0911, PLR0912 - one for each command
+def _details(command: Command) -> dict[str, Value]:  # noqa: C901, PLR0911, PLR0912 - one for each command
     """Return what a command changes, without any digest or salt."""
     match command:
         case AddUser(name, roles, certificates, password):
@@ -251,9 +242,9 @@ def _details(command: Audited) -> dict[str, Value]:  # noqa: C901, PLR0911, PLR0
         case RevokeToken(token_id):
             return {"token_id": token_id}
         case SetRole(name, grants):
-            return {"name": name, "grants": _in_words(grants)}
+            return {"name": name, "grants": _describe_grants(grants)}
         case ChangeRole(name, grant, revoke):
-            added, gone = _in_words(grant) or None, _in_words(revoke) or None
+            added, gone = _describe_grants(grant) or None, _describe_grants(revoke) or None
             return {"name": name, "add_grants": added, "remove_grants": gone}
         case SetAccess(mode):
             return {"mode": mode.name.lower().replace("_", "-")}
@@ -288,11 +279,12 @@ def _details(command: Audited) -> dict[str, Value]:  # noqa: C901, PLR0911, PLR0
             return {"keys": len(keys)}
         case LeaseRevoke(lease_id):
             return {"lease_id": lease_id}
-        case Release(fence=fence):
-            return {} if fence is None else {"lock": fence.lock, "fencing_token": fence.token}
+        case Release(fence=fence) if fence is not None:
+            return {"lock": fence.lock, "fencing_token": fence.token}
+    return {}
 
 
-def _in_words(grants: Sequence[Grant]) -> list[str]:
+def _describe_grants(grants: Sequence[Grant]) -> list[str]:
     return [described(grant) for grant in grants]
 
 

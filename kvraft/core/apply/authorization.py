@@ -1,5 +1,6 @@
 """Decides whether a caller may run a command, in the state that the command meets.
 
+Each command declares its `Right`. The table shows the rules for those that declare PER_REQUEST.
 Both branches of a transaction are checked at every depth, so a denial never depends on a value.
 
 | command | needs |
@@ -9,15 +10,12 @@ Both branches of a transaction are checked at every depth, so a denial never dep
 | conditions, comparisons, reads | READ on each key or whole range; LOCK to test a fencing token |
 | fencing tokens, `Acquire` | LOCK on each name |
 | `Confirm`, `Release`, a repeated `Acquire` | LOCK on the request's names, and to be its owner |
-| `LeaseGrant`, `EtcdLeaseGrant`, `SessionOpen` | any valid caller, who becomes the owner |
-| `LoginCommand` | any valid caller |
 | attaching a key or lock to a lease | to be its owner, or else the rights to revoke it |
 | renewing or revoking a lease | WRITE on all its keys, LOCK on all its locks, and to be its owner |
 | `RenewLeases` | any valid caller; each lease is checked by itself, and skipped if that fails |
-| `Compact`, `Configure`, `HashMarker`, `RaiseRevision`, `Upgrade` | OPERATE |
-| `AccessCommand`, `ImportKeys`, invariants, guards, limits | ADMIN |
 
 Owners:
+- The caller that grants a lease or opens a session becomes its owner.
 - A lease, session or lock request without an owner goes to the first user that passes the check.
 - ADMIN may use every lease and lock request, and does not become their owner by that.
 - Leases of etcd's API and of `ttl_ms` are open to every user who has the rights to their contents.
@@ -35,7 +33,7 @@ Owners:
 from bisect import bisect_right
 from collections.abc import Callable, Collection
 from itertools import filterfalse
-from typing import Any, Final, get_args
+from typing import Any, Final
 
 from kvraft.core.apply.context import ApplyContext
 from kvraft.core.checks.rights import (
@@ -46,12 +44,10 @@ from kvraft.core.checks.rights import (
     compile_grants,
     lacks,
 )
-from kvraft.core.format.access_commands import NODE, AccessCommand, Grant, LoginCommand, Verb
+from kvraft.core.format.access_commands import NODE, Grant, Verb
 from kvraft.core.format.commands import (
     Acquire,
     As,
-    Attach,
-    Bootstrap,
     Command,
     CompareAndSet,
     Configure,
@@ -61,15 +57,10 @@ from kvraft.core.format.commands import (
     DetachingUpdate,
     Get,
     GetRange,
-    GuardPrefix,
     HashMarker,
-    LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
-    MemberDisk,
-    NameCluster,
     Put,
-    RaiseRevision,
     Reason,
     Release,
     RenewLeases,
@@ -78,24 +69,13 @@ from kvraft.core.format.commands import (
     SessionClose,
     SessionOpen,
     SessionRequestId,
-    SetDefaults,
-    SetInvariant,
-    SetLimits,
     Txn,
     Update,
     Upgrade,
 )
 from kvraft.core.format.conditions import Condition, Target, clauses_of
-from kvraft.core.format.etcd_commands import (
-    Compact,
-    EtcdDelete,
-    EtcdLeaseGrant,
-    EtcdPut,
-    EtcdRange,
-    EtcdTxn,
-    bounds,
-)
-from kvraft.core.format.import_commands import ImportKeys
+from kvraft.core.format.declarations import DECLARATIONS, Right
+from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut, EtcdRange, EtcdTxn, bounds
 from kvraft.core.format.limits import AUTHORIZED_LEASE_KEYS, RENEWAL_CHECKED_KEYS
 from kvraft.core.format.prefixes import prefix_end
 from kvraft.core.format.results import Refused
@@ -105,7 +85,8 @@ from kvraft.core.tables.keyspace import Owners
 from kvraft.core.tables.state import State
 
 PROPOSED_BY_NODES: Final = frozenset(
-    {Attach, Bootstrap, Configure, HashMarker, MemberDisk, NameCluster, SetDefaults, Upgrade}
+    {kind for kind, each in DECLARATIONS.items() if each.right is Right.NODE_ONLY}
+    | {Configure, HashMarker, Upgrade}
 )
 """The only commands that need no caller while access control is on.
 
@@ -113,8 +94,8 @@ PROPOSED_BY_NODES: Final = frozenset(
 one of them for that client. Nodes wrap their other commands with `Access.as_node`.
 """
 
-_OF_NODE = Rights(NODE.user, NODE.credential, compile_grants(()))
-_OF_ONE_KEY: frozenset[Any] = frozenset({Put, EtcdPut, CompareAndSet, Update})
+_NODE_RIGHTS = Rights(NODE.user, NODE.credential, compile_grants(()))
+_SINGLE_KEY_WRITES: frozenset[Any] = frozenset({Put, EtcdPut, CompareAndSet, Update})
 _NODE_ID = NODE.credential
 READ, WRITE, LOCK = Verb.READ, Verb.WRITE, Verb.LOCK
 
@@ -151,7 +132,7 @@ class Authorizer:
     def __init__(self, context: ApplyContext, state: State) -> None:
         self._context, self._access, self._leases = context, state.access, state.leases
         self._sessions, self._locks = state.deduplication.sessions, state.lock_requests
-        self.rights = _OF_NODE
+        self.rights = _NODE_RIGHTS
         """The caller's rights, if the caller is valid."""
         self.session_owner = 0
         """The user or node that must own the command's session; 0 if the caller is invalid."""
@@ -177,11 +158,11 @@ class Authorizer:
         rights = self._access.rights(caller)
         if rights is None and caller != NODE:
             return INVALID_CREDENTIAL if caller.credential else NO_CREDENTIAL
-        self.rights = known = rights or _OF_NODE
+        self.rights = known = rights or _NODE_RIGHTS
         self.session_owner = _NODE_ID if command.in_node_session else known.user_id
         self._keys_left = AUTHORIZED_LEASE_KEYS
         try:
-            (_NODE_RULES if rights is None else RULES).get(inner.__class__, _never)(self, inner)
+            (_NODE_RULES if rights is None else RULES).get(inner.__class__, _deny)(self, inner)
         except _DeniedError as error:
             return error.denial
         return None
@@ -197,7 +178,7 @@ class Authorizer:
             return None
         put: Any = request.mutation
         identity = request.identity
-        if put.__class__ not in _OF_ONE_KEY or put.lease_id:
+        if put.__class__ not in _SINGLE_KEY_WRITES or put.lease_id:
             return None
         rights = self._access.rights(wrapper.caller)
         if rights is None:
@@ -359,17 +340,17 @@ class Authorizer:
 # -- The rules. A command without a rule is denied.
 
 
-def _never(_check: Authorizer, command: object) -> None:
+def _deny(_check: Authorizer, command: object) -> None:
     raise _forbidden(f"this caller may not send the command {type(command).__name__}")
 
 
-def _anybody(_check: Authorizer, _command: object) -> None:
+def _allow(_check: Authorizer, _command: object) -> None:
     """Allow every valid caller."""
 
 
 def _request(check: Authorizer, request: Request) -> None:
     mutation, identity = request.mutation, request.identity
-    RULES.get(mutation.__class__, _never)(check, mutation)
+    RULES.get(mutation.__class__, _deny)(check, mutation)
     if request.condition is not None:
         check.condition(request.condition)
     for fence in request.fences:
@@ -389,14 +370,14 @@ def _modify(check: Authorizer, command: CompareAndSet | Update) -> None:
 def _txn(check: Authorizer, txn: Txn) -> None:
     check.condition(txn.condition)
     for operation in txn.then + txn.orelse:
-        RULES.get(operation.__class__, _never)(check, operation)
+        RULES.get(operation.__class__, _deny)(check, operation)
 
 
 def _etcd_txn(check: Authorizer, txn: EtcdTxn) -> None:
     for compare in txn.compares:
         check.range(READ, *bounds(compare.key, compare.range_end))
     for operation in txn.success + txn.failure:
-        RULES.get(operation.__class__, _never)(check, operation)
+        RULES.get(operation.__class__, _deny)(check, operation)
 
 
 def _etcd_put(check: Authorizer, put: EtcdPut) -> None:
@@ -418,15 +399,22 @@ def _resolve(check: Authorizer, command: Resolve) -> None:
 
 
 def _resolve_own(check: Authorizer, command: Resolve) -> None:
-    (_resolve if isinstance(command.identity, SessionRequestId) else _never)(check, command)
+    (_resolve if isinstance(command.identity, SessionRequestId) else _deny)(check, command)
 
 
 def _release_abandoned(check: Authorizer, command: Release) -> None:
     if not command.unless_confirmed:
-        _never(check, command)
+        _deny(check, command)
 
 
 Rule = Callable[[Authorizer, Any], None]
+
+_CONSTANT_RULES: Final[dict[Right, Rule]] = {
+    Right.ANY_USER: _allow,
+    Right.OPERATE: lambda check, _: check.range(Verb.OPERATE),
+    Right.ADMIN: lambda check, _: check.range(Verb.ADMIN),
+    Right.NODE_ONLY: _deny,
+}
 
 RULES: Final[dict[type, Rule]] = {
     Request: _request,
@@ -451,21 +439,16 @@ RULES: Final[dict[type, Rule]] = {
     Release: Authorizer.release,
     SessionClose: lambda check, it: check.session(it.session_id),
     Resolve: _resolve,
-    **dict.fromkeys((LeaseGrant, EtcdLeaseGrant, SessionOpen, *get_args(LoginCommand)), _anybody),
-    **dict.fromkeys(
-        (Compact, Configure, HashMarker, RaiseRevision, Upgrade),
-        lambda check, _: check.range(Verb.OPERATE),
-    ),
-    **dict.fromkeys(
-        (*get_args(AccessCommand), SetInvariant, GuardPrefix, SetLimits, ImportKeys),
-        lambda check, _: check.range(Verb.ADMIN),
-    ),
-    **dict.fromkeys((Attach, Bootstrap, MemberDisk, NameCluster, SetDefaults), _never),
+    **{
+        kind: _CONSTANT_RULES[each.right]
+        for kind, each in DECLARATIONS.items()
+        if each.right is not Right.PER_REQUEST
+    },
 }
 """The authorization check for each type of command or transaction operation that users send."""
 
 _NODE_RULES: Final[dict[type, Rule]] = {
-    SessionOpen: _anybody,
+    SessionOpen: _allow,
     SessionClose: RULES[SessionClose],
     Resolve: _resolve_own,
     Release: _release_abandoned,

@@ -286,7 +286,7 @@ def lock_refusal(command: LockCommand, limits: RequestLimits) -> Refused | None:
         case Acquire():
             return _acquire(command, limits)
         case Attach(places):
-            return _places(places, limits)
+            return _lock_request_ids(places, limits)
         case Confirm(key):
             return _acquisition_key(key, limits)
         case Release():
@@ -339,7 +339,7 @@ def _acquire(command: Acquire, limits: RequestLimits) -> Refused | None:
         _acquisition_key(command.key, limits)
         or _names(command, limits)
         or _capacity(command, limits)
-        or _carrier(command, limits)
+        or _lock_lease(command, limits)
         or too_large("owner", len(command.owner), limits.owner_bytes)
         or below(0, "wait_ms", command.wait_ms)
         or below(1, "max_hold_ms", command.max_hold_ms)
@@ -377,7 +377,7 @@ def _capacity(command: Acquire, limits: RequestLimits) -> Refused | None:
     return invalid(f"capacity: must be 1 unless the mode is COUNTED, got {capacity}")
 
 
-def _carrier(command: Acquire, limits: RequestLimits) -> Refused | None:
+def _lock_lease(command: Acquire, limits: RequestLimits) -> Refused | None:
     lease_id, ttl_ms = command.lease_id, command.ttl_ms
     if (lease_id is None) == (ttl_ms is None):
         given = "none" if lease_id is None else "both"
@@ -385,7 +385,7 @@ def _carrier(command: Acquire, limits: RequestLimits) -> Refused | None:
     return lease_id_refusal(lease_id, limits) or not_int64("ttl_ms", ttl_ms)
 
 
-def _places(places: tuple[int, ...], limits: RequestLimits) -> Refused | None:
+def _lock_request_ids(places: tuple[int, ...], limits: RequestLimits) -> Refused | None:
     refused = not_within("places", len(places), limits.attached_places)
     return refused or below(1, "places", min(places)) or not_int64("places", max(places))
 

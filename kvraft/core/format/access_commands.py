@@ -1,9 +1,8 @@
 """The commands that change users, roles, credentials, the access mode and quotas.
 
-All of them need cluster version 5 or 6, and all but the `LoginCommand`s need the verb ADMIN. Each
-is a `Mutation`, so it can have a request ID. It returns an `AccessResult` or `Refused`, and creates
-no revision. A rejected command changes nothing. `access_validation` states the rules for names and
-sizes.
+Each is a `Mutation`, so it can have a request ID. It returns an `AccessResult` or `Refused`, and
+creates no revision. A rejected command changes nothing. `access_validation` states the rules for
+names and sizes.
 
 While the mode is ON, a change is rejected with LOCKOUT if it would remove the last enabled user
 that has both ADMIN and an unexpired credential. Exceeding a bound in `limits` is ACCESS_LIMIT.
@@ -15,8 +14,14 @@ its bearer token (`token_digest`). A password is a token that the client can der
 from dataclasses import field
 from enum import IntEnum
 from hashlib import sha256
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from kvraft.core.format.declarations import (
+    DECLARATIONS,
+    Right,
+    declare,
+    fields,
+)
 from kvraft.core.format.layouts import (
     BYTES_8,
     BYTES_16,
@@ -125,7 +130,14 @@ class Password:
     """The digest of the bearer token that is derived from the password and the salt."""
 
 
-@value
+CALLER = layout(Caller, credential=INT64, user=TEXT_8)
+GRANTS = many(U16, layout(Grant, "end", verb=one_of(Verb), start=BYTES_16, end=BYTES_16))
+ROLE_NAMES = many(U8, TEXT_8)
+_CERTIFICATES = many(U8, TEXT_16)
+_PASSWORD = maybe(layout(Password, salt=BYTES_8, digest=BYTES_8))
+
+
+@declare(38, since=5, right=Right.ADMIN, audited=True)
 class AddUser:
     """Create an enabled user. The errors are USER_EXISTS, ROLE_NOT_FOUND and CREDENTIAL_EXISTS."""
 
@@ -135,8 +147,10 @@ class AddUser:
     """Names in client certificates that identify this user. A name belongs to only one user."""
     password: Password | None = None
 
+    LAYOUT = fields(name=TEXT_8, roles=ROLE_NAMES, certificates=_CERTIFICATES, password=_PASSWORD)
 
-@value
+
+@declare(48, since=6, right=Right.ADMIN, audited=True)
 class AddEtcdUser:
     """Create an enabled user that certificates identify only by their common name, as in etcd.
 
@@ -146,8 +160,10 @@ class AddEtcdUser:
     name: str
     password: Password | None = None
 
+    LAYOUT = fields(name=TEXT_8, password=_PASSWORD)
 
-@value
+
+@declare(39, since=5, right=Right.ADMIN, audited=True)
 class ChangeUser:
     """Change a user atomically.
 
@@ -169,8 +185,19 @@ class ChangeUser:
     """A new password, which invalidates the token of the old password."""
     remove_password: bool = False
 
+    LAYOUT = fields(
+        name=TEXT_8,
+        enabled=maybe(FLAG),
+        grant_roles=ROLE_NAMES,
+        revoke_roles=ROLE_NAMES,
+        add_certificates=_CERTIFICATES,
+        remove_certificates=_CERTIFICATES,
+        password=_PASSWORD,
+        remove_password=FLAG,
+    )
 
-@value
+
+@declare(49, since=6, right=Right.ADMIN, audited=True)
 class GrantEtcdRole:
     """Give a user the role that etcd's API calls `role`: see `access.role_of_etcd`.
 
@@ -181,8 +208,10 @@ class GrantEtcdRole:
     user: str
     role: str
 
+    LAYOUT = fields(user=TEXT_8, role=TEXT_8)
 
-@value
+
+@declare(50, since=6, right=Right.ADMIN, audited=True)
 class RevokeEtcdRole:
     """Take from a user the role that etcd's API calls `role`, and a built-in role of that name.
 
@@ -192,8 +221,10 @@ class RevokeEtcdRole:
     user: str
     role: str
 
+    LAYOUT = fields(user=TEXT_8, role=TEXT_8)
 
-@value
+
+@declare(40, since=5, right=Right.ADMIN, audited=True)
 class DeleteUser:
     """Delete a user with its credentials and its lease quota. Error: USER_NOT_FOUND.
 
@@ -203,8 +234,10 @@ class DeleteUser:
 
     name: str
 
+    LAYOUT = fields(name=TEXT_8)
 
-@value
+
+@declare(41, since=5, right=Right.ADMIN, audited=True)
 class AddToken:
     """Add a token, whose ID is in the result. Errors: USER_NOT_FOUND and CREDENTIAL_EXISTS."""
 
@@ -224,8 +257,10 @@ class AddToken:
     wall clock.
     """
 
+    LAYOUT = fields(expires_unix_ms=INT64, user=TEXT_8, digest=BYTES_8, label=TEXT_8)
 
-@value
+
+@declare(51, since=6, right=Right.ADMIN, audited=True)
 class CreateToken:
     """Add a token with a TTL instead of an expiry time, so that a retry sends the same command.
 
@@ -238,15 +273,19 @@ class CreateToken:
     ttl_ms: int = 0
     """The token's lifetime from the wall-clock time of the entry, or 0 for no limit."""
 
+    LAYOUT = fields(ttl_ms=INT64, user=TEXT_8, digest=BYTES_8, label=TEXT_8)
 
-@value
+
+@declare(42, since=5, right=Right.ADMIN, audited=True)
 class RevokeToken:
     """Remove a token. Error: CREDENTIAL_NOT_FOUND."""
 
     token_id: int
 
+    LAYOUT = fields(token_id=INT64)
 
-@value
+
+@declare(43, since=5, right=Right.ADMIN, audited=True)
 class SetRole:
     """Create a role, or replace all its grants. Changing a built-in role is INVALID."""
 
@@ -255,8 +294,10 @@ class SetRole:
     must_be_new: bool = False
     """Whether the command fails with ROLE_EXISTS if the role exists or is built in."""
 
+    LAYOUT = fields(must_be_new=FLAG, name=TEXT_8, grants=GRANTS)
 
-@value
+
+@declare(44, since=5, right=Right.ADMIN, audited=True)
 class ChangeRole:
     """Remove the grants that equal one in `revoke`, and then add those in `grant`.
 
@@ -269,15 +310,19 @@ class ChangeRole:
     grant: tuple[Grant, ...] = ()
     revoke: tuple[Grant, ...] = ()
 
+    LAYOUT = fields(name=TEXT_8, grant=GRANTS, revoke=GRANTS)
 
-@value
+
+@declare(45, since=5, right=Right.ADMIN, audited=True)
 class DeleteRole:
     """Delete a role, and take it from all users. Errors: ROLE_NOT_FOUND, or INVALID if built in."""
 
     name: str
 
+    LAYOUT = fields(name=TEXT_8)
 
-@value
+
+@declare(46, since=5, right=Right.ADMIN, audited=True)
 class SetAccess:
     """Set the access control mode, which takes effect with the next command of the same entry.
 
@@ -293,8 +338,10 @@ class SetAccess:
     disabled or has no credential.
     """
 
+    LAYOUT = fields(mode=one_of(Mode), for_root=FLAG)
 
-@value
+
+@declare(47, since=5, right=Right.ADMIN, audited=True)
 class SetQuota:
     """Limit the keys under a prefix. Without any limit, the command removes the quota.
 
@@ -308,12 +355,17 @@ class SetQuota:
     max_bytes: int | None = None
     """The limit for the total size of the keys and their values."""
 
+    LAYOUT = fields("max_keys max_bytes", max_keys=INT64, max_bytes=INT64, prefix=BYTES_16)
+
     @property
     def is_removal(self) -> bool:
         return self.max_keys is None and self.max_bytes is None
 
 
-@value
+QUOTA: Form[SetQuota] = DECLARATIONS[SetQuota].form
+
+
+@declare(52, since=6, right=Right.ADMIN, audited=True)
 class SetLeaseQuota:
     """Limit a user's leases, including those of locks and of writes with a TTL.
 
@@ -326,8 +378,10 @@ class SetLeaseQuota:
     max_leases: int | None = None
     """None removes the quota."""
 
+    LAYOUT = fields("max_leases", max_leases=INT64, user=TEXT_8)
 
-@value
+
+@declare(53, since=6, right=Right.ANY_USER, audited=False)
 class AddLogin:
     """Add a login: a token that can be used instead of the caller's password.
 
@@ -343,12 +397,16 @@ class AddLogin:
     expires_unix_ms: int = 0
     """The wall-clock time from which nodes reject the login, or 0 for never."""
 
+    LAYOUT = fields(expires_unix_ms=INT64, digest=BYTES_8)
 
-@value
+
+@declare(54, since=6, right=Right.ANY_USER, audited=False)
 class EndLogin:
     """Remove a login if it belongs to the caller's user. Otherwise nothing changes."""
 
     digest: bytes = field(repr=False)
+
+    LAYOUT = fields(digest=BYTES_8)
 
 
 RightsCommand = (
@@ -368,50 +426,3 @@ RightsCommand = (
 )
 AccessCommand = RightsCommand | SetQuota | SetLeaseQuota
 LoginCommand = AddLogin | EndLogin
-
-
-# -- Encoding
-
-
-CALLER = layout(Caller, credential=INT64, user=TEXT_8)
-GRANTS = many(U16, layout(Grant, "end", verb=one_of(Verb), start=BYTES_16, end=BYTES_16))
-ROLE_NAMES = many(U8, TEXT_8)
-QUOTA = layout(SetQuota, "max_keys max_bytes", max_keys=INT64, max_bytes=INT64, prefix=BYTES_16)
-_CERTIFICATES = many(U8, TEXT_16)
-_PASSWORD = maybe(layout(Password, salt=BYTES_8, digest=BYTES_8))
-
-ACCESS_LAYOUTS: dict[int, Form[Any]] = {
-    38: layout(
-        AddUser, name=TEXT_8, roles=ROLE_NAMES, certificates=_CERTIFICATES, password=_PASSWORD
-    ),
-    39: layout(
-        ChangeUser,
-        name=TEXT_8,
-        enabled=maybe(FLAG),
-        grant_roles=ROLE_NAMES,
-        revoke_roles=ROLE_NAMES,
-        add_certificates=_CERTIFICATES,
-        remove_certificates=_CERTIFICATES,
-        password=_PASSWORD,
-        remove_password=FLAG,
-    ),
-    40: layout(DeleteUser, name=TEXT_8),
-    41: layout(AddToken, expires_unix_ms=INT64, user=TEXT_8, digest=BYTES_8, label=TEXT_8),
-    42: layout(RevokeToken, token_id=INT64),
-    43: layout(SetRole, must_be_new=FLAG, name=TEXT_8, grants=GRANTS),
-    44: layout(ChangeRole, name=TEXT_8, grant=GRANTS, revoke=GRANTS),
-    45: layout(DeleteRole, name=TEXT_8),
-    46: layout(SetAccess, mode=one_of(Mode), for_root=FLAG),
-    47: QUOTA,
-}
-"""The codecs by command type. They share their type numbers with the codecs in `commands`."""
-LIFE_CYCLE_LAYOUTS: dict[int, Form[Any]] = {
-    48: layout(AddEtcdUser, name=TEXT_8, password=_PASSWORD),
-    49: layout(GrantEtcdRole, user=TEXT_8, role=TEXT_8),
-    50: layout(RevokeEtcdRole, user=TEXT_8, role=TEXT_8),
-    51: layout(CreateToken, ttl_ms=INT64, user=TEXT_8, digest=BYTES_8, label=TEXT_8),
-    52: layout(SetLeaseQuota, "max_leases", max_leases=INT64, user=TEXT_8),
-    53: layout(AddLogin, expires_unix_ms=INT64, digest=BYTES_8),
-    54: layout(EndLogin, digest=BYTES_8),
-}
-"""The codecs of the commands that need cluster version 6."""

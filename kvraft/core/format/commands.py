@@ -1,13 +1,13 @@
 """The commands of the replicated log, and their binary encoding.
 
-A log entry holds a timestamp and a batch of commands. To add a command, define its class and add
-its encoding to `_LAYOUTS`. Then add the class to each union that applies:
+A log entry holds a timestamp and a batch of commands. To add a command, define its class with
+`@declare` (see `declarations`). Then add the class to each union that applies:
 - `Mutation`, if it can carry a request ID.
 - `Operation`, if it can be part of a transaction.
 - `BareCommand`, if it can be sent without a `Request` wrapper.
 
-Each command also needs a rule in `authorization`. The commands of etcd's API are in
-`etcd_commands`, and those for users, roles and quotas in `access_commands`.
+The commands of etcd's API are in `etcd_commands`, and those for users, roles and quotas in
+`access_commands`.
 """
 
 import re
@@ -18,12 +18,10 @@ from functools import lru_cache, partial
 from hashlib import blake2b
 from struct import Struct
 from struct import error as struct_error
-from typing import Any, ClassVar, get_args
+from typing import Any, ClassVar
 
 from kvraft.core.format.access_commands import (
-    ACCESS_LAYOUTS,
     CALLER,
-    LIFE_CYCLE_LAYOUTS,
     AccessCommand,
     Caller,
     ChangeRole,
@@ -32,8 +30,16 @@ from kvraft.core.format.access_commands import (
     Verb,
 )
 from kvraft.core.format.conditions import OPERAND, Condition, encode_condition, read_condition
-from kvraft.core.format.etcd_commands import ETCD_LAYOUTS, EtcdCommand
-from kvraft.core.format.import_commands import IMPORT_LAYOUT, ImportKeys
+from kvraft.core.format.declarations import (
+    DECLARATIONS,
+    Right,
+    custom,
+    declare,
+    fields,
+    forms_by_number,
+)
+from kvraft.core.format.etcd_commands import EtcdCommand
+from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.layouts import (
     BYTES_8,
     BYTES_16,
@@ -102,6 +108,9 @@ class Action:
     pointer: str = ""
 
 
+_ACTION = layout(Action, kind=one_of(ActionKind), pointer=TEXT_16, operand=OPERAND)
+
+
 # -- Commands
 
 
@@ -109,7 +118,10 @@ EMPTY_SLOT = 0
 """Placeholder for the ID of a member's data directory (its disk ID) while that ID is unknown."""
 
 
-@value
+_LEASED_KEY: dict[str, Form[Any]] = {"lease_id": INT64, "ttl_ms": INT64, "key": BYTES_16}
+
+
+@declare(1, since=2, right=Right.PER_REQUEST, audited=False)
 class Put:
     """Write a key; its lease is replaced unless `keep_lease` is set."""
 
@@ -120,21 +132,27 @@ class Put:
     keep_lease: bool = False
     return_previous: bool = False
 
+    LAYOUT = fields("lease_id ttl_ms keep_lease return_previous", **_LEASED_KEY, value=REST)
 
-@value
+
+@declare(3, since=2, right=Right.PER_REQUEST, audited=False)
 class Delete:
     """Delete one key. Deleting an absent key is not an error and creates no revision."""
 
     key: bytes
     return_previous: bool = False
 
+    LAYOUT = fields(return_previous=FLAG, key=REST)
 
-@value
+
+@declare(4, since=2, right=Right.PER_REQUEST, audited=False)
 class DeleteRange:
     """Delete all keys with start <= key < end in one revision; `end=None` means no upper bound."""
 
     start: bytes
     end: bytes | None
+
+    LAYOUT = fields("end", start=BYTES_16, end=REST)
 
 
 @value
@@ -151,7 +169,22 @@ class Expect:
 ABSENT = Expect(absent=True)
 
 
-@value
+_EXPECT = layout(
+    Expect,
+    "absent value version mod_revision create_revision",
+    version=INT64,
+    mod_revision=INT64,
+    create_revision=INT64,
+    value=BYTES_32,
+)
+_ABSENT = _EXPECT.encode(ABSENT)
+
+
+def _read_expect(reader: Reader) -> Expect:
+    return ABSENT if reader.accept(_ABSENT) else _EXPECT.read(reader)
+
+
+@declare(2, since=2, right=Right.PER_REQUEST, audited=False)
 class CompareAndSet:
     """Write a key if its current entry matches `expect`."""
 
@@ -162,8 +195,15 @@ class CompareAndSet:
     ttl_ms: int | None = None
     keep_lease: bool = False
 
+    LAYOUT = fields(
+        "lease_id ttl_ms keep_lease",
+        **_LEASED_KEY,
+        expect=Form(_EXPECT.encode, _read_expect),
+        value=REST,
+    )
 
-@value
+
+@declare(11, since=2, right=Right.PER_REQUEST, audited=False)
 class Update:
     """Apply actions to one key atomically. The key keeps its lease unless a new lease is given."""
 
@@ -173,22 +213,28 @@ class Update:
     ttl_ms: int | None = None
     keeps_lease: ClassVar[bool] = True
 
+    LAYOUT = fields("lease_id ttl_ms", **_LEASED_KEY, actions=many(U16, _ACTION))
 
-@value
+
+@declare(28, since=4, right=Right.PER_REQUEST, audited=False)
 class DetachingUpdate(Update):
     """An update that also detaches the key from its lease, even if no action changes the value."""
 
     keeps_lease: ClassVar[bool] = False
 
+    LAYOUT = fields("lease_id ttl_ms", **_LEASED_KEY, actions=many(U16, _ACTION))
 
-@value
+
+@declare(18, since=2, right=Right.PER_REQUEST, audited=False)
 class Get:
     """Read one key inside a transaction, including the transaction's earlier writes."""
 
     key: bytes
 
+    LAYOUT = fields(key=REST)
 
-@value
+
+@declare(19, since=2, right=Right.PER_REQUEST, audited=False)
 class GetRange:
     """Read start <= key < end inside a transaction, at most `limit` entries."""
 
@@ -197,8 +243,29 @@ class GetRange:
     limit: int
     keys_only: bool = False
 
+    LAYOUT = fields("end keys_only", limit=INT64, start=BYTES_16, end=REST)
 
-@value
+
+_SingleOperation = Put | Delete | DeleteRange | Update | DetachingUpdate | Get | GetRange
+_TXN = 12
+
+
+def _txn_layout(kind: Any) -> Form[Any]:
+    """Return the codec of a transaction: the condition, then two lists of operations {type u8,
+    length u32, body}. A nested transaction cannot contain another, which bounds the recursion.
+    """
+
+    def with_operations(operations: dict[int, Form[Any]]) -> Form[Any]:
+        bodies = {number: framed(U32, form) for number, form in operations.items()}
+        branch = many(U16, tagged("is not allowed at this position in a transaction", bodies))
+        condition = Form(encode_condition, read_condition)
+        return layout(kind, condition=condition, then=branch, orelse=branch)
+
+    single = forms_by_number(_SingleOperation)
+    return with_operations({**single, _TXN: with_operations(single)})
+
+
+@declare(_TXN, since=2, right=Right.PER_REQUEST, audited=False)
 class Txn:
     """A transaction: run the `then` operations if the condition is true or absent, else `orelse`.
 
@@ -210,26 +277,32 @@ class Txn:
     then: tuple["Operation", ...]
     orelse: tuple["Operation", ...] = ()
 
+    LAYOUT = _txn_layout
 
-Operation = Put | Delete | DeleteRange | Update | DetachingUpdate | Get | GetRange | Txn
+
+Operation = _SingleOperation | Txn
 
 
-@value
+@declare(5, since=2, right=Right.ANY_USER, audited=False)
 class LeaseGrant:
     """Grant a lease. If `lease_id` is None, the store chooses the ID."""
 
     ttl_ms: int
     lease_id: int | None = None
 
+    LAYOUT = fields("lease_id", lease_id=INT64, ttl_ms=INT64)
 
-@value
+
+@declare(6, since=2, right=Right.PER_REQUEST, audited=False)
 class LeaseKeepAlive:
     """Renew a lease, so that it expires one TTL after the current cluster time."""
 
     lease_id: int
 
+    LAYOUT = fields(lease_id=INT64)
 
-@value
+
+@declare(57, since=6, right=Right.PER_REQUEST, audited=False)
 class RenewLeases:
     """Renew several leases, each as by `LeaseKeepAlive`. Nodes merge keepalives into this command.
 
@@ -239,15 +312,19 @@ class RenewLeases:
 
     lease_ids: tuple[int, ...]
 
+    LAYOUT = fields(lease_ids=many(U16, INT64))
 
-@value
+
+@declare(7, since=2, right=Right.PER_REQUEST, audited=True)
 class LeaseRevoke:
     """Revoke a lease and delete its keys in one revision."""
 
     lease_id: int
 
+    LAYOUT = fields(lease_id=INT64)
 
-@value
+
+@declare(13, since=2, right=Right.ADMIN, audited=True)
 class SetInvariant:
     """Constrain all future values of a key or, with `is_prefix`, of all keys under a prefix.
 
@@ -260,10 +337,15 @@ class SetInvariant:
     maximum: int | None = None
     immutable: bool = False
 
+    LAYOUT = fields("is_prefix minimum maximum immutable", minimum=INT64, maximum=INT64, key=REST)
+
     @property
     def is_removal(self) -> bool:
         """Whether the command sets no constraint and therefore removes the invariant."""
         return self.minimum is None and self.maximum is None and not self.immutable
+
+
+INVARIANT: Form[SetInvariant] = DECLARATIONS[SetInvariant].form
 
 
 class LockMode(IntEnum):
@@ -276,7 +358,10 @@ class LockMode(IntEnum):
     """A semaphore with up to `capacity` holders; all requests must specify the same capacity."""
 
 
-@value
+NAMES = many(U16, BYTES_16)
+
+
+@declare(20, since=2, right=Right.PER_REQUEST, audited=False)
 class Acquire:
     """Request one or more locks, which are granted atomically, each with a fencing token.
 
@@ -298,19 +383,36 @@ class Acquire:
     max_hold_ms: int | None = None
     """A lock that is held longer than this is reported to operators, but is not released."""
 
+    LAYOUT = fields(
+        "lease_id ttl_ms wait_ms max_hold_ms",
+        mode=one_of(LockMode),
+        capacity=INT64,
+        lease_id=INT64,
+        ttl_ms=INT64,
+        wait_ms=INT64,
+        max_hold_ms=INT64,
+        key=BYTES_8,
+        owner=BYTES_8,
+        names=NAMES,
+    )
 
-@value
+
+@declare(21, since=2, right=Right.NODE_ONLY, audited=False)
 class Attach:
     """A keepalive for queued lock requests. Without keepalives, a queued request expires."""
 
     places: tuple[int, ...]
 
+    LAYOUT = fields(places=many(U32, INT64))
 
-@value
+
+@declare(22, since=2, right=Right.PER_REQUEST, audited=False)
 class Confirm:
     """Confirm that the client has received a lock grant. Unconfirmed grants are revoked."""
 
     key: bytes
+
+    LAYOUT = fields(key=REST)
 
 
 @value
@@ -321,7 +423,11 @@ class Fence:
     token: int
 
 
-@value
+_FENCE = layout(Fence, lock=BYTES_16, token=INT64)
+FENCES = many(U8, _FENCE)
+
+
+@declare(23, since=2, right=Right.PER_REQUEST, audited=True)
 class Release:
     """Release a lock or cancel a queued lock request, given the request's key or a fencing token.
 
@@ -334,8 +440,10 @@ class Release:
     end_lease: bool = False
     unless_confirmed: bool = False
 
+    LAYOUT = fields("key fence end_lease unless_confirmed", key=BYTES_8, fence=_FENCE)
 
-@value
+
+@declare(24, since=2, right=Right.ADMIN, audited=True)
 class GuardPrefix:
     """Allow only the exclusive holder of a lock to modify keys under a prefix.
 
@@ -347,22 +455,31 @@ class GuardPrefix:
     lock: bytes | None = None
     per_key: bool = False
 
+    LAYOUT = fields("lock per_key", prefix=BYTES_16, lock=REST)
+
     @property
     def is_removal(self) -> bool:
         """Whether this command removes a prefix's lock requirement instead of setting one."""
         return self.lock is None and not self.per_key
 
 
-@value
+GUARD: Form[GuardPrefix] = DECLARATIONS[GuardPrefix].form
+
+
+@declare(14, since=2, right=Right.ANY_USER, audited=False)
 class SessionOpen:
     """Open a session. Session IDs are never reused."""
 
+    LAYOUT = fields()
 
-@value
+
+@declare(15, since=2, right=Right.PER_REQUEST, audited=False)
 class SessionClose:
     """Close a session and discard the stored results of its mutations."""
 
     session_id: int
+
+    LAYOUT = fields(session_id=INT64)
 
 
 @value
@@ -384,11 +501,23 @@ class KeyRequestId:
 RequestId = SessionRequestId | KeyRequestId
 
 
-@value
+_REQUEST_IDS: dict[int, Form[Any]] = {
+    1: layout(SessionRequestId, session_id=INT64, sequence=INT64, first_unacked=INT64),
+    2: layout(KeyRequestId, key=BYTES_8),
+}
+_REQUEST_ID: Form[RequestId] = tagged("is not a valid request ID", _REQUEST_IDS)
+_MAYBE_REQUEST_ID: Form[RequestId | None] = tagged(
+    "is not a valid request ID", {0: constant(None), **_REQUEST_IDS}
+)
+
+
+@declare(16, since=2, right=Right.PER_REQUEST, audited=False)
 class Resolve:
     """Look up the result of an earlier request. If it has not been applied, it never will be."""
 
     identity: RequestId
+
+    LAYOUT = fields(identity=_REQUEST_ID)
 
 
 @value
@@ -400,7 +529,12 @@ class Member:
     command_version: int = FIRST_VERSION
 
 
-@value
+MEMBER = layout(Member, name=TEXT_8, disk_id=INT64, command_version=UINT16)
+LIMITS = layout(ApplyLimits, **dict.fromkeys(OF_ALL_VERSIONS, INT64))
+"""Codec for the limits that kvraft 0.1 had. Snapshots store limits added later separately."""
+
+
+@declare(8, since=2, right=Right.NODE_ONLY, audited=False)
 class Bootstrap:
     """Set the cluster's ID, members and limits. Only the first Bootstrap has an effect."""
 
@@ -408,12 +542,16 @@ class Bootstrap:
     members: tuple[Member, ...]
     limits: ApplyLimits
 
+    LAYOUT = fields(cluster_id=INT64, members=many(U8, MEMBER), limits=LIMITS)
 
-@value
+
+@declare(9, since=2, right=Right.NODE_ONLY, audited=False)
 class MemberDisk:
     """Record a new data directory ID for a member, for example after its disk was replaced."""
 
     member: Member
+
+    LAYOUT = fields(member=MEMBER)
 
 
 @value
@@ -451,7 +589,10 @@ class Removal:
     replaced_by: str = ""
 
 
-@value
+_PEERS = many(U8, layout(Peer, is_learner=FLAG, since=INT64, name=TEXT_8, address=TEXT_8))
+
+
+@declare(29, since=4, right=Right.OPERATE, audited=False)
 class Configure:
     """Replace the member list. Always succeeds, because Raft uses a new list before it commits."""
 
@@ -468,20 +609,61 @@ class Configure:
     part of a request to the leader, and is never written to the log.
     """
 
+    LAYOUT = custom(
+        lambda it: INT64.encode(it.generation) + _PEERS.encode(it.peers),
+        lambda reader: Configure(INT64.read(reader), _PEERS.read(reader)),
+    )
+
     @property
     def is_extended(self) -> bool:
         """Whether this command needs the encoding that was added in cluster version 5."""
         return bool(self.replacements or self.removals or self.is_forced)
 
 
-@value
+CONFIGURATION: Form[Configure] = DECLARATIONS[Configure].form
+EXTENDED_CONFIGURATION = layout(
+    Configure,
+    generation=INT64,
+    peers=_PEERS,
+    replacements=many(
+        U8, layout(Replacement, is_forced=FLAG, old=TEXT_8, new=TEXT_8, address=TEXT_8)
+    ),
+    removals=many(U8, layout(Removal, name=TEXT_8, replaced_by=TEXT_8)),
+    is_forced=FLAG,
+)
+
+
+@declare(10, since=2, right=Right.OPERATE, audited=False)
 class HashMarker:
     """Make every node hash its state at this log index, so that the replicas can be compared."""
 
     nonce: int
 
+    LAYOUT = fields(nonce=INT64)
 
-@value
+
+def _read_version(reader: Reader) -> int:
+    version = UINT16.read(reader)
+    if version > NEWEST_VERSION:
+        raise UnknownCommandError(
+            f"the cluster uses version {version}, but this node supports at most {NEWEST_VERSION}"
+        )
+    return version
+
+
+_NODE_NAMES = many(U8, TEXT_8)
+
+
+def _encode_skipped(names: tuple[str, ...]) -> bytes:
+    """Encode an empty list as no bytes, which is the `Upgrade` command of versions 3 and 4."""
+    return _NODE_NAMES.encode(names) if names else b""
+
+
+def _read_skipped(reader: Reader) -> tuple[str, ...]:
+    return _NODE_NAMES.read(reader) if any(reader.ahead()[:1]) else ()
+
+
+@declare(25, since=3, right=Right.OPERATE, audited=False)
 class Upgrade:
     """Raise the cluster version, starting with the next entry."""
 
@@ -489,12 +671,18 @@ class Upgrade:
     without: tuple[str, ...] = ()
     """The absent members that need not support the version. Every other member must support it."""
 
+    LAYOUT = fields(
+        version=Form(UINT16.encode, _read_version), without=Form(_encode_skipped, _read_skipped)
+    )
 
-@value
+
+@declare(27, since=4, right=Right.NODE_ONLY, audited=False)
 class NameCluster:
     """Record the cluster name that all members are configured with. The first name is permanent."""
 
     name: str
+
+    LAYOUT = fields(name=TEXT_8)
 
 
 @value
@@ -505,27 +693,33 @@ class Limit:
     value: int
 
 
-@value
+@declare(26, since=3, right=Right.ADMIN, audited=True)
 class SetLimits:
     """Change limits of a running cluster."""
 
     limits: tuple[Limit, ...]
 
+    LAYOUT = fields(limits=many(U8, layout(Limit, name=TEXT_8, value=INT64)))
 
-@value
+
+@declare(55, since=6, right=Right.OPERATE, audited=True)
 class RaiseRevision:
     """Raise the store's revision to at least `revision`. The skipped revisions have no events."""
 
     revision: int
 
+    LAYOUT = fields(revision=INT64)
 
-@value
+
+@declare(56, since=6, right=Right.NODE_ONLY, audited=False)
 class SetDefaults:
     """Replicate the default limits that the leader has derived from members' settings and
     memory.
     """
 
     history_bytes: int
+
+    LAYOUT = fields(history_bytes=INT64)
 
 
 Mutation = (
@@ -605,6 +799,11 @@ class As:
 
 Command = BareCommand | Request | As
 
+_REQUEST, _EXTENDED_CONFIGURE, _AS = 17, 30, 37
+"""The type bytes that have no declaration: the two wrappers, and a second form of `Configure`."""
+_SINCE = {_REQUEST: FIRST_VERSION, _EXTENDED_CONFIGURE: 5, _AS: 5}
+_SINCE |= {each.number: each.since for each in DECLARATIONS.values()}
+
 
 def unwrapped(command: Command) -> BareCommand | Request:
     """Return a command without its caller."""
@@ -623,167 +822,6 @@ class Entry:
     """
 
 
-# -- Codecs for the parts of commands
-
-
-_ACTION = layout(Action, kind=one_of(ActionKind), pointer=TEXT_16, operand=OPERAND)
-_EXPECT = layout(
-    Expect,
-    "absent value version mod_revision create_revision",
-    version=INT64,
-    mod_revision=INT64,
-    create_revision=INT64,
-    value=BYTES_32,
-)
-_ABSENT = _EXPECT.encode(ABSENT)
-
-
-def _read_expect(reader: Reader) -> Expect:
-    return ABSENT if reader.accept(_ABSENT) else _EXPECT.read(reader)
-
-
-_IDENTITIES: dict[int, Form[Any]] = {
-    1: layout(SessionRequestId, session_id=INT64, sequence=INT64, first_unacked=INT64),
-    2: layout(KeyRequestId, key=BYTES_8),
-}
-_IDENTITY: Form[RequestId] = tagged("is not a valid request ID", _IDENTITIES)
-_MAYBE_IDENTITY: Form[RequestId | None] = tagged(
-    "is not a valid request ID", {0: constant(None), **_IDENTITIES}
-)
-_FENCE = layout(Fence, lock=BYTES_16, token=INT64)
-FENCES = many(U8, _FENCE)
-NAMES = many(U16, BYTES_16)
-MEMBER = layout(Member, name=TEXT_8, disk_id=INT64, command_version=UINT16)
-_PEERS = many(U8, layout(Peer, is_learner=FLAG, since=INT64, name=TEXT_8, address=TEXT_8))
-CONFIGURATION: Form[Configure] = Form(
-    lambda it: INT64.encode(it.generation) + _PEERS.encode(it.peers),
-    lambda reader: Configure(INT64.read(reader), _PEERS.read(reader)),
-    Configure,
-)
-EXTENDED_CONFIGURATION = layout(
-    Configure,
-    generation=INT64,
-    peers=_PEERS,
-    replacements=many(
-        U8, layout(Replacement, is_forced=FLAG, old=TEXT_8, new=TEXT_8, address=TEXT_8)
-    ),
-    removals=many(U8, layout(Removal, name=TEXT_8, replaced_by=TEXT_8)),
-    is_forced=FLAG,
-)
-LIMITS = layout(ApplyLimits, **dict.fromkeys(OF_ALL_VERSIONS, INT64))
-"""Codec for the limits that kvraft 0.1 had. Snapshots store limits added later separately."""
-INVARIANT = layout(
-    SetInvariant, "is_prefix minimum maximum immutable", minimum=INT64, maximum=INT64, key=REST
-)
-GUARD = layout(GuardPrefix, "lock per_key", prefix=BYTES_16, lock=REST)
-
-
-def _read_version(reader: Reader) -> int:
-    version = UINT16.read(reader)
-    if version > NEWEST_VERSION:
-        raise UnknownCommandError(
-            f"the cluster uses version {version}, but this node supports at most {NEWEST_VERSION}"
-        )
-    return version
-
-
-_NODE_NAMES = many(U8, TEXT_8)
-
-
-def _encode_skipped(names: tuple[str, ...]) -> bytes:
-    """Encode an empty list as no bytes, which is the `Upgrade` command of versions 3 and 4."""
-    return _NODE_NAMES.encode(names) if names else b""
-
-
-def _read_skipped(reader: Reader) -> tuple[str, ...]:
-    return _NODE_NAMES.read(reader) if any(reader.ahead()[:1]) else ()
-
-
-# -- Codecs for commands and transaction operations, by type byte
-
-
-_HEAD: dict[str, Form[Any]] = {"lease_id": INT64, "ttl_ms": INT64, "key": BYTES_16}
-_LAYOUTS: dict[int, Form[Any]] = {  # codecs by command type; Txn and Request are added below
-    1: layout(Put, "lease_id ttl_ms keep_lease return_previous", **_HEAD, value=REST),
-    2: layout(
-        CompareAndSet,
-        "lease_id ttl_ms keep_lease",
-        **_HEAD,
-        expect=Form(_EXPECT.encode, _read_expect),
-        value=REST,
-    ),
-    3: layout(Delete, return_previous=FLAG, key=REST),
-    4: layout(DeleteRange, "end", start=BYTES_16, end=REST),
-    5: layout(LeaseGrant, "lease_id", lease_id=INT64, ttl_ms=INT64),
-    6: layout(LeaseKeepAlive, lease_id=INT64),
-    7: layout(LeaseRevoke, lease_id=INT64),
-    8: layout(Bootstrap, cluster_id=INT64, members=many(U8, MEMBER), limits=LIMITS),
-    9: layout(MemberDisk, member=MEMBER),
-    10: layout(HashMarker, nonce=INT64),
-    11: layout(Update, "lease_id ttl_ms", **_HEAD, actions=many(U16, _ACTION)),
-    13: INVARIANT,
-    14: layout(SessionOpen),
-    15: layout(SessionClose, session_id=INT64),
-    16: layout(Resolve, identity=_IDENTITY),
-    18: layout(Get, key=REST),
-    19: layout(GetRange, "end keys_only", limit=INT64, start=BYTES_16, end=REST),
-    20: layout(
-        Acquire,
-        "lease_id ttl_ms wait_ms max_hold_ms",
-        mode=one_of(LockMode),
-        capacity=INT64,
-        lease_id=INT64,
-        ttl_ms=INT64,
-        wait_ms=INT64,
-        max_hold_ms=INT64,
-        key=BYTES_8,
-        owner=BYTES_8,
-        names=NAMES,
-    ),
-    21: layout(Attach, places=many(U32, INT64)),
-    22: layout(Confirm, key=REST),
-    23: layout(Release, "key fence end_lease unless_confirmed", key=BYTES_8, fence=_FENCE),
-    24: GUARD,
-    25: layout(
-        Upgrade,
-        version=Form(UINT16.encode, _read_version),
-        without=Form(_encode_skipped, _read_skipped),
-    ),
-    26: layout(SetLimits, limits=many(U8, layout(Limit, name=TEXT_8, value=INT64))),
-    27: layout(NameCluster, name=TEXT_8),
-    28: layout(DetachingUpdate, "lease_id ttl_ms", **_HEAD, actions=many(U16, _ACTION)),
-    29: CONFIGURATION,
-    57: layout(RenewLeases, lease_ids=many(U16, INT64)),
-    **ETCD_LAYOUTS,
-    **ACCESS_LAYOUTS,
-    **LIFE_CYCLE_LAYOUTS,
-    55: layout(RaiseRevision, revision=INT64),
-    56: layout(SetDefaults, history_bytes=INT64),
-    58: IMPORT_LAYOUT,
-}
-_EXTENDED_CONFIGURE, _AS = 30, 37
-_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4, _EXTENDED_CONFIGURE: 5, _AS: 5, 55: 6, 56: 6, 57: 6}
-_SINCE |= dict.fromkeys(ETCD_LAYOUTS | ACCESS_LAYOUTS, 5) | dict.fromkeys(LIFE_CYCLE_LAYOUTS, 6)
-_SINCE |= {58: 7}
-"""The cluster version that introduced each newer command type. An older node cannot apply them."""
-
-
-# -- Transaction encoding: the condition, then two lists of operations {type u8, length u32, body}
-# A nested transaction cannot contain another transaction, which bounds the recursion depth.
-
-
-def _txn(operations: dict[int, Form[Any]]) -> Form[Txn]:
-    bodies = {kind: framed(U32, form) for kind, form in operations.items()}
-    branch = many(U16, tagged("is not allowed at this position in a transaction", bodies))
-    condition = Form(encode_condition, read_condition)
-    return layout(Txn, condition=condition, then=branch, orelse=branch)
-
-
-_TXN = 12
-_OPERATIONS = {kind: form for kind, form in _LAYOUTS.items() if form.kind in get_args(Operation)}
-_LAYOUTS[_TXN] = _txn({**_OPERATIONS, _TXN: _txn(_OPERATIONS)})
-
-
 # -- Request encoding: the request ID, then {condition, fences, type u8, body}
 
 
@@ -791,12 +829,11 @@ REQUEST_HASH_BYTES = 16
 """Size of a request hash. 64 bits would prevent accidental collisions; 128 resist deliberate
 ones.
 """
-_REQUEST = 17
 _hash = partial(blake2b, digest_size=REQUEST_HASH_BYTES)
 _PLAIN = b"\0\0"  # the encoding of a request without a condition or fencing tokens
-_USUAL = Struct("<B3q2sB")  # fast-path header: a session request with no condition
+_SESSION_HEADER = Struct("<B3q2sB")  # fast-path header: a session request with no condition
 _BY_SESSION, _SESSION_BYTES = 1, 25
-_MUTATIONS = {kind: form for kind, form in _LAYOUTS.items() if form.kind in get_args(Mutation)}
+_MUTATIONS = forms_by_number(Mutation)
 _MUTATION: Form[Mutation] = tagged("is not a mutation", _MUTATIONS)
 
 
@@ -804,10 +841,10 @@ def request_hash(
     mutation: Mutation, condition: Condition | None, fences: tuple[Fence, ...]
 ) -> bytes:
     """Hash a request's content, to detect a request ID that is reused for different content."""
-    return _hash(_encode_asked(mutation, condition, fences)).digest()
+    return _hash(_encode_content(mutation, condition, fences)).digest()
 
 
-def _encode_asked(
+def _encode_content(
     mutation: Mutation, condition: Condition | None, fences: tuple[Fence, ...]
 ) -> bytes:
     # The format version is not hashed, so a retry is still recognised after an upgrade.
@@ -818,14 +855,18 @@ def _encode_asked(
 
 def _read_request(reader: Reader) -> Request:
     data, start, end = reader.data, reader.offset, reader.end
-    if start + _USUAL.size <= end:  # fast path: a session request without condition or tokens
-        by, session_id, sequence, first_unacked, plain, kind = _USUAL.unpack_from(data, start)
+    if (
+        start + _SESSION_HEADER.size <= end
+    ):  # fast path: a session request without condition or tokens
+        by, session_id, sequence, first_unacked, plain, kind = _SESSION_HEADER.unpack_from(
+            data, start
+        )
         if by == _BY_SESSION and plain == _PLAIN and kind in _MUTATIONS:
-            reader.offset = start + _USUAL.size
+            reader.offset = start + _SESSION_HEADER.size
             session = SessionRequestId(session_id, sequence, first_unacked)
             asked = memoryview(data)[start + _SESSION_BYTES : end]
             return Request(_MUTATIONS[kind].read(reader), None, session, (), _hash(asked).digest())
-    identity = _MAYBE_IDENTITY.read(reader)
+    identity = _MAYBE_REQUEST_ID.read(reader)
     digest = None if identity is None else _hash(reader.ahead()).digest()
     condition, fences = read_condition(reader), FENCES.read(reader)
     return Request(_MUTATION.read(reader), condition, identity, fences, digest)
@@ -873,20 +914,14 @@ def _read_as(reader: Reader) -> As:
 
 
 _FRAME = Struct("<BBBI")
-_ENCODERS = {
-    form.kind: (kind, form.encode)
-    for kind, form in _LAYOUTS.items()
-    if form.kind in get_args(Command)
-}
+_BARE_COMMANDS = forms_by_number(BareCommand)
+_ENCODERS = {form.kind: (number, form.encode) for number, form in _BARE_COMMANDS.items()}
 _READERS = {
-    kind: (_LAYOUTS[kind].read, re.sub("(?<!^)(?=[A-Z])", "_", of.__name__).lower())
-    for of, (kind, _) in _ENCODERS.items()
+    number: (form.read, re.sub("(?<!^)(?=[A-Z])", "_", form.kind.__name__).lower())
+    for number, form in _BARE_COMMANDS.items()
 } | {_REQUEST: (_read_request, "request"), _EXTENDED_CONFIGURE: (_read_extended, "configure")}
 """The decoder of each command type, and the command's name for error messages."""
 _READERS[_AS] = (_read_as, "caller")
-
-
-_TYPES = {form.kind: kind for kind, form in _LAYOUTS.items()}
 
 
 def version_of(command: Command | Operation) -> int:
@@ -895,8 +930,9 @@ def version_of(command: Command | Operation) -> int:
         return version_of(command.mutation)
     if isinstance(command, As):
         return max(_SINCE[_AS], version_of(command.command))
+    since = DECLARATIONS[command.__class__].since
     if isinstance(command, SetLimits):
-        return max([_SINCE[26], *(LIMITS_SINCE.get(each.name, 0) for each in command.limits)])
+        return max([since, *(LIMITS_SINCE.get(each.name, 0) for each in command.limits)])
     if isinstance(command, Configure) and (command.replacements or command.removals):
         return _SINCE[_EXTENDED_CONFIGURE]
     if isinstance(command, SetRole | ChangeRole):
@@ -904,7 +940,7 @@ def version_of(command: Command | Operation) -> int:
         if any(grant.verb is Verb.BACKUP for grant in grants):
             return LIFE_CYCLES_SINCE
     inner = (*command.then, *command.orelse) if isinstance(command, Txn) else ()
-    return max((_SINCE.get(_TYPES[command.__class__], FIRST_VERSION), *map(version_of, inner)))
+    return max((since, *map(version_of, inner)))
 
 
 def encode_command(command: Command) -> bytes:
@@ -926,8 +962,8 @@ def encode_known(command: Command) -> tuple[bytes, Command]:
             return _FRAME.pack(_AS, _SINCE[_AS], 0, len(body)) + body, wrapper
         if isinstance(command, Request):
             mutation, condition, fences = command.mutation, command.condition, command.fences
-            asked, identity = _encode_asked(mutation, condition, fences), command.identity
-            kind, head, body = _REQUEST, _MAYBE_IDENTITY.encode(identity), asked
+            asked, identity = _encode_content(mutation, condition, fences), command.identity
+            kind, head, body = _REQUEST, _MAYBE_REQUEST_ID.encode(identity), asked
             if identity is not None and command.digest is None:
                 command = Request(mutation, condition, identity, fences, _hash(asked).digest())
         elif isinstance(command, Configure) and command.is_extended:
@@ -936,7 +972,7 @@ def encode_known(command: Command) -> tuple[bytes, Command]:
             assert command.__class__ in _ENCODERS, f"{command!r} is not a command"
             kind, encode = _ENCODERS[command.__class__]
             head, body = b"", encode(command)
-        frame = _FRAME.pack(kind, _SINCE.get(kind, FIRST_VERSION), 0, len(head) + len(body))
+        frame = _FRAME.pack(kind, _SINCE[kind], 0, len(head) + len(body))
         return b"".join((frame, head, body)), command
     except (struct_error, UnicodeEncodeError) as error:
         raise CodecError(f"cannot encode the {type(command).__name__} command: {error}") from error
@@ -959,7 +995,7 @@ def read_command(reader: Reader) -> Command:
             f"cannot decode a command (type {kind}, version {version}, flags {flags:#04x}): it"
             f" needs version {needed}, but this node supports at most {NEWEST_VERSION}"
         )
-    if version != _SINCE.get(kind, FIRST_VERSION):
+    if version != _SINCE[kind]:
         raise CodecError(f"command type {kind} has version {version}, which was never released")
     read, subject = known
     body = reader.part(size, subject)

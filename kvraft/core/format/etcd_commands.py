@@ -1,8 +1,8 @@
 """The commands that have the exact meaning of etcd's requests, and their binary encoding.
 
-All of them need cluster version 5. Each can be wrapped in a `Request` with a request ID and fencing
-tokens, but not with a condition. Guards and invariants apply as to any other write. A rejected
-command changes nothing. `EtcdLeaseGrant` returns a `LeaseResult`, and the others an `EtcdResult`.
+Each can be wrapped in a `Request` with a request ID and fencing tokens, but not with a condition.
+Guards and invariants apply as to any other write. A rejected command changes nothing.
+`EtcdLeaseGrant` returns a `LeaseResult`, and the others an `EtcdResult`.
 
 Results hold no keys or values. The caller reads ranges and previous values from the history
 afterwards: see `etcd_reads.steps`.
@@ -11,9 +11,15 @@ A `key` and a `range_end` select keys as in etcd: see `bounds`.
 """
 
 from struct import Struct
-from typing import Any
 
 from kvraft.core.format.conditions import OPERAND, Operator, Target
+from kvraft.core.format.declarations import (
+    Right,
+    custom,
+    declare,
+    fields,
+    forms_by_number,
+)
 from kvraft.core.format.layouts import (
     BYTES_16,
     BYTES_32,
@@ -21,7 +27,6 @@ from kvraft.core.format.layouts import (
     INT64,
     U8,
     CodecError,
-    Form,
     Reader,
     layout,
     one_of,
@@ -42,7 +47,7 @@ def bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
     return key, None if range_end == b"\0" else max(key, range_end)
 
 
-@value
+@declare(31, since=5, right=Right.PER_REQUEST, audited=False)
 class EtcdPut:
     """Write a key. The put counts as one key toward `touched_entries`, also in a transaction.
 
@@ -61,8 +66,12 @@ class EtcdPut:
     prev_kv: bool = False
     """Whether the caller will read the previous record from the history."""
 
+    LAYOUT = fields(
+        "ignore_value ignore_lease prev_kv", lease_id=INT64, key=BYTES_16, value=BYTES_32
+    )
 
-@value
+
+@declare(32, since=5, right=Right.PER_REQUEST, audited=False)
 class EtcdDelete:
     """Delete a key like `Delete`, or a range like `DeleteRange`.
 
@@ -74,8 +83,10 @@ class EtcdDelete:
     prev_kv: bool = False
     """Whether the caller will read the deleted records from the history."""
 
+    LAYOUT = fields(prev_kv=FLAG, key=BYTES_16, range_end=BYTES_16)
 
-@value
+
+@declare(36, since=5, right=Right.PER_REQUEST, audited=False)
 class EtcdRange:
     """A read inside a transaction. The state machine only checks the revision, and reads nothing.
 
@@ -88,6 +99,8 @@ class EtcdRange:
     range_end: bytes = b""
     revision: int = 0
     """With 0 or less, the read sees the present, including the transaction's earlier writes."""
+
+    LAYOUT = fields(revision=INT64, key=BYTES_16, range_end=BYTES_16)
 
 
 @value
@@ -108,7 +121,54 @@ class Compare:
     range_end: bytes = b""
 
 
-@value
+# A transaction is three counts, its comparisons, and the operations of both branches {type u8,
+# body}. Encoding and decoding limit the depth, so that malicious input cannot overflow the stack.
+_TXN = 33
+_COMPARE = layout(
+    Compare,
+    target=one_of(Target),
+    operator=one_of(Operator),
+    key=BYTES_16,
+    range_end=BYTES_16,
+    operand=OPERAND,
+)
+_SINGLE = forms_by_number(EtcdPut | EtcdDelete | EtcdRange)
+_ENCODERS = {form.kind: (U8.pack(kind), form.encode) for kind, form in _SINGLE.items()}
+_COUNTS = Struct("<HHH")
+
+
+def _encode_txn(txn: "EtcdTxn", depth: int = 1) -> bytes:
+    if depth > ETCD_TXN_DEPTH:
+        raise CodecError(f"cannot encode a transaction of more than {ETCD_TXN_DEPTH} levels")
+    parts = [_COUNTS.pack(len(txn.compares), len(txn.success), len(txn.failure))]
+    parts += map(_COMPARE.encode, txn.compares)
+    for operation in txn.success + txn.failure:
+        if isinstance(operation, EtcdTxn):
+            parts += (U8.pack(_TXN), _encode_txn(operation, depth + 1))
+        else:
+            kind, encode = _ENCODERS[operation.__class__]
+            parts += (kind, encode(operation))
+    return b"".join(parts)
+
+
+def _read_txn(reader: Reader, depth: int = 1) -> "EtcdTxn":
+    if depth > ETCD_TXN_DEPTH:
+        refused(reader, f"a transaction of more than {ETCD_TXN_DEPTH} levels")
+    compared, succeeding, failing = reader.unpack(_COUNTS)
+    compares = tuple(map(_COMPARE.read, (reader,) * compared))
+    operations: list[EtcdOperation] = []
+    for _ in range(succeeding + failing):
+        kind = reader.number(U8)
+        if kind in _SINGLE:
+            operations.append(_SINGLE[kind].read(reader))
+        elif kind == _TXN:
+            operations.append(_read_txn(reader, depth + 1))
+        else:
+            refused(reader, "type", kind, "is not allowed in a transaction")
+    return EtcdTxn(compares, tuple(operations[:succeeding]), tuple(operations[succeeding:]))
+
+
+@declare(_TXN, since=5, right=Right.PER_REQUEST, audited=False)
 class EtcdTxn:
     """Run `success` if all comparisons hold, and otherwise `failure`. Writes share one revision.
 
@@ -132,12 +192,14 @@ class EtcdTxn:
     success: tuple["EtcdOperation", ...]
     failure: tuple["EtcdOperation", ...] = ()
 
+    LAYOUT = custom(_encode_txn, _read_txn)
+
 
 EtcdOperation = EtcdPut | EtcdDelete | EtcdRange | EtcdTxn
 EtcdWrite = EtcdPut | EtcdDelete | EtcdTxn
 
 
-@value
+@declare(34, since=5, right=Right.ANY_USER, audited=False)
 class EtcdLeaseGrant:
     """Grant a lease without creating a revision. `LeaseKeepAlive` and `LeaseRevoke` apply to it.
 
@@ -154,8 +216,10 @@ class EtcdLeaseGrant:
     that while the sum is in use. It thus avoids the small IDs that programs choose themselves.
     """
 
+    LAYOUT = fields("lease_id", lease_id=INT64, ttl_ms=INT64)
 
-@value
+
+@declare(35, since=5, right=Right.OPERATE, audited=True)
 class Compact:
     """Raise `etcd_floor`, below which etcd's API refuses to read. No history is freed.
 
@@ -166,72 +230,7 @@ class Compact:
 
     revision: int
 
+    LAYOUT = fields(revision=INT64)
+
 
 EtcdCommand = EtcdPut | EtcdDelete | EtcdTxn | EtcdLeaseGrant | Compact
-
-
-# -- Encoding
-# A transaction is three counts, its comparisons, and the operations of both branches {type u8,
-# body}. Encoding and decoding limit the depth, so that malicious input cannot overflow the stack.
-
-
-_TXN, _RANGE = 33, 36
-_PUT = layout(
-    EtcdPut, "ignore_value ignore_lease prev_kv", lease_id=INT64, key=BYTES_16, value=BYTES_32
-)
-_DELETE = layout(EtcdDelete, prev_kv=FLAG, key=BYTES_16, range_end=BYTES_16)
-_COMPARE = layout(
-    Compare,
-    target=one_of(Target),
-    operator=one_of(Operator),
-    key=BYTES_16,
-    range_end=BYTES_16,
-    operand=OPERAND,
-)
-_WRITES: dict[int, Form[Any]] = {31: _PUT, 32: _DELETE}
-_SINGLE: dict[int, Form[Any]] = {
-    **_WRITES,
-    _RANGE: layout(EtcdRange, revision=INT64, key=BYTES_16, range_end=BYTES_16),
-}
-_ENCODERS = {form.kind: (U8.pack(kind), form.encode) for kind, form in _SINGLE.items()}
-_COUNTS = Struct("<HHH")
-
-
-def _encode_txn(txn: EtcdTxn, depth: int = 1) -> bytes:
-    if depth > ETCD_TXN_DEPTH:
-        raise CodecError(f"cannot encode a transaction of more than {ETCD_TXN_DEPTH} levels")
-    parts = [_COUNTS.pack(len(txn.compares), len(txn.success), len(txn.failure))]
-    parts += map(_COMPARE.encode, txn.compares)
-    for operation in txn.success + txn.failure:
-        if isinstance(operation, EtcdTxn):
-            parts += (U8.pack(_TXN), _encode_txn(operation, depth + 1))
-        else:
-            kind, encode = _ENCODERS[operation.__class__]
-            parts += (kind, encode(operation))
-    return b"".join(parts)
-
-
-def _read_txn(reader: Reader, depth: int = 1) -> EtcdTxn:
-    if depth > ETCD_TXN_DEPTH:
-        refused(reader, f"a transaction of more than {ETCD_TXN_DEPTH} levels")
-    compared, succeeding, failing = reader.unpack(_COUNTS)
-    compares = tuple(map(_COMPARE.read, (reader,) * compared))
-    operations: list[EtcdOperation] = []
-    for _ in range(succeeding + failing):
-        kind = reader.number(U8)
-        if kind in _SINGLE:
-            operations.append(_SINGLE[kind].read(reader))
-        elif kind == _TXN:
-            operations.append(_read_txn(reader, depth + 1))
-        else:
-            refused(reader, "type", kind, "is not allowed in a transaction")
-    return EtcdTxn(compares, tuple(operations[:succeeding]), tuple(operations[succeeding:]))
-
-
-ETCD_LAYOUTS: dict[int, Form[Any]] = {
-    **_WRITES,
-    _TXN: Form(_encode_txn, _read_txn, EtcdTxn),
-    34: layout(EtcdLeaseGrant, "lease_id", lease_id=INT64, ttl_ms=INT64),
-    35: layout(Compact, revision=INT64),
-}
-"""The codecs by command type. They share their type numbers with the codecs in `commands`."""

@@ -1,5 +1,6 @@
 """The command with which an import keeps versions and the order of keys, and its encoding."""
 
+from kvraft.core.format.declarations import Right, declare, fields
 from kvraft.core.format.layouts import BYTES_16, BYTES_32, INT64, U16, layout, many, value
 
 
@@ -16,9 +17,21 @@ class ImportedKey:
     """The command changes nothing if the key exists with another modification revision."""
 
 
-@value
+_KEY = layout(
+    ImportedKey,
+    lease_id=INT64,
+    create_revision=INT64,
+    mod_revision=INT64,
+    version=INT64,
+    seen_revision=INT64,
+    key=BYTES_16,
+    value=BYTES_32,
+)
+
+
+@declare(58, since=7, right=Right.ADMIN, audited=True)
 class ImportKeys:
-    """Atomically write keys with given versions and revisions. Needs cluster version 7 and ADMIN.
+    """Atomically write keys with given versions and revisions.
 
     Revisions above `base` are relative: `base + n` becomes the store's revision plus n. Each
     distinct `mod_revision` among them is an ordinary new revision with its events, whatever other
@@ -37,15 +50,4 @@ class ImportKeys:
     keys: tuple[ImportedKey, ...]
     """Distinct keys, in ascending order of `mod_revision`."""
 
-
-_KEY = layout(
-    ImportedKey,
-    lease_id=INT64,
-    create_revision=INT64,
-    mod_revision=INT64,
-    version=INT64,
-    seen_revision=INT64,
-    key=BYTES_16,
-    value=BYTES_32,
-)
-IMPORT_LAYOUT = layout(ImportKeys, base=INT64, keys=many(U16, _KEY))
+    LAYOUT = fields(base=INT64, keys=many(U16, _KEY))

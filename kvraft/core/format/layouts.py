@@ -13,7 +13,7 @@ generated as source code, as in `dataclasses`. For `Fence` (`_UNPACK` is the tem
         _UNPACK lock
         lock = reader.take(lock)
         _UNPACK token
-        return made(lock, token)
+        return constructor(lock, token)
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -165,15 +165,15 @@ class Form(NamedTuple, Generic[T]):
     """The class that this codec encodes. It is used to choose among the codecs of a union type."""
     inner: Any = None
     """An object, such as a nested codec, that is made available to the generated source code."""
-    letter: str = ""
+    format_char: str = ""
     """The `struct` format character of the number, such as a length, that starts the encoding.
     Empty if the encoding does not start with a number.
     """
     number: str = "{0}"
     """Source code template that computes the number, such as a length, that starts the encoding."""
-    behind: str = "encode_{0}({0})"
+    tail: str = "encode_{0}({0})"
     """Source code template that encodes the bytes after the length or other leading number."""
-    taken: str = "read_{0}(reader)"
+    decoded: str = "read_{0}(reader)"
     """Template of the expression that decodes the value, given its leading number in {0}."""
 
 
@@ -205,7 +205,7 @@ def _runs(forms: Mapping[str, Form[Any]]) -> Iterator[dict[str, Form[Any]]]:
     run = {}
     for name, form in forms.items():
         run[name] = form
-        if form.behind:
+        if form.tail:
             yield run
             run = {}
     if run:
@@ -213,23 +213,23 @@ def _runs(forms: Mapping[str, Form[Any]]) -> Iterator[dict[str, Form[Any]]]:
 
 
 def _functions(
-    forms: Mapping[str, Form[Any]], before: list[str], result: str, made: object = None
+    forms: Mapping[str, Form[Any]], prologue: list[str], result: str, constructor: object = None
 ) -> tuple[Callable[[Any], bytes], Callable[[Reader], Any]]:
     """Generate the encoder and the decoder function for a sequence of fields.
 
     Args:
         forms: The codec of each field, by field name.
-        before: Source lines with which the encoder starts.
+        prologue: Source lines with which the encoder starts.
         result: The source expression that the decoder returns.
-        made: A constructor that `result` may call.
+        constructor: A class that `result` may call.
     """
-    known: dict[str, Any] = {"made": made, "repeat": repeat}
+    known: dict[str, Any] = {"constructor": constructor, "repeat": repeat}
     known |= {"refused": refused, "optional_number": optional_number}
     pieces, reading = [], []
     for at, run in enumerate(_runs(forms)):
-        numbers = {name: form for name, form in run.items() if form.letter}
+        numbers = {name: form for name, form in run.items() if form.format_char}
         if numbers:
-            struct = Struct("<" + "".join(form.letter for form in numbers.values()))
+            struct = Struct("<" + "".join(form.format_char for form in numbers.values()))
             known |= {f"pack_{at}": struct.pack, f"unpack_{at}": struct.unpack_from}
             packed = ", ".join(form.number.format(name) for name, form in numbers.items())
             pieces.append(f"pack_{at}({packed})")
@@ -237,11 +237,11 @@ def _functions(
         for name, form in run.items():
             known |= {f"encode_{name}": form.encode, f"read_{name}": form.read}
             known[f"inner_{name}"] = form.inner
-            pieces += [form.behind.format(name)] if form.behind else []
-            reading += [f"{name} = {form.taken.format(name)}"] if form.taken != "{0}" else []
+            pieces += [form.tail.format(name)] if form.tail else []
+            reading += [f"{name} = {form.decoded.format(name)}"] if form.decoded != "{0}" else []
     # Two byte strings are joined fastest with `+`. With more, `+` would copy the data repeatedly.
     whole = " + ".join(pieces) if len(pieces) in {1, 2} else f"b''.join(({', '.join(pieces)}))"
-    encode = "\n ".join(["def encode(it):", *before, f"return {whole}"])
+    encode = "\n ".join(["def encode(it):", *prologue, f"return {whole}"])
     read = "\n ".join(["def read(reader):", *reading, f"return {result}"])
     exec(f"{encode}\n{read}", known)  # noqa: S102 - only our templates and field names
     return known["encode"], known["read"]
@@ -257,48 +257,48 @@ def layout(kind: type[T], options: str = "", /, **fields: Form[Any]) -> Form[T]:
     bits = {name: 1 << place for place, name in enumerate(options.split())}
     assert {*bits, *fields} == {*names}, f"{kind.__name__} has the fields {names}"
     forms = {name: _optional(form, bits.get(name)) for name, form in fields.items()}
-    before = [f"{name} = it.{name}" for name in names]
+    prologue = [f"{name} = it.{name}" for name in names]
     if issubclass(kind, tuple):  # unpacking a NamedTuple such as KeyValue is faster
-        before = [f"{', '.join(names)}, = it"]
+        prologue = [f"{', '.join(names)}, = it"]
     if bits:
         unknown = "refused(reader, 'unknown options', format(options, '#04x'))"
         check = f"options if options < {1 << len(bits)} else {unknown}"
-        forms = {"options": FLAG._replace(taken=check), **forms}
-        before.append("options = 0")
+        forms = {"options": FLAG._replace(decoded=check), **forms}
+        prologue.append("options = 0")
     for name, bit in bits.items():
         given = f"{name} is not None" if name in fields else name
-        before.append(f"if {given}: options |= {bit}")
+        prologue.append(f"if {given}: options |= {bit}")
     values = [name if name in fields else f"options & {bits[name]} != 0" for name in names]
-    return Form(*_functions(forms, before, f"made({', '.join(values)})", kind), kind)
+    return Form(*_functions(forms, prologue, f"constructor({', '.join(values)})", kind), kind)
 
 
 def _optional(form: Form[Any], bit: int | None) -> Form[Any]:
     if bit is None:
         return form
-    if form.behind:
+    if form.tail:
         encode = "(b'' if {0} is None else encode_{0}({0}))"
         read = f"read_{{0}}(reader) if options & {bit} else None"
-        return form._replace(letter="", behind=encode, taken=read)
+        return form._replace(format_char="", tail=encode, decoded=read)
     zero = "optional_number(reader, 0, {0}) if {0} else None"
-    return form._replace(number="{0} or 0", taken=f"{{0}} if options & {bit} else {zero}")
+    return form._replace(number="{0} or 0", decoded=f"{{0}} if options & {bit} else {zero}")
 
 
 # -- Field codecs
 
 
 def _field(
-    letter: str,
+    format_char: str,
     number: str = "{0}",
-    behind: str = "",
-    taken: str = "{0}",
+    tail: str = "",
+    decoded: str = "{0}",
     *,
     kind: Any = None,
     inner: Any = None,
 ) -> Form[Any]:
-    form = Form(bytes, Reader.rest, kind, inner, letter, number, behind, taken)
+    form = Form(bytes, Reader.rest, kind, inner, format_char, number, tail, decoded)
     encode, read = _functions({"it": form}, [], "it")
-    if number == "{0}" and not behind:
-        encode = Struct(f"<{letter}").pack
+    if number == "{0}" and not tail:
+        encode = Struct(f"<{format_char}").pack
     return form._replace(encode=encode, read=read)
 
 
@@ -306,17 +306,17 @@ INT64: Form[int] = _field("q", kind=int)
 UINT16: Form[int] = _field("H")
 UINT32: Form[int] = _field("I")
 FLAG: Form[bool] = _field(
-    "B", taken="{0} == 1 if {0} < 2 else refused(reader, {0}, 'is not a valid flag (0 or 1)')"
+    "B", decoded="{0} == 1 if {0} < 2 else refused(reader, {0}, 'is not a valid flag (0 or 1)')"
 )
 BYTES_8, BYTES_16, BYTES_32 = [
-    _field(letter, "len({0})", "{0}", "reader.take({0})", kind=bytes) for letter in "BHI"
+    _field(char, "len({0})", "{0}", "reader.take({0})", kind=bytes) for char in "BHI"
 ]
 """Byte strings with a length prefix of 8, 16 or 32 bits."""
 TEXT_8, TEXT_16, TEXT_32 = [
-    _field(letter, "len({0} := {0}.encode())", "{0}", "reader.text({0}) if {0} else ''", kind=str)
-    for letter in "BHI"
+    _field(char, "len({0} := {0}.encode())", "{0}", "reader.text({0}) if {0} else ''", kind=str)
+    for char in "BHI"
 ]
-REST: Form[bytes] = _field("", behind="{0}", taken="reader.rest()")
+REST: Form[bytes] = _field("", tail="{0}", decoded="reader.rest()")
 """Codec for a byte string that takes up the rest of the input, without a length prefix."""
 
 
@@ -324,27 +324,27 @@ def one_of(kind: type[E]) -> Form[E]:
     """Return the one-byte codec for an enum whose values start at 1."""
     refusal = f"refused(reader, {{0}}, 'is not a valid {kind.__name__}')"
     members = {member.value: member for member in kind}
-    return _field("B", taken=f"inner_{{0}}.get({{0}}) or {refusal}", inner=members)
+    return _field("B", decoded=f"inner_{{0}}.get({{0}}) or {refusal}", inner=members)
 
 
 def one_or_none(kind: type[E]) -> Form[E | None]:
     """Return the one-byte codec for an optional enum; None is encoded as 0."""
     form = one_of(kind)
-    return _field("B", "{0} or 0", taken=f"{form.taken} if {{0}} else None", inner=form.inner)
+    return _field("B", "{0} or 0", decoded=f"{form.decoded} if {{0}} else None", inner=form.inner)
 
 
 def maybe(form: Form[T]) -> Form[T | None]:
     """Return the codec for an optional value: a presence byte, followed by the value."""
-    behind = "(b'' if {0} is None else inner_{0}.encode({0}))"
-    taken = f"inner_{{0}}.read(reader) if ({FLAG.taken}) else None"
-    return _field("B", "{0} is not None", behind, taken, inner=form)
+    tail = "(b'' if {0} is None else inner_{0}.encode({0}))"
+    decoded = f"inner_{{0}}.read(reader) if ({FLAG.decoded}) else None"
+    return _field("B", "{0} is not None", tail, decoded, inner=form)
 
 
 def many(count: Struct, form: Form[T]) -> Form[tuple[T, ...]]:
     """Return the codec for a tuple of values, prefixed with their count."""
-    behind = "b''.join(map(inner_{0}.encode, {0}))"
-    taken = "tuple(map(inner_{0}.read, repeat(reader, {0})))"
-    return _field(count.format[1:], "len({0})", behind, taken, inner=form)
+    tail = "b''.join(map(inner_{0}.encode, {0}))"
+    decoded = "tuple(map(inner_{0}.read, repeat(reader, {0})))"
+    return _field(count.format[1:], "len({0})", tail, decoded, inner=form)
 
 
 def framed(length: Struct, form: Form[T]) -> Form[T]:

@@ -10,10 +10,8 @@ from kvraft.core.format.commands import (
     ActionKind,
     As,
     Attach,
-    Bootstrap,
     Command,
     CompareAndSet,
-    Configure,
     Confirm,
     Delete,
     DeleteRange,
@@ -21,31 +19,25 @@ from kvraft.core.format.commands import (
     Get,
     GetRange,
     GuardPrefix,
-    HashMarker,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
-    MemberDisk,
-    NameCluster,
     Operation,
     Put,
-    RaiseRevision,
     Release,
     RenewLeases,
     Request,
     Resolve,
     SessionClose,
     SessionOpen,
-    SetDefaults,
     SetInvariant,
     SetLimits,
     Txn,
     Update,
-    Upgrade,
 )
 from kvraft.core.format.conditions import Condition, Target, clauses_of
+from kvraft.core.format.declarations import DECLARATIONS, Right
 from kvraft.core.format.etcd_commands import (
-    Compact,
     EtcdDelete,
     EtcdLeaseGrant,
     EtcdOperation,
@@ -93,9 +85,9 @@ class EntryCosts:
         self, machine: StateMachine, wide: int, earlier: Sequence["EntryCosts"] = ()
     ) -> None:
         self._machine = machine
-        self._earlier = [each._given for each in earlier]  # noqa: SLF001 - the same class
+        self._earlier = [each._written_bytes for each in earlier]  # noqa: SLF001 - the same class
         self._wide = wide
-        self._given: dict[bytes, int] = {}
+        self._written_bytes: dict[bytes, int] = {}
         self._caller: Caller | None = None  # of the latest command that had one
 
     def of(self, command: Command | Operation | EtcdOperation) -> int:
@@ -112,7 +104,7 @@ class EntryCosts:
             condition += keys // CHECKED_KEYS_PER_COST_UNIT
         if isinstance(command, (Put, CompareAndSet, EtcdPut)):  # fast path
             key = command.key
-            self._given[key] = self._given.get(key, 0) + len(command.value)
+            self._written_bytes[key] = self._written_bytes.get(key, 0) + len(command.value)
             return condition + 1
         cost = TRAITS[command.__class__].cost
         return condition + (1 if cost is None else cost(self, command))
@@ -140,7 +132,7 @@ class EntryCosts:
 
     def import_keys(self, command: ImportKeys) -> int:
         for each in command.keys:
-            self._given[each.key] = self._given.get(each.key, 0) + len(each.value)
+            self._written_bytes[each.key] = self._written_bytes.get(each.key, 0) + len(each.value)
         return max(1, len(command.keys))
 
     def update(self, command: Update) -> int:
@@ -152,7 +144,7 @@ class EntryCosts:
             is_json |= action.kind in JSON_ACTIONS
             copies |= action.kind is ActionKind.APPEND
         if given:
-            self._given[command.key] = self._given.get(command.key, 0) + given
+            self._written_bytes[command.key] = self._written_bytes.get(command.key, 0) + given
         if is_json:
             return 1 + self._value_bytes(command.key) // JSON_BYTES_PER_COST_UNIT
         return 1 + (self._value_bytes(command.key) // COPIED_BYTES_PER_COST_UNIT if copies else 0)
@@ -198,7 +190,9 @@ class EntryCosts:
     def _value_bytes(self, key: bytes) -> int:
         found = self._machine.get(key)
         sizes = [given.get(key, 0) for given in self._earlier]
-        return self._given.get(key, 0) + max([0 if found is None else len(found.value), *sizes])
+        return self._written_bytes.get(key, 0) + max(
+            [0 if found is None else len(found.value), *sizes]
+        )
 
 
 # -- Commands that add data
@@ -274,7 +268,11 @@ class Traits(NamedTuple):
         return not (self.passes or self.may_unlock)
 
 
-TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
+_MAINTENANCE = (Right.OPERATE, Right.NODE_ONLY)
+
+TRAITS: dict[type, Traits] = {
+    # Maintenance stores no user's data, so it needs a row only if it differs from the defaults.
+    **{kind: Traits() for kind, each in DECLARATIONS.items() if each.right in _MAINTENANCE},
     As: Traits(takes_space=lambda it: takes_space(it.command)),
     # A revocation must work in an overloaded or full store. The access state has its own bounds.
     **dict.fromkeys(get_args(AccessCommand), Traits(passes=True, cost=EntryCosts.wide)),
@@ -294,7 +292,6 @@ TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
     EtcdRange: Traits(),
     EtcdTxn: Traits(takes_space=_etcd_txn_grows, cost=EntryCosts.etcd_txn),
     EtcdLeaseGrant: Traits(takes_space=True),
-    Compact: Traits(),
     ImportKeys: Traits(takes_space=lambda it: bool(it.keys), cost=EntryCosts.import_keys),
     SetInvariant: Traits(takes_space=_is_set),
     GuardPrefix: Traits(takes_space=_is_set),
@@ -309,13 +306,5 @@ TRAITS: dict[type[Command | Operation | EtcdOperation], Traits] = {
     SessionOpen: Traits("open"),
     SessionClose: Traits("close", passes=True),
     Resolve: Traits("resolve"),
-    Bootstrap: Traits(),
-    MemberDisk: Traits(),
-    Configure: Traits(),
-    HashMarker: Traits(),
-    Upgrade: Traits(),
     SetLimits: Traits(),
-    SetDefaults: Traits(),
-    NameCluster: Traits(),
-    RaiseRevision: Traits(),
 }

@@ -13,7 +13,7 @@ from kvraft.core.tables.history import Cause
 from kvraft.frontends.http.server import HttpServer, pages
 from kvraft.v1 import kv_pb2
 from tests.support.nodes.closed_node import PIPELINE, USERS, bearer, closed_node
-from tests.support.nodes.method_samples import METHODS, sample
+from tests.support.nodes.samples import METHODS, sample
 
 pytestmark = pytest.mark.asyncio
 
@@ -76,7 +76,7 @@ def is_refusal(path, reply, user):
 async def outcomes(closed, frontend, api, mode):
     """Yield each method and caller of an API with the reply, and the refusals that it caused."""
     await closed.apply(Put(b"app/e/1", b"leader"))
-    for path, (right, _) in METHODS.items():
+    for path, row in METHODS.items():
         if not closed.serves(frontend, path) or path.startswith("/kvraft.v1.") != (api == "kvraft"):
             continue
         for user in CALLERS[:1] if path.endswith(("Login", "Authenticate")) else CALLERS:
@@ -87,7 +87,7 @@ async def outcomes(closed, frontend, api, mode):
             events = (it for each in machine.history_after(revision, 99) for it in each.events)
             has_changed = any(event.cause is not Cause.EXPIRED for event in events)
             has_changed |= machine.access.revision != access_revision
-            yield path, user, user in ALLOWED[right], reply, has_changed
+            yield path, user, user in ALLOWED[row.right], reply, has_changed
             if closed.node.machine.access.mode is not mode:
                 await closed.apply(SetAccess(mode))
 

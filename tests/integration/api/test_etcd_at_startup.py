@@ -9,7 +9,7 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.services import Services
 from kvraft.node.in_memory import MemoryNode
-from tests.support.nodes.method_samples import sample
+from tests.support.nodes.samples import sample
 
 pytestmark = pytest.mark.asyncio
 ABOVE_DEFAULT_S = ServiceLimits().deadline_ms / 1000 + 1

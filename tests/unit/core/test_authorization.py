@@ -19,7 +19,7 @@ from kvraft.core.format.access_commands import (
     Mode,
     RevokeToken,
     SetAccess,
-    SetQuota,
+    SetRole,
     Verb,
     token_digest,
 )
@@ -46,12 +46,10 @@ from kvraft.core.format.commands import (
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
-    Limit,
     MemberDisk,
     Operation,
     Peer,
     Put,
-    RaiseRevision,
     Reason,
     Release,
     Request,
@@ -60,14 +58,11 @@ from kvraft.core.format.commands import (
     SessionOpen,
     SessionRequestId,
     SetInvariant,
-    SetLimits,
     Txn,
     Update,
-    Upgrade,
 )
 from kvraft.core.format.conditions import All, Clause, Not, Operator, Target
 from kvraft.core.format.etcd_commands import (
-    Compact,
     Compare,
     EtcdDelete,
     EtcdLeaseGrant,
@@ -76,7 +71,6 @@ from kvraft.core.format.etcd_commands import (
     EtcdRange,
     EtcdTxn,
 )
-from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.results import (
     Ending,
     KeyValue,
@@ -86,10 +80,12 @@ from kvraft.core.format.results import (
     Replayed,
     Resolved,
 )
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.snapshot import restored
 from kvraft.replica.writes.traits import EntryCosts
 from tests.support.core.access import ADA, ALICE, BOB, SHARED, by, on_prefix, with_users
 from tests.support.core.states import MEMBERS, apply, digest, encoding, last_entry, loaded
+from tests.support.nodes.samples import RIGHTS
 
 DENIED, UNKNOWN = Reason.PERMISSION_DENIED, Reason.UNAUTHENTICATED
 ADD = (Action(ActionKind.ADD, 1),)
@@ -243,29 +239,23 @@ def test_a_user_works_within_its_grants():
     ]
 
 
-@pytest.mark.parametrize(
-    ("command", "needs_admin"),
-    [
-        (Compact(1), False),
-        (HashMarker(1), False),
-        (Upgrade(5), False),
-        (RaiseRevision(9), False),
-        (ImportKeys(0, (ImportedKey(b"a/1", b"", 0, 1, 1, 5),)), True),
-        (SetLimits((Limit("leases", 5),)), True),
-        (SetInvariant(b"a/", True, minimum=0), True),
-        (GuardPrefix(b"a/", b"a/l"), True),
-        (SetQuota(b"a/", 1), True),
-        (ChangeUser("alice", grant_roles=("admin",)), True),
-        (SetAccess(Mode.OFF), True),
-    ],
-    ids=repr,
-)
-def test_administration_needs_its_verb(command, needs_admin):
-    machine = with_users()
-    by(machine, ADA, ChangeUser("bob", grant_roles=("operator",)))
-    assert_denied(machine, ALICE, command)
-    assert reason(by(machine, BOB, command)) is (DENIED if needs_admin else None)
-    assert reason(by(machine, RECOVERY, command)) in {None, Reason.COMPACTED}
+@pytest.mark.parametrize(("sample", "right"), RIGHTS.items(), ids=[each.name for each in RIGHTS])
+def test_a_command_needs_exactly_the_right_of_its_sample(sample, right):
+    def with_verbs(verbs):
+        """Return a state in which Alice has these verbs for all keys."""
+        machine = with_users(version=NEWEST_VERSION)
+        assert reason(by(machine, ADA, SetRole("a", tuple(map(Grant, verbs))))) is None
+        return machine
+
+    if right == "node":
+        assert_denied(with_verbs(()), ADA, sample.command)
+        return
+    needed = {Verb[name.upper()] for name in right.split("+") if name != "user"}
+    for verb in needed:
+        assert_denied(with_verbs(set(Verb) - {verb, Verb.ADMIN}), ALICE, sample.command)
+    assert reason(by(with_verbs(needed), ALICE, sample.command)) is not DENIED
+    assert reason(by(with_verbs(()), RECOVERY, sample.command)) is not DENIED
+    assert_denied(with_verbs(()), ANONYMOUS, sample.command, UNKNOWN)
 
 
 # -- Callers

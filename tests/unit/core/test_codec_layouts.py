@@ -3,6 +3,7 @@
 A literal here may only ever be joined by another version's.
 """
 
+from collections import Counter
 from typing import get_args
 
 import pytest
@@ -13,86 +14,46 @@ from kvraft.core.format.access_commands import (
     AddToken,
     AddUser,
     Caller,
-    ChangeRole,
-    ChangeUser,
     CreateToken,
-    DeleteRole,
-    DeleteUser,
     EndLogin,
-    Grant,
-    GrantEtcdRole,
     Mode,
     Password,
-    RevokeEtcdRole,
-    RevokeToken,
     SetAccess,
-    SetLeaseQuota,
-    SetQuota,
-    SetRole,
-    Verb,
 )
 from kvraft.core.format.commands import (
     Acquire,
-    Action,
-    ActionKind,
     As,
-    Attach,
+    BareCommand,
     Bootstrap,
     Command,
-    CompareAndSet,
     Configure,
-    Confirm,
     Delete,
-    DeleteRange,
-    DetachingUpdate,
-    Expect,
     Fence,
-    Get,
-    GetRange,
     GuardPrefix,
-    HashMarker,
-    KeyRequestId,
-    LeaseGrant,
-    LeaseKeepAlive,
-    LeaseRevoke,
-    Limit,
     LockMode,
     Member,
-    MemberDisk,
-    NameCluster,
+    Operation,
     Peer,
     Put,
-    RaiseRevision,
     Reason,
     Release,
     Removal,
-    RenewLeases,
     Replacement,
     Request,
-    Resolve,
-    SessionClose,
     SessionOpen,
     SessionRequestId,
-    SetDefaults,
     SetInvariant,
-    SetLimits,
-    Txn,
-    Update,
     Upgrade,
     decode_command,
     encode_command,
 )
 from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.format.declarations import DECLARATIONS
 from kvraft.core.format.etcd_commands import (
-    Compact,
-    Compare,
     EtcdDelete,
-    EtcdLeaseGrant,
+    EtcdOperation,
     EtcdPut,
-    EtcdRange,
-    EtcdTxn,
 )
-from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.limits import OF_ALL_VERSIONS, ApplyLimits
 from kvraft.core.format.results import (
     AccessResult,
@@ -132,199 +93,123 @@ from kvraft.core.format.results import (
     decode_result,
     encode_result,
 )
+from tests.support.nodes.samples import CLAUSE, CLAUSE_HEX, RIGHTS, Encoded, Q
 
-CLAUSE = Clause(b"k", Target.NUMBER, Operator.GT, (500,))
 ANY_LITERAL = (None, True, False, 1.5, "é", b"b")
 ENTRY = KeyValue(b"k", b"v", 2, 3, 2, 0)
 LIMITS = len(OF_ALL_VERSIONS)
 OMITTED = KeyValue(b"k", b"", 2, 3, 2, 0, value_omitted=True)
 
-Q = "{:02x}00000000000000".format  # a small int64
 ENTRY_HEX = "01006b" + "0100000076" + Q(2) + Q(3) + Q(2) + Q(0) + "00"
 OMITTED_HEX = "01006b" + "00000000" + Q(2) + Q(3) + Q(2) + Q(0) + "01"
-CLAUSE_HEX = "010705" + "01006b" + "0000" + "01000000" + "03f401000000000000"
 
 
-@pytest.mark.parametrize(
-    ("command", "kind", "body"),
-    [
-        (
-            Put(b"key", b"value", lease_id=5, return_previous=True),
-            "01",
-            "09" + Q(5) + Q(0) + "03006b6579" + "76616c7565",  # options, lease, ttl, key, value
-        ),
-        (
-            CompareAndSet(b"k", b"v", Expect(version=3, value=b"o")),
-            "02",
-            "00" + Q(0) + Q(0) + "01006b" + "06" + Q(3) + Q(0) + Q(0) + "010000006f" + "76",
-        ),
-        (Delete(b"k"), "03", "006b"),
-        (DeleteRange(b"a", b"b"), "04", "01" + "010061" + "62"),
-        (LeaseGrant(9, 5), "05", "01" + Q(5) + Q(9)),
-        (LeaseKeepAlive(5), "06", Q(5)),
-        (RenewLeases((7, 9)), "39", "0200" + Q(7) + Q(9)),
-        (LeaseRevoke(5), "07", Q(5)),
-        (
-            Bootstrap(5, (Member("n", 7),), ApplyLimits(*range(LIMITS))),
-            "08",
-            Q(5) + "01" + "016e" + Q(7) + "0200" + "".join(map(Q, range(LIMITS))),
-        ),
-        (MemberDisk(Member("n", 7)), "09", "016e" + Q(7) + "0200"),
-        (HashMarker(3), "0a", Q(3)),
-        (Upgrade(3), "19", "0300"),
-        (Upgrade(5, ("a", "b")), "19", "0500" + "02" + "0161" + "0162"),
-        (SetLimits((Limit("leases", 5),)), "1a", "01" + "06" + b"leases".hex() + Q(5)),
-        (RaiseRevision(9), "37", Q(9)),
-        (
-            ImportKeys(1, (ImportedKey(b"k", b"v", 2, 3, 4, 5, 6),)),
-            "3a",
-            Q(1) + "0100" + Q(2) + Q(3) + Q(4) + Q(5) + Q(6) + "01006b" + "0100000076",
-        ),
-        (SetDefaults(1 << 25), "38", "0000000200000000"),
-        (NameCluster("shop"), "1b", "04" + b"shop".hex()),
-        (
-            Configure(2, (Peer("a", "h:1", is_learner=True, since=7),)),
-            "1d",
-            Q(2) + "01" + "01" + Q(7) + "0161" + "03" + b"h:1".hex(),
-        ),
-        (
-            Configure(2, (), (Replacement("a", "b", "h", is_forced=True),), (Removal("c", "d"),)),
-            "1e",
-            Q(2) + "00" + "01" + "01" + "0161" + "0162" + "0168" + "01" + "0163" + "0164" + "00",
-        ),
-        (DetachingUpdate(b"k", ()), "1c", "00" + Q(0) + Q(0) + "01006b" + "0000"),
-        (
-            Update(
-                b"k",
-                (Action(ActionKind.ADD, -75), Action(ActionKind.JSON_SET, b"1", "/p")),
-                ttl_ms=9,
-            ),
-            "0b",
-            "02" + Q(0) + Q(9) + "01006b" + "0200"  # two actions: kind, pointer, operand
-            "03" + "0000" + "03b5ffffffffffffff" + "08" + "02002f70" + "060100000031",
-        ),
-        (
-            Txn(
-                CLAUSE,
-                (Get(b"g"), Put(b"p", b"")),
-                (GetRange(b"a", b"b", 7, keys_only=True), Txn(None, (Delete(b"d"),))),
-            ),
-            "0c",
-            CLAUSE_HEX + "0200"  # then: two operations, each type, length, body
-            "12" + "01000000" + "67"
-            "01" + "14000000" + "00" + Q(0) + Q(0) + "010070" + "0200"  # otherwise: two
-            "13" + "0d000000" + "03" + Q(7) + "010061" + "62"
-            "0c" + "0c000000" + "00" + "0100" + "03" + "02000000" + "0064" + "0000",
-        ),
-        (SetInvariant(b"k", True, minimum=0, immutable=True), "0d", "0b" + Q(0) + Q(0) + "6b"),
-        (SessionOpen(), "0e", ""),
-        (SessionClose(5), "0f", Q(5)),
-        (Resolve(KeyRequestId(b"id")), "10", "02" + "026964"),
-        (
-            Request(Delete(b"k"), CLAUSE, SessionRequestId(5, 6, 4)),
-            "11",
-            "01" + Q(5) + Q(6) + Q(4) + CLAUSE_HEX + "00" + "03" + "006b",
-        ),
-        (
-            Request(Delete(b"k"), fences=(Fence(b"x", 7), Fence(b"yy", 8))),
-            "11",
-            "00" + "00" + "02" + "010078" + Q(7) + "02007979" + Q(8) + "03" + "006b",
-        ),
-        (
-            Request(
-                Delete(b"k"),
-                All(
-                    (
-                        Not(Clause(b"j", Target.JSON, Operator.IN, ANY_LITERAL, "/p")),
-                        AnyOf((CLAUSE,)),
-                    )
-                ),
-            ),
-            "11",
-            "00" + "020200"  # nobody asks; all of two: not a clause with six operands, any of one
-            "04" + "010807" + "01006a" + "02002f70" + "06000000"
-            "00" + "02" + "01" + "04000000000000f83f" + "0502000000c3a9" + "060100000062"
-            "030100" + CLAUSE_HEX + "00" + "03" + "006b",
-        ),
-        (
-            Acquire(b"k", (b"x", b"yy"), ttl_ms=9, owner=b"o", wait_ms=0),
-            "14",  # options, mode, five numbers, key, owner, names
-            "06" + "01" + Q(1) + Q(0) + Q(9) + Q(0) + Q(0) + "016b" + "016f" + "0200"
-            "010078" + "02007979",
-        ),
-        (
-            Acquire(b"k", (b"x",), LockMode.COUNTED, 3, lease_id=5, max_hold_ms=7),
-            "14",
-            "09" + "03" + Q(3) + Q(5) + Q(0) + Q(0) + Q(7) + "016b" + "00" + "0100" + "010078",
-        ),
-        (Attach((7, 8)), "15", "02000000" + Q(7) + Q(8)),
-        (Confirm(b"k"), "16", "6b"),
-        (Release(key=b"k", end_lease=True), "17", "05" + "016b"),
-        (Release(key=b"k", unless_confirmed=True), "17", "09" + "016b"),
-        (Release(fence=Fence(b"x", 7)), "17", "02" + "010078" + Q(7)),
-        (GuardPrefix(b"p", lock=b"x"), "18", "01" + "010070" + "78"),
-        (GuardPrefix(b"p", per_key=True), "18", "02" + "010070"),
-        (GuardPrefix(b""), "18", "00" + "0000"),
-        (EtcdPut(b"k", b"v", 5, prev_kv=True), "1f", "04" + Q(5) + "01006b" + "0100000076"),
-        (EtcdPut(b"k", b"", ignore_value=True), "1f", "01" + Q(0) + "01006b" + "00000000"),
-        (EtcdDelete(b"a", b"b", prev_kv=True), "20", "01" + "010061" + "010062"),
-        (
-            EtcdTxn(
-                (Compare(b"a", Target.VERSION, Operator.GT, 7, b"b"),),
-                (EtcdRange(b"k", b"", 9),),
-                (EtcdTxn((), (EtcdDelete(b"k"),)),),
-            ),
-            "21",
-            "".join(
-                [
-                    "0100" + "0100" + "0100",  # the lengths of the three lists
-                    "02" + "05" + "010061" + "010062" + "03" + Q(7),
-                    "24" + Q(9) + "01006b" + "0000",
-                    "21" + "0000" + "0100" + "0000" + "20" + "00" + "01006b" + "0000",
-                ]
+VARIANTS = [
+    (
+        Put(b"key", b"value", lease_id=5, return_previous=True),
+        1,
+        2,
+        "09" + Q(5) + Q(0) + "03006b6579" + "76616c7565",  # options, lease, ttl, key, value
+    ),
+    (Upgrade(5, ("a", "b")), 25, 3, "0500" + "02" + "0161" + "0162"),
+    (
+        Configure(2, (Peer("a", "h:1", is_learner=True, since=7),)),
+        29,
+        4,
+        Q(2) + "01" + "01" + Q(7) + "0161" + "03" + b"h:1".hex(),
+    ),
+    (
+        Configure(2, (), (Replacement("a", "b", "h", is_forced=True),), (Removal("c", "d"),)),
+        30,
+        5,
+        Q(2) + "00" + "01" + "01" + "0161" + "0162" + "0168" + "01" + "0163" + "0164" + "00",
+    ),
+    (SetInvariant(b"k", True, minimum=0, immutable=True), 13, 2, "0b" + Q(0) + Q(0) + "6b"),
+    (
+        Request(Delete(b"k"), CLAUSE, SessionRequestId(5, 6, 4)),
+        17,
+        2,
+        "01" + Q(5) + Q(6) + Q(4) + CLAUSE_HEX + "00" + "03" + "006b",
+    ),
+    (
+        Request(Delete(b"k"), fences=(Fence(b"x", 7), Fence(b"yy", 8))),
+        17,
+        2,
+        "00" + "00" + "02" + "010078" + Q(7) + "02007979" + Q(8) + "03" + "006b",
+    ),
+    (
+        Request(
+            Delete(b"k"),
+            All(
+                (
+                    Not(Clause(b"j", Target.JSON, Operator.IN, ANY_LITERAL, "/p")),
+                    AnyOf((CLAUSE,)),
+                )
             ),
         ),
-        (EtcdLeaseGrant(7, 5), "22", "01" + Q(5) + Q(7)),
-        (Compact(7), "23", Q(7)),
-        (As(Caller("u", 2), SessionOpen(), True), "25", "01" + Q(2) + "0175" + "0e020000000000"),
-        (
-            AddUser("u", ("r",), ("c",), Password(b"s", b"d")),
-            "26",
-            "0175" + "010172" + "01010063" + "01" + "0173" + "0164",
-        ),
-        (
-            ChangeUser("u", False, ("g",), ("r",), ("a",), ("c",), None, True),
-            "27",
-            "0175" + "0100" + "010167" + "010172" + "01010061" + "01010063" + "00" + "01",
-        ),
-        (DeleteUser("u"), "28", "0175"),
-        (AddToken("u", b"d", "l", 9), "29", Q(9) + "0175" + "0164" + "016c"),
-        (RevokeToken(3), "2a", Q(3)),
-        (SetRole("r", (Grant(Verb.ADMIN),), True), "2b", "01" + "0172" + "0100" + "00060000"),
-        (
-            ChangeRole("r", (), (Grant(Verb.WRITE, b"a", b"b"),)),
-            "2c",
-            "0172" + "0000" + "0100" + "0102" + "010061" + "010062",
-        ),
-        (DeleteRole("r"), "2d", "0172"),
-        (SetAccess(Mode.ON, for_root=True), "2e", "0301"),
-        (SetQuota(b"p", None, 5), "2f", "02" + Q(0) + Q(5) + "010070"),
-        (AddEtcdUser("u", Password(b"s", b"d")), "30", "0175" + "01" + "0173" + "0164"),
-        (GrantEtcdRole("u", "r"), "31", "0175" + "0172"),
-        (RevokeEtcdRole("u", "r"), "32", "0175" + "0172"),
-        (CreateToken("u", b"d", "l", 5), "33", Q(5) + "0175" + "0164" + "016c"),
-        (SetLeaseQuota("u", 5), "34", "01" + Q(5) + "0175"),
-        (AddLogin(b"d", 5), "35", Q(5) + "0164"),
-        (EndLogin(b"d"), "36", "0164"),
-    ],
-)
-def test_the_layout_of_a_command_stays(command, kind, body):
-    raw = encode_command(command)
-    size = (len(body) // 2).to_bytes(4, "little").hex()
-    since = {"19": "03", "1a": "03", "1b": "04", "1c": "04", "1d": "04", "3a": "07"}
-    version = since.get(kind, "06" if kind >= "30" else "05" if kind >= "1e" else "02")
-    assert raw.hex() == kind + version + "00" + size + body  # type, version, flags, length
-    assert decode_command(raw) == command
+        17,
+        2,
+        "00" + "020200"  # nobody asks; all of two: not a clause with six operands, any of one
+        "04" + "010807" + "01006a" + "02002f70" + "06000000"
+        "00" + "02" + "01" + "04000000000000f83f" + "0502000000c3a9" + "060100000062"
+        "030100" + CLAUSE_HEX + "00" + "03" + "006b",
+    ),
+    (
+        Acquire(b"k", (b"x",), LockMode.COUNTED, 3, lease_id=5, max_hold_ms=7),
+        20,
+        2,
+        "09" + "03" + Q(3) + Q(5) + Q(0) + Q(0) + Q(7) + "016b" + "00" + "0100" + "010078",
+    ),
+    (Release(key=b"k", end_lease=True), 23, 2, "05" + "016b"),
+    (Release(key=b"k", unless_confirmed=True), 23, 2, "09" + "016b"),
+    (GuardPrefix(b"p", per_key=True), 24, 2, "02" + "010070"),
+    (GuardPrefix(b""), 24, 2, "00" + "0000"),
+    (EtcdPut(b"k", b"v", 5, prev_kv=True), 31, 5, "04" + Q(5) + "01006b" + "0100000076"),
+    (EtcdPut(b"k", b"", ignore_value=True), 31, 5, "01" + Q(0) + "01006b" + "00000000"),
+    (EtcdDelete(b"a", b"b", prev_kv=True), 32, 5, "01" + "010061" + "010062"),
+    (As(Caller("u", 2), SessionOpen(), True), 37, 5, "01" + Q(2) + "0175" + "0e020000000000"),
+    (
+        AddUser("u", ("r",), ("c",), Password(b"s", b"d")),
+        38,
+        5,
+        "0175" + "010172" + "01010063" + "01" + "0173" + "0164",
+    ),
+    (AddToken("u", b"d", "l", 9), 41, 5, Q(9) + "0175" + "0164" + "016c"),
+    (AddEtcdUser("u", Password(b"s", b"d")), 48, 6, "0175" + "01" + "0173" + "0164"),
+    (CreateToken("u", b"d", "l", 5), 51, 6, Q(5) + "0175" + "0164" + "016c"),
+    (AddLogin(b"d", 5), 53, 6, Q(5) + "0164"),
+    (EndLogin(b"d"), 54, 6, "0164"),
+    (
+        Bootstrap(5, (Member("n", 7),), ApplyLimits(*range(LIMITS))),
+        8,
+        2,
+        Q(5) + "01" + "016e" + Q(7) + "0200" + "".join(map(Q, range(LIMITS))),
+    ),
+    (SetAccess(Mode.ON, for_root=True), 46, 5, "0301"),
+]
+"""The wrappers, and the options and fields that the sample of a command does not use."""
+COMMANDS = [*RIGHTS, *(Encoded(*each) for each in VARIANTS)]
+
+
+@pytest.mark.parametrize("sample", COMMANDS, ids=lambda each: each.name)
+def test_the_layout_of_a_command_stays(sample):
+    raw, body = encode_command(sample.command), bytes.fromhex(sample.body)
+    flags, size = 0, len(body).to_bytes(4, "little")
+    assert raw == bytes([sample.number, sample.since, flags]) + size + body
+    assert decode_command(raw) == sample.command
+
+
+def test_every_command_has_one_sample():
+    assert Counter(type(each.command) for each in RIGHTS) == Counter(get_args(BareCommand))
+    assert {type(each.command) for each in COMMANDS} == set(get_args(Command))
+
+
+def test_every_command_and_operation_is_declared_with_its_own_number():
+    kinds = {*get_args(BareCommand), *get_args(Operation), *get_args(EtcdOperation)}
+    numbers = {(DECLARATIONS[kind].number, kind) for kind in kinds}
+    numbers |= {(each.number, type(each.command)) for each in COMMANDS}
+    assert DECLARATIONS.keys() == kinds
+    assert len(dict(numbers)) == len(numbers)
 
 
 @pytest.mark.parametrize(
@@ -407,10 +292,6 @@ def test_the_layout_of_a_result_stays(result, kind, body):
     assert decode_result(raw) == result
 
 
-@pytest.mark.parametrize(
-    ("test", "kinds"),
-    [(test_the_layout_of_a_command_stays, Command), (test_the_layout_of_a_result_stays, Result)],
-)
-def test_every_kind_has_a_literal_here(test, kinds):
-    values = [value for value, *_ in test.pytestmark[0].args[1]]
-    assert set(map(type, values)) == set(get_args(kinds))
+def test_every_result_has_a_literal_here():
+    results = [result for result, *_ in test_the_layout_of_a_result_stays.pytestmark[0].args[1]]
+    assert set(map(type, results)) == set(get_args(Result))

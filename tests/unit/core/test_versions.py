@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.core.format import commands
 from kvraft.core.format.commands import (
     EMPTY_SLOT,
     Acquire,
@@ -30,6 +29,7 @@ from kvraft.core.format.commands import (
     encode_entry,
     version_of,
 )
+from kvraft.core.format.declarations import DECLARATIONS
 from kvraft.core.format.layouts import UnknownCommandError
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import (
@@ -256,7 +256,7 @@ def test_each_new_command_names_its_version():
 
 def test_a_new_operation_needs_the_newer_version_in_any_place(monkeypatch):
     put = Put(b"k", b"v")
-    monkeypatch.setitem(commands._SINCE, commands._TYPES[Put], 9)
+    monkeypatch.setitem(DECLARATIONS, Put, DECLARATIONS[Put]._replace(since=9))
     inner = Txn(None, (Get(b"k"),), (put,))
     assert {version_of(each) for each in (put, Request(put), inner, Txn(None, (inner,)))} == {9}
 

@@ -4,15 +4,24 @@ import asyncio
 
 import pytest
 
-from kvraft.api.access.audit import Audit
+from kvraft.api.access.audit import AUDITED, Audit, _details
+from kvraft.core.format.commands import Configure, HashMarker, LeaseRevoke, Release, Upgrade
+from kvraft.core.format.declarations import DECLARATIONS, Right
 from kvraft.core.machine import StateMachine
 from tests.support.nodes.closed_node import closed_node
+from tests.support.nodes.samples import METHODS, RIGHTS, sample
 
 pytestmark = pytest.mark.asyncio
 
 CLUSTER = "/kvraft.v1.ClusterService/"
 GRANT, REVOKE = "/kvraft.v1.LeaseService/Grant", "/kvraft.v1.LeaseService/Revoke"
 ACQUIRE, RELEASE = "/kvraft.v1.LockService/Acquire", "/kvraft.v1.LockService/Release"
+EXEMPT = {
+    Configure: "its handlers record the request as ChangeMembers, and the leader promotes learners",
+    HashMarker: "it changes nothing",
+    Upgrade: "only the leader proposes it, and an operator's HoldUpgrade is recorded",
+}
+"""The commands that need OPERATE or ADMIN and are not audited, with the reason."""
 
 
 class Lines(list):
@@ -73,6 +82,32 @@ async def test_administration_is_recorded_with_its_details(path, request_fields,
         await closed.call("nghttp2", path, request_fields, "nobody")
         await closed.call("nghttp2", path, request_fields, "admin")
         assert lines == [expected]
+
+
+async def test_every_administrative_command_is_audited_or_exempt():
+    rights = (Right.OPERATE, Right.ADMIN)
+    administrative = {kind for kind, each in DECLARATIONS.items() if each.right in rights}
+    assert administrative - AUDITED == EXEMPT.keys()
+    assert AUDITED - administrative == {LeaseRevoke, Release}
+
+
+async def test_every_audited_command_is_recorded_with_details():
+    audited = [each.command for each in RIGHTS if type(each.command) in AUDITED]
+    assert [command for command in audited if not _details(command)] == []
+
+
+async def test_every_method_that_proposes_an_administrative_command_is_recorded():
+    unrecorded = set()
+    async with closed_node() as closed:
+        lines = Lines(closed)
+        for path, row in METHODS.items():
+            if row.commands and row.right in ("operate", "admin"):
+                lines.clear()
+                await closed.call("in-process", path, sample(path, 1), "admin")
+                if len(lines) != 1:
+                    unrecorded.add(path)
+    malformed = {CLUSTER + "AddMembers", CLUSTER + "ReplaceMember"}  # their samples name no member
+    assert unrecorded == {CLUSTER + "StateHash", *malformed}
 
 
 @pytest.mark.parametrize("frontend", ["nghttp2", "pipeline", "http", "etcd"])

@@ -13,7 +13,7 @@ from kvraft.api.execution.methods import STREAM, TASK, MethodSpec, path_of
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.replica.writes.traits import TRAITS, traits_of
 from tests.support.nodes.closed_node import closed_node
-from tests.support.nodes.method_samples import sample
+from tests.support.nodes.samples import sample
 
 pytestmark = pytest.mark.asyncio
 PUT = "/kvraft.v1.KVService/Put"

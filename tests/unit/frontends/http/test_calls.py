@@ -6,15 +6,16 @@ from base64 import encodebytes
 import grpc
 import grpc.aio
 import pytest
-from google.protobuf import descriptor_pool, json_format, message_factory
+from google.protobuf import json_format, message_factory
 
 from kvraft.api.common.errors import STATUS
+from kvraft.api.execution.methods import descriptors, path_of
 from kvraft.core.format.commands import Outcome, Put, Reason
 from kvraft.frontends.http.server import HANDOVER_RETRIES
 from kvraft.frontends.metadata import DETAILS_KEY
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.scheduling.scheduler import Priority
-from kvraft.v1 import error_pb2
+from kvraft.v1 import access_pb2, cluster_pb2, error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 from kvraft_client._wire import rpc
 
 pytestmark = [pytest.mark.tier("test"), pytest.mark.asyncio]
@@ -38,19 +39,17 @@ async def by_grpc(http, name, request, response):
             return info.reason, info.metadata["outcome"], error.details()
 
 
-UNARY = {
-    "KVService": ["Get", "List", "Put", "Delete", "CompareAndSet", "Update", "Txn"],
-    "LeaseService": ["Grant", "Revoke", "Describe", "List"],
-    "LockService": ["Confirm", "Release", "CheckFence", "Describe", "List"],
-    "SessionService": ["Open", "Close", "Resolve"],
-    "ClusterService": ["Status", "Members", "ListInvariants", "ListGuards", "Contention"],
-    "AccessService": [
-        "WhoAmI", "AddUser", "UpdateUser", "SetPassword", "RemoveUser", "ListUsers", "SetRole",
-        "Logout", "SetLeaseQuota",
-        "UpdateRole", "RemoveRole", "ListRoles", "CreateToken", "RevokeToken", "SetAccessMode",
-        "AccessStatus", "ListRefusals", "CheckAccess", "SetQuota", "ListQuotas",
-    ],
+NOT_COMPARED = {
+    "SetLimits", "HoldUpgrade", "StateHash", "TransferLeadership", "SetInvariant", "GuardPrefix",
+    "Limits", "Begin", "ConfirmMove", "RaiseRevision", "AddMembers", "RemoveMember",
+    "ReplaceMember", "Login", "History", "ListRuns", "ListDeadLetters",
 }  # fmt: skip
+UNARY = {
+    path_of(method): method
+    for module in (kv_pb2, lease_pb2, lock_pb2, session_pb2, cluster_pb2, access_pb2)
+    for name, method in descriptors(module).items()
+    if not method.server_streaming and name not in NOT_COMPARED
+}
 GIVEN = [
     {},
     {"key": "YQ=="},
@@ -62,14 +61,10 @@ GIVEN = [
 ]
 
 
-@pytest.mark.parametrize(
-    "name", [f"{service}/{each}" for service in UNARY for each in UNARY[service]]
-)
-async def test_http_and_grpc_give_the_same_answers(http, name):
-    full, compared = f"/kvraft.v1.{name}", 0
-    service, method = full[1:].split("/")
-    found = descriptor_pool.Default().FindServiceByName(service).methods_by_name[method]
-    response = message_factory.GetMessageClass(found.output_type)
+@pytest.mark.parametrize("full", UNARY)
+async def test_http_and_grpc_give_the_same_answers(http, full):
+    name, compared = full.removeprefix("/kvraft.v1."), 0
+    response = message_factory.GetMessageClass(UNARY[full].output_type)
     for given in GIVEN:
         request = http.grpc.services.methods[full].request()
         try:
@@ -95,13 +90,8 @@ async def test_every_unary_method_is_compared(http):
     unary = {
         name for name, method in http.grpc.services.methods.items() if not method.streams_responses
     }
-    named = {f"/kvraft.v1.{service}/{each}" for service in UNARY for each in UNARY[service]}
-    others = {"SetLimits", "HoldUpgrade", "StateHash", "TransferLeadership", "SetInvariant",
-              "GuardPrefix", "Limits", "Begin", "ConfirmMove", "RaiseRevision",
-              "AddMembers", "RemoveMember",
-              "ReplaceMember", "Login", "History", "ListRuns", "ListDeadLetters"}  # fmt: skip
-    assert named <= unary
-    assert {name.rpartition("/")[2] for name in unary - named} <= others, unary - named
+    assert UNARY.keys() <= unary
+    assert {name.rpartition("/")[2] for name in unary - UNARY.keys()} <= NOT_COMPARED
 
 
 async def test_an_error_has_all_details_that_grpc_gives(http):
