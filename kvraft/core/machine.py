@@ -39,8 +39,8 @@ from kvraft.core.apply.lease_lifecycle import Lifetimes
 from kvraft.core.apply.lock_queues import LockQueues
 from kvraft.core.apply.removal import Unfinished
 from kvraft.core.apply.writes import unmet
+from kvraft.core.checks.field_checks import invalid
 from kvraft.core.checks.rights import AccessDenial, Rights
-from kvraft.core.checks.validation import invalid
 from kvraft.core.format.access_commands import ANONYMOUS, Caller, LoginCommand, Mode, Verb
 from kvraft.core.format.commands import (
     EMPTY_SLOT,

@@ -7,7 +7,7 @@ from urllib.parse import unquote_to_bytes
 from google.protobuf.descriptor import EnumDescriptor
 
 from kvraft.api.common.errors import CallError, invalid, require
-from kvraft.core.checks.validation import at, below, not_within, too_many
+from kvraft.core.checks.field_checks import at, below, not_within, too_many
 from kvraft.core.format.commands import (
     Fence,
     KeyRequestId,

@@ -16,7 +16,8 @@ from kvraft.api.common.requests import LINEARIZABLE, ReadOptions, fences_in
 from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.etcd.errors import NO_LEADER
 from kvraft.api.execution.gateway import Gateway, GetState, Handler, future_of
-from kvraft.core.checks.validation import fences_refusal, shown
+from kvraft.core.checks.field_checks import shown
+from kvraft.core.checks.validation import fences_refusal
 from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.core.format.commands import Command, Fence, Mutation, Outcome, Reason, Request
 from kvraft.core.format.limits import RequestLimits

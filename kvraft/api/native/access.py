@@ -24,8 +24,8 @@ from kvraft.api.native.access_messages import (
 )
 from kvraft.api.native.logins import Logins
 from kvraft.core.checks.access_validation import access_refusal
+from kvraft.core.checks.field_checks import not_within
 from kvraft.core.checks.rights import described
-from kvraft.core.checks.validation import not_within
 from kvraft.core.format.access_commands import (
     ROOT,
     AccessCommand,

@@ -17,6 +17,7 @@ from kvraft.api.native.locks import fill_place
 from kvraft.api.native.member_watches import MemberWatches
 from kvraft.api.native.members import peer_addresses, reconfigure
 from kvraft.consensus.interface import Role
+from kvraft.core.checks.field_checks import shown
 from kvraft.core.checks.members import (
     admitted,
     removal_of,
@@ -25,7 +26,6 @@ from kvraft.core.checks.members import (
     with_learners,
     without,
 )
-from kvraft.core.checks.validation import shown
 from kvraft.core.format.access_commands import Mode, Verb
 from kvraft.core.format.commands import (
     EMPTY_SLOT,

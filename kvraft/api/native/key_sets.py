@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvraft.api.common.errors import require
+from kvraft.core.checks.field_checks import not_within, range_refusal
 from kvraft.core.checks.rights import compile_grants
-from kvraft.core.checks.validation import not_within, range_refusal
 from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.core.format.limits import RequestLimits
 from kvraft.replica.access.credentials import all_of

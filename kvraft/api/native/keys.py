@@ -20,7 +20,7 @@ from kvraft.api.common.requests import (
 from kvraft.api.execution.calls import Calls
 from kvraft.api.execution.executor import CommandCall, ReadCall, long_read
 from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
-from kvraft.core.checks.validation import (
+from kvraft.core.checks.field_checks import (
     at,
     name_refusal,
     not_within,

@@ -13,7 +13,7 @@ from kvraft.api.execution.calls import Calls, OpenStreams, Send, sending_all
 from kvraft.api.execution.executor import CommandCall, ReadCall, long_read
 from kvraft.api.execution.keepalives import KeepAliveMessages, KeepAliveStream
 from kvraft.api.execution.long_responses import Building, LongResponse, Workspace
-from kvraft.core.checks.validation import lease_id_refusal
+from kvraft.core.checks.field_checks import lease_id_refusal
 from kvraft.core.format.access_commands import Verb
 from kvraft.core.format.commands import LeaseGrant, LeaseRevoke, Outcome, Reason
 from kvraft.core.format.results import LeaseResult, Refused, Result, RevokeResult

@@ -17,8 +17,9 @@ from kvraft.api.common.requests import (
 from kvraft.api.common.requirements import Visibility
 from kvraft.api.execution.calls import Calls, Send
 from kvraft.api.execution.executor import AcquireCall, CommandCall, ReadCall
+from kvraft.core.checks.field_checks import name_refusal, not_within, too_large
 from kvraft.core.checks.rights import AccessDenial, Rights, lacks
-from kvraft.core.checks.validation import fence_refusal, name_refusal, not_within, too_large
+from kvraft.core.checks.validation import fence_refusal
 from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.core.format.commands import Acquire, Confirm, Fence, LockMode, Release
 from kvraft.core.format.limits import RequestLimits

@@ -9,8 +9,8 @@ from kvraft.api.common.errors import invalid, refused_error
 from kvraft.api.execution.calls import Calls
 from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
 from kvraft.consensus.transport.framing import EVERY_ADDRESS, MAX_ADDRESS_BYTES, read_address
+from kvraft.core.checks.field_checks import shown
 from kvraft.core.checks.members import admitted
-from kvraft.core.checks.validation import shown
 from kvraft.core.format.commands import Configure, Reason
 from kvraft.core.format.results import MemberResult, Refused
 from kvraft.replica.outcomes import Answer, RequestFailure

@@ -43,7 +43,7 @@ from kvraft.api.execution.traffic import (
     SLOW_S,
     Traffic,
 )
-from kvraft.core.checks.validation import not_within
+from kvraft.core.checks.field_checks import not_within
 from kvraft.core.format.access_commands import Mode
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.format.results import encode_result

@@ -17,7 +17,7 @@ from kvraft.api.common.response_gate import ResponseGate
 from kvraft.api.execution.calls import Calls, Send
 from kvraft.api.native.key_sets import KeySet
 from kvraft.api.native.keys import fill_entry, span_of
-from kvraft.core.checks.validation import name_refusal
+from kvraft.core.checks.field_checks import name_refusal
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import KeyValue
 from kvraft.core.machine import StateMachine

@@ -2,7 +2,7 @@
 
 from kvraft.core.apply.context import ApplyContext
 from kvraft.core.apply.lease_grants import Lessor
-from kvraft.core.checks.validation import shown
+from kvraft.core.checks.field_checks import shown
 from kvraft.core.format.access_commands import Caller, Mode, Verb
 from kvraft.core.format.commands import Acquire, Attach, Confirm, LockMode, Reason
 from kvraft.core.format.results import (

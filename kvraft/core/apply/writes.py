@@ -10,7 +10,8 @@ from typing import Any, NamedTuple, TypeVar
 
 from sortedcontainers import SortedList
 
-from kvraft.core.checks.validation import attachment_conflict, shown
+from kvraft.core.checks.field_checks import shown
+from kvraft.core.checks.validation import attachment_conflict
 from kvraft.core.format.commands import (
     ABSENT,
     Action,

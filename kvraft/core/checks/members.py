@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
-from kvraft.core.checks.validation import invalid, shown
+from kvraft.core.checks.field_checks import invalid, shown
 from kvraft.core.format.commands import Configure, Peer, Reason, Removal, Replacement
 from kvraft.core.format.limits import MEMBERS_MAX
 from kvraft.core.format.results import Refused

@@ -86,21 +86,6 @@ from kvraft.core.format.limits import (
 from kvraft.core.format.results import Refused
 from kvraft.core.format.versions import NEWEST_VERSION
 
-__all__ = [
-    "at",
-    "below",
-    "invalid",
-    "lease_id_refusal",
-    "name_refusal",
-    "not_int64",
-    "not_within",
-    "range_refusal",
-    "shown",
-    "too_large",
-    "too_many",
-    "validate",
-]
-
 # -- Conditions
 # Conditions are untrusted input, so validation uses no recursion and stops at the limits.
 

@@ -4,7 +4,7 @@ from bisect import bisect_left, insort
 from itertools import islice
 from typing import NamedTuple
 
-from kvraft.core.checks.validation import shown
+from kvraft.core.checks.field_checks import shown
 from kvraft.core.format.commands import REQUEST_HASH_BYTES, KeyRequestId, Reason, RequestId
 from kvraft.core.format.layouts import CodecError
 from kvraft.core.format.limits import ApplyLimits

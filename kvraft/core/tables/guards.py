@@ -3,7 +3,7 @@
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Sequence
 
-from kvraft.core.checks.validation import shown
+from kvraft.core.checks.field_checks import shown
 from kvraft.core.format.commands import Fence, GuardPrefix, LockMode, Reason, SetInvariant
 from kvraft.core.format.conditions import number
 from kvraft.core.format.limits import ApplyLimits, RequestLimits

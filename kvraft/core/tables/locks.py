@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeVar
 
 from sortedcontainers import SortedList
 
-from kvraft.core.checks.validation import shown
+from kvraft.core.checks.field_checks import shown
 from kvraft.core.format.commands import NAMES, Fence, LockMode, Reason, Release
 from kvraft.core.format.layouts import BYTES_8, I64, U8, Reader, optional_number, refused, sized
 from kvraft.core.format.limits import PLACE_ENTRIES, ApplyLimits
