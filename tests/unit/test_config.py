@@ -183,7 +183,7 @@ def test_a_key_in_the_place_of_its_path_is_not_logged(between):
 
 @pytest.mark.parametrize("option", SETTINGS)
 def test_a_key_in_the_place_of_any_other_value_is_not_logged(option, tmp_path, capsys):
-    """A line of a file of variables was moved, or a key was pasted where its option was not."""
+    """An operator can paste a private key into the wrong flag, variable or TOML key."""
     pem = trustme.CA().issue_cert("n1").private_key_pem.bytes().decode()
     lines = pem.splitlines()
     flag = f"--{option.replace('_', '-')}"

@@ -103,7 +103,7 @@ def lock_by_ttl(race, *, is_fixed):
 
 
 def outbox(race, *, is_fixed):
-    """Without the fix, `drain` is that of release 0.6.0."""
+    """Without `is_fixed`, `drain` can delete a message that replaced the one that it delivered."""
 
     def produce():
         for body in (b"paid", b"cancelled"):

@@ -434,7 +434,7 @@ async def test_a_cancelled_call_is_freed_without_the_garbage_collector():
 
 
 async def test_the_responses_of_a_burst_share_their_writes_to_the_socket():
-    """A write for each keepalive took 40 % of a busy leader's time."""
+    """One system call for each keepalive would take much of a busy leader's time."""
     requests = [lease_pb2.KeepAliveRequest(lease_id=each) for each in range(1, 201)]
     async with serving(budget_s=10.0) as served:
         client = await served.connect()

@@ -12,7 +12,7 @@ from tests.harness.releases import RELEASES, environment_of, folder_of
 from tests.support.client import signatures
 
 INNER = {".operations.attach", ".operations.id_of", ".operations.Held.check"}
-"""They wrote messages for the client, and had no underscore."""
+"""Internal functions of released clients, which are not public despite their names."""
 PUBLIC_MODULES = {"kvraft_client.errors", *(name for _, names in PAGES.values() for name in names)}
 
 

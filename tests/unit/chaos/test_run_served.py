@@ -281,7 +281,7 @@ def test_a_starved_run_excuses_only_an_outage_under_load(others_ms, outage_ms, e
 
 @pytest.mark.parametrize(("timeout_ms", "expected"), [(500, "unknown"), (None, "invalid")])
 def test_stored_runs_get_the_rule_of_the_lost_share_if_they_had_probes(timeout_ms, expected):
-    """Release 0.7.0 wrote the first of these runs, and called it invalid."""
+    """The machine's load can explain an outage in a stored run only if that run has probes."""
     busy = [Mark(at * 1_000 * MS, "busy", "machine", value=400) for at in range(1, 21)]
 
     assert verdict(CUT, more=busy, timeout_ms=timeout_ms) == expected

@@ -74,7 +74,7 @@ def test_no_command_prints_more_than_text(kvraft, node, words, tmp_path, monkeyp
 
 
 def test_no_error_repeats_a_private_key(kvraft, tmp_path, monkeypatch):
-    """It came to the wrong option, or its file in the place of another."""
+    """A user can pass a key to the wrong option, or name its file instead of another file."""
     pem = trustme.CA().issue_cert("n1").private_key_pem.bytes().decode()
     line = pem.splitlines()[1]
     (tmp_path / "f").write_text(pem)

@@ -40,7 +40,7 @@ def run(node, words=None, state="S", flags=0):
 
 
 def test_a_node_of_another_user_runs_and_is_not_stopped(node):
-    """`kvraft cluster stop` said that no node was running."""
+    """A process that we may not signal still counts as a running node."""
     run(node)
 
     assert node.pid() == PID
@@ -54,7 +54,7 @@ def test_a_node_of_another_user_runs_and_is_not_stopped(node):
     ids=["another program", "ended", "a thread of the kernel"],
 )
 def test_its_number_may_belong_to_something_else_now(node, found):
-    """After a reboot, a node whose number a kernel thread had was never started again."""
+    """After a reboot, another process or a kernel thread can have the PID of a stopped node."""
     run(node, **found)
 
     assert node.pid() is None
@@ -81,7 +81,7 @@ def spawned(monkeypatch):
 
 @pytest.mark.parametrize("case", ["removed", "started once without", "about to rejoin"])
 def test_a_cluster_without_the_data_of_two_of_three_nodes_does_not_start(tmp_path, spawned, case):
-    """Its nodes waited for half a minute, and were then told to rejoin, which needs a majority."""
+    """A rejoin needs a majority, so the command refuses at once and explains how to restore."""
     cluster = describe(tmp_path, 3, None)
     first, left, _ = cluster.nodes
     use(left, cluster_id=7, members={"n2": 1})

@@ -201,7 +201,7 @@ def test_each_thread_is_an_owner_of_its_own(start):
 
 
 def test_the_sync_client_does_not_wait_for_another_task_of_its_loop(store):
-    """That task could not go on, so the program hung."""
+    """The wait would block the loop on which the holder runs, so the client raises instead."""
 
     async def main(kv):
         async def take():

@@ -60,7 +60,7 @@ def test_no_grpc_call_starts_in_the_main_thread(start, pipeline):
 
 
 def test_the_main_thread_holds_no_python_lock_of_grpc(start, monkeypatch):
-    """Ctrl-C could leave such a lock held, and block every later call."""
+    """Ctrl-C can leave such a lock held, which would block every later call."""
     node = start()
     entered = set()
     enter = threading.Condition.__enter__

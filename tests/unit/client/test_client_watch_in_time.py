@@ -26,7 +26,7 @@ def test_waiting_for_the_next_change_has_a_timeout(store):
 
 
 def test_without_a_limit_it_waits_as_long_as_it_takes(start):
-    """As `queue.get(timeout=None)` does; it did not wait at all."""
+    """`timeout=None` means no limit, as it does for `queue.get`."""
     with Client(start().endpoint) as kv, kv.watch("k") as watch:
         writer = threading.Thread(target=kv.put, args=("k", "v"))
         writer.start()
