@@ -29,7 +29,7 @@ function draw({ status, members, slow, activity }) {
   const said = [
     ...problemsOf(status),
     ...evenVoters(status),
-    ...upgradeWaitsFor.map((why) => `The format upgrade is pending: ${why}`),
+    ...upgradeWaitsFor.map((why) => `The upgrade of the cluster version is pending: ${why}`),
   ];
   const note = "Only the leader reports the lag of the other nodes.";
   return [

@@ -86,8 +86,8 @@ def statuses(cluster: LocalCluster) -> list[NodeStatus]:
 def of_other_releases(cluster: LocalCluster) -> set[str]:
     """Return the names of the nodes that run another release than this command does.
 
-    A checkout keeps its release number until it is reinstalled, so the data formats are compared
-    too. Access control can hide both.
+    A checkout keeps its release number until it is reinstalled, so the cluster versions are
+    compared too. Access control can hide both.
     """
     answers = zip(cluster.nodes, statuses(cluster), strict=True)
     names = {node.name for node, it in answers if it.version not in ("", version("kvraft"))}

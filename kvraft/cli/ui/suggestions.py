@@ -116,8 +116,8 @@ _WITHOUT_COMMAND = {
     "how much it keeps",
     "defrag": "kvraft needs no defragmentation, because its snapshots replace the old log; "
     "'kvraft status' shows the free space",
-    "downgrade": "a cluster cannot return to an older data format; before an upgrade, 'kvraft "
-    "upgrade hold' keeps the present format",
+    "downgrade": "a cluster cannot return to an older cluster version; during an upgrade, "
+    "'kvraft upgrade hold' keeps the present version",
     "make-mirror": "kvraft keeps no mirror; 'kvraft import --from-etcd' and 'kvraft export "
     "--to-etcd' copy the keys from and to etcd",
     "member promote": "the leader promotes learners automatically; 'kvraft member list' shows what "
