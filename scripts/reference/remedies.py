@@ -128,9 +128,8 @@ _GROUPS: Final[dict[tuple[Code | ClientWarningCode, ...], str]] = {
         "Reconnect, upgrade, stop or remove the member. A member that has been down since before "
         "the leader started cannot confirm."
     ),
-    (Code.TOKENS_EXPIRING, Code.ADMIN_EXPIRING): (
-        "[Replace the tokens](../security.md#expiry-and-rotation)."
-    ),
+    (Code.TOKENS_EXPIRING,): "[Replace the tokens](../security.md#expiry-and-rotation).",
+    (Code.ADMIN_EXPIRING,): "Create a [token](../security.md#tokens) without `--ttl`.",
     (Code.ADMIN_EXPIRED,): "Create a token with the [recovery token](../security.md#recovery).",
     (ClientWarningCode.CONNECTION_FAILED, ClientWarningCode.OTHER_CLUSTER): (
         "Correct the client's endpoints or [TLS options](../tls.md#clients)."
