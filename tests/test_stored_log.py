@@ -48,9 +48,13 @@ def test_a_stored_log_comes_to_the_same_states():
 
 def test_a_stored_state_can_be_read():
     machine = loaded(b64decode(STATE.read_text()))
-    found = machine.page(b"", None, limit=9, max_bytes=999).entries
+    found = machine.store.keys.page(b"", None, limit=9, max_bytes=999).entries
     assert [(one.key, one.value) for one in found] == [(b"a", b"1"), (b"b", b""), (b"c", b"4")]
-    assert (machine.session_count, machine.lease_count, machine.place_count) == (2, 3, 6)
+    assert (
+        len(machine.store.sessions),
+        machine.store.leases.granted_count,
+        len(machine.store.locks),
+    ) == (2, 3, 6)
 
 
 def test_a_log_of_version_4_comes_to_the_same_states():
@@ -60,8 +64,8 @@ def test_a_log_of_version_4_comes_to_the_same_states():
 def test_a_state_of_version_4_is_read_and_written_unchanged():
     stored = b64decode(STATE_4.read_text())
     machine = loaded(stored)
-    learners = [peer.name for peer in machine.configuration.peers if peer.is_learner]
-    assert (machine.version, machine.cluster_name, learners) == (4, "shop", ["n5"])
+    learners = [peer.name for peer in machine.store.configuration.peers if peer.is_learner]
+    assert (machine.store.version, machine.store.cluster_name, learners) == (4, "shop", ["n5"])
     assert digest(machine)[:16] == LOG_4.read_text().split()[-1]
     assert encoding(machine) == stored
 
@@ -77,9 +81,11 @@ def test_a_log_of_version_5_comes_to_the_same_states():
 def test_a_state_of_version_5_is_read_and_written_unchanged():
     stored = b64decode(STATE_5.read_text())
     machine = loaded(stored)
-    leases, _ = machine.list_leases(0, 99)
-    assert (machine.version, machine.etcd_floor > 0) == (5, True)
-    assert max(lease.ttl_ms for lease in leases) > machine.limits.ttl_max_ms, "one is of etcd's API"
+    leases, _ = machine.store.list_leases(0, 99)
+    assert (machine.store.version, machine.store.history.floor > 0) == (5, True)
+    assert max(lease.ttl_ms for lease in leases) > machine.store.limits.ttl_max_ms, (
+        "one is of etcd's API"
+    )
     assert digest(machine)[:16] == LOG_5.read_text().split()[-1]
     assert encoding(machine) == stored
 
@@ -92,7 +98,7 @@ def test_a_log_and_a_state_with_users_stay_the_same():
     assert first_difference(lines) is None
     stored = b64decode(STATE.with_stem("stored_state_5_access").read_text())
     machine = loaded(stored)
-    assert (machine.access.mode, machine.access.by_proof(token_digest(b"1")).user) == (
+    assert (machine.store.access.mode, machine.store.access.by_proof(token_digest(b"1")).user) == (
         Mode.ON,
         "bob",
     )
@@ -124,7 +130,7 @@ def test_a_log_and_a_state_of_version_6_stay_the_same():
     assert first_difference(lines) is None
     stored = b64decode(STATE.with_stem("stored_state_6").read_text())
     machine = loaded(stored)
-    assert machine.access.login(token_digest(b"second")).caller.user == "eve"
-    assert machine.lease_quotas() == [("alice", 2, 1), ("bob", 1, 1)]
-    assert machine.lease_user(machine.get(b"a/1").lease_id) == (11, "carl", True)
+    assert machine.store.access.login(token_digest(b"second")).caller.user == "eve"
+    assert machine.store.lease_quotas() == [("alice", 2, 1), ("bob", 1, 1)]
+    assert machine.store.lease_user(machine.store.keys.entry(b"a/1").lease_id) == (11, "carl", True)
     assert (digest(machine)[:16], encoding(machine)) == (lines[-1].split()[-1], stored)

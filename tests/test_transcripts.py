@@ -163,31 +163,31 @@ class Transcript:
             told += map(show, apply_entry(self.machine, entry))
         for verb, words in reads:
             told += getattr(self, f"read_{verb}")(*words)
-        machine = self.machine
-        where = f"index={machine.index} revision={machine.revision} time={machine.cluster_time_ms}"
+        machine, store = self.machine, self.machine.store
+        where = f"index={store.index} revision={store.revision} time={store.cluster_time_ms}"
         return [*told, f"{where} hash={digest(machine)[:16]}"]
 
     def read_get(self, key):
-        return [show_entry(self.machine.get(key.encode()))]
+        return [show_entry(self.machine.store.keys.entry(key.encode()))]
 
     def read_list(self, start="", end=None):
         end = None if end is None else end.encode()
-        page = self.machine.page(start.encode(), end, limit=100, max_bytes=1 << 20)
+        page = self.machine.store.keys.page(start.encode(), end, limit=100, max_bytes=1 << 20)
         return [*map(show_entry, page.entries), f"{len(page.entries)} entries"]
 
     def read_lease(self, lease_id):
-        lease = self.machine.describe_lease(int(lease_id))
+        lease = self.machine.store.describe_lease(int(lease_id))
         if lease is None:
             return [f"no lease {lease_id}"]
         keys = b" ".join(lease.keys).decode() or "none"
         return [f"lease {lease_id} ttl={lease.ttl_ms} remaining={lease.remaining_ms} keys: {keys}"]
 
     def read_leases(self):
-        leases, _ = self.machine.list_leases(0, 100)
+        leases, _ = self.machine.store.list_leases(0, 100)
         return [f"lease {one.lease_id} remaining={one.remaining_ms}" for one in leases] or ["none"]
 
     def read_members(self):
-        members = self.machine.members.values()
+        members = self.machine.store.members.values()
         return [" ".join(f"{member.name}={member.disk_id}" for member in members) or "none"]
 
     def read_reload(self):

@@ -22,12 +22,13 @@ BATCH = 1000
 
 def _write(directory: Path, keys: int) -> str:
     machine = StateMachine()
-    for first in range(0, keys, BATCH):
+    firsts = range(0, keys, BATCH)
+    for index, first in enumerate(firsts, 1):
         numbers = range(first, min(first + BATCH, keys))
         puts = tuple(Put(key(number).encode(), bytes(bytearray(VALUE))) for number in numbers)
-        machine.apply(1 + first // BATCH, Entry(None, puts))
+        machine.apply(index, Entry(None, puts))
     store = SnapshotStore.open(OsDisk(), str(directory / "bulk"))
-    writer = store.create(machine.index, 1, b"")
+    writer = store.create(len(firsts), 1, b"")
     frozen = machine.freeze()
     for block in frozen.blocks():
         writer.write(block)

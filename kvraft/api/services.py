@@ -134,7 +134,7 @@ class Services:
         self.backups = Backups(calls, node)
         cluster = ClusterService(calls, node, self.host_status)
         self.member_watches = cluster.member_watches
-        self.backlog = BacklogIndex(lambda: node.machine, node.scheduler)
+        self.backlog = BacklogIndex(node.store, node.scheduler)
         self.sizes = MessageLimits(limits.message_bytes, limits.message_bytes)
         rows = native_methods(
             self.sizes,
@@ -200,15 +200,15 @@ class Services:
 
     def figures(self) -> Figures:
         """Return the node's statistics for metrics. The cost does not grow with the store."""
-        node, machine = self._node, self._node.machine
+        node, store = self._node, self._node.store
         return Figures(
             status=node.status(),
             leader=node.leader,
             quorum_reachable=node.quorum_reachable(),
-            amounts=machine.amounts(),
-            limits=machine.limits,
-            sessions=machine.session_count,
-            lock_requests=machine.place_count,
+            amounts=store.amounts(),
+            limits=store.limits,
+            sessions=len(store.sessions),
+            lock_requests=len(store.locks),
             contention=node.contention,
             timings=node.timings,
             watches=len(node.watches),
@@ -233,10 +233,10 @@ class Services:
         }
 
     def _history_age_s(self) -> float:
-        machine = self._node.machine
-        if (oldest_ms := machine.oldest_event_ms) is None:
+        store = self._node.store
+        if (oldest_ms := store.history.oldest_ms()) is None:
             return 0.0
-        return (machine.cluster_time_ms - oldest_ms + self.gateway.since_applied_ms()) / 1000
+        return (store.cluster_time_ms - oldest_ms + self.gateway.since_applied_ms()) / 1000
 
     def stop(self) -> None:
         """Report NOT_SERVING, and close all streams with an error that names the leader."""

@@ -33,5 +33,7 @@ def keys_in_backup(file: BinaryIO, prefix: bytes) -> tuple[Sequence[KeyValue], b
     Raises StorageError if any part of the backup is damaged.
     """
     backup, state = read_backup(_OpenFile(file), "the backup")
-    page = state.page(prefix, prefix_end(prefix), limit=sys.maxsize, max_bytes=sys.maxsize)
+    page = state.store.keys.page(
+        prefix, prefix_end(prefix), limit=sys.maxsize, max_bytes=sys.maxsize
+    )
     return page.entries, backup.meta == INCOMPLETE

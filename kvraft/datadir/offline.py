@@ -64,7 +64,7 @@ def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredStat
         journal.align(index, term)
         behind = journal.read_range(index + 1 - journal.first_index, len(journal))
         stored = _applied(node, current, behind, journal.last_index - index, before)
-    if not stored.machine.cluster_id:
+    if not stored.machine.store.cluster_id:
         raise WrongDirectory(f"{path}: {node} had not joined its cluster yet")
     return stored
 
@@ -72,7 +72,7 @@ def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredStat
 def _combined_state(disk: Disk, paths: Sequence[str], before: int | None = None) -> StoredState:
     found = salvage(disk, paths)
     stored = _applied("the cluster", found.snapshot, found.entries, len(found.entries), before)
-    if not stored.machine.cluster_id:
+    if not stored.machine.store.cluster_id:
         raise WrongDirectory("none of these nodes had joined a cluster yet")
     return replace(stored, doubts=found.doubts)
 
@@ -163,9 +163,9 @@ def _apply(machine: StateMachine, entry: Entry) -> None:
 def as_backup(stored: StoredState) -> Iterator[SnapshotResponse]:
     """Yield a backup of the state in chunks, as the same messages that the snapshot RPC sends."""
     machine = stored.machine
-    encoder = SnapshotEncoder(machine.index, stored.term, b"")
+    encoder = SnapshotEncoder(machine.store.index, stored.term, b"")
     head = encoder.header()
-    yield SnapshotResponse(index=machine.index, revision=machine.revision, chunk=head)
+    yield SnapshotResponse(index=machine.store.index, revision=machine.store.revision, chunk=head)
     for block in machine.freeze_for_backup().blocks():
         yield SnapshotResponse(chunk=encoder.feed(block))
     yield SnapshotResponse(chunk=encoder.finish())

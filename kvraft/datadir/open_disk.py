@@ -264,7 +264,7 @@ def refuse_single(directory: DataDirectory) -> None:
 
 def _members_on_disk(opened: OpenDisk) -> Mapping[str, int]:
     current = opened.snapshots.current
-    members = [] if current is None else [*load_state(current).members.values()]
+    members = [] if current is None else [*load_state(current).store.members.values()]
     if not members:
         journal = Journal(opened.wal)
         for entry in journal.read_range(0, len(journal)):
@@ -346,8 +346,8 @@ def restore(opened: OpenDisk, path: str) -> None:
     frozen.release()
     writer.commit()
     opened.directory.save_identity(dataclasses.replace(identity, origin=_origin_of(backup)))
-    keys, revision, mode = machine.key_count, machine.revision, described_mode(machine)
-    level = logging.INFO if machine.access.mode is Mode.ON else logging.WARNING
+    keys, revision, mode = len(machine.store.keys), machine.store.revision, described_mode(machine)
+    level = logging.INFO if machine.store.access.mode is Mode.ON else logging.WARNING
     logger.log(level, "restored %d keys, revision %d, from %s; %s", keys, revision, path, mode)
     if backup.meta == INCOMPLETE:
         logger.warning("%s", INCOMPLETE_BACKUP)
@@ -355,10 +355,10 @@ def restore(opened: OpenDisk, path: str) -> None:
 
 def described_mode(state: StateMachine) -> str:
     """Return the access mode of a backup's state, and what it means for a restored cluster."""
-    if state.access.mode is Mode.ON:
+    if (mode := state.store.access.mode) is Mode.ON:
         return "access control is on"
     return (
-        f"access control is {'off' if state.access.mode is Mode.OFF else 'in a dry run'}, so a "
+        f"access control is {'off' if mode is Mode.OFF else 'in a dry run'}, so a "
         "restored node serves anybody unless it runs with --require-access-control"
     )
 

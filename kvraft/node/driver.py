@@ -201,15 +201,15 @@ class Driver:
         self._housekeeping.make_room()
 
     def counters(self) -> Mapping[str, int]:
-        memory, machine = self.replica.space.memory, self.replica.machine
+        memory, store = self.replica.space.memory, self.replica.store
         limit = self._housekeeping.memory_limit
         return {
             "memory_limit_bytes": limit,
             "memory_used_bytes": self.memory_used(),
-            "memory_needed_bytes": memory.needed_bytes(machine, limit),
+            "memory_needed_bytes": memory.needed_bytes(store, limit),
             "disk_needed_bytes": self.replica.disk.needed_bytes,
             "disk_recommended_bytes": self.replica.disk.recommended_bytes,
-            "store_used_permille": int(self.replica.space.fullness(machine) * 1000),
+            "store_used_permille": int(self.replica.space.fullness(store) * 1000),
             **self._transport.counters,
             "fsyncs": self._writer.fsyncs,
             "log_bytes": self._writer.bytes,

@@ -204,8 +204,8 @@ class InMemoryEnvironment:
         """Advance the clock, and expire all leases and lock requests that become due."""
         self._mark = (self.now() + seconds, time.monotonic())
         self.iterate()
-        machine = self._replica.machine
-        while (due := machine.next_deadline_ms()) is not None and due <= machine.cluster_time_ms:
+        store = self._replica.store
+        while (due := store.next_deadline_ms()) is not None and due <= store.cluster_time_ms:
             self.iterate()  # one log entry can expire only a limited number of leases
 
     def start(self) -> None:
@@ -266,11 +266,11 @@ class SimulatedEnvironment(InMemoryEnvironment):
         super().iterate()
         if self._timer is not None:
             self._timer.cancel()
-        machine = self._replica.machine
-        due_ms = machine.next_deadline_ms() if self._replica.idle else 0
+        store = self._replica.store
+        due_ms = store.next_deadline_ms() if self._replica.idle else 0
         if due_ms is not None:
             delay_s = due_ms / 1_000 - self.now()
-            if machine.place_count:
+            if len(store.locks):
                 delay_s = min(delay_s, LOCK_TICK_S)
             self._timer = self._loop.call_later(delay_s if delay_s > 0 else TICK_S, self.start)
 
@@ -334,13 +334,13 @@ class MemoryNode(Replica):
 
     def take_lock(self, name: bytes) -> None:
         """Release a lock on behalf of all its holders."""
-        found = self.machine.describe_lock(name, LOCK_PLACES)
+        found = self.store.locks.describe(name, LOCK_PLACES)
         for each in () if found is None else found.holders:
             self._do(Release(fence=Fence(name, each.token)))
 
     def _do(self, command: BareCommand) -> None:
         done: list[Answer | RequestFailure] = []
-        is_closed = self.machine.access.mode is not Mode.OFF
+        is_closed = self.store.access.mode is not Mode.OFF
         super().submit(As(RECOVERY, command) if is_closed else command, inf, done.append)
         while not done:
             self.environment.iterate()

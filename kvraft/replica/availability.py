@@ -54,7 +54,7 @@ class Availability:
     def denied_locally(self) -> RequestFailure | None:
         if self.is_stopping:
             return self.shutting_down()
-        if not self._node.machine.cluster_id:
+        if not self._node.store.cluster_id:
             name = self._node.name
             text = f"{name} is waiting for its cluster to be bootstrapped, or to send it data"
             advice = "see `kvraft status`; only a new cluster needs `kvraft bootstrap`"

@@ -38,18 +38,18 @@ class Diagnostics:
         self._host_problems, self._counters = host_problems, counters
 
     def status(self) -> NodeStatus:
-        machine, consensus = self._node.machine, self._node.consensus.status()
+        store, consensus = self._node.store, self._node.consensus.status()
         return NodeStatus(
             consensus=consensus,
-            cluster_id=machine.cluster_id,
+            cluster_id=store.cluster_id,
             disk_id=consensus.disk_id,
-            revision=machine.revision,
-            cluster_time_ms=machine.cluster_time_ms,
-            keys=machine.key_count,
-            leases=machine.lease_count,
-            state_bytes=machine.state_bytes,
+            revision=store.revision,
+            cluster_time_ms=store.cluster_time_ms,
+            keys=len(store.keys),
+            leases=store.leases.granted_count,
+            state_bytes=store.keys.size_bytes,
             version=self._version,
-            upgrade_waits_for=waits_for(self._node.consensus, machine, NEWEST_VERSION),
+            upgrade_waits_for=waits_for(self._node.consensus, store, NEWEST_VERSION),
             problems=self.problems(),
             state_limit_bytes=self._space.state_limit,
             heard=self._reports.heard(self._node.now()),
@@ -68,9 +68,9 @@ class Diagnostics:
     def problems(self) -> tuple[Problem, ...]:
         """Return the node's warnings for operators."""
         node, leading = self._node, self._node.leader_state
-        short = self._space.problems(node.machine) if leading else []
+        short = self._space.problems(node.store) if leading else []
         short += self._disk.problems(leads=leading is not None)
-        listed, status = node.machine.configuration, node.consensus.status()
+        listed, status = node.store.configuration, node.consensus.status()
         learners = leading.reconfiguration.problems(listed) if leading else ()
         of_leader = (*self._throttle.problems(), *learners)
         of_host = (*self._host_problems(), *growth_warnings(status))

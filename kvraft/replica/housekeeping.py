@@ -79,7 +79,7 @@ class Housekeeping:
         replica.tell_peers(self.memory_limit)
         replica.resources.fit_watches(self.memory_limit)
         leads = replica.leader == replica.name
-        shortage = replica.space.memory.shortage(replica.machine) if leads else None
+        shortage = replica.space.memory.shortage(replica.store) if leads else None
         if shortage is not None and not self._is_short:
             self._host.event(f"rejecting writes that add data: {shortage}", warning=True)
         self._is_short = shortage is not None

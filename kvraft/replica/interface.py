@@ -6,7 +6,7 @@ from typing import Protocol
 
 from kvraft.consensus.interface import ConsensusStatus
 from kvraft.core.format.commands import Command
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.problems import Problem
 from kvraft.replica.access.enforcement import Enforcement
 from kvraft.replica.access.serving import Serving
@@ -67,15 +67,19 @@ class Node(Protocol):
     """
 
     name: str
-    machine: StateMachine
-    """The state machine, for reading only. Do not cache it: a snapshot install replaces it."""
+    store: StoreView
+    """The replicated state, as far as this node has applied the log."""
+    history_missed_ms: int | None
+    """The cluster time at which a client of this node last needed a revision that the history had
+    dropped for lack of space. The API layer records it, for the warning HISTORY_SHORT.
+    """
     leader: str | None
     """The name of the leader, or None if this node knows no leader."""
     leader_term: int
     """The newest term in which this node has known a leader since it started; otherwise 0."""
     scheduler: Scheduler
     serving: Serving
-    """Decides when `machine` may be served without a read barrier, and under which access mode."""
+    """Decides when `store` may be served without a read barrier, and under which access mode."""
     enforcement: Enforcement
     watches: WatchHub
     locks: LockHub

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Protocol
 
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.cluster.cluster_name import ClusterNameProposer
 from kvraft.replica.cluster.defaults import DefaultsProposer
 from kvraft.replica.cluster.leadership import ClusterClock, MemberProposer, Ticker
@@ -29,9 +29,7 @@ class LeaderState:
     defaults: DefaultsProposer
     reconfiguration: Reconfiguration
 
-    def propose(
-        self, batcher: Batcher, machine: StateMachine, now: float, expiry_ms: float
-    ) -> None:
+    def propose(self, batcher: Batcher, store: StoreView, now: float, expiry_ms: float) -> None:
         """Propose pending commands, and an empty log entry if cluster time has to advance.
 
         `expiry_ms` is the earliest expiry among the leases whose keepalives this node has received
@@ -40,16 +38,16 @@ class LeaderState:
         if batcher.expiries_ms:
             expiry_ms = min(expiry_ms, *batcher.expiries_ms.values())
         stamp_ms = self.clock.advance(now, max(expiry_ms - 1, batcher.stamp_ms))
-        if not machine.cluster_id:
-            self.members.step(machine, now)
+        if not store.cluster_id:
+            self.members.step(store, now)
         elif now >= self.upgrades.poll_at:
-            self.upgrades.step(machine, now)
-            self.naming.step(machine)
-            self.defaults.step(machine)
+            self.upgrades.step(store, now)
+            self.naming.step(store)
+            self.defaults.step(store)
         elif now >= self.reconfiguration.poll_at:
-            self.reconfiguration.step(machine, now)
+            self.reconfiguration.step(store, now)
         batcher.flush(now, stamp_ms)
-        if self.ticker.due(machine, stamp_ms):
+        if self.ticker.due(store, stamp_ms):
             batcher.tick(now, stamp_ms)
 
 

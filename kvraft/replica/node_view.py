@@ -3,13 +3,12 @@
 from typing import Protocol
 
 from kvraft.consensus.interface import Consensus
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 
 
 class NodeView(Protocol):
     name: str
-    machine: StateMachine
-    """A snapshot install replaces the state machine, so a part must not keep it."""
+    store: StoreView
     leader: str | None
     consensus: Consensus
 

@@ -50,30 +50,30 @@ class Resources:
         """Update the estimate of disk space, and return its warnings. Called once per second."""
         self._disk.update_peers(self._node.now())
         self.update_disk()
-        self._snapshotter.reconsider(self._node.machine)
+        self._snapshotter.reconsider(self._node.store)
         return self._disk.problems(leads=self._node.leader_state is not None)
 
     def update_disk(self) -> None:
         disk, before = self._disk, self._disk.level
-        disk.update(self._node.machine, self._batcher.queue_bytes)
+        disk.update(self._node.store, self._batcher.queue_bytes)
         if disk.level is not before and max(disk.level, before) >= Level.LOW:
             self._reports.amend(self._problems(), disk.free_bytes)
 
     def help_lagging_followers(self, memory_limit: int) -> None:
         """Update the log retention and the write throttle for lagging followers."""
-        room = log_room(self._node.machine.state_bytes, memory_limit)
+        room = log_room(self._node.store.keys.size_bytes, memory_limit)
         self._node.consensus.keep_log(room if self._disk.may_retain_log else 0)
         self._throttle.adjust()
 
     def free_deleted(self, memory_limit: int) -> None:
         """Free the records of large deletes once watches have sent them, or if memory is short."""
-        needed = partial(self._space.memory.needed_bytes, self._node.machine, memory_limit)
+        needed = partial(self._space.memory.needed_bytes, self._node.store, memory_limit)
         self._large.check_memory(lambda: memory_limit - needed() if memory_limit else inf)
 
     def fit_watches(self, memory_limit: int) -> None:
         """Limit new watches and frozen views to the memory that the store does not need."""
         if memory_limit:
-            needed = self._space.memory.needed_bytes(self._node.machine, memory_limit)
+            needed = self._space.memory.needed_bytes(self._node.store, memory_limit)
             self._watches.fit_into(memory_limit - needed)
             self._views.fit_into(memory_limit - needed, memory_limit)
 
@@ -83,9 +83,9 @@ class Resources:
         counted = {status.name, *(peer.name for peer in status.peers if not peer.is_learner)}
         by_settings = self._reports.state_limit(self._state_bytes)
         memory = {name: limits[name] for name in counted & limits.keys()}
-        self._space.set_limits(self._node.machine.limits.state_bytes or by_settings, memory)
+        self._space.set_limits(self._node.store.limits.state_bytes or by_settings, memory)
 
     def too_small(self, name: str) -> str | None:
         """Return why a member has too little memory to become a voter, or None."""
         allowed = self._reports.memory_limits().get(name, 0)
-        return self._space.memory.too_small(self._node.machine, allowed)
+        return self._space.memory.too_small(self._node.store, allowed)

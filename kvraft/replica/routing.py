@@ -143,39 +143,39 @@ class WriteRouter:
             text = f"{node.name} is not the leader"
             reply(RequestFailure(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, node.leader))
         elif (refused := validate(forward.command, self._request_limits)) is not None:
-            reply(Answer(refused, node.machine.revision, node.machine.index))
+            reply(Answer(refused, node.store.revision, node.store.index))
         else:
             self._enqueue(forward.command, deadline, reply, forward.connection or peer)
 
     def _enqueue(self, command: Command, deadline: float, done: Done, connection: str) -> None:
-        machine, batcher = self._node.machine, self._batcher
+        store, batcher = self._node.store, self._batcher
         bare = command.command if command.__class__ is As else command
         kind = bare.__class__
         if kind is Configure:
             # A membership change takes effect before `apply`, which therefore cannot authorize it.
-            denial = machine.denial(command) if machine.access.mode is Mode.ON else None
+            denial = store.denial(command) if store.access.mode is Mode.ON else None
             if denial is None:
                 self._reconfigure(cast("Configure", bare), deadline, done)
             else:
-                done(Answer(denial.refused, machine.revision, machine.index, denial))
+                done(Answer(denial.refused, store.revision, store.index, denial))
             return
-        denied = self._space.check(command, machine)
+        denied = self._space.check(command, store)
         mutation = bare.mutation if bare.__class__ is Request else bare
         if mutation.__class__ is SetAccess:
             denied = self._enforcement.switch_refusal(mutation.mode)
         if denied is not None:
             done(denied)
             return
-        if machine.version < LARGE_VALUES_SINCE and (early := self._too_large_yet(command)):
+        if store.version < LARGE_VALUES_SINCE and (early := self._too_large_yet(command)):
             done(early)
             return
-        if TRAITS[kind].is_urgent and goes_first(bare, machine):
-            expiry_ms = machine.first_expiry_ms(renewed_by(bare))
+        if TRAITS[kind].is_urgent and goes_first(bare, store):
+            expiry_ms = store.leases.first_expiry_ms(renewed_by(bare))
             batcher.submit(
                 command, deadline, done, first=True, gather_from=self._now(), expiry_ms=expiry_ms
             )
         else:
-            can_wait = kind is Acquire and will_queue(command, machine)
+            can_wait = kind is Acquire and will_queue(command, store)
             gather_from = self._now() if can_wait else None
             batcher.submit(command, deadline, done, connection, gather_from=gather_from)
         if not batcher.may_propose():  # the batcher wakes the loop when it has room
@@ -188,11 +188,11 @@ class WriteRouter:
         status, heard = self._consensus.status(), self._reports.heard(self._now())
         if self._node.leader_state is None:
             done(BUSY)
-        elif denied := unsafe_growth(self._node.machine.configuration, wanted, status, heard):
+        elif denied := unsafe_growth(self._node.store.configuration, wanted, status, heard):
             done(denied)
         else:
             self._node.leader_state.reconfiguration.request(
-                self._node.machine, wanted, deadline, done
+                self._node.store, wanted, deadline, done
             )
 
     def _too_large_yet(self, command: Command) -> Answer | RequestFailure | None:
@@ -200,11 +200,11 @@ class WriteRouter:
         node, refused = self._node, validate(command, self._old_request_limits)
         if refused is None:
             return None
-        waits = "; ".join(waits_for(self._consensus, node.machine, LARGE_VALUES_SINCE))
+        waits = "; ".join(waits_for(self._consensus, node.store, LARGE_VALUES_SINCE))
         if node.leader_state is None or not waits:  # the version is about to rise, so retry
             return self._availability.no_quorum(
                 f"{node.name} is not yet at the cluster's newest version"
             )
         higher = f"the limit is higher from cluster version {LARGE_VALUES_SINCE}, but {waits}"
         message = f"{refused.message}; {higher}"
-        return Answer(replace(refused, message=message), node.machine.revision, node.machine.index)
+        return Answer(replace(refused, message=message), node.store.revision, node.store.index)

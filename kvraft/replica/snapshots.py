@@ -9,6 +9,7 @@ from kvraft.core.format.layouts import CodecError
 from kvraft.core.frozen import FrozenState, state_hash
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader
+from kvraft.core.view import StoreView
 from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits, snapshot_due_bytes
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, RequestFailure
@@ -69,9 +70,9 @@ class Snapshotter:
         if self._log_bytes >= self._limits.snapshot_log_bytes:
             self.is_idle = False
 
-    def reconsider(self, machine: StateMachine) -> None:
+    def reconsider(self, store: StoreView) -> None:
         """Check whether disk space allows or requires a snapshot now. Called once per second."""
-        amounts, room = machine.amounts(), self.room
+        amounts, room = store.amounts(), self.room
         if (
             self._lacked_room
             or room.has_shrunk(amounts)
@@ -145,7 +146,7 @@ class Snapshotter:
     def step(self, machine: StateMachine, should_yield: Callable[[], bool]) -> bool:
         """Work on the snapshot for one time slice, and return whether more work is ready."""
         if self._sink is None:
-            if not self._should_begin(machine):
+            if not self._should_begin(machine.store):
                 return False
             self._begin(machine)
         elif self._frozen is None:  # the previous snapshot is not durable yet
@@ -155,8 +156,8 @@ class Snapshotter:
             return False
         return self._encode(should_yield)
 
-    def _should_begin(self, machine: StateMachine) -> bool:
-        amounts, now = machine.amounts(), self._now()
+    def _should_begin(self, store: StoreView) -> bool:
+        amounts, now = store.amounts(), self._now()
         due = snapshot_due_bytes(self._limits, amounts.state_bytes, amounts.history_bytes)
         is_urgent = bool(self._asked) or self.room.is_urgent(amounts, self._log_bytes)
         if self._log_bytes < due and not (is_urgent or self.room.has_shrunk(amounts)):
@@ -172,7 +173,7 @@ class Snapshotter:
         self._index, self._sink = self._consensus.begin_snapshot()
         self.turns.stop_waiting()
         self.turns.announce()
-        self.room.on_begun(machine.amounts())
+        self.room.on_begun(machine.store.amounts())
         self._frozen = machine.freeze()
         self._blocks = self._frozen.blocks(drain=True)
         self._serving, self._asked = self._asked, []
@@ -328,7 +329,7 @@ class Hashes:
     def on_marker(self, machine: StateMachine, index: int, nonce: int) -> None:
         """Start hashing the state. If too many hashes are in progress, report an empty hash."""
         if len(self.hashing) >= self._limits.hash_views:
-            self._report(HashReport(nonce, index, machine.revision, ""))
+            self._report(HashReport(nonce, index, machine.store.revision, ""))
             return
         frozen = machine.freeze()
         self.hashing.append(_Hashing(nonce, index, frozen, state_hash(frozen)))

@@ -7,7 +7,7 @@ a snapshot shortens the log. Hashes and backups share what it leaves of the allo
 
 from math import inf
 
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.backup_views import BackupViews
 from kvraft.replica.limits import BACKUP_MEMORY_SHARE, ReplicaLimits, log_memory_bytes
 from kvraft.replica.snapshots import Hashes, Snapshotter
@@ -27,12 +27,12 @@ class ViewBudget:
         """Limit the allowance to the memory that the store does not need."""
         self._room_bytes = max(spare_bytes, memory_limit // BACKUP_MEMORY_SHARE)
 
-    def check(self, machine: StateMachine) -> None:
+    def check(self, store: StoreView) -> None:
         backups, hashing = self._backups.still_open(), self._hashes.hashing
         sizes = [it.state_bytes for it in backups] + [it.frozen.state_bytes for it in hashing]
         if not sizes:
             return
-        limit = self._allowance(max(sizes), machine.limits.history_bytes)
+        limit = self._allowance(max(sizes), store.limits.history_bytes)
         backup_bytes = sum([it.held_bytes for it in backups])
         while hashing and backup_bytes + sum([it.frozen.held_bytes for it in hashing]) > limit:
             self._hashes.abort_largest()

@@ -67,7 +67,7 @@ async def test_a_write_that_nginx_repeats_is_applied_once(http, tmp_path):
         told = await front.ask("PUT", "/v1/kv/a", "1", If_None_Match="*")
         assert losing.lost == ["HTTP/1.1 201 Created\r\n"]
     assert (told.status, told.headers["kvraft-replayed"]) == (201, "true")
-    assert http.node.machine.get(b"a").version == 1
+    assert http.node.store.keys.entry(b"a").version == 1
 
 
 async def test_keys_arrive_as_they_were_sent(http, tmp_path):
@@ -81,7 +81,7 @@ async def test_keys_arrive_as_they_were_sent(http, tmp_path):
         assert [each["key"] for each in (*page["keys"], *rest["keys"])] == ["a//b/../ü", "c//d"]
         asked = await front.json("KVService/Get", {"key": "Yy8vZA=="})  # with a key for each
         assert asked.json["entry"]["value"] == "MQ=="
-    assert {key for key in (b"a//b/../\xc3\xbc", b"c//d") if http.node.machine.get(key)} == {
+    assert {key for key in (b"a//b/../\xc3\xbc", b"c//d") if http.node.store.keys.entry(key)} == {
         b"a//b/../\xc3\xbc",
         b"c//d",
     }
@@ -129,4 +129,4 @@ async def test_the_console_works_below_a_path(http, tmp_path):
 
     async with behind(http, tmp_path) as (_, below):
         await asyncio.to_thread(use, below.address)
-    assert http.node.machine.get(b"config/a").value == b"new old"
+    assert http.node.store.keys.entry(b"config/a").value == b"new old"

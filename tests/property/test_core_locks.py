@@ -37,8 +37,8 @@ DAY_MS = 86_400_000
 
 
 def check_holders(machine):
-    for lock in machine.list_locks(None, b"", 99)[0]:
-        modes = [place.mode for place in machine.describe_lock(lock.name, 99).holders]
+    for lock in machine.store.locks.page(None, b"", 99)[0]:
+        modes = [place.mode for place in machine.store.locks.describe(lock.name, 99).holders]
         assert EXCLUSIVE not in modes or len(modes) == 1
         assert COUNTED not in modes or len(modes) <= CAPACITY
 
@@ -89,13 +89,15 @@ def test_acquiring_all_locks_at_once_never_deadlocks(sets, chance):
         left[b"%d" % number] = answer.place
     while left:
         held = [
-            key for key in left if machine.acquisition(key).standing is LockRequestState.GRANTED
+            key
+            for key in left
+            if machine.store.acquisition(key).standing is LockRequestState.GRANTED
         ]
         assert held, "somebody can always go on"
         key = chance.choice(held)
         apply(machine, Confirm(key), Release(key=key))
         del left[key]
-    assert machine.place_count == 0
+    assert len(machine.store.locks) == 0
     assert all(tokens(machine, name.decode()) == () for name in NAMES)
 
 
@@ -120,15 +122,15 @@ def test_small_bounds_only_delay_grants_and_a_loaded_state_behaves_the_same(run,
             Acquire(key, names, mode, capacity, **lease, wait_ms=wait_ms),
             Release(key=b"%d" % (number - freed), end_lease=freed == 4),
         )
-        at = machine.cluster_time_ms + pause
+        at = machine.store.cluster_time_ms + pause
         assert apply(other, *entry, at=at) == apply(machine, *entry, at=at)
         assert last_entry(other).lock_changes == last_entry(machine).lock_changes
-        assert other.next_deadline_ms() == machine.next_deadline_ms()
+        assert other.store.next_deadline_ms() == machine.store.next_deadline_ms()
         assert encoding(other) == encoding(machine)
-    while machine.place_count:
-        due = machine.next_deadline_ms()
+    while len(machine.store.locks):
+        due = machine.store.next_deadline_ms()
         assert due is not None, "whoever is there has a deadline"
-        apply(machine, at=max(due, machine.cluster_time_ms))
+        apply(machine, at=max(due, machine.store.cluster_time_ms))
         check_holders(machine)
 
 

@@ -38,6 +38,6 @@ def test_damaged_states_that_load_are_usable(random, draw):
         machine = loaded(bytes(raw))
     except CodecError:
         return
-    if machine.index < (1 << 63) - 1:
+    if machine.store.index < (1 << 63) - 1:
         traffic = Traffic()
         apply(machine, *(traffic.command(random) for _ in range(5)))

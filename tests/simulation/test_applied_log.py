@@ -17,6 +17,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.results import DeleteResult, KeyValue, PutResult
 from kvraft.core.machine import StateMachine
 from tests.support.chaos.watched_log import WatchedLog
+from tests.support.core.states import alter
 
 
 @pytest.fixture
@@ -30,7 +31,7 @@ PUT = Put(b"k", b"1")
 def apply(log, *commands):
     """Return the index of the entry, and what the replica returns of it."""
     log.at(0.0, *commands)
-    return log.machine.index, log.last
+    return log.machine.store.index, log.last
 
 
 def test_a_correct_run_has_no_finding(log):
@@ -38,7 +39,7 @@ def test_a_correct_run_has_no_finding(log):
     index, batch = apply(log, PUT)
     log.tally.finish(asked, batch.results[0], index)
     revision = log.tally.check_read("get", index, log.applied_log.moment())
-    assert revision == log.machine.revision
+    assert revision == log.machine.store.revision
     log.tally.check()
     assert log.reported == []
     assert log.tally.done == 2
@@ -51,7 +52,7 @@ def test_a_different_result_on_another_node_is_reported(log, change):
     results = [DeleteResult(0)] if change == "results" else batch.results
     revisions = [9] if change == "revisions" else batch.revisions
     if change == "time":
-        log.machine._context.cluster_time_ms = 5
+        alter(log.machine, cluster_time_ms=5)
     changes = [] if change == "events" else batch.changes
     other = replace(batch, results=results, revisions=revisions, changes=changes)
     log.applied_log.compare("B", index, payload, other, log.machine)
@@ -70,7 +71,7 @@ def test_different_states_at_one_index_are_reported(log):
     log.applied_log.compare_state("B", log.machine)
     assert log.reported == []
     other = StateMachine()
-    other.apply_whole(log.machine.index, Entry(0, (Put(b"k", b"2"),)))
+    other.apply_whole(log.machine.store.index, Entry(0, (Put(b"k", b"2"),)))
     log.applied_log.compare_state("C", other)
     assert log.reported == ["state-hash"]
 

@@ -24,7 +24,7 @@ def judged(run):
 
 def test_a_lease_that_ends_in_time_is_no_finding(run):
     run.at(0.1, LeaseGrant(TTL_MS, 5))
-    run.leases.acknowledged(5, TTL_MS, 0.0, run.machine.index)
+    run.leases.acknowledged(5, TTL_MS, 0.0, run.machine.store.index)
     run.at(1.2)
     assert judged(run) == []
     assert run.leases.expired == 1
@@ -32,7 +32,7 @@ def test_a_lease_that_ends_in_time_is_no_finding(run):
 
 def test_a_lease_that_ends_before_its_ttl_is_reported(run):
     run.at(0.1, LeaseGrant(TTL_MS, 5))
-    run.leases.acknowledged(5, TTL_MS, 0.05, run.machine.index)
+    run.leases.acknowledged(5, TTL_MS, 0.05, run.machine.store.index)
     run.at(0.9, stamp_ms=1100)
     assert judged(run) == ["lease-early"]
 
@@ -41,7 +41,7 @@ def test_an_acknowledgement_after_the_expiry_is_no_finding(run):
     run.at(0.1, LeaseGrant(TTL_MS, 5))
     run.at(1.2)
     run.at(1.3, LeaseGrant(TTL_MS, 5))
-    run.leases.acknowledged(5, TTL_MS, 1.25, run.machine.index)
+    run.leases.acknowledged(5, TTL_MS, 1.25, run.machine.store.index)
     assert judged(run) == []
 
 

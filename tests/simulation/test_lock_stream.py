@@ -33,7 +33,7 @@ def told(world, name, serve, limit=1.0):
 
 
 def standing(world, key=b"second"):
-    return world["A"].ledger.machine.acquisition(key)
+    return world["A"].ledger.store.acquisition(key)
 
 
 def test_a_waiter_is_notified_when_the_lock_is_granted(world):

@@ -98,7 +98,7 @@ def test_the_state_machine_agrees_with_the_model(log):
     log.at(2.2, LeaseRevoke(LEASE), Put(b"k", b"3", ttl_ms=1_000))
     log.at(3.2)
     log.at(9, LeaseGrant(60_000, LEASE), ask(b"one"))
-    log.model.check_state(log.machine)
+    log.model.check_state(log.machine.store)
     assert log.reported == []
 
 
@@ -295,8 +295,8 @@ def test_a_result_that_differs_from_the_model_is_reported(log, command, tamper, 
 
 def test_wrong_reads_of_older_revisions_are_reported(log):
     log.at(0.01, Put(b"k", b"1"), Put(b"k", b"2"), Delete(b"k"))
-    first = log.machine.revision - 2
-    seen = [get_at(log.machine, b"k", revision) for revision in range(first - 1, first + 3)]
+    first = log.machine.store.revision - 2
+    seen = [get_at(log.machine.store, b"k", revision) for revision in range(first - 1, first + 3)]
     assert [each and each.value for each in seen] == [None, b"1", b"2", None]
     for revision, entry in enumerate(seen, first - 1):
         log.model.check_read(b"k", revision, entry)
@@ -308,7 +308,7 @@ def test_wrong_reads_of_older_revisions_are_reported(log):
 def test_history_that_is_dropped_too_early_is_reported(log):
     log.at(0.01, *(Put(b"k", b"%d" % number) for number in range(6)))
     log.at(1.1)
-    oldest = log.machine.compacted_revision
+    oldest = log.machine.store.history.compacted_revision
     assert oldest > 1
     log.model.check_forgotten(oldest - 1)
     assert log.reported == []
@@ -326,7 +326,7 @@ def test_a_wrong_token_in_an_answer_is_reported(log):
 
 def test_a_state_that_changed_without_an_entry_is_reported(log):
     log.machine._leases.end(SHORT)
-    log.model.check_state(log.machine)
+    log.model.check_state(log.machine.store)
     assert log.reported == ["wrong-state"]
 
 
@@ -335,7 +335,7 @@ def test_a_keepalive_confirms_what_its_lease_was_granted_for(log):
     (lease_id,) = set(log.model.model.leases) - {LEASE, SHORT}
     log.at(0.9, LeaseKeepAlive(lease_id))
     log.at(1.5)
-    assert log.machine.place_count == 1
+    assert len(log.machine.store.locks) == 1
     assert log.reported == []
 
 

@@ -144,7 +144,7 @@ def test_a_leader_that_cannot_replicate_hands_over(world):
 def test_cluster_time_stands_still_while_all_disks_hang(world):
     def cluster_time_ms():
         assert keep_writing(world, 0.5)[-1].acknowledged
-        return world["A"].ledger.machine.cluster_time_ms
+        return world["A"].ledger.store.cluster_time_ms
 
     before_ms, term = cluster_time_ms(), world["A"].term
     for node in world.running():

@@ -47,12 +47,12 @@ class MinorityReplica(Replica):
     def submit(self, command: Command, deadline: float, done: Done, connection: str = "") -> None:
         bare, machine = unwrapped(command), self.machine
         result = self._bug(
-            bare.mutation if isinstance(bare, Request) else bare, machine.revision + 1
+            bare.mutation if isinstance(bare, Request) else bare, machine.store.revision + 1
         )
         if result is None or self.quorum_reachable():
             super().submit(command, deadline, done, connection)
         else:
-            done(Answer(result, machine.revision, machine.index))
+            done(Answer(result, machine.store.revision, machine.store.index))
 
 
 if __name__ == "__main__":

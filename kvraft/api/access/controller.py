@@ -77,7 +77,7 @@ class AccessController:
 
     def caller(self, context: RequestContext) -> Caller | None:
         """Return the request's user in this node's present state; None unless it is valid."""
-        return context.credential.caller(self.node.machine.access) if self.rights(context) else None
+        return context.credential.caller(self.node.store.access) if self.rights(context) else None
 
     def user(self, context: RequestContext) -> str:
         """Return the name of the request's user, or an empty string without a valid credential."""
@@ -85,7 +85,7 @@ class AccessController:
 
     def rights(self, context: RequestContext) -> Rights | None:
         """Return the caller's rights in this node's present state, regardless of the mode."""
-        return context.credential.rights(self.node.machine.access, self.node.unix_ms)
+        return context.credential.rights(self.node.store.access, self.node.unix_ms)
 
     def would_refuse(self, context: RequestContext, requirement: Requirement) -> bool:
         """Return whether this node's present state refuses a request. Nothing is recorded."""
@@ -150,7 +150,7 @@ class AccessController:
         if not (is_exempt or node.serving.has_caught_up):
             if (failure := await wait_for_quorum()) is not None:
                 raise failure_error(not_caught_up(node.name, failure))
-        elif node.machine.access.revision or self.mode is Mode.ON:
+        elif node.store.access.revision or self.mode is Mode.ON:
             is_refused = self.would_refuse(context, requirement)
             may_be_user = context.credential.proofs or requirement is PUBLIC  # such as a login
             if is_refused and may_be_user:
@@ -191,10 +191,10 @@ class AccessController:
         For a command, `answer` tells whether the refusal was a dry run, because a follower can
         receive the answer before it has applied the access mode under which the command ran.
         """
-        machine, refused = self.node.machine, denial.refused
-        user = (context.credential.caller(machine.access) or ANONYMOUS).user
+        store, refused = self.node.store, denial.refused
+        user = (context.credential.caller(store.access) or ANONYMOUS).user
         if answer is None:
-            is_dry_run, index = self.mode is not Mode.ON, machine.index
+            is_dry_run, index = self.mode is not Mode.ON, store.index
         else:
             assert answer.denial is not None, "only a denied command is reported"
             is_dry_run, index = answer.result != answer.denial.refused, answer.index
@@ -224,7 +224,7 @@ class AccessController:
             return LOCKED
         if requirement is PUBLIC:
             return None
-        return context.credential.denial(self.node.machine, requirement, self.node.unix_ms)
+        return context.credential.denial(self.node.store, requirement, self.node.unix_ms)
 
 
 def access_failure(context: RequestContext, refused: Refused) -> RequestFailure:
@@ -305,8 +305,8 @@ class Submission:
         `failure` is the error of a failed attempt to catch up.
         """
         node, credential, command = self._controller.node, self._context.credential, self._command
-        machine = node.machine
-        access = machine.access
+        store = node.store
+        access = store.access
         if credential.login is not None and credential.login.kind is LoginKind.REVOCABLE:
             # `apply` sees only the password behind a login, so it cannot notice a logout.
             if not self._is_current:
@@ -317,7 +317,7 @@ class Submission:
                 return
         is_valid = credential.rights(access, node.unix_ms) is not None
         if is_valid and (credential.is_recovery or not node.serving.is_locked):
-            if machine.version >= ACCESS_SINCE:  # the recovery token is valid in every version
+            if store.version >= ACCESS_SINCE:  # the recovery token is valid in every version
                 command = credential.wrap(access, command)  # type: ignore[arg-type]  # handlers never wrap
         elif (mode := node.serving.mode) is Mode.ON or (mode is Mode.DRY_RUN and credential.proofs):
             if not self._is_current:
@@ -347,7 +347,7 @@ class Submission:
             return
         node = controller.node
         is_locked = node.serving.is_locked
-        denial = LOCKED if is_locked else context.credential.rejection(node.machine.access)
+        denial = LOCKED if is_locked else context.credential.rejection(node.store.access)
         controller.report(context, denial)
         self._finish(access_failure(context, denial.refused))
 
@@ -365,7 +365,7 @@ class Submission:
                 self._finish(unverified(self._failure))
                 return
             if denial == NO_CREDENTIAL:
-                denial = context.credential.rejection(controller.node.machine.access)
+                denial = context.credential.rejection(controller.node.store.access)
         controller.report(context, denial, outcome)
         is_about_access = denial.refused.reason is not Reason.SESSION_EXPIRED
         self._finish(

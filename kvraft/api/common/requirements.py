@@ -5,15 +5,15 @@ from typing import Final
 
 from kvraft.core.checks.rights import Rights
 from kvraft.core.format.access_commands import Grant, Mode, Verb
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.access.credentials import Check, all_of
 
 
-def _any_user(_machine: StateMachine, _rights: Rights) -> None:
+def _any_user(_store: StoreView, _rights: Rights) -> None:
     """Allow every valid caller."""
 
 
-def _public(_machine: StateMachine, _rights: Rights) -> None:
+def _public(_store: StoreView, _rights: Rights) -> None:
     """Allow everybody. The node does not even look at the credential."""
 
 
@@ -58,8 +58,8 @@ class Visibility:
         self.rights: Rights | None = None
         """The caller's rights in the state that is being read; None if access control is not on."""
 
-    def __call__(self, machine: StateMachine, rights: Rights) -> None:
-        self.rights = rights if machine.access.mode is Mode.ON else None
+    def __call__(self, store: StoreView, rights: Rights) -> None:
+        self.rights = rights if store.access.mode is Mode.ON else None
 
     def hides(self, verb: Verb) -> bool:
         """Return whether a listing of keys (READ) or locks (LOCK) may be incomplete.
@@ -86,8 +86,8 @@ class Visibility:
             if each.verb in (Verb.SEE, Verb.READ, Verb.WRITE)
         )
 
-    def sees_lease(self, machine: StateMachine, lease_id: int) -> bool:
+    def sees_lease(self, store: StoreView, lease_id: int) -> bool:
         """Return whether the caller owns a lease, or may see all keys."""
         rights = self.rights
-        is_own = rights is not None and machine.lease_owner(lease_id) == rights.user_id
+        is_own = rights is not None and store.leases.owner_of(lease_id) == rights.user_id
         return is_own or not self.hides(Verb.READ)

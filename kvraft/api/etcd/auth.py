@@ -45,8 +45,8 @@ from kvraft.core.format.access_commands import (
 from kvraft.core.format.commands import Reason
 from kvraft.core.format.results import AccessResult
 from kvraft.core.format.versions import LIFE_CYCLES_SINCE
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.access import BUILT_IN_ROLES, Access, role_for_etcd, role_of_etcd
+from kvraft.core.view import StoreView
 from kvraft.etcd import auth_pb2 as pb
 from kvraft.replica.access.credentials import Requirement
 
@@ -225,7 +225,7 @@ class AuthService:
     async def UserGet(self, request: pb.AuthUserGetRequest, context: RequestContext) -> Any:
         """Return a user's roles, to an administrator or to that user."""
 
-        def requirement(_machine: StateMachine, rights: Rights) -> AccessDenial | None:
+        def requirement(_store: StoreView, rights: Rights) -> AccessDenial | None:
             return None if rights.is_admin or rights.user == request.name else lacks(rights, ADMIN)
 
         access = await self._access(context, requirement)
@@ -286,8 +286,8 @@ class AuthService:
         add its own role of the same name.
         """
 
-        def requirement(machine: StateMachine, rights: Rights) -> AccessDenial | None:
-            access = machine.access
+        def requirement(store: StoreView, rights: Rights) -> AccessDenial | None:
+            access = store.access
             if rights.is_admin or _found(access, request.role) in access.users[rights.user].roles:
                 return None
             return lacks(rights, ADMIN)

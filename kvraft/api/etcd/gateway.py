@@ -21,7 +21,7 @@ from kvraft.core.checks.validation import fences_refusal
 from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.core.format.commands import Command, Fence, Mutation, Outcome, Reason, Request
 from kvraft.core.format.limits import RequestLimits
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.access.credentials import Requirement, all_of
 from kvraft.replica.outcomes import Done, RequestFailure
 from kvraft.replica.writes.admission import Cause
@@ -166,7 +166,7 @@ class EtcdGateway(Gateway):
         the same node to show the write.
         """
         node = self._node
-        return node.machine.revision < self._retries.revision and node.quorum_reachable()
+        return node.store.revision < self._retries.revision and node.quorum_reachable()
 
     def _fenced_state(  # noqa: PLR0917 - `read` binds all but the last
         self,
@@ -176,10 +176,10 @@ class EtcdGateway(Gateway):
         fences: tuple[Fence, ...],
         confirmed: GetState,
         own_requirement: Requirement | None = None,
-    ) -> StateMachine:
-        machine = confirmed()
+    ) -> StoreView:
+        store = confirmed()
         for fence in fences:
-            if not machine.holds(fence.lock, fence.token):
+            if not store.locks.holds(fence.lock, fence.token):
                 text = f"token {fence.token} of lock {shown(fence.lock)} is not valid"
                 raise CallError(Reason.STALE_FENCE, Outcome.NOT_APPLIED, text)
         return self._state(context, requirement, options, None, own_requirement)

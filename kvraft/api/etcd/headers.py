@@ -27,16 +27,16 @@ class Headers:
         term of a candidate that is cut off would therefore discredit the healthy nodes.
         """
         node = self._node
-        header.cluster_id = node.machine.cluster_id
+        header.cluster_id = node.store.cluster_id
         header.member_id = self._member_id or self._find_member_id()
         header.revision = revision
         header.raft_term = node.leader_term
 
     def member_id(self, name: str | None) -> int:
         """Return the ID of the member with this name, or 0 if there is no such member."""
-        machine = self._node.machine
-        peers = (peer for peer in machine.configuration.peers if peer.name == name)
-        return next((member_id(machine.cluster_id, peer) for peer in peers), 0)
+        store = self._node.store
+        peers = (peer for peer in store.configuration.peers if peer.name == name)
+        return next((member_id(store.cluster_id, peer) for peer in peers), 0)
 
     def _find_member_id(self) -> int:
         """Look up this node's ID, and keep it once the node's own data directory is registered.
@@ -44,7 +44,7 @@ class Headers:
         A node that is still replaying the log may see an earlier member with the same name.
         """
         node = self._node
-        found, member = self.member_id(node.name), node.machine.members.get(node.name)
+        found, member = self.member_id(node.name), node.store.members.get(node.name)
         if member is not None and node.status().disk_id in (member.disk_id, 0):  # 0: in memory
             self._member_id = found
         return found

@@ -17,7 +17,6 @@ from kvraft.api.etcd.ranges import (
     check_range,
     has_filters,
     is_in_key_order,
-    point_of,
 )
 from kvraft.api.etcd.results import result_of
 from kvraft.api.etcd.transactions import (
@@ -37,8 +36,8 @@ from kvraft.core.checks.etcd_validation import etcd_refusal
 from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.core.format.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn, bounds
 from kvraft.core.format.results import EtcdResult, Refused
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.etcd_reads import steps
+from kvraft.core.view import StoreView
 from kvraft.etcd import kv_pb2
 from kvraft.replica.access.credentials import Requirement
 from kvraft.replica.outcomes import Answer, RequestFailure
@@ -101,16 +100,16 @@ class KeyValueService:
 
         def build(space: Workspace) -> Building:
             response = kv_pb2.RangeResponse()
-            self._fill(response.header, space.machine.revision)
-            point = point_of(request, space.machine)
+            self._fill(response.header, space.store.revision)
+            point = self._calls.gateway.point_of(request.revision)
             return build_range(space, request, point, response, is_alone=True)
 
         return self._long_read(build, _options_of(request), requirement)
 
-    def _write_key(self, key: bytes, response: kv_pb2.RangeResponse, machine: StateMachine) -> None:
+    def _write_key(self, key: bytes, response: kv_pb2.RangeResponse, store: StoreView) -> None:
         """Answer the most frequent read: the current value of one key."""
-        self._fill(response.header, machine.revision)
-        if (found := machine.get(key)) is not None:
+        self._fill(response.header, store.revision)
+        if (found := store.keys.entry(key)) is not None:
             response.count = 1
             add_rows(response.kvs.add, ((key, found[1:6]),))
 
@@ -139,8 +138,8 @@ class KeyValueService:
         await self._calls.stream(context, work, kv_pb2.RangeStreamResponse, send)
 
     def _build_stream(self, request: kv_pb2.RangeRequest, space: Workspace) -> Building:
-        revision = space.machine.revision
-        selection = Selection(space, request, point_of(request, space.machine))
+        revision = space.store.revision
+        selection = Selection(space, request, self._calls.gateway.point_of(request.revision))
         message = kv_pb2.RangeStreamResponse()
         for rows in selection.batches():
             if rows and message.range_response.kvs:
@@ -218,7 +217,7 @@ class KeyValueService:
         require(etcd_refusal(command, self._requests))
 
         def build(space: Workspace) -> Building:
-            result = space.machine.evaluate(command)
+            result = space.store.evaluate(command)
             if isinstance(result, Refused):
                 raise refused_error(result)
             response = kv_pb2.TxnResponse()

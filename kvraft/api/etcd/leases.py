@@ -27,8 +27,8 @@ from kvraft.core.format.commands import LeaseRevoke, Outcome, Reason
 from kvraft.core.format.etcd_commands import EtcdLeaseGrant
 from kvraft.core.format.limits import ETCD_TTL_MAX_MS
 from kvraft.core.format.results import LeaseDescription, LeaseResult, RevokeResult
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.leases import lease_not_found
+from kvraft.core.view import StoreView
 from kvraft.etcd import lease_pb2
 from kvraft.etcd.header_pb2 import ResponseHeader
 from kvraft.replica.outcomes import Answer, RequestFailure
@@ -71,10 +71,10 @@ class LeaseService:
         """Describe a lease. If the lease does not exist, the response has the TTL -1."""
         lease_id, with_keys = request.ID, request.keys
 
-        def write(response: lease_pb2.LeaseTimeToLiveResponse, machine: StateMachine) -> None:
-            self._headers.fill(response.header, machine.revision)
+        def write(response: lease_pb2.LeaseTimeToLiveResponse, store: StoreView) -> None:
+            self._headers.fill(response.header, store.revision)
             response.ID, response.TTL = lease_id, -1
-            if (lease := _describe(machine, lease_id, with_keys=with_keys)) is not None:
+            if (lease := _describe(store, lease_id, with_keys=with_keys)) is not None:
                 left_ms = lease.remaining_ms - self._calls.gateway.since_applied_ms()
                 # Some time has always passed, and etcd rounds down.
                 response.TTL = max(0, (left_ms - 1) // 1000)
@@ -91,37 +91,37 @@ class LeaseService:
         """
         after, size = 0, self._calls.limits.lease_page
 
-        def requirement(machine: StateMachine, rights: Rights) -> AccessDenial | None:
+        def requirement(store: StoreView, rights: Rights) -> AccessDenial | None:
             """Check that the caller may see the keys of the next page of leases. Shorten the page
             to bound the number of keys checked in one step.
             """
             nonlocal size
             if sees_all_keys(rights):
                 return None
-            page, _more = machine.list_leases(after, self._calls.limits.lease_page)
+            page, _more = store.list_leases(after, self._calls.limits.lease_page)
             counts = list(accumulate(each.key_count for each in page))
             size = bisect_left(counts, CHECKED_KEYS, hi=max(len(page) - 1, 0)) + 1
             listed = (
-                it.lease_id for it in page[:size] if not machine.is_implicit_lease(it.lease_id)
+                it.lease_id for it in page[:size] if not store.leases.is_implicit(it.lease_id)
             )
-            return next(filter(None, (lease_denial(it, machine, rights) for it in listed)), None)
+            return next(filter(None, (lease_denial(it, store, rights) for it in listed)), None)
 
         def build(space: Workspace) -> Building:
             nonlocal after
             deadlines: dict[int, int] = {}
-            machine = space.machine
+            store = space.store
             while True:
-                page, more = machine.list_leases(after, size)
+                page, more = store.list_leases(after, size)
                 for lease in page:
                     after = lease.lease_id
-                    if not machine.is_implicit_lease(lease.lease_id):
-                        deadlines[lease.lease_id] = machine.cluster_time_ms + lease.remaining_ms
+                    if not store.leases.is_implicit(lease.lease_id):
+                        deadlines[lease.lease_id] = store.cluster_time_ms + lease.remaining_ms
                 if not more:
                     break
                 yield
-                machine = space.get_state()  # checks the next page
+                store = space.get_state()  # checks the next page
             response = lease_pb2.LeaseLeasesResponse()
-            self._headers.fill(response.header, machine.revision)
+            self._headers.fill(response.header, store.revision)
             for lease_id in sorted(deadlines, key=deadlines.__getitem__):
                 response.leases.add(ID=lease_id)
             return response
@@ -177,7 +177,7 @@ def _seconds(ttl_ms: int) -> int:
     return max(1, ttl_ms // 1000)
 
 
-def _describe(machine: StateMachine, lease_id: int, *, with_keys: bool) -> LeaseDescription | None:
-    if with_keys or not machine.has_lease(lease_id):
-        return machine.describe_lease(lease_id)
-    return machine.list_leases(lease_id - 1, 1)[0][0]  # this avoids sorting the lease's keys
+def _describe(store: StoreView, lease_id: int, *, with_keys: bool) -> LeaseDescription | None:
+    if with_keys or lease_id not in store.leases:
+        return store.describe_lease(lease_id)
+    return store.list_leases(lease_id - 1, 1)[0][0]  # this avoids sorting the lease's keys

@@ -10,7 +10,7 @@ from struct import Struct
 from typing import Any, Final, NoReturn
 
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, Status, StatusCode, require, status_error
+from kvraft.api.common.errors import CallError, Status, StatusCode, status_error
 from kvraft.api.common.requests import ReadOptions
 from kvraft.api.common.requirements import OPERATE
 from kvraft.api.etcd.errors import etcd_status, unimplemented
@@ -23,7 +23,6 @@ from kvraft.backup_stream import ThreadedHash
 from kvraft.core.checks.members import voters
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.tables.etcd_reads import RangeRead
-from kvraft.core.tables.history import HistoryPoint
 from kvraft.etcd import maintenance_pb2
 from kvraft.formats import etcd_snapshot
 from kvraft.problems import Code
@@ -135,11 +134,11 @@ class MaintenanceService:
 
     def _build_hash(self, revision: int, space: Workspace) -> Building:
         """Compute the CRC-32 of all keys at a revision."""
-        require(space.machine.refuse_revision(revision))
-        floor, read = space.machine.etcd_floor, RangeRead(b"\0", b"\0", HistoryPoint(revision))
+        point = self._gateway.point_of(revision)
+        floor, read = space.store.history.floor, RangeRead(b"\0", b"\0", point)
         checksum = size = 0
         while not read.is_done:
-            if (rows := space.machine.read_range(read, space.limits.range_batch_keys)) is None:
+            if (rows := space.store.read_range(read, space.limits.range_batch_keys)) is None:
                 text = "the revision left the history while it was being hashed"
                 raise CallError(Reason.COMPACTED, Outcome.NOT_APPLIED, text)
             for key, (value, *numbers) in rows:
@@ -186,7 +185,7 @@ class MaintenanceService:
         node = self._node
         if not self._gateway.is_leader:
             raise status_error(NOT_LEADER)
-        by_id = {self._headers.member_id(name): name for name in voters(node.machine.configuration)}
+        by_id = {self._headers.member_id(name): name for name in voters(node.store.configuration)}
         if (name := by_id.get(request.targetID)) is None:
             raise status_error(BAD_TRANSFEREE)
         if name != node.name:

@@ -8,7 +8,7 @@ from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.core.format.commands import Reason
 from kvraft.core.format.etcd_commands import EtcdRange, EtcdTxn, bounds
 from kvraft.core.format.results import Refused
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.etcd.permission_pb2 import Permission
 
 _ALL: Final = b"\0"
@@ -52,7 +52,7 @@ def permissions_of(grants: Iterable[Grant]) -> list[Permission]:
     ]
 
 
-def txn_denial(txn: EtcdTxn, _machine: StateMachine, rights: Rights) -> AccessDenial | None:
+def txn_denial(txn: EtcdTxn, _store: StoreView, rights: Rights) -> AccessDenial | None:
     """Return the denial, if any, for a read-only transaction. Both branches are checked, including
     all nested transactions.
     """
@@ -70,10 +70,10 @@ def _ranges_of(txn: EtcdTxn) -> Iterator[tuple[bytes, bytes | None]]:
             yield bounds(operation.key, operation.range_end)
 
 
-def lease_denial(lease_id: int, machine: StateMachine, rights: Rights) -> AccessDenial | None:
+def lease_denial(lease_id: int, store: StoreView, rights: Rights) -> AccessDenial | None:
     """Check that the caller may see the names of all keys of a lease. The error names no key."""
     edges = (*rights.edges[Verb.READ], *rights.edges[Verb.SEE])
-    if sees_all_keys(rights) or all(map(rights.sees_key, machine.lease_samples(lease_id, edges))):
+    if sees_all_keys(rights) or all(map(rights.sees_key, store.lease_samples(lease_id, edges))):
         return None
     text = f"permission denied: a lease has keys that user {rights.user!r} may not read"
     return AccessDenial(Refused(Reason.PERMISSION_DENIED, text))

@@ -9,7 +9,7 @@ from math import inf
 from operator import itemgetter
 from typing import Any, Final
 
-from kvraft.api.common.errors import CallError, Status, StatusCode, require, status_error
+from kvraft.api.common.errors import CallError, Status, StatusCode, status_error
 from kvraft.api.common.limits import RESPONSE_MOST_BYTES
 from kvraft.api.etcd.errors import etcd_status
 from kvraft.api.execution.long_responses import (
@@ -20,7 +20,6 @@ from kvraft.api.execution.long_responses import (
     Workspace,
 )
 from kvraft.core.format.commands import Outcome, Reason
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.etcd_reads import RangeRead, Row
 from kvraft.core.tables.history import HistoryPoint
 from kvraft.etcd import kv_pb2
@@ -83,16 +82,6 @@ def is_in_key_order(request: _Range) -> bool:
     return request.sort_target == _Range.KEY and request.sort_order != _Range.DESCEND
 
 
-def point_of(request: _Range, machine: StateMachine) -> HistoryPoint:
-    """Return the point in the history at which a standalone range request reads. Raise CallError if
-    the requested revision is unavailable.
-    """
-    if request.revision <= 0:
-        return HistoryPoint(machine.revision)
-    require(machine.refuse_revision(request.revision))
-    return HistoryPoint(request.revision)
-
-
 # -- Selecting and sorting keys
 
 
@@ -146,7 +135,7 @@ class Selection:
         if is_in_key_order(request) and not is_filtered:
             size = min(size, self._left + 1)
         while not read.is_done if size else read.count is None:
-            rows = self._space.machine.read_range(read, size)
+            rows = self._space.store.read_range(read, size)
             if rows is None:
                 raise HistoryLostError
             if is_filtered:
@@ -283,10 +272,10 @@ def build_range(
 
 
 def _read_again(space: Workspace, request: _Range, point: HistoryPoint) -> Iterator[bytes]:
-    space.machine = space.get_state()
+    space.get_state()
     for rows in Selection(space, request, point).batches():
         yield _encoded(request, rows)
-        space.machine = space.get_state()
+        space.get_state()
 
 
 def _encoded(request: _Range, rows: list[Row]) -> bytes:

@@ -171,7 +171,7 @@ def fill_txn(
 
 
 def _previous(space: Workspace, step: Step, first: int = 0) -> list[Row]:
-    rows = space.machine.previous(step, first) if needs_history(step) else []
+    rows = space.store.previous(step, first) if needs_history(step) else []
     if rows is None:
         raise HistoryLostError
     return rows

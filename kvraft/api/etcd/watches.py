@@ -177,7 +177,7 @@ class WatchStream:
         progress_ms = self._calls.limits.etcd_progress_ms if creation.progress_notify else None
         if start < gateway.oldest_etcd_watch:
             await gateway.access_controller.require(self._context, spec.requirement())
-            gateway.note_missed(start)
+            gateway.note_missed(start - 1)
             raise CallError(Reason.COMPACTED, Outcome.NOT_APPLIED, "the start is compacted")
         notify = partial(self._on_news, watch_id)
         return await gateway.watch(

@@ -18,7 +18,7 @@ from kvraft.api.execution.traffic import CURRENT
 from kvraft.core.format.commands import Command
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import Refused, Replayed, Result
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.access.credentials import Requirement
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
@@ -169,7 +169,7 @@ class Calls:
     async def view(
         self,
         context: RequestContext,
-        view: Callable[[StateMachine], T],
+        view: Callable[[StoreView], T],
         options: ReadOptions = LINEARIZABLE,
         *,
         requirement: Requirement | None = None,
@@ -177,7 +177,7 @@ class Calls:
         """Run a read, and return `view(state)`. `requirement` defaults to that of the context."""
         found: list[T] = []
 
-        def write(_response: object, state: StateMachine) -> None:
+        def write(_response: object, state: StoreView) -> None:
             found.append(view(state))
 
         await self.run(

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import LINEARIZABLE, ReadOptions
 from kvraft.api.execution.gateway import GetState
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.scheduling.scheduler import Priority, Scheduler
 
 LARGE_BYTES: Final = 256 << 10
@@ -94,10 +94,8 @@ class Workspace:
     """Returns the current state after checking the caller's permissions again. Otherwise they are
     checked only before each time slice.
     """
-    machine: StateMachine
-    """The current state machine. Installing a snapshot can replace it whenever the generator
-    yields.
-    """
+    store: StoreView
+    """The state, which can change whenever the generator yields."""
     limits: ServiceLimits
     response_bytes: int = 0
     other_bytes: int = 0
@@ -186,7 +184,7 @@ class LongResponse:
         get_state, queue, on_slice = self._source
         try:
             if not self.is_held_back():
-                self._running[0].machine = get_state()
+                get_state()
                 self._advance(queue.scheduler, sys.maxsize)
         except Exception as error:  # noqa: BLE001 - fail this call, not the node
             self._result = error

@@ -274,7 +274,7 @@ class Strangers:
         if credential.is_derived:  # a node whose logins have a lifetime does not accept it
             credential = self._gateway.admitted(credential)
         node = controller.node
-        rights = credential.rights(node.machine.access, node.unix_ms)
+        rights = credential.rights(node.store.access, node.unix_ms)
         return rights is not None and not node.serving.is_locked
 
     def call(self, address: str, credential: Credential, evict: Callable[[], None]) -> Reservation:

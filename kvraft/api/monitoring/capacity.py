@@ -131,21 +131,21 @@ class Capacity:
                     yield replace(problem, advice=advice)
 
     def _history_problems(self) -> Iterator[Problem]:
-        node, machine = self._node, self._node.machine
-        if (missed_ms := machine.history_missed_ms) is None:
+        node, store = self._node, self._node.store
+        if (missed_ms := node.history_missed_ms) is None:
             return
-        now_ms = machine.cluster_time_ms + int((node.now() - node.applied_at) * 1000)
+        now_ms = store.cluster_time_ms + int((node.now() - node.applied_at) * 1000)
         if now_ms - missed_ms < MISSED_MS:
-            oldest_ms = machine.oldest_event_ms
+            oldest_ms = store.history.oldest_ms()
             age_s = 0 if oldest_ms is None else (now_ms - oldest_ms) // 1000
-            yield Code.HISTORY_SHORT.of(age_s=age_s, limit_bytes=machine.limits.history_bytes)
+            yield Code.HISTORY_SHORT.of(age_s=age_s, limit_bytes=store.limits.history_bytes)
 
     def _of_state(self) -> Usage:
-        machine = self._node.machine
-        limits, amounts, access = machine.limits, machine.amounts(), machine.access
-        return {name: (used, getattr(limits, name)) for name, used in machine.totals().items()} | {
+        store = self._node.store
+        limits, amounts, access = store.limits, store.amounts(), store.access
+        return {name: (used, getattr(limits, name)) for name, used in store.totals().items()} | {
             "ended_places": (amounts.places + amounts.endings, limits.ended_places),
             "users": (len(access.users), USERS),
             "roles": (len(access.roles), ROLES),
-            "quotas": (len(machine.quotas()), QUOTAS),
+            "quotas": (len(store.quotas.rows()), QUOTAS),
         }

@@ -130,7 +130,7 @@ class Health:
             return f"{node.name} is a learner, not a voter; `kvraft member list` shows why"
         if seen.voters and node.name not in seen.voters:
             return f"{node.name} is not among the members ({', '.join(seen.voters)})"
-        if not node.machine.cluster_id:
+        if not node.store.cluster_id:
             return (
                 f"{node.name} belongs to no cluster yet: it is waiting for the other nodes"
                 if seen.voters

@@ -50,8 +50,8 @@ from kvraft.core.format.access_commands import (
 from kvraft.core.format.commands import Command, Outcome, Reason, Request
 from kvraft.core.format.results import AccessResult, RemovalResult, TokenResult
 from kvraft.core.format.versions import ACCESS_SINCE
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.access import BUILT_IN_ROLES, Access, User
+from kvraft.core.view import StoreView
 from kvraft.formats.tokens import new_token
 from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Answer, RequestFailure
@@ -105,11 +105,11 @@ class AccessService:
             await self._controller.catch_up()
         if context.credential.kind == "token":
             await self._controller.require(context, ANY_USER)
-        access = self._node.machine.access
+        access = self._node.store.access
         response = self._with_header(
             pb.WhoAmIResponse(mode=f"ACCESS_MODE_{self._controller.mode.name}")
         )
-        response.cluster_version = self._node.machine.version
+        response.cluster_version = self._node.store.version
         if (caller := self._controller.caller(context)) is None:
             return response
         user = access.users.get(caller.user)
@@ -150,10 +150,10 @@ class AccessService:
         )
 
     def list_users(self, request: pb.ListUsersRequest) -> ReadCall[pb.ListUsersResponse]:
-        def write(response: pb.ListUsersResponse, machine: StateMachine) -> None:
-            users = machine.access.users
+        def write(response: pb.ListUsersResponse, store: StoreView) -> None:
+            users = store.access.users
             later = (users[name] for name in sorted(users) if name > request.after)
-            quotas = {each.user: each for each in machine.lease_quotas()}
+            quotas = {each.user: each for each in store.lease_quotas()}
             page = self._with_header(response).users
             response.more = _fill_page(
                 page, later, lambda it: user_message(it, quotas.get(it.name))
@@ -227,8 +227,8 @@ class AccessService:
         )
 
     def list_roles(self, request: pb.ListRolesRequest) -> ReadCall[pb.ListRolesResponse]:
-        def write(response: pb.ListRolesResponse, machine: StateMachine) -> None:
-            access = machine.access
+        def write(response: pb.ListRolesResponse, store: StoreView) -> None:
+            access = store.access
             roles = {name: access.grants_of(name) for name in (*access.roles, *BUILT_IN_ROLES)}
             later = (name for name in sorted(roles) if name > request.after)
             page = self._with_header(response).roles
@@ -240,11 +240,11 @@ class AccessService:
         requirement = grant_of(request.right)
         require(access_refusal(SetRole(request.user or "?", (requirement,)), self.calls.requests))
 
-        def write(response: pb.CheckAccessResponse, machine: StateMachine) -> None:
-            if (user := machine.access.users.get(request.user)) is None:
+        def write(response: pb.CheckAccessResponse, store: StoreView) -> None:
+            if (user := store.access.users.get(request.user)) is None:
                 text = f"user {request.user!a} does not exist"
                 raise CallError(Reason.USER_NOT_FOUND, Outcome.NOT_APPLIED, text)
-            _fill_check(self._with_header(response), machine.access, user, requirement)
+            _fill_check(self._with_header(response), store.access, user, requirement)
 
         return ReadCall(write)
 
@@ -272,7 +272,7 @@ class AccessService:
         node = self._node
 
         def unconfirmed() -> list[str]:
-            if node.machine.index < index:  # a follower can answer before it has applied the entry
+            if node.store.index < index:  # a follower can answer before it has applied the entry
                 return sorted({node.name, *(it.name for it in node.status().consensus.peers)})
             return node.enforcement.unconfirmed_members()
 
@@ -286,9 +286,9 @@ class AccessService:
     ) -> pb.AccessStatusResponse:
         del request
 
-        def view(machine: StateMachine) -> pb.AccessStatusResponse:
+        def view(store: StoreView) -> pb.AccessStatusResponse:
             access, now, expiries = (
-                machine.access,
+                store.access,
                 self._node.unix_ms(),
                 self._node.enforcement.expiries(),
             )
@@ -297,7 +297,7 @@ class AccessService:
                 mode=f"ACCESS_MODE_{access.mode.name}",
                 users=len(access.users),
                 admins=sorted(each.name for each in usable if access.rights_of(each).is_admin),
-                obstacles=self._obstacles(context, machine),
+                obstacles=self._obstacles(context, store),
                 pending_members=self._node.enforcement.unconfirmed_members()
                 if access.mode is Mode.ON
                 else (),
@@ -309,12 +309,12 @@ class AccessService:
 
         return await self.calls.view(context, view)
 
-    def _obstacles(self, context: RequestContext, machine: StateMachine) -> Iterable[str]:
-        if machine.version < ACCESS_SINCE:
+    def _obstacles(self, context: RequestContext, store: StoreView) -> Iterable[str]:
+        if store.version < ACCESS_SINCE:
             yield "the cluster uses an older data format; see `kvraft upgrade`"
         if (rights := self._controller.rights(context)) is None or not rights.is_admin:
             yield "this caller would lock itself out; use the credential of an administrator"
-        if machine.access.mode is not Mode.ON:
+        if store.access.mode is not Mode.ON:
             yield from (failure_error(each).message for each in self._node.enforcement.obstacles())
 
     async def ListRefusals(
@@ -349,9 +349,11 @@ class AccessService:
         return self._change(request, SetQuota(quota.prefix, max_keys, max_bytes))
 
     def list_quotas(self, request: pb.ListQuotasRequest) -> ReadCall[pb.ListQuotasResponse]:
-        def write(response: pb.ListQuotasResponse, machine: StateMachine) -> None:
+        def write(response: pb.ListQuotasResponse, store: StoreView) -> None:
             is_first = not request.HasField("after")
-            later = (it for it in machine.quotas() if is_first or it.limit.prefix > request.after)
+            later = (
+                it for it in store.quotas.rows() if is_first or it.limit.prefix > request.after
+            )
             response.more = _fill_page(self._with_header(response).quotas, later, quota_message)
 
         return ReadCall(write)

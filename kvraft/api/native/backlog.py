@@ -9,7 +9,7 @@ from kvraft.api.execution.calls import Calls
 from kvraft.api.native.backlog_index import BacklogIndex, error_key, run_at
 from kvraft.api.native.key_sets import KeySet
 from kvraft.api.native.keys import fill_entry
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.v1 import backlog_pb2
 
 PAGE_MAX: Final = 200
@@ -42,7 +42,7 @@ class BacklogService:
         request: Request,
         context: RequestContext,
         indexed: Any,
-        add: Callable[[Response, StateMachine, bytes, KeySet], int],
+        add: Callable[[Response, StoreView, bytes, KeySet], int],
         response: Response,
     ) -> Response:
         """Return one page of the keys in `indexed`. `add` appends a key's item to the response if
@@ -56,26 +56,26 @@ class BacklogService:
             for start, end in wanted.spans(first):
                 yield from indexed.irange(start, end, inclusive=(True, False))
 
-        def fill(machine: StateMachine) -> Response:
-            self._gateway.fill_header(response.header, machine.revision)
+        def fill(store: StoreView) -> Response:
+            self._gateway.fill_header(response.header, store.revision)
             size, last = 0, b""
             for number, key in enumerate(keys()):
                 if number == limit or size >= self.calls.requests.page_bytes:
                     response.next = last
                     break
-                size, last = size + add(response, machine, key, wanted), key
+                size, last = size + add(response, store, key, wanted), key
             return response
 
         # After the first read barrier, the node has every record that was written before the call.
-        await self.calls.view(context, lambda _machine: None, requirement=wanted.requirement)
+        await self.calls.view(context, lambda _store: None, requirement=wanted.requirement)
         await self._index.catch_up()
         return await self.calls.view(context, fill, requirement=wanted.requirement)
 
 
 def _add_run(
-    response: backlog_pb2.ListRunsResponse, machine: StateMachine, key: bytes, _wanted: KeySet
+    response: backlog_pb2.ListRunsResponse, store: StoreView, key: bytes, _wanted: KeySet
 ) -> int:
-    entry, run = machine.get(key), run_at(machine, key)
+    entry, run = store.keys.entry(key), run_at(store, key)
     if entry is None or run is None or run.state == "running":
         return 0
     added = response.runs.add(state=STATES[run.state])
@@ -86,9 +86,9 @@ def _add_run(
 
 
 def _add_letter(
-    response: backlog_pb2.ListDeadLettersResponse, machine: StateMachine, key: bytes, wanted: KeySet
+    response: backlog_pb2.ListDeadLettersResponse, store: StoreView, key: bytes, wanted: KeySet
 ) -> int:
-    entry, error = machine.get(key), machine.get(error_key(key) or b"")
+    entry, error = store.keys.entry(key), store.keys.entry(error_key(key) or b"")
     if entry is None or error is None or error.key not in wanted:
         return 0
     added = response.letters.add()

@@ -9,15 +9,15 @@ import asyncio
 import json
 import re
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final, Literal, NamedTuple
 
 from sortedcontainers import SortedDict, SortedSet
 
 from kvraft.core.format.commands import Fence
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.history import HistoryPoint
+from kvraft.core.view import StoreView
 from kvraft.scheduling.scheduler import Job, Priority, Scheduler
 
 STEP_KEYS: Final = 1_000
@@ -46,11 +46,11 @@ class Run(NamedTuple):
     """The lock that the run's process holds while it is alive."""
 
 
-def run_at(machine: StateMachine, key: bytes) -> Run | None:
+def run_at(store: StoreView, key: bytes) -> Run | None:
     """Return the run recorded at `key`. Return None if the key is missing, its value is not a run
     record, or the run has completed.
     """
-    entry = machine.get(key)
+    entry = store.keys.entry(key)
     if entry is None or len(entry.value) > UNFINISHED_MAX_BYTES:
         return None
     try:
@@ -63,7 +63,7 @@ def run_at(machine: StateMachine, key: bytes) -> Run | None:
     if state != "running" or type(token) is not int or not 0 < token < 1 << 63:
         return None
     fence = Fence(lock or key.removeprefix(RUNS).rpartition(b"/")[0], token)
-    return Run("running" if machine.holds(fence.lock, token) else "crashed", fence)
+    return Run("running" if store.locks.holds(fence.lock, token) else "crashed", fence)
 
 
 def error_key(key: bytes) -> bytes | None:
@@ -82,9 +82,8 @@ class BacklogCounts(NamedTuple):
 
 
 class BacklogIndex:
-    def __init__(self, machine: Callable[[], StateMachine], scheduler: Scheduler) -> None:
-        """`machine` returns the current state, which changes when a snapshot is installed."""
-        self._machine = machine
+    def __init__(self, store: StoreView, scheduler: Scheduler) -> None:
+        self._store = store
         self.runs = SortedDict()
         """The state, "failed" or "crashed", by the key of the run's record."""
         self.letters = SortedSet()
@@ -112,7 +111,7 @@ class BacklogIndex:
 
     async def catch_up(self) -> None:
         """Wait until the index has reached the node's present revision."""
-        revision = self._machine().revision
+        revision = self._store.revision
         self._job.wake()
         while (self._unread is not None or self._seen.revision < revision) and not self._is_stopped:
             await self._stepped.wait()
@@ -135,44 +134,46 @@ class BacklogIndex:
     def _update(self) -> Iterator[bool]:
         """Yield True after each bounded piece of work, and False whenever the index is current."""
         while True:
-            machine = self._machine()
-            if self._seen.revision < machine.compacted_revision:  # the missed changes are unknown
-                self._seen, self._unread = HistoryPoint(machine.revision), b""
+            store = self._store
+            if (
+                self._seen.revision < store.history.compacted_revision
+            ):  # the missed changes are unknown
+                self._seen, self._unread = HistoryPoint(store.revision), b""
                 for collection in (self.runs, self.letters, self._states, self._running):
                     collection.clear()
-            if self._seen.revision < machine.revision:
-                changed, seen = machine.changed_keys(self._seen, STEP_KEYS)
+            if self._seen.revision < store.revision:
+                changed, seen = store.changed_keys(self._seen, STEP_KEYS)
                 yield from self._examine(changed)
                 self._seen = seen
             if self._unread is not None:
-                keys = self._machine().key_names(self._unread, STEP_KEYS)
+                keys = self._store.keys.names(self._unread, STEP_KEYS)
                 yield from self._examine(keys)
                 self._unread = keys[-1] + b"\0" if len(keys) == STEP_KEYS else None
-            machine = self._machine()
+            store = self._store
             for key, fence in list(islice(self._running.items(), STEP_KEYS)):
                 self._running.move_to_end(key)
-                if not machine.holds(fence.lock, fence.token):  # losing a lock changes no key
-                    self._note_run(machine, key)
-            yield self._unread is not None or self._seen.revision != machine.revision
+                if not store.locks.holds(fence.lock, fence.token):  # losing a lock changes no key
+                    self._note_run(store, key)
+            yield self._unread is not None or self._seen.revision != store.revision
 
     def _examine(self, keys: Iterable[bytes]) -> Iterator[bool]:
         for key in dict.fromkeys(filter(RELEVANT.search, keys)):
-            machine = self._machine()
+            store = self._store
             if key.startswith(RUNS):
-                self._note_run(machine, key)
+                self._note_run(store, key)
             elif (error := ERROR.fullmatch(key)) is None:
-                self._note_letter(machine, key)
+                self._note_letter(store, key)
             else:
                 item = b"%b/dead/%b/" % error.groups()
-                for dead in machine.key_names(item, 1):
-                    self._note_letter(machine, dead)
+                for dead in store.keys.names(item, 1):
+                    self._note_letter(store, dead)
             yield True
 
-    def _note_run(self, machine: StateMachine, key: bytes) -> None:
+    def _note_run(self, store: StoreView, key: bytes) -> None:
         self._running.pop(key, None)
         if key in self.runs:
             self._states[self.runs.pop(key)] -= 1
-        run = run_at(machine, key)
+        run = run_at(store, key)
         if run is None:
             return
         if run.fence is not None and run.state == "running":
@@ -181,12 +182,12 @@ class BacklogIndex:
             self.runs[key] = run.state
             self._states[run.state] += 1
 
-    def _note_letter(self, machine: StateMachine, key: bytes) -> None:
+    def _note_letter(self, store: StoreView, key: bytes) -> None:
         """Index a key as a dead letter if both the key and its companion error key exist. Otherwise
         remove it from the index.
         """
         error = error_key(key)
-        if error is not None and machine.get(key) and machine.get(error):
+        if error is not None and store.keys.entry(key) and store.keys.entry(error):
             self.letters.add(key)
         else:
             self.letters.discard(key)

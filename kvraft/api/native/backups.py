@@ -63,7 +63,7 @@ class Backups:
         is_incomplete = is_rescue and not node.serving.has_caught_up
         if not is_incomplete:
             await calls.view(context, lambda _: None, options)
-        elif not node.machine.cluster_id:
+        elif not node.store.cluster_id:
             text = f"{node.name} has no data to back up, because it has not joined a cluster yet"
             raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text)
         first = cluster_pb2.SnapshotResponse(cut_off_ms=cut_off_ms, is_incomplete=is_incomplete)

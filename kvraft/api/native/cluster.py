@@ -55,7 +55,7 @@ from kvraft.core.format.results import (
     RevisionResult,
 )
 from kvraft.core.format.versions import known_version
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.problems import Problem
 from kvraft.replica.interface import Node, NodeStatus, StateHash
 from kvraft.replica.peer_messages import Report
@@ -95,7 +95,7 @@ MANY_REFUSALS = 10
 def fill_contention(
     response: cluster_pb2.ContentionResponse,
     seen: Contention,
-    machine: StateMachine,
+    store: StoreView,
     limit: int,
     visible: Visibility,
 ) -> None:
@@ -104,7 +104,7 @@ def fill_contention(
     keys = [item for item in seen.keys if visible.sees_key(item[0])]
     for key, row in heapq.nlargest(limit, keys, key=lambda item: item[1].weight):
         response.keys.add(key=key, attempts=row.attempts, conflicts=row.weight, error=row.error)
-    overheld = seen.overheld(machine.cluster_time_ms)
+    overheld = seen.overheld(store.cluster_time_ms)
     waiters, refusals, rows = seen.waiters(), seen.recent_refusals(), dict(seen.locks)
     busy = {name: count for name, count in refusals.items() if count >= MANY_REFUSALS}
     untracked = LockRow()
@@ -117,17 +117,17 @@ def fill_contention(
     names = filter(visible.sees_lock, {**rows, **waiters, **busy, **overheld})
     for name in heapq.nlargest(limit, names, key=rank):
         lock = response.locks.add()
-        _fill_lock(lock, name, rows.get(name, untracked), machine, overheld.get(name, 0))
+        _fill_lock(lock, name, rows.get(name, untracked), store, overheld.get(name, 0))
         lock.abandoned = max(lock.abandoned, refusals[name])  # the row may be missing or younger
         if not visible.hides(Verb.LOCK):  # the chain leads through other locks
-            lock.blockers.extend(machine.blockers(name))
+            lock.blockers.extend(store.locks.wait_chain(name))
 
 
 def _fill_lock(
     into: cluster_pb2.LockContention,
     name: bytes,
     row: LockRow,
-    machine: StateMachine,
+    store: StoreView,
     overheld: int,
 ) -> None:
     into.name, into.error = name, row.error
@@ -135,11 +135,11 @@ def _fill_lock(
     _fill_histogram(into.wait_ms, row.wait_ms)
     _fill_histogram(into.hold_ms, row.hold_ms)
     into.overheld = row.overheld + overheld
-    found = machine.describe_lock(name, HOLDERS_SHOWN)
+    found = store.locks.describe(name, HOLDERS_SHOWN)
     if found is not None:
         into.queue_length = found.waiter_count
         for each in found.holders:
-            fill_place(into.holders.add(), each, machine.cluster_time_ms)
+            fill_place(into.holders.add(), each, store.cluster_time_ms)
 
 
 def _fill_histogram(into: cluster_pb2.Histogram, counted: Counted) -> None:
@@ -210,7 +210,7 @@ class ClusterService:
         self.WatchMembers = self.member_watches.serve
 
     def _with_header(self, response: Response) -> Response:
-        self._gateway.fill_header(response.header, self._node.machine.revision)
+        self._gateway.fill_header(response.header, self._node.store.revision)
         return response
 
     async def Status(
@@ -241,7 +241,7 @@ class ClusterService:
             problems=map(str, status.problems),
             warnings=map(_warning, status.problems),
             state_limit_bytes=status.state_limit_bytes,
-            command_version=node.machine.version,
+            command_version=node.store.version,
             upgrade_waits_for=status.upgrade_waits_for,
             cluster_name=node.cluster_name,
             voters=seen.voters,
@@ -249,7 +249,7 @@ class ClusterService:
             election_timeout_ms=seen.election_timeout_ms,
             disk_free_bytes=self._host_status.free_disk_bytes(),
             certificate_end_s=self._host_status.certificate_end_s(),
-            access_mode=f"ACCESS_MODE_{node.machine.access.mode.name}",
+            access_mode=f"ACCESS_MODE_{node.store.access.mode.name}",
         )
         for peer in seen.peers:
             age_ms, report = status.heard.get(peer.name, (None, Report()))
@@ -270,14 +270,14 @@ class ClusterService:
         self.member_watches.note_poll(request)
         if request.linearizable:
             return await self.calls.view(context, self._members)
-        return self._members(self._node.machine)
+        return self._members(self._node.store)
 
-    def _members(self, machine: StateMachine) -> cluster_pb2.MembersResponse:
+    def _members(self, store: StoreView) -> cluster_pb2.MembersResponse:
         endpoints, status = self._node.endpoints(), self._node.status()
-        listed, in_contact = admitted(machine.configuration), reachable(status)
+        listed, in_contact = admitted(store.configuration), reachable(status)
         response = self._with_header(cluster_pb2.MembersResponse())
         for peer in listed.peers:
-            member = machine.members.get(peer.name) or Member(peer.name, EMPTY_SLOT)
+            member = store.members.get(peer.name) or Member(peer.name, EMPTY_SLOT)
             replacement = replacement_by(listed, peer.name)
             waits = peer.is_learner or replacement is not None
             response.members.add(
@@ -331,7 +331,7 @@ class ClusterService:
     ) -> cluster_pb2.TransferLeadershipResponse:
         node = self._node
         to = request.to if request.HasField("to") else None
-        members = node.machine.members
+        members = node.store.members
         if to is not None and not members:
             text = "this node has not joined the cluster yet, and knows no members"
             raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text)
@@ -372,18 +372,18 @@ class ClusterService:
     ) -> cluster_pb2.LimitsResponse:
         del request
 
-        def view(machine: StateMachine) -> cluster_pb2.LimitsResponse:
-            return self._with_header(cluster_pb2.LimitsResponse(limits=self._shown(machine.limits)))
+        def view(store: StoreView) -> cluster_pb2.LimitsResponse:
+            return self._with_header(cluster_pb2.LimitsResponse(limits=self._shown(store.limits)))
 
         return await self.calls.view(context, view)
 
     def _shown(self, limits: ApplyLimits) -> Iterator[cluster_pb2.Limit]:
-        machine = self._node.machine
-        defaults = default_limits(machine.version)
+        store = self._node.store
+        defaults = default_limits(store.version)
         usual = asdict(replace(defaults, state_bytes=RequestLimits().state_bytes))
-        usual["history_bytes"], use = machine.limits.default_history_bytes, machine.usage()
+        usual["history_bytes"], use = store.limits.default_history_bytes, store.usage()
         for name in CHANGEABLE:
-            least, most = range_of(name, machine.version)
+            least, most = range_of(name, store.version)
             now = getattr(limits, name) or self._node.status().state_limit_bytes
             yield cluster_pb2.Limit(
                 name=name, value=now, usual=usual[name], least=least, most=most, used=use.get(name)
@@ -427,9 +427,9 @@ class ClusterService:
         limits = self.calls.limits  # like a backup, the hash of a large store can take minutes
         deadline = context.deadline(replace(limits, deadline_max_ms=limits.whole_state_ms))
         hashes: list[StateHash] = await granted(partial(self._node.state_hash, deadline))
-        machine = self._node.machine
+        store = self._node.store
         reported = {found.node for found in hashes}
-        response = cluster_pb2.StateHashResponse(missing=sorted(machine.members.keys() - reported))
+        response = cluster_pb2.StateHashResponse(missing=sorted(store.members.keys() - reported))
         for found in hashes:
             response.hashes.add(
                 node=found.node, index=found.index, revision=found.revision, digest=found.digest
@@ -452,10 +452,10 @@ class ClusterService:
         del request
         visible = Visibility()
 
-        def view(machine: StateMachine) -> cluster_pb2.ListInvariantsResponse:
+        def view(store: StoreView) -> cluster_pb2.ListInvariantsResponse:
             response = self._with_header(cluster_pb2.ListInvariantsResponse())
             response.header.filtered = visible.hides(Verb.READ)
-            for each in machine.invariants():
+            for each in store.invariants.rows():
                 if not visible.sees_rule(each.key, is_prefix=each.is_prefix):
                     continue
                 response.invariants.add(
@@ -488,10 +488,10 @@ class ClusterService:
         del request
         visible = Visibility()
 
-        def view(machine: StateMachine) -> cluster_pb2.ListGuardsResponse:
+        def view(store: StoreView) -> cluster_pb2.ListGuardsResponse:
             response = self._with_header(cluster_pb2.ListGuardsResponse())
             response.header.filtered = visible.hides(Verb.READ)
-            for each in machine.guards():
+            for each in store.guards.rows():
                 if not visible.sees_rule(each.prefix, is_prefix=True):
                     continue
                 per_key = each.per_key if each.lock is None else None
@@ -510,7 +510,7 @@ class ClusterService:
             self._gateway.access_controller.check(context, visible)
         limit = page_limit(request.limit or limits.contended_shown, limits.contended)
         response = self._with_header(cluster_pb2.ContentionResponse())
-        fill_contention(response, node.contention, node.machine, limit, visible)
+        fill_contention(response, node.contention, node.store, limit, visible)
         return response
 
 

@@ -59,9 +59,9 @@ from kvraft.core.format.results import (
     UpdateResult,
     bounded,
 )
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.etcd_reads import PageRead
 from kvraft.core.tables.keyspace import prefix_end
+from kvraft.core.view import StoreView
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2, watch_pb2
 
@@ -375,9 +375,9 @@ class KeyValueService:
         key, options = request.key, read_options(request)
         require(name_refusal("key", key, self._limits.key_bytes))
 
-        def write(response: kv_pb2.GetResponse, machine: StateMachine) -> None:
-            self._gateway.fill_read_header(response.header, machine, options)
-            found = machine.get(key)
+        def write(response: kv_pb2.GetResponse, store: StoreView) -> None:
+            self._gateway.fill_read_header(response.header, store, options)
+            found = store.keys.entry(key)
             if found is not None:
                 fill_entry(response.entry, found)
 
@@ -401,12 +401,12 @@ class KeyValueService:
         limit = page_limit(request.limit, limits.page_entries)
         keys_only, size = request.keys_only, limits.page_bytes
 
-        def write(response: kv_pb2.ListResponse, machine: StateMachine) -> LongResponse | None:
+        def write(response: kv_pb2.ListResponse, store: StoreView) -> LongResponse | None:
             short = min(limit, SHORT_PAGE)
-            page = machine.page(*span, limit=short, max_bytes=size, keys_only=keys_only)
+            page = store.keys.page(*span, limit=short, max_bytes=size, keys_only=keys_only)
             if page.more and len(page.entries) == short < limit:
                 return LongResponse(build_current, self.calls.limits)
-            self._gateway.fill_read_header(response.header, machine, options)
+            self._gateway.fill_read_header(response.header, store, options)
             _add_entries(response, page.entries)
             response.more = page.more
             return None
@@ -414,9 +414,9 @@ class KeyValueService:
         def build_current(space: Workspace) -> Building:
             space.expected_bytes = size
             yield  # wait for a turn before reading the page, which holds memory
-            page = space.machine.page(*span, limit=limit, max_bytes=size, keys_only=keys_only)
+            page = space.store.keys.page(*span, limit=limit, max_bytes=size, keys_only=keys_only)
             response = kv_pb2.ListResponse(more=page.more)
-            self._gateway.fill_read_header(response.header, space.machine, options)
+            self._gateway.fill_read_header(response.header, space.store, options)
             space.other_bytes = size
             return (yield from _with_entries(response, page.entries))
 
@@ -439,10 +439,10 @@ class KeyValueService:
     def _read_past(
         self, space: Workspace, past: PageRead, header: kv_pb2.ResponseHeader
     ) -> Building:
-        while not space.machine.read_past(past):
+        while not space.store.read_past(past):
             space.response_bytes = past.size
             yield
-        self._gateway.fill_header(header, space.machine.revision)
+        self._gateway.fill_header(header, space.store.revision)
 
     def put(self, request: kv_pb2.PutRequest) -> CommandCall[kv_pb2.PutResponse]:
         command = put_command(request)

@@ -17,8 +17,8 @@ from kvraft.core.checks.field_checks import lease_id_refusal
 from kvraft.core.format.access_commands import Verb
 from kvraft.core.format.commands import LeaseGrant, LeaseRevoke, Outcome, Reason
 from kvraft.core.format.results import LeaseResult, Refused, Result, RevokeResult
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.access import Owner
+from kvraft.core.view import StoreView
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import lease_pb2
 
@@ -51,12 +51,12 @@ class LeaseService:
         lease_id, visible = request.lease_id, Visibility()
         require(lease_id_refusal(lease_id, self._limits))
 
-        def write(response: lease_pb2.DescribeResponse, machine: StateMachine) -> None:
-            lease = machine.describe_lease(lease_id)
+        def write(response: lease_pb2.DescribeResponse, store: StoreView) -> None:
+            lease = store.describe_lease(lease_id)
             if lease is None:
                 text = f"there is no lease {lease_id}: it expired, was revoked, or never existed"
                 raise CallError(Reason.LEASE_NOT_FOUND, Outcome.NOT_APPLIED, text)
-            self._gateway.fill_header(response.header, machine.revision)
+            self._gateway.fill_header(response.header, store.revision)
             response.lease_id = lease.lease_id
             response.ttl_ms = lease.ttl_ms
             response.remaining_ms = lease.remaining_ms
@@ -66,7 +66,7 @@ class LeaseService:
             sizes = list(accumulate(map(len, keys)))
             response.keys.extend(keys[: bisect_right(sizes, self.calls.limits.reply_bytes)])
             response.key_count = len(keys)
-            if visible.sees_lease(machine, lease_id) and (owner := machine.lease_user(lease_id)):
+            if visible.sees_lease(store, lease_id) and (owner := store.lease_user(lease_id)):
                 response.user, response.user_removed = owner.name, owner.is_removed
 
         return ReadCall(write, LINEARIZABLE, visible)
@@ -82,17 +82,17 @@ class LeaseService:
         def build(space: Workspace) -> Building:
             response, after = lease_pb2.LeaseServiceListResponse(user=user), first
             while True:
-                machine, is_filtered = space.machine, visible.hides(Verb.READ)
+                store, is_filtered = space.store, visible.hides(Verb.READ)
                 skips = is_filtered or bool(user)
                 step = limits.lease_page if skips else limit
-                leases, response.more = machine.list_leases(after, step)
-                self._gateway.fill_header(response.header, machine.revision)
+                leases, response.more = store.list_leases(after, step)
+                self._gateway.fill_header(response.header, store.revision)
                 response.header.filtered |= is_filtered
                 for lease in leases:
                     after = lease.lease_id
-                    if is_filtered and not visible.sees_lease(machine, after):
+                    if is_filtered and not visible.sees_lease(store, after):
                         continue
-                    owner = machine.lease_user(after) or _NOBODY
+                    owner = store.lease_user(after) or _NOBODY
                     if user and owner.name != user:
                         continue
                     if len(response.leases) == limit:

@@ -31,7 +31,7 @@ from kvraft.core.format.results import (
     LockRequestState,
     ReleaseResult,
 )
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.streams.locks import Waiter
 from kvraft.v1 import lock_pb2
@@ -130,7 +130,7 @@ bounds its work for each permitted range.
 """
 
 
-def _may_describe(name: bytes, _machine: StateMachine, rights: Rights) -> AccessDenial | None:
+def _may_describe(name: bytes, _store: StoreView, rights: Rights) -> AccessDenial | None:
     """Allow describing a lock if the caller may see it in the list of locks, because the
     description reveals no more than the list does.
     """
@@ -138,19 +138,19 @@ def _may_describe(name: bytes, _machine: StateMachine, rights: Rights) -> Access
 
 
 def _visible_locks(
-    machine: StateMachine, rights: Rights, after: bytes | None, prefix: bytes
+    store: StoreView, rights: Rights, after: bytes | None, prefix: bytes
 ) -> Iterator[LockDescription]:
     """Yield the locks that a user may see, in order. Hidden ranges are skipped without a scan."""
     grants = [each for each in rights.grants() if each.verb in (Verb.SEE, Verb.LOCK)]
     cursor = after or b""
     for _, start, end in sorted(grants, key=lambda each: each.start):
         if start > cursor:
-            first, _ = machine.list_locks(None, start, 1)
+            first, _ = store.locks.page(None, start, 1)
             yield from (each for each in first if each.name == start and start.startswith(prefix))
             cursor = start
         more = True
         while more:
-            page, more = machine.list_locks(cursor, prefix, SCAN_LOCKS)
+            page, more = store.locks.page(cursor, prefix, SCAN_LOCKS)
             inside = [each for each in page if end is None or each.name < end]
             yield from inside
             cursor = inside[-1].name if inside else cursor
@@ -184,9 +184,9 @@ class LockService:
         fence = Fence(request.fence.lock, request.fence.token)
         require(fence_refusal("fence", fence, self._limits))
 
-        def write(response: lock_pb2.CheckFenceResponse, machine: StateMachine) -> None:
-            self._gateway.fill_header(response.header, machine.revision)
-            response.held = machine.holds(fence.lock, fence.token)
+        def write(response: lock_pb2.CheckFenceResponse, store: StoreView) -> None:
+            self._gateway.fill_header(response.header, store.revision)
+            response.held = store.locks.holds(fence.lock, fence.token)
 
         return ReadCall(write, LINEARIZABLE, partial(_may_describe, fence.lock))
 
@@ -196,11 +196,11 @@ class LockService:
         name = request.name
         require(name_refusal("name", name, self._limits.lock_name_bytes))
 
-        def write(response: lock_pb2.LockServiceDescribeResponse, machine: StateMachine) -> None:
-            self._gateway.fill_header(response.header, machine.revision)
-            found = machine.describe_lock(name, self.calls.limits.lock_places)
+        def write(response: lock_pb2.LockServiceDescribeResponse, store: StoreView) -> None:
+            self._gateway.fill_header(response.header, store.revision)
+            found = store.locks.describe(name, self.calls.limits.lock_places)
             if found is not None:
-                fill_lock(response.lock, found, machine.cluster_time_ms)
+                fill_lock(response.lock, found, store.cluster_time_ms)
 
         return ReadCall(write, LINEARIZABLE, partial(_may_describe, name))
 
@@ -215,16 +215,16 @@ class LockService:
         limit = page_limit(request.limit, self.calls.limits.lock_page)
         visible = Visibility()
 
-        def write(response: lock_pb2.LockServiceListResponse, machine: StateMachine) -> None:
-            self._gateway.fill_header(response.header, machine.revision)
+        def write(response: lock_pb2.LockServiceListResponse, store: StoreView) -> None:
+            self._gateway.fill_header(response.header, store.revision)
             if visible.rights is not None and visible.hides(Verb.LOCK):
-                found = [*islice(_visible_locks(machine, visible.rights, after, prefix), limit + 1)]
+                found = [*islice(_visible_locks(store, visible.rights, after, prefix), limit + 1)]
                 response.more, response.header.filtered = len(found) > limit, True
                 del found[limit:]
             else:
-                found, response.more = machine.list_locks(after, prefix, limit)
+                found, response.more = store.locks.page(after, prefix, limit)
             for each in found:
-                fill_lock(response.locks.add(), each, machine.cluster_time_ms)
+                fill_lock(response.locks.add(), each, store.cluster_time_ms)
 
         return ReadCall(write, LINEARIZABLE, visible)
 

@@ -111,7 +111,7 @@ class Logins:
         gets a new token. Other logins get `derived`, the token derived from the password.
         """
         node, ttl_s = calls.gateway.access_controller.node, self._limits.login_ttl_s
-        if not (is_revocable or ttl_s) or node.machine.version < LIFE_CYCLES_SINCE:
+        if not (is_revocable or ttl_s) or node.store.version < LIFE_CYCLES_SINCE:
             return derived
         token = new_token(LoginKind.REVOCABLE if is_revocable else LoginKind.TIMED)
         expires_unix_ms = node.unix_ms() + round(ttl_s * 1000) if ttl_s else 0

@@ -68,7 +68,7 @@ class MemberWatches:
                 if is_last or self._endpoints != sent:
                     sent = self._endpoints
                     response = cluster_pb2.WatchMembersResponse(endpoints=sent)
-                    self._gateway.fill_header(response.header, self._node.machine.revision)
+                    self._gateway.fill_header(response.header, self._node.store.revision)
                     await send(response)
                 # End without an error, after which gRPC could discard the unread messages.
                 if is_last:
@@ -96,7 +96,7 @@ class MemberWatches:
     def _refresh(self) -> bool:
         """Read the members' client addresses, and return whether they have changed."""
         known, before = self._node.endpoints(), self._endpoints
-        peers = self._node.machine.configuration.peers
+        peers = self._node.store.configuration.peers
         self._endpoints = {each.name: known.get(each.name, "") for each in peers}
         return self._endpoints != before
 
@@ -105,7 +105,7 @@ class MemberWatches:
         self._changed = asyncio.Event()
 
     def _poll(self) -> None:
-        checked, self._access_revision = self._access_revision, self._node.machine.access.revision
+        checked, self._access_revision = self._access_revision, self._node.store.access.revision
         if self._refresh() or checked != self._access_revision:
             self._notify()
         self._timer = None

@@ -80,7 +80,7 @@ async def reconfigure(
     retry, gateway = Retry(calls, context, TRANSIENT, RETRY_FOR_S), calls.gateway
     with gateway.access_controller.audited(context, "ChangeMembers") as details:
         while True:
-            before = await calls.view(context, lambda machine: admitted(machine.configuration))
+            before = await calls.view(context, lambda store: admitted(store.configuration))
             wanted = change(before)
             if isinstance(wanted, Refused):
                 raise refused_error(wanted)

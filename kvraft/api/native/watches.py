@@ -20,8 +20,9 @@ from kvraft.api.native.keys import fill_entry, span_of
 from kvraft.core.checks.field_checks import name_refusal
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import KeyValue
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.history import Cause
+from kvraft.core.tables.history_search import search
+from kvraft.core.view import StoreView
 from kvraft.replica.streams.watches import Change, Kind, Message, WatchSpec
 from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import watch_pb2
@@ -136,14 +137,14 @@ class WatchService:
         most = least("max_value_bytes", request.max_value_bytes, 0)
         value_bytes = most if has("max_value_bytes") else inf
 
-        def page(machine: StateMachine) -> watch_pb2.HistoryResponse:
+        def page(store: StoreView) -> watch_pb2.HistoryResponse:
             response = watch_pb2.HistoryResponse(
-                oldest_revision=machine.compacted_revision + 1,
-                oldest_time_ms=machine.oldest_event_unix_ms,
+                oldest_revision=store.history.compacted_revision + 1,
+                oldest_time_ms=store.history.oldest_unix_ms(),
             )
-            self._gateway.fill_header(response.header, machine.revision)
-            newest, before = start or machine.revision, request.position.key
-            found, rest = machine.search_history(wanted.edges, after, newest, before)
+            self._gateway.fill_header(response.header, store.revision)
+            newest, before = start or store.revision, request.position.key
+            found, rest = search(store.history, wanted.edges, after, newest, before)
             events, size = response.events, 0
             for revision, _, (event,), user, unix_ms in found:
                 if len(events) == limit or size >= self.calls.requests.page_bytes:

@@ -95,16 +95,15 @@ def leave_out(
     """Return the state without the items whose expiry crashes the nodes, or raise BadParameter."""
     from kvraft.core.omissions import Omissions, UnknownItemError  # noqa: PLC0415 - server code
 
-    keys = stored.machine.key_count
+    keys, index = len(stored.machine.store.keys), stored.machine.store.index
     try:
         machine = stored.machine.without(Omissions(frozenset(leases), frozenset(tokens), outcomes))
     except UnknownItemError as error:
         raise typer.BadParameter(
-            f"no backup was saved, because {error} at index {stored.machine.index}; check the ID, "
+            f"no backup was saved, because {error} at index {index}; check the ID, "
             "or omit the option if a later entry created the item"
         ) from error
     if leases:
-        print_stderr(
-            f"this backup lacks {count_of_keys(keys - machine.key_count)} of the omitted leases"
-        )
+        lost = count_of_keys(keys - len(machine.store.keys))
+        print_stderr(f"this backup lacks {lost} of the omitted leases")
     return replace(stored, machine=machine)

@@ -157,23 +157,25 @@ def check(
 
     with spinner("reading the backup ..."):
         try:
-            backup, state = read_backup(OsDisk(), str(file))
+            backup, machine = read_backup(OsDisk(), str(file))
         except StorageError as error:
             raise failure(f"error: {error}") from error
+    state = machine.store
     cluster, is_incomplete = f"{state.cluster_id:016x}", backup.meta == INCOMPLETE
     if as_json:
         shown = {"file": str(file), "index": backup.index, "revision": state.revision}
-        size = {"bytes": backup.file_bytes, "keys": state.key_count}
+        size = {"bytes": backup.file_bytes, "keys": len(state.keys)}
         named = {"cluster_id": cluster, "cluster_name": state.cluster_name or None}
         mode = state.access.mode.name.lower().replace("_", "-")
         more = {"command_version": state.version, "access_mode": mode}
         print_json({**shown, **size, **named, **more, "is_incomplete": is_incomplete})
     else:
         cluster += f" ({state.cluster_name})" if state.cluster_name else ""
-        what = f"{count_of_keys(state.key_count)}, revision {state.revision}, of cluster {cluster}"
+        keys = count_of_keys(len(state.keys))
+        what = f"{keys}, revision {state.revision}, of cluster {cluster}"
         needed = f"for kvraft {RELEASES[state.version]} or newer"
         typer.echo(f"{printable(str(file))} is intact: {what}, {needed}")
-        typer.echo(described_mode(state))
+        typer.echo(described_mode(machine))
     if is_incomplete:
         print_stderr(f"warning: {INCOMPLETE_BACKUP}")
 

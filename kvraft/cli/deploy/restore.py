@@ -40,4 +40,4 @@ def stage(backup: BinaryIO, data_dir: Path, staged: Path = STAGED) -> int:
         received.unlink(missing_ok=True)
         while backup.read(1 << 20):  # `kubectl exec` can hang until all its input has been read
             pass
-    return state.key_count
+    return len(state.store.keys)

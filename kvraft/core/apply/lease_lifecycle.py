@@ -32,11 +32,11 @@ from kvraft.core.tables.state import State
 
 
 class Lifetimes:
-    __slots__ = ("_context", "_keys", "_leases", "_locks", "_requests")
+    __slots__ = ("_access", "_context", "_keys", "_leases", "_locks", "_requests")
 
     def __init__(self, context: ApplyContext, state: State, keys: Keys, locks: LockQueues) -> None:
         self._context, self._keys, self._locks = context, keys, locks
-        self._leases, self._requests = state.leases, state.lock_requests
+        self._leases, self._requests, self._access = state.leases, state.lock_requests, state.access
 
     def renew(self, command: LeaseKeepAlive) -> LeaseResult | Refused:
         lease_id = command.lease_id
@@ -77,6 +77,16 @@ class Lifetimes:
             request_id, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease
         )
         return ReleaseResult(True) if large is None else large.then(lambda _: ReleaseResult(True))
+
+    def next_deadline_ms(self) -> int | None:
+        """Return the cluster time of the next expiry or postponed work, or None."""
+        if self._locks.unsettled or self._keys.quotas.counting:
+            return self._context.cluster_time_ms
+        first = self._access.token_deadlines.next_removal_ms
+        for each in self._leases.next_deadline_ms(), self._requests.next_deadline_ms():
+            if each is not None and (first is None or each < first):
+                first = each
+        return first
 
     def expire(self) -> Unfinished | None:
         """Expire overdue leases and lock requests in deadline order, each in its own revision.

@@ -5,7 +5,7 @@ query can see. No other command runs until its steps are done:
 
 1. Collect the keys and their records. The command can still be rejected.
 2. Take the keys out of the keyspace and off their leases. `EarlierKeys` and `EarlierLeases` put
-   them back for queries.
+   them back for queries, which reach them through the `StoreView`.
 3. Build the history's new chunks, outside the history.
 4. In the last step, publish the revision together with the command's other effects.
 """

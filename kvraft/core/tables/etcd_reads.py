@@ -83,7 +83,7 @@ def steps(command: EtcdWrite, result: EtcdResult) -> Iterator[Step]:
 class RangeRead:
     """Reads a key range as it was at one point in the history, in ascending key order.
 
-    Call it through `StateMachine.read_range`.
+    Call it through `StoreView.read_range`.
 
     Between two calls, the state may change or be replaced by a snapshot. The work is proportional
     to the keys that are returned and the events since the point, but not to the size of the range.
@@ -104,7 +104,7 @@ class RangeRead:
         self._lost = 0  # deletions minus creations since the point
 
     def read(self, history: History, live: Keyspace, present: int, limit: int) -> list[Row] | None:
-        """Return the next rows. See `StateMachine.read_range`."""
+        """Return the next rows. See `StoreView.read_range`."""
         assert self._seen.revision <= present, "the state has not reached the point"
         if self.is_done:
             return []
@@ -156,7 +156,7 @@ class RangeRead:
 
 
 class PageRead:
-    """Reads one page of kvraft's own API at a past revision, through `StateMachine.read_past`.
+    """Reads one page of kvraft's own API at a past revision, through `StoreView.read_past`.
 
     A `RangeRead` undoes all events of its range before it returns a row, which is slow for a large
     range. This class therefore splits the range into windows, and reads them one at a time. The

@@ -352,7 +352,6 @@ class History:
         "discarded",
         "floor",
         "is_short",
-        "missed_ms",
     )
 
     def __init__(self, compacted_revision: int = 1) -> None:
@@ -365,10 +364,6 @@ class History:
         self.is_short = False
         """Whether the last trim was caused by the size limit. Used only for warnings; not in
         snapshots.
-        """
-        self.missed_ms: int | None = None
-        """The cluster time at which a client of this node last needed a revision that had been
-        dropped for lack of space.
         """
         self._count = self._total = 0  # all revisions and bytes that were ever appended
         self._dropped_count = self._dropped_bytes = 0
@@ -555,6 +550,15 @@ class History:
             del self._chunks[:unused]
 
     # -- reading
+
+    def oldest_unix_ms(self) -> int:
+        """Return the wall-clock time of the oldest retained event, or 0 if it has none."""
+        chunks, offset = self.behind(self.compacted_revision)
+        return chunks[0].origin(offset)[1] if chunks else 0
+
+    def lacked_space_for(self, revision: int) -> bool:
+        """Return whether a revision is unreadable only because the size limit has dropped it."""
+        return self.is_short and self.floor <= revision < self.compacted_revision
 
     def oldest_ms(self) -> int | None:
         """Return the cluster time of the oldest event, or None if there is no event."""

@@ -131,9 +131,3 @@ def _changes(
         for at in [at for at in reversed(offsets) if bisect_right(edges, keys[at]) & 1]:
             events = (chunk.event(at),)
             yield Revision(revisions[at], chunk.times[at], events, *chunk.origin(at))
-
-
-def oldest_unix_ms(history: History) -> int:
-    """Return the wall-clock time of the oldest retained event, or 0 if it has none."""
-    chunks, offset = history.behind(history.compacted_revision)
-    return chunks[0].origin(offset)[1] if chunks else 0

@@ -312,8 +312,18 @@ class Keyspace(Table[bytes, Record]):
         record = self.get(key)
         return None if record is None else KeyValue(key, *record)
 
+    def names(self, start: bytes, limit: int) -> list[bytes]:
+        """Return the first `limit` keys from `start` on."""
+        return list(islice(self.between(start, None), limit))
+
     def page(
-        self, start: bytes, end: bytes | None, *, limit: int, max_bytes: int, keys_only: bool
+        self,
+        start: bytes,
+        end: bytes | None,
+        *,
+        limit: int,
+        max_bytes: int,
+        keys_only: bool = False,
     ) -> Page:
         """Read a page of the range start <= key < end, bounded by `limit` and `max_bytes`.
 

@@ -9,6 +9,7 @@ node, whether the node built its state from the log or from a snapshot.
 
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from math import inf
 from typing import NamedTuple
 
 from sortedcontainers import SortedDict, SortedList
@@ -265,6 +266,11 @@ class Leases:
 
     def next_deadline_ms(self) -> int | None:
         return self._due.first_deadline_ms()
+
+    def first_expiry_ms(self, lease_ids: Iterable[int]) -> float:
+        """Return the earliest deadline of these leases, which is infinite if none exists."""
+        records = filter(None, map(self.table.get, lease_ids))
+        return min([deadline_ms for _, deadline_ms, _, _ in records], default=inf)
 
     def count_due(self, time_ms: int) -> int:
         """Return the number of leases whose deadline is at or before a cluster time."""

@@ -186,6 +186,10 @@ class LockRequests:
         lock = self.locks.get(fence.lock)
         return None if lock is None else lock.holders.get(fence.token)
 
+    def holds(self, lock: bytes, token: int) -> bool:
+        """Return whether a current holder of `lock` has this fencing token."""
+        return self.holder(Fence(lock, token)) is not None
+
     def released_by(self, command: Release) -> int | None:
         """Return the ID of the active lock request that a release names, or None."""
         if command.key is not None:
@@ -240,6 +244,44 @@ class LockRequests:
         return None if first is None else first >> _ID_BITS
 
     # -- changing
+
+    def items(self) -> Iterator[tuple[int, LockRequest]]:
+        """Yield every active lock request with its ID, oldest first."""
+        return ((request_id, self.live(request_id)) for request_id in self.table.between(0, None))
+
+    def describe(self, name: bytes, limit: int) -> LockDescription | None:
+        """Return a lock with its first `limit` holders and waiters, or None if it is not in use."""
+        lock = self.locks.get(name)
+        return None if lock is None else _described(self, name, lock, limit)
+
+    def page(
+        self, after: bytes | None, prefix: bytes, limit: int
+    ) -> tuple[list[LockDescription], bool]:
+        """Return a page of the locks named after `after`, and whether more locks follow."""
+        start = prefix if after is None else max(prefix, after + b"\0")
+        names = list(islice(self.names_from(start), limit + 1))
+        names = [name for name in names if name.startswith(prefix)]
+        found = [
+            _described(self, name, self.locks[name], _REQUESTS_LISTED) for name in names[:limit]
+        ]
+        return found, len(names) > limit
+
+    def wait_chain(self, name: bytes) -> list[str]:
+        """Return a lock's wait chain: a list of owners, each blocked by the next."""
+        lock = self.locks.get(name)
+        if lock is None or not lock.queue:
+            return []
+        waiting: int | None = lock.queue[0]
+        seen: set[int] = set()
+        found = [_owner_name(self, lock.queue[0])]
+        while waiting is not None and waiting not in seen and len(found) < _BLOCKERS_SHOWN:
+            seen.add(waiting)
+            obstacle = _obstacle(self, waiting)
+            if obstacle is None:
+                break
+            found.append(_owner_name(self, obstacle))
+            waiting = _waiting_of(self, obstacle)
+        return found
 
     def choose_id(self) -> int:
         chosen = self.next_id
@@ -442,25 +484,6 @@ def request_state(requests: LockRequests, request_id: int) -> AcquireResult:
     )
 
 
-def describe_lock(requests: LockRequests, name: bytes, limit: int) -> LockDescription | None:
-    """Return a lock with its first `limit` holders and waiters, or None if it is not in use."""
-    lock = requests.locks.get(name)
-    return None if lock is None else _described(requests, name, lock, limit)
-
-
-def list_locks(
-    requests: LockRequests, after: bytes | None, prefix: bytes, limit: int
-) -> tuple[list[LockDescription], bool]:
-    """Return a page of the locks named after `after`, and whether more locks follow."""
-    start = prefix if after is None else max(prefix, after + b"\0")
-    names = list(islice(requests.names_from(start), limit + 1))
-    names = [name for name in names if name.startswith(prefix)]
-    found = [
-        _described(requests, name, requests.locks[name], _REQUESTS_LISTED) for name in names[:limit]
-    ]
-    return found, len(names) > limit
-
-
 def _described(requests: LockRequests, name: bytes, lock: Lock, limit: int) -> LockDescription:
     holders = [
         _request_description(requests, request_id, token)
@@ -490,24 +513,6 @@ def _request_description(
         record.since_ms,
         record.max_hold_ms,
     )
-
-
-def blockers(requests: LockRequests, name: bytes) -> list[str]:
-    """Return a lock's wait chain: a list of owners, each blocked by the next."""
-    lock = requests.locks.get(name)
-    if lock is None or not lock.queue:
-        return []
-    waiting: int | None = lock.queue[0]
-    seen: set[int] = set()
-    found = [_owner_name(requests, lock.queue[0])]
-    while waiting is not None and waiting not in seen and len(found) < _BLOCKERS_SHOWN:
-        seen.add(waiting)
-        obstacle = _obstacle(requests, waiting)
-        if obstacle is None:
-            break
-        found.append(_owner_name(requests, obstacle))
-        waiting = _waiting_of(requests, obstacle)
-    return found
 
 
 def _owner_name(requests: LockRequests, request_id: int) -> str:

@@ -7,7 +7,7 @@ from typing import Final
 
 from kvraft.consensus.interface import Consensus, Hello
 from kvraft.core.format.access_commands import Mode
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.peer_messages import Enforcing, encode
 
 SINCE_VERSION: Final = 6
@@ -26,14 +26,14 @@ class Confirmations:
         self.saw_switch = False
         """Whether this process was up to date when access control was last switched on."""
 
-    def tell(self, machine: StateMachine) -> None:
+    def tell(self, store: StoreView) -> None:
         """Tell the peers that this node enforces access control, if it is on.
 
         The mode must first be saved on disk (in the serving floor), so that it survives a crash.
         """
-        if machine.access.mode is not Mode.ON or not self._consensus.status().is_floor_saved:
+        if store.access.mode is not Mode.ON or not self._consensus.status().is_floor_saved:
             return
-        message = encode(Enforcing(machine.index, self._requires_access))
+        message = encode(Enforcing(store.index, self._requires_access))
         for peer, hello in self._consensus.known_peers().items():
             if peer != self._name and _confirms(hello):
                 self._consensus.send_to_peer(peer, message)
@@ -41,7 +41,7 @@ class Confirmations:
     def take(self, peer: str, message: Enforcing) -> None:
         self._newest[peer] = message
 
-    def unconfirmed(self, machine: StateMachine, mode_index: int) -> list[str]:
+    def unconfirmed(self, store: StoreView, mode_index: int) -> list[str]:
         """Return the members that have not confirmed that they enforce access control.
 
         `mode_index` is the log index at which access control was switched on. A member that was
@@ -49,11 +49,11 @@ class Confirmations:
         member of an older release cannot confirm. It is listed only if this process saw the switch,
         so that a rolling upgrade with access control already on causes no warning.
         """
-        if machine.access.mode is not Mode.ON:
+        if store.access.mode is not Mode.ON:
             return []
-        hellos, added = self._consensus.known_peers(), _added_since(machine, mode_index)
+        hellos, added = self._consensus.known_peers(), _added_since(store, mode_index)
         # The engine drops a member when it appends the removal, which may never be committed.
-        members = self._peers() | {peer.name for peer in machine.configuration.peers}
+        members = self._peers() | {peer.name for peer in store.configuration.peers}
         others = [
             name
             for name in members - added - {self._name}
@@ -80,5 +80,5 @@ def _confirms(hello: Hello) -> bool:
     return hello.command_version >= SINCE_VERSION
 
 
-def _added_since(machine: StateMachine, index: int) -> set[str]:
-    return {peer.name for peer in machine.configuration.peers if peer.since >= index}
+def _added_since(store: StoreView, index: int) -> set[str]:
+    return {peer.name for peer in store.configuration.peers if peer.since >= index}

@@ -10,11 +10,11 @@ from kvraft.core.checks.rights import INVALID_CREDENTIAL, NO_CREDENTIAL, AccessD
 from kvraft.core.format.access_commands import RECOVERY, Caller, Grant, Mode, token_digest
 from kvraft.core.format.commands import As, BareCommand, Command, Reason
 from kvraft.core.format.results import Refused
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.access import Access, CommonName, Proof
 from kvraft.core.tables.logins import Logins
+from kvraft.core.view import StoreView
 
-Check = Callable[[StateMachine, Rights], AccessDenial | None]
+Check = Callable[[StoreView, Rights], AccessDenial | None]
 """An access check. Given the state and an authenticated caller's rights, it returns why the request
 is denied, or None if it is allowed.
 """
@@ -182,15 +182,15 @@ class Credential(NamedTuple):
         return 0 if rights is None else rights.expires_unix_ms
 
     def denial(
-        self, machine: StateMachine, requirement: Requirement, unix_ms: UnixClock
+        self, store: StoreView, requirement: Requirement, unix_ms: UnixClock
     ) -> AccessDenial | None:
         """Return why a request with this credential is denied if access control is on, or None."""
-        rights = self.rights(machine.access, unix_ms)
+        rights = self.rights(store.access, unix_ms)
         if rights is None:
-            return self.rejection(machine.access)
+            return self.rejection(store.access)
         if isinstance(requirement, Grant):
             return None if rights.allows(*requirement) else lacks(rights, requirement)
-        return requirement(machine, rights)
+        return requirement(store, rights)
 
     def rejection(self, access: Access) -> AccessDenial:
         """Return the authentication error for this credential, which must be invalid."""
@@ -253,9 +253,7 @@ class Permits(Generic[T]):
         self.unchecked: dict[T, None] = {}
         """The streams whose check `review` has deferred. They must send nothing until checked."""
 
-    def add(
-        self, stream: T, permit: Permit, requirement: Requirement, machine: StateMachine
-    ) -> None:
+    def add(self, stream: T, permit: Permit, requirement: Requirement, store: StoreView) -> None:
         """Track a stream whose initial access check is done.
 
         In dry-run mode, that check has already reported any denial, so it is not reported again.
@@ -263,13 +261,13 @@ class Permits(Generic[T]):
         self._streams[stream] = (permit, requirement)
         if digest := permit.credential.revocable_login:
             self._of_logins.setdefault(digest, set()).add(stream)
-        if machine.access.mode is Mode.DRY_RUN:
-            if permit.credential.denial(machine, requirement, self._unix_ms) is not None:
+        if store.access.mode is Mode.DRY_RUN:
+            if permit.credential.denial(store, requirement, self._unix_ms) is not None:
                 self._reported.add(stream)
                 return
-        elif machine.access.mode is Mode.OFF:
+        elif store.access.mode is Mode.OFF:
             return
-        self._check(stream, machine)
+        self._check(stream, store)
 
     def discard(self, stream: T) -> None:
         known = self._streams.pop(stream, None)
@@ -280,34 +278,34 @@ class Permits(Generic[T]):
         self._reported.discard(stream)
         self.unchecked.pop(stream, None)
 
-    def review(self, machine: StateMachine, most: int | None = None) -> bool:
+    def review(self, store: StoreView, most: int | None = None) -> bool:
         """End the streams whose clients are no longer authorized. Cheap if nothing has changed.
 
         After a change of rights, checks at most `most` streams, and puts the rest into `unchecked`.
         Returns True if this call has deferred any checks in that way.
         """
-        access, expires = machine.access, self.expires_unix_ms
+        access, expires = store.access, self.expires_unix_ms
         if access.revision == self._checked and not (expires and expires <= self._unix_ms()):
             if self._of_logins:
-                self._review_logins(machine)
+                self._review_logins(store)
             return False
         self._checked, self.expires_unix_ms = access.revision, 0
         if access.mode is not Mode.DRY_RUN:
             self._reported.clear()
         self.unchecked = {} if access.mode is Mode.OFF else dict.fromkeys(self._streams)
         for stream in list(islice(self.unchecked, most)):
-            self.check_now(stream, machine)
+            self.check_now(stream, store)
         return bool(self.unchecked)
 
-    def check_now(self, stream: T, machine: StateMachine) -> None:
+    def check_now(self, stream: T, store: StoreView) -> None:
         """Check a stream's authorization now, if `review` has deferred that check."""
         if stream in self.unchecked:
             del self.unchecked[stream]
             if stream not in self._reported:
-                self._check(stream, machine)
+                self._check(stream, store)
 
-    def _review_logins(self, machine: StateMachine) -> None:
-        access = machine.access
+    def _review_logins(self, store: StoreView) -> None:
+        access = store.access
         present = (access.logins, access.logins.removals)
         if present == self._checked_logins or access.mode is Mode.OFF:
             return
@@ -315,18 +313,18 @@ class Permits(Generic[T]):
         for digest in [each for each in self._of_logins if access.login(each) is None]:
             for stream in self._of_logins.get(digest, set()) - self._reported:
                 if stream in self._streams:  # ending one stream can end others
-                    self._check(stream, machine)
+                    self._check(stream, store)
 
-    def _check(self, stream: T, machine: StateMachine) -> None:
+    def _check(self, stream: T, store: StoreView) -> None:
         (credential, report), requirement = self._streams[stream]
-        denial = credential.denial(machine, requirement, self._unix_ms)
+        denial = credential.denial(store, requirement, self._unix_ms)
         if denial is None:
-            if expires := credential.ends_unix_ms(machine.access):
+            if expires := credential.ends_unix_ms(store.access):
                 self.expires_unix_ms = min(self.expires_unix_ms or expires, expires)
             return
         if report is not None:
             report(denial)
-        if machine.access.mode is Mode.ON:
+        if store.access.mode is Mode.ON:
             self.discard(stream)
             self._end(stream, denial.refused)
         else:
@@ -337,7 +335,7 @@ def all_of(grants: Iterable[Grant]) -> Check:
     """Return an access check that passes only if the caller has all of the given permissions."""
     needed = tuple(grants)
 
-    def check(_machine: StateMachine, rights: Rights) -> AccessDenial | None:
+    def check(_store: StoreView, rights: Rights) -> AccessDenial | None:
         return next((lacks(rights, each) for each in needed if not rights.allows(*each)), None)
 
     return check

@@ -36,29 +36,29 @@ class Enforcement:
         """The log index at which this node last saw the access mode change, and the new mode."""
         self.is_peer_port_open = False
         """Whether other hosts can connect to the peer port without a node's certificate."""
-        self._expiries = Expiries(node.machine.access)
+        self._expiries = Expiries(node.store.access)
         self._started_at = started_at
 
     def follow_mode(self) -> bool:
         """Act on a change of the replicated mode. Return whether all streams must end, because a
         leader has opened the cluster although this node requires access control.
         """
-        machine = self._node.machine
-        if (mode := machine.access.mode) is self._mode:
+        store = self._node.store
+        if (mode := store.access.mode) is self._mode:
             return False
-        self.mode_index, self._mode = machine.index, mode
+        self.mode_index, self._mode = store.index, mode
         if mode is not Mode.ON:
             return self._serving.requires_access
         self._serving.on_closed()
         self.confirmations.saw_switch = self._serving.is_current
-        self.confirmations.tell(machine)
+        self.confirmations.tell(store)
         return False
 
     def switch_refusal(self, mode: Mode) -> RequestFailure | None:
         """Return why the access mode must not change to `mode`, or None if it may."""
         if mode is not Mode.ON:
             return opening_refusal(self.confirmations.requiring())
-        is_on = self._node.machine.access.mode is Mode.ON
+        is_on = self._node.store.access.mode is Mode.ON
         return None if is_on else closing_refusal(self.obstacles())
 
     def obstacles(self) -> list[RequestFailure]:
@@ -69,11 +69,11 @@ class Enforcement:
 
     def unconfirmed_members(self) -> list[str]:
         """Return the members that have not told this node that they enforce access control."""
-        return self.confirmations.unconfirmed(self._node.machine, self.mode_index)
+        return self.confirmations.unconfirmed(self._node.store, self.mode_index)
 
     def expiries(self) -> Expiries:
         """Return the expiry times of tokens and administrator credentials in the local state."""
-        self._expiries = self._expiries.of(self._node.machine.access)
+        self._expiries = self._expiries.of(self._node.store.access)
         return self._expiries
 
     def problems(self, *, leads: bool) -> list[Problem]:
@@ -91,7 +91,7 @@ class Enforcement:
         node = self._node
         if self._serving.is_locked and self._serving.is_current:
             return Code.ACCESS_REQUIRED.of(node=node.name)
-        is_bypassed = self.is_peer_port_open and node.machine.access.mode is Mode.ON
+        is_bypassed = self.is_peer_port_open and node.store.access.mode is Mode.ON
         return Code.PEER_PORT_OPEN.of(node=node.name) if is_bypassed else None
 
     def _unconfirmed_problem(self, *, leads: bool) -> Problem | None:

@@ -10,7 +10,6 @@ The serving floor in the data directory makes 1 and 3 survive a restart. Reads t
 has confirmed need no rule. Status, health and recovery do not count as data.
 """
 
-from collections.abc import Callable
 from typing import Final, Protocol
 
 from kvraft.consensus.interface import ServingFloor
@@ -18,7 +17,7 @@ from kvraft.core.checks.rights import AccessDenial
 from kvraft.core.format.access_commands import Mode
 from kvraft.core.format.commands import Reason
 from kvraft.core.format.results import Refused
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 
 LOCKED: Final = AccessDenial(
     Refused(
@@ -43,10 +42,8 @@ class FloorStore(Protocol):
 class Serving:
     """Decides what one node may serve. Only the replica calls the methods that start with `on_`."""
 
-    def __init__(
-        self, store: FloorStore, machine: Callable[[], StateMachine], *, requires_access: bool
-    ) -> None:
-        self._store, self._machine = store, machine
+    def __init__(self, floors: FloorStore, store: StoreView, *, requires_access: bool) -> None:
+        self._floors, self._store = floors, store
         self.requires_access = requires_access
         """Whether the node refuses unauthenticated clients in every access mode
         (`--require-access-control`).
@@ -57,16 +54,18 @@ class Serving:
     @property
     def has_caught_up(self) -> bool:
         """Whether the local state is at least as new as when this node first caught up."""
-        return self.is_current or (self._store.serving_floor.is_caught_up and not self._is_behind())
+        return self.is_current or (
+            self._floors.serving_floor.is_caught_up and not self._is_behind()
+        )
 
     @property
     def mode(self) -> Mode:
         """The access mode that this node enforces; it can be stricter than the replicated mode."""
         if self.requires_access:
             return _ON
-        if not self.is_current and self._store.serving_floor.is_closed and self._is_behind():
+        if not self.is_current and self._floors.serving_floor.is_closed and self._is_behind():
             return _ON
-        return self._machine().access.mode
+        return self._store.access.mode
 
     @property
     def is_locked(self) -> bool:
@@ -75,7 +74,7 @@ class Serving:
         The state machine would then let any user do anything, so only the recovery token is
         accepted.
         """
-        return self.requires_access and self._machine().access.mode is not _ON
+        return self.requires_access and self._store.access.mode is not _ON
 
     def on_barrier(self) -> None:
         """Record that a read barrier has passed. Call this before any read gets the result."""
@@ -88,14 +87,14 @@ class Serving:
 
         Call this before any request sees the new mode.
         """
-        floor = self._store.serving_floor
-        if self._machine().index > floor.log_index:  # otherwise the node is replaying its log
+        floor = self._floors.serving_floor
+        if self._store.index > floor.log_index:  # otherwise the node is replaying its log
             self._raise_floor(is_caught_up=floor.is_caught_up)
 
     def _is_behind(self) -> bool:
-        return self._machine().index < self._store.serving_floor.log_index
+        return self._store.index < self._floors.serving_floor.log_index
 
     def _raise_floor(self, *, is_caught_up: bool) -> None:
-        machine = self._machine()
-        is_closed = machine.access.mode is _ON
-        self._store.raise_floor(machine.index, is_caught_up=is_caught_up, is_closed=is_closed)
+        store = self._store
+        is_closed = store.access.mode is _ON
+        self._floors.raise_floor(store.index, is_caught_up=is_caught_up, is_closed=is_closed)

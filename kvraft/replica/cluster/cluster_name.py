@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from kvraft.consensus.interface import Consensus
 from kvraft.core.format.commands import NameCluster, version_of
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.cluster.upgrades import present
 from kvraft.replica.outcomes import Answer, RequestFailure
 
@@ -17,16 +17,16 @@ class ClusterNameProposer:
         self._submit = submit
         self._submitted = False
 
-    def step(self, machine: StateMachine) -> None:
+    def step(self, store: StoreView) -> None:
         """Propose a cluster name, if none is stored yet and all members are configured with it."""
-        if machine.cluster_name or self._submitted:
+        if store.cluster_name or self._submitted:
             return
         hellos = present(self._consensus)
         names = {hello.cluster_name for hello in hellos.values()}
-        if hellos.keys() != machine.members.keys() or len(names) != 1 or not all(names):
+        if hellos.keys() != store.members.keys() or len(names) != 1 or not all(names):
             return  # wait until all members are connected and report the same cluster name
         command = NameCluster(names.pop())
-        if machine.version >= version_of(command):
+        if store.version >= version_of(command):
             self._submitted = True
             self._submit(command, self._answered)
 

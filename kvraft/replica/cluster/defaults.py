@@ -8,7 +8,7 @@ from collections.abc import Callable
 from kvraft.core.format.commands import SetDefaults
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.versions import LONG_HISTORY_SINCE
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.writes.space import SpaceGuard
 
@@ -38,16 +38,16 @@ class DefaultsProposer:
         self._submit = submit
         self._submitted = False
 
-    def step(self, machine: StateMachine) -> None:
+    def step(self, store: StoreView) -> None:
         """Propose a new default history size if the quota, memory or store size calls for one."""
-        if machine.version < LONG_HISTORY_SINCE or self._submitted:
+        if store.version < LONG_HISTORY_SINCE or self._submitted:
             return
-        memory, present = self._admission.memory, machine.limits.default_history_bytes
+        memory, present = self._admission.memory, store.limits.default_history_bytes
         allowed = memory.smallest[0] if memory.smallest else 0
         size = default_history_bytes(self._admission.state_limit, allowed)
         while allowed and size > HISTORY_LEAST_BYTES:
             spare = allowed // SPARE_SHARE * (2 if size > present else 1)
-            if memory.needed_bytes(machine, allowed, size) + spare <= allowed:
+            if memory.needed_bytes(store, allowed, size) + spare <= allowed:
                 break
             size = max(size // 2, HISTORY_LEAST_BYTES)
         if size != present:

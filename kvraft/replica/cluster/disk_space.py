@@ -6,7 +6,7 @@ The node's own files count as available, so that the verdict does not swing with
 from enum import IntEnum
 
 from kvraft.consensus.interface import Consensus
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.problems import Code, Problem
 from kvraft.replica.cluster.reports import Reports
 from kvraft.replica.disk_estimate import (
@@ -84,13 +84,13 @@ class DiskSpace:
         least = 2 * self.snapshot_room_bytes + self._limits.disk_old_log_bytes
         return self.free_bytes is None or self.free_bytes >= least
 
-    def update(self, machine: StateMachine, queued_bytes: int) -> None:
+    def update(self, store: StoreView, queued_bytes: int) -> None:
         """Update the level. `queued_bytes` of commands are accepted, but not yet in the log."""
         usage, limits = self._consensus.disk_usage(), self._limits
         if usage is None:
             return
-        amounts, free = machine.amounts(), usage.free_bytes
-        planned = planned_snapshot_bytes(amounts, machine.limits.history_bytes)
+        amounts, free = store.amounts(), usage.free_bytes
+        planned = planned_snapshot_bytes(amounts, store.limits.history_bytes)
         size = disk_size(limits, planned + queued_bytes)
         snapshot = snapshot_bytes(amounts)
         room, unwritten = (

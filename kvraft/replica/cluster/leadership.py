@@ -16,7 +16,7 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import Refused
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Done, RequestFailure
 
@@ -82,38 +82,37 @@ class Ticker:
 
     def __init__(self, period_max_ms: int) -> None:
         self._period_max_ms = period_max_ms
-        self._machine: StateMachine | None = None
         self._index = -1
         self._deadline_ms: int | None = None
         self._period_ms = 0
 
-    def due(self, machine: StateMachine, stamp_ms: int) -> bool:
+    def due(self, store: StoreView, stamp_ms: int) -> bool:
         """Return whether a log entry is needed now, to advance cluster time to `stamp_ms`."""
-        if machine.index != self._index or machine is not self._machine:
-            self._refresh(machine)
+        if store.index != self._index:
+            self._refresh(store)
         deadline = self._deadline_ms
         if deadline is None:
             return False
-        return deadline <= stamp_ms or stamp_ms - machine.cluster_time_ms >= self._period_ms
+        return deadline <= stamp_ms or stamp_ms - store.cluster_time_ms >= self._period_ms
 
-    def overdue(self, machine: StateMachine) -> bool:
+    def overdue(self, store: StoreView) -> bool:
         """Return whether any lease or lock request is past its deadline but not yet expired."""
-        if machine.index != self._index or machine is not self._machine:
-            self._refresh(machine)
+        if store.index != self._index:
+            self._refresh(store)
         deadline = self._deadline_ms
-        return deadline is not None and deadline <= machine.cluster_time_ms
+        return deadline is not None and deadline <= store.cluster_time_ms
 
-    def _refresh(self, machine: StateMachine) -> None:
-        self._machine, self._index = machine, machine.index
-        self._deadline_ms = machine.next_deadline_ms()
+    def _refresh(self, store: StoreView) -> None:
+        self._index = store.index
+        self._deadline_ms = store.next_deadline_ms()
         if self._deadline_ms is None:
             return
-        smallest_ttl = machine.smallest_ttl_ms()
+        smallest_ttl = store.leases.smallest_ttl_ms()
         period = self._period_max_ms
         if smallest_ttl is not None:
             period = min(period, smallest_ttl // 4)
-        if machine.place_count:
-            period = min(period, machine.limits.attach_ms // 4)
+        if len(store.locks):
+            period = min(period, store.limits.attach_ms // 4)
         self._period_ms = period
 
 
@@ -155,9 +154,9 @@ class MemberProposer:
         """Whether the ID of a member's new data directory is proposed but not yet applied."""
         return self._joining > 0
 
-    def step(self, machine: StateMachine, now: float) -> None:
+    def step(self, store: StoreView, now: float) -> None:
         """Bootstrap the cluster, after waiting briefly for all members to connect."""
-        if machine.cluster_id or self._bootstrapping:
+        if store.cluster_id or self._bootstrapping:
             return
         known, status = self._consensus.known_peers(), self._consensus.status()
         names = sorted((status.name, *(peer.name for peer in status.peers)))
@@ -180,11 +179,11 @@ class MemberProposer:
         self._joining += 1
         self._submit(MemberDisk(Member(name, disk_id, command_version)), self._joined)
 
-    def renew(self, machine: StateMachine, disks: Mapping[str, int]) -> None:
+    def renew(self, store: StoreView, disks: Mapping[str, int]) -> None:
         """Propose new IDs for the members' data directories (disk ID rotation), in one entry."""
         for name, disk_id in disks.items():
             # Skip a new learner whose addition has not been applied yet.
-            if member := machine.members.get(name):
+            if member := store.members.get(name):
                 self._joining += 1
                 renewed = Member(name, disk_id, member.command_version)
                 self._submit(MemberDisk(renewed), self._joined)

@@ -21,7 +21,7 @@ from kvraft.core.format.commands import (
     version_of,
 )
 from kvraft.core.format.versions import HELD, RELEASES, SKIPS_MEMBERS_SINCE, known_version
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.cluster.leadership import MemberProposer
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Done, RequestFailure
@@ -61,17 +61,17 @@ class Upgrades:
         """Requests to pause or resume the upgrade that are waiting to be committed."""
         self._holders: list[Caller[RequestFailure | None]] = []
 
-    def step(self, machine: StateMachine, now: float) -> None:
+    def step(self, store: StoreView, now: float) -> None:
         """Propose a member's changed version, or upgrade the cluster if all members are ready."""
         self.poll_at = now + self._pause_s
         if self._is_busy:
             return
         hellos = present(self._consensus)
-        too_late = self._too_late(machine) if self._hold else None
+        too_late = self._too_late(store) if self._hold else None
         if too_late is not None:
             self._settle(too_late)
-        held = is_held(machine.members) if self._hold is None else self._hold
-        for member in machine.members.values():
+        held = is_held(store.members) if self._hold is None else self._hold
+        for member in store.members.values():
             version = self._version(member, hellos) | (HELD if held else 0)
             if member.disk_id != EMPTY_SLOT and member.command_version != version:
                 # Use the committed disk ID, because the ID in the handshake may be uncommitted.
@@ -81,11 +81,11 @@ class Upgrades:
                 )
                 return
         self._settle(None)
-        if upgrade := self._possible(machine, hellos):
+        if upgrade := self._possible(store, hellos):
             self._propose(upgrade, self._answered)
 
     def prepare(
-        self, machine: StateMachine, wanted: Configure, proceed: Callable[[], None], done: Done
+        self, store: StoreView, wanted: Configure, proceed: Callable[[], None], done: Done
     ) -> None:
         """Upgrade the cluster version, because the membership change `wanted` needs a newer one.
 
@@ -94,14 +94,14 @@ class Upgrades:
         """
 
         def answered(outcome: Answer | RequestFailure) -> None:
-            if self._is_leading and machine.version >= version_of(wanted):
+            if self._is_leading and store.version >= version_of(wanted):
                 proceed()
             else:  # the membership change was not proposed, whatever happened to the upgrade
                 done(pending([outcome.message] if isinstance(outcome, RequestFailure) else []))
 
-        upgrade = self._possible(machine, present(self._consensus), wanted)
+        upgrade = self._possible(store, present(self._consensus), wanted)
         if upgrade is None or self._is_busy or self._hold is not None:
-            done(pending(waits_for(self._consensus, machine, version_of(wanted), wanted)))
+            done(pending(waits_for(self._consensus, store, version_of(wanted), wanted)))
         else:
             self._propose(upgrade, answered)
 
@@ -110,23 +110,21 @@ class Upgrades:
         return self._submitted or self._membership.is_joining or self._membership.is_configuring
 
     def _possible(
-        self, machine: StateMachine, hellos: Mapping[str, Hello], command: Command | None = None
+        self, store: StoreView, hellos: Mapping[str, Hello], command: Command | None = None
     ) -> Upgrade | None:
         """Return the upgrade that both the handshakes and the member table allow now, or None."""
-        without = skipped(machine, hellos, command)
-        awaited = machine.members.keys() - without
+        without = skipped(store, hellos, command)
+        awaited = store.members.keys() - without
         if not awaited <= hellos.keys():
             return None
         newest = min(hellos[name].command_version for name in awaited)
-        if newest <= machine.version or (without and newest < SKIPS_MEMBERS_SINCE):
+        if newest <= store.version or (without and newest < SKIPS_MEMBERS_SINCE):
             return None
-        return None if obstacles(machine.members, newest, without) else Upgrade(newest, without)
+        return None if obstacles(store.members, newest, without) else Upgrade(newest, without)
 
-    def hold(
-        self, machine: StateMachine, deadline: float, done: BarrierDone, *, held: bool
-    ) -> None:
+    def hold(self, store: StoreView, deadline: float, done: BarrierDone, *, held: bool) -> None:
         """Handle an operator's request to pause or resume the cluster's version upgrade."""
-        too_late = self._too_late(machine) if held else None
+        too_late = self._too_late(store) if held else None
         if too_late is not None:
             done(too_late)
             return
@@ -167,13 +165,13 @@ class Upgrades:
             caller.finish(outcome)
         self._holders.clear()
 
-    def _too_late(self, machine: StateMachine) -> RequestFailure | None:
+    def _too_late(self, store: StoreView) -> RequestFailure | None:
         """Return an error if no upgrade is pending, so that there is nothing to pause."""
-        known = [known_version(each.command_version) for each in machine.members.values()]
+        known = [known_version(each.command_version) for each in store.members.values()]
         known += [hello.command_version for hello in present(self._consensus).values()]
-        if machine.version < max(known):
+        if store.version < max(known):
             return None
-        text = f"no upgrade is pending: the cluster uses the newest version, {machine.version}"
+        text = f"no upgrade is pending: the cluster uses the newest version, {store.version}"
         return RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, text)
 
     def _propose(self, upgrade: Upgrade, done: Done) -> None:
@@ -196,17 +194,15 @@ class Upgrades:
         return hello.command_version
 
 
-def too_early(
-    consensus: Consensus, machine: StateMachine, command: Command
-) -> RequestFailure | None:
+def too_early(consensus: Consensus, store: StoreView, command: Command) -> RequestFailure | None:
     """Refuse a command that needs a newer cluster version, unless the leader can upgrade first."""
-    waits, hellos = waits_for(consensus, machine, version_of(command), command), present(consensus)
-    if not waits and _drops_absent_voter(machine, hellos, command):
+    waits, hellos = waits_for(consensus, store, version_of(command), command), present(consensus)
+    if not waits and _drops_absent_voter(store, hellos, command):
         return None
-    absent = machine.members.keys() - hellos.keys()
+    absent = store.members.keys() - hellos.keys()
     heard = {name: hello.command_version for name, hello in hellos.items()}
-    lost = ", ".join(sorted(absent & voters(machine.configuration)))
-    if not lost or obstacles(machine.members, SKIPS_MEMBERS_SINCE, absent, heard):
+    lost = ", ".join(sorted(absent & voters(store.configuration)))
+    if not lost or obstacles(store.members, SKIPS_MEMBERS_SINCE, absent, heard):
         return pending(waits)
     return pending(
         waits,
@@ -221,24 +217,24 @@ def pending(waits: Collection[str], advice: str = "") -> RequestFailure:
 
 
 def waits_for(
-    consensus: Consensus, machine: StateMachine, version: int, command: Command | None = None
+    consensus: Consensus, store: StoreView, version: int, command: Command | None = None
 ) -> list[str]:
     """Return the reasons why the cluster does not use `version` yet. Works on any node.
 
     `command` is the request that needs the version, if there is one.
     """
-    if machine.version >= version or not machine.cluster_id:
+    if store.version >= version or not store.cluster_id:
         return []
     heard = {name: hello.command_version for name, hello in present(consensus).items()}
-    without = skipped(machine, heard, command)
+    without = skipped(store, heard, command)
     needed = max(version, SKIPS_MEMBERS_SINCE) if without else version
-    away = [name for name in machine.members if name not in heard and name not in without]
-    found = obstacles(machine.members, needed, without, heard)
+    away = [name for name in store.members if name not in heard and name not in without]
+    found = obstacles(store.members, needed, without, heard)
     return found or [f"{name} is not connected" for name in away]
 
 
 def skipped(
-    machine: StateMachine, connected: Collection[str], command: Command | None
+    store: StoreView, connected: Collection[str], command: Command | None
 ) -> tuple[str, ...]:
     """Return the absent members that a version upgrade for this command does not wait for.
 
@@ -246,18 +242,18 @@ def skipped(
     absent voters are skipped too. Otherwise a cluster that has lost two machines could replace
     neither.
     """
-    absent = machine.members.keys() - connected
-    if not _drops_absent_voter(machine, connected, command):
-        absent -= voters(machine.configuration)
+    absent = store.members.keys() - connected
+    if not _drops_absent_voter(store, connected, command):
+        absent -= voters(store.configuration)
     return tuple(sorted(absent))
 
 
 def _drops_absent_voter(
-    machine: StateMachine, connected: Collection[str], command: Command | None
+    store: StoreView, connected: Collection[str], command: Command | None
 ) -> bool:
     if not isinstance(command, Configure):
         return False
-    absent = voters(machine.configuration).difference(connected)
+    absent = voters(store.configuration).difference(connected)
     return bool(absent - voters(command) or absent & leaving(command).keys())
 
 

@@ -10,7 +10,8 @@ from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.core.format.commands import Acquire, Attach, Command, Outcome, Reason, Release
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import AcquireResult, LockRequestState, Refused
-from kvraft.core.machine import EntryResult, StateMachine
+from kvraft.core.machine import EntryResult
+from kvraft.core.view import StoreView
 from kvraft.replica.access.credentials import (
     ANONYMOUS_PERMIT,
     Permit,
@@ -140,11 +141,9 @@ class _Probes:
     Probes are sent one at a time, with pauses in between.
     """
 
-    def __init__(
-        self, limits: ReplicaLimits, machine: Callable[[], StateMachine], submit: Submit
-    ) -> None:
+    def __init__(self, limits: ReplicaLimits, store: StoreView, submit: Submit) -> None:
         self._limits = limits
-        self._machine = machine
+        self._store = store
         self._submit = submit
         self.applied = 0
         """Number of probes that this node has applied."""
@@ -162,7 +161,7 @@ class _Probes:
             else:
                 self.failed_after, self._next_at = self.applied, now + pause_s
 
-        if self._machine().index >= self._awaited_index:
+        if self._store.index >= self._awaited_index:
             self.applied += 1
             self._awaited_index, self._next_at = inf, now + pause_s
         elif now >= self._next_at:
@@ -186,15 +185,13 @@ class _PendingRelease:
 class PendingReleases:
     """Releases the lock requests of disconnected clients after a grace period."""
 
-    def __init__(
-        self, limits: ReplicaLimits, machine: Callable[[], StateMachine], submit: Submit
-    ) -> None:
+    def __init__(self, limits: ReplicaLimits, store: StoreView, submit: Submit) -> None:
         self._limits = limits
-        self._machine = machine
+        self._store = store
         self._submit = submit
         self.by_key: dict[bytes, _PendingRelease] = {}
         """The pending releases, oldest first."""
-        self._probes = _Probes(limits, machine, submit)
+        self._probes = _Probes(limits, store, submit)
         self._grace_probes = limits.lock_grace_ms // limits.lock_probe_ms + 2
         """The grace period, as a number of applied probes (no-op log entries). It includes two
         extra probes. The first probe can be applied at once, so it measures no time. The last probe
@@ -210,7 +207,7 @@ class PendingReleases:
         """
         end_lease = waiter.command.ttl_ms is not None
         command = Release(key=waiter.key, end_lease=end_lease, unless_confirmed=True)
-        give_up_at = now + self._machine().limits.attach_ms / 1000
+        give_up_at = now + self._store.limits.attach_ms / 1000
         release_at = self._probes.applied + self._grace_probes
         unauthorized = waiter.permit if waiter.standing is None else None
         pending = _PendingRelease(command, waiter.index, release_at, give_up_at, unauthorized)
@@ -235,7 +232,7 @@ class PendingReleases:
         for pending in self._deadlines.take_due(probes.applied):
             key = pending.command.key
             assert key is not None, "a pending release has a key"
-            found = self._machine().acquisition(key)
+            found = self._store.acquisition(key)
             if found is not None and found.standing is LockRequestState.ENDED:
                 del self.by_key[key]
             else:
@@ -256,7 +253,7 @@ class PendingReleases:
                 pending.deadline = self._probes.applied + self._grace_probes
                 self._deadlines.add(pending)
 
-        access, client = self._machine().access, pending.unauthorized
+        access, client = self._store.access, pending.unauthorized
         if client is None:
             self._submit(access.as_node(pending.command), pending.give_up_at, done)
         else:
@@ -288,14 +285,13 @@ class LockHub:
         self,
         alarm: Alarm,
         limits: ReplicaLimits,
-        machine: Callable[[], StateMachine],
+        store: StoreView,
         submit: Submit,
         unix_ms: UnixClock = no_clock,
     ) -> None:
-        """`machine` is a getter, because installing a snapshot replaces the state machine."""
         self._alarm = alarm
         self._limits = limits
-        self._machine = machine
+        self._store = store
         self._submit = submit
         self._waiters: dict[Waiter, str] = {}
         """The open streams, each with its client's connection."""
@@ -305,7 +301,7 @@ class LockHub:
         self._position_checks: Deadlines[Waiter] = Deadlines()
         self._to_wake: deque[Waiter] = deque()
         self._wakes_left = limits.lock_wakes
-        self._pending = PendingReleases(limits, machine, submit)
+        self._pending = PendingReleases(limits, store, submit)
         self._attach_at = 0.0
         self._led_at = alarm.now()
         self._stopped: str | None = None
@@ -342,7 +338,7 @@ class LockHub:
         self._by_key.setdefault(command.key, []).append(waiter)
         sent: Command = command
         if submit is None and permit.credential.proofs:
-            sent = permit.credential.wrap(self._machine().access, command)
+            sent = permit.credential.wrap(self._store.access, command)
         (submit or self._submit)(sent, deadline, lambda outcome: self._answered(waiter, outcome))
         return waiter
 
@@ -350,12 +346,12 @@ class LockHub:
         """Notify the streams whose lock requests changed. Call this after each log entry."""
         if not self._waiters and not self._pending.by_key:
             return
-        machine = self._machine()
+        store = self._store
         if applied.rights_changed:
-            self._permits.review(machine)
+            self._permits.review(store)
         for command in applied.commands:
             if isinstance(command, Acquire):
-                self._on_asked(command.key, machine.index)
+                self._on_asked(command.key, store.index)
         for change in applied.lock_changes:
             for waiter in self._by_key.get(change.key, ()):
                 waiter.has_entered |= change.kind is not LockRequestState.ENDED
@@ -392,7 +388,7 @@ class LockHub:
             )
             return
         if self._permits.expires_unix_ms:
-            self._permits.review(self._machine())
+            self._permits.review(self._store)
         self._check_positions(now)
         if now >= self._attach_at:
             self._attach(now)
@@ -413,7 +409,7 @@ class LockHub:
     def on_closed(self, waiter: Waiter) -> None:
         """Stop tracking a closed stream, unless its Acquire command is still pending."""
         is_over = waiter.is_finished or waiter.ended is not None
-        if waiter.is_answered and (is_over or self._machine().index >= waiter.index):
+        if waiter.is_answered and (is_over or self._store.index >= waiter.index):
             self._forget(waiter)
 
     # -- internal methods
@@ -423,7 +419,7 @@ class LockHub:
             return RequestFailure(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
         limit = self._limits.lock_streams
         beyond = self._reserve.beyond(limit, self._alarm.scheduler.origin.connection)
-        if len(self._waiters) >= limit + beyond and self._machine().would_wait(command):
+        if len(self._waiters) >= limit + beyond and self._store.would_wait(command):
             text = f"too many lock requests are waiting on this node (limit {limit})"
             return RequestFailure(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000)
         return None
@@ -444,10 +440,10 @@ class LockHub:
     def _learn_first(self, waiter: Waiter, result: AcquireResult) -> None:
         queued = result.standing is LockRequestState.QUEUED
         waiter.has_entered |= queued
-        if self._machine().index >= waiter.index:
+        if self._store.index >= waiter.index:
             if queued:
                 self._track(waiter)
-            result = self._machine().acquisition(waiter.key) or result
+            result = self._store.acquisition(waiter.key) or result
         if waiter.learn(result):
             waiter.wake()
         if waiter.is_queued:
@@ -485,12 +481,12 @@ class LockHub:
             waiter.asked_again = index
 
     def _refresh(self, waiter: Waiter) -> None:
-        machine = self._machine()
-        if not waiter.index or machine.index < waiter.index:
+        store = self._store
+        if not waiter.index or store.index < waiter.index:
             return
         if not waiter.is_tracked and waiter.is_queued:
             self._track(waiter)
-        standing = machine.acquisition(waiter.key)
+        standing = store.acquisition(waiter.key)
         if standing is not None and waiter.learn(standing) and not waiter.is_due:
             waiter.is_due = True
             self._to_wake.append(waiter)
@@ -504,14 +500,14 @@ class LockHub:
             [Grant(Verb.LOCK, name, name + b"\0") for name in waiter.command.names]
         )
         waiter.is_tracked = True
-        self._permits.add(waiter, waiter.permit, requirement, self._machine())
+        self._permits.add(waiter, waiter.permit, requirement, self._store)
 
     def _revoke(self, waiter: Waiter, refused: Refused) -> None:
         """End the stream of a client that is no longer authorized, unless it holds the lock.
 
         The store never grants the waiting request of such a client.
         """
-        found = self._machine().acquisition(waiter.key)
+        found = self._store.acquisition(waiter.key)
         if found is None or found.standing is not LockRequestState.GRANTED:
             waiter.end(RequestFailure(refused.reason, Outcome.NOT_APPLIED, refused.message))
 
@@ -536,7 +532,7 @@ class LockHub:
             if isinstance(outcome, RequestFailure):
                 self._attach_at = min(self._attach_at, retry_at)
 
-        longest_ms = self._machine().limits.attach_ms
+        longest_ms = self._store.limits.attach_ms
         standings = (
             waiter.standing
             for waiter in self._waiters
@@ -548,7 +544,7 @@ class LockHub:
             self._submit(Attach(chunk), self._attach_at, done)
 
     def _attach_period_s(self) -> float:
-        return self._machine().limits.attach_ms / ATTACHES_A_LIMIT / 1000
+        return self._store.limits.attach_ms / ATTACHES_A_LIMIT / 1000
 
     def _end_all(self, why: RequestFailure) -> None:
         for waiter in list(self._waiters):

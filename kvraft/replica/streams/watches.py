@@ -12,9 +12,9 @@ from weakref import WeakSet
 from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.format.results import Refused
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.history import Event, Revision
 from kvraft.core.tables.large_events import CommandEvents, LargeEvents
+from kvraft.core.view import StoreView
 from kvraft.replica.access.credentials import ANONYMOUS_PERMIT, Permit, Permits, UnixClock, no_clock
 from kvraft.replica.limits import LEAST_WATCHES, WATCH_BYTES, ReplicaLimits
 from kvraft.replica.outcomes import Deadlines, RequestFailure
@@ -543,7 +543,7 @@ class Watcher:
             self._hub.ends[counted_as or reason.value] += 1
             self._hub.match(self.topic)
             if self.is_idle:
-                self.position = max(self.position, self._hub.past().revision)
+                self.position = max(self.position, self._hub.store.revision)
             self.ended = WatchEnd(reason, text, self.position + 1, oldest_revision)
             self._hub.on_closed(self)
             self.wake()
@@ -568,7 +568,7 @@ class Watcher:
         changes, is_all = self._pack(self.topic.chunks_from(self.next_chunk))
         self._skip_sent()
         if is_all:
-            self.position = max(self.position, self._hub.past().revision)
+            self.position = max(self.position, self._hub.store.revision)
             self.is_due = False
         return changes
 
@@ -581,30 +581,30 @@ class Watcher:
                 self._hub.on_buffer_read(self.topic)
 
     def _from_history(self) -> list[Change]:
-        hub, past = self._hub, self._hub.past()
+        hub, store = self._hub, self._hub.store
         changes: list[Change] = []
-        if self.position < past.compacted_revision:
-            oldest = past.compacted_revision + 1
+        if self.position < store.history.compacted_revision:
+            oldest = store.history.compacted_revision + 1
             text = f"watch at revision {self.position} fell behind: history now starts at {oldest}"
             self.end(Reason.COMPACTED, text, oldest)
             return changes
-        if self.position < past.revision:
+        if self.position < store.revision:
             known = hub.pages.find(self.topic, self.position)
-            page = known or self._read_page(past)
+            page = known or self._read_page(store)
             changes, is_all = self._pack(page.items)
             if known is None and page.items and (self.topic.members > 1 or not is_all):
                 hub.pages.add(self.topic, page)
             if not is_all:
                 return changes
             self.position = page.through
-        if self.position >= past.revision:
+        if self.position >= store.revision:
             hub.on_caught_up(self)
         return changes
 
-    def _read_page(self, past: StateMachine) -> Page[Chunk]:
+    def _read_page(self, store: StoreView) -> Page[Chunk]:
         """Read the past events for this watch's next message, with a bounded amount of work."""
         spec, limits, (_, start, end) = self.topic.spec, self._hub.limits, self.topic.keys
-        revisions, through = past.scan_history(start, end, self.position)
+        revisions, through = store.scan_history(start, end, self.position)
         chunks: list[Chunk] = []
         size = seen = 0
         for count, revision in enumerate(revisions, 1):
@@ -762,12 +762,11 @@ class WatchHub:
         self,
         alarm: Alarm,
         limits: ReplicaLimits,
-        past: Callable[[], StateMachine],
+        store: StoreView,
         unix_ms: UnixClock = no_clock,
     ) -> None:
-        """`past` returns the current state machine, which changes when a snapshot is installed."""
         self.limits = limits
-        self.past = past
+        self.store = store
         self.now = alarm.now
         self.pages: Pages[Topic, Chunk] = Pages(limits.watch_total_bytes // PAGES_SHARE)
         self.weight = 0
@@ -833,7 +832,7 @@ class WatchHub:
 
     def lag(self) -> int:
         """Return the number of revisions by which the slowest watch lags behind the store."""
-        newest = self.past().revision
+        newest = self.store.revision
         readers = (each for topic in self._topics.buffering for each in topic.readers)
         lagging = [*self._behind, *(each for each in readers if not each.is_idle)]
         return max((newest - each.position for each in lagging), default=0)
@@ -852,17 +851,17 @@ class WatchHub:
         While access control is on, the watch ends as soon as its client may not read all its keys.
         If `progress_ms` is None, the watch gets no progress notifications.
         """
-        past = self.past()
+        store = self.store
         # Revision 1 is the empty store, which has no events.
-        position = past.revision if start is None else max(start - 1, 1)
+        position = store.revision if start is None else max(start - 1, 1)
         denied = self._denied(spec)
         if denied is not None:
             return denied
-        if position < past.compacted_revision:
-            oldest = past.compacted_revision + 1
+        if position < store.history.compacted_revision:
+            oldest = store.history.compacted_revision + 1
             text = f"start_revision: {start} is compacted; the oldest revision is {oldest}"
             return WatchEnd(Reason.COMPACTED, text, position + 1, oldest)
-        self._known = past.revision
+        self._known = store.revision
         topic = self._topics.join(spec)
         progress_s = inf if progress_ms is None else progress_ms / 1000
         watcher = Watcher(self, topic, position, progress_s, on_news)
@@ -870,35 +869,37 @@ class WatchHub:
         self.weight += spec.weight()
         watcher.connection = self._scheduler.origin.connection
         self._reserve.add(watcher.connection, 1)
-        if position >= past.revision:
+        if position >= store.revision:
             self.on_caught_up(watcher)
         if spec.needs_leader:
             self._needing_leader[watcher] = None
         if progress_ms is not None:
             self._wanting_progress[watcher] = None
             self._plan_progress(watcher, watcher.sent_at)
-        self._permits.add(watcher, permit, topic.keys, past)
+        self._permits.add(watcher, permit, topic.keys, store)
         return watcher.ended or watcher
 
     def feed(self, revisions: Sequence[Revision]) -> None:
         """Buffer new events for the watches. Call this right after applying each log entry."""
         if not self._watchers:
             return
-        past = self.past()
-        self._known = past.revision
+        store = self.store
+        self._known = store.revision
         for revision in revisions:
             self._buffer(revision)
         # A watch that ends now must know of the buffered events, or it would resume after them.
-        self._review_rights(past)
-        if (compacted := max(past.compacted_revision, past.etcd_floor)) > self._marked_behind:
-            self._marked_behind = (compacted + past.revision) // 2
+        self._review_rights(store)
+        if (
+            compacted := max(store.history.compacted_revision, store.history.floor)
+        ) > self._marked_behind:
+            self._marked_behind = (compacted + store.revision) // 2
             self._near_compaction.replace(self._wanting_progress)
         if self._news:
             self._alarm.wake()
 
     def replaced(self) -> None:
         """Make all watches continue from the store's history after a snapshot is installed."""
-        known, self._known = self._known, self.past().revision
+        known, self._known = self._known, self.store.revision
         known = min([known, *(each.revision - 1 for each, _, _ in self._unmatched)])
         self._unmatched.clear()
         self._news.clear()
@@ -908,7 +909,7 @@ class WatchHub:
             self.match(topic)
         if self._outdated:
             self._matching.wake()
-        self._review_rights(self.past())
+        self._review_rights(self.store)
 
     def match_some(self) -> bool:
         """Call `match` on pending watch groups for one time slice; return whether any remain."""
@@ -943,7 +944,7 @@ class WatchHub:
         if not self._watchers:
             return
         if self._permits.expires_unix_ms:
-            self._review_rights(self.past())
+            self._review_rights(self.store)
         if not is_led and not self._leaderless.is_running and self._is_leaderless(now):
             self._leaderless.extend(self._needing_leader)
         if due := self._marks.take_due(now):
@@ -976,7 +977,7 @@ class WatchHub:
         if watcher in self._revoked:
             self._revoke(watcher, self._revoked[watcher])
         elif watcher in self._permits.unchecked:
-            self._permits.check_now(watcher, self.past())
+            self._permits.check_now(watcher, self.store)
 
     def match(self, topic: Topic) -> None:
         """Update a watch group for any snapshot install or large revision that it has not seen.
@@ -1056,8 +1057,8 @@ class WatchHub:
     def _revoke(watcher: Watcher, refused: Refused) -> None:
         watcher.end(refused.reason, refused.message)
 
-    def _review_rights(self, past: StateMachine) -> None:
-        if self._permits.review(past, AT_ONCE):
+    def _review_rights(self, store: StoreView) -> None:
+        if self._permits.review(store, AT_ONCE):
             self._to_check.replace(self._permits.unchecked)
 
     def _is_leaderless(self, now: float) -> bool:
@@ -1091,7 +1092,7 @@ class WatchHub:
             chunk = Chunk(revision.revision, changes, previous=topic.spec.previous)
             if (
                 chunk.size > self.limits.watch_buffer_bytes
-                and chunk.revision <= self.past().compacted_revision
+                and chunk.revision <= self.store.history.compacted_revision
             ):
                 self._oversized.add(chunk := OversizedChunk(revision, chunk))
             self._topics.buffer(topic, chunk)

@@ -22,7 +22,8 @@ from kvraft.core.format.commands import (
     encode_known,
     rebinds,
 )
-from kvraft.core.machine import EntryResult, StateMachine
+from kvraft.core.machine import EntryResult
+from kvraft.core.view import StoreView
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Done, RequestFailure
 from kvraft.replica.writes.admission import LeaderPolicy
@@ -35,11 +36,11 @@ OVERHEAD_BYTES = 64
 """Memory used by a queued command in addition to its encoding."""
 
 
-def goes_first(command: Command, machine: StateMachine) -> bool:
+def goes_first(command: Command, store: StoreView) -> bool:
     """Return whether a command may skip the queue. A keepalive for an unknown lease must not,
     because the command that creates the lease may still be queued.
     """
-    return not isinstance(command, LeaseKeepAlive) or machine.has_lease(command.lease_id)
+    return not isinstance(command, LeaseKeepAlive) or command.lease_id in store.leases
 
 
 def renewed_by(command: Command) -> tuple[int, ...]:
@@ -49,14 +50,14 @@ def renewed_by(command: Command) -> tuple[int, ...]:
     return command.lease_ids if isinstance(command, RenewLeases) else ()
 
 
-def will_queue(command: Command, machine: StateMachine) -> bool:
+def will_queue(command: Command, store: StoreView) -> bool:
     """Return whether a command is a lock request that will have to wait for its lock anyway.
 
     The leader can delay such a request at no cost, and batch it with the lock's release.
     """
     if command.__class__ is As:
         command = command.command
-    return isinstance(command, Acquire) and command.wait_ms != 0 and machine.would_wait(command)
+    return isinstance(command, Acquire) and command.wait_ms != 0 and store.would_wait(command)
 
 
 # -- Batching: commands that arrive while an entry is in flight share the next entry

@@ -18,8 +18,8 @@ from kvraft.core.format.commands import As, Command, LeaseKeepAlive, Outcome, Re
 from kvraft.core.format.limits import RENEWED_LEASES
 from kvraft.core.format.results import SKIPPED, LeaseResult, Refused, RenewalResult, Result
 from kvraft.core.format.versions import MANY_LEASES_SINCE
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.leases import lease_not_found
+from kvraft.core.view import StoreView
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Done, RequestFailure
 from kvraft.replica.writes.batcher import renewed_by
@@ -64,12 +64,12 @@ class KeepAlives:
     def __init__(
         self,
         limits: ReplicaLimits,
-        machine: Callable[[], StateMachine],
+        store: StoreView,
         send: Callable[[Command, float, Done], None],
         is_leader: Callable[[], bool],
     ) -> None:
         """`send` passes a command to the leader, which may be this node."""
-        self._machine, self._send, self._is_leader = machine, send, is_leader
+        self._store, self._send, self._is_leader = store, send, is_leader
         self._interval_s = limits.gather_ms / 1000
         self._send_at = -inf
         self.ready: dict[User | None, _Group] = {}
@@ -94,7 +94,7 @@ class KeepAlives:
         keepalive = Caller(deadline, done) if is_one else _Several(lease_ids, deadline, done)
         self.deadlines.add(keepalive)
         in_flight = self._in_flight.get(user, {})
-        expiry_ms = self._machine().first_expiry_ms(lease_ids) if self._is_leader() else inf
+        expiry_ms = self._store.leases.first_expiry_ms(lease_ids) if self._is_leader() else inf
         ready = self.ready.get(user) or _Group()
         for lease_id in lease_ids:
             group = in_flight.get(lease_id, ready)
@@ -111,7 +111,7 @@ class KeepAlives:
         if now < self._send_at:
             return
         ready, self.ready, self._send_at = self.ready, {}, now + self._interval_s
-        size = RENEWED_LEASES if self._machine().version >= MANY_LEASES_SINCE else 1
+        size = RENEWED_LEASES if self._store.version >= MANY_LEASES_SINCE else 1
         for user, group in ready.items():
             leases = iter(group.by_lease.items())
             while part := dict(islice(leases, size)):

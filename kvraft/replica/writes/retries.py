@@ -206,7 +206,7 @@ class Retries:
 
     def _close(self, session_id: int, deadline: float) -> None:
         """Close a session, so that the cluster frees the write results still stored for it."""
-        command = self.node.machine.access.as_node(SessionClose(session_id))
+        command = self.node.store.access.as_node(SessionClose(session_id))
         closing = _Command(self, command, deadline, lambda _: None, "")
         closing.is_followed_up = True  # a leader that shuts down must wait for its successor
         closing.attempt()
@@ -276,11 +276,11 @@ class _Command:
 
     def wait(self, cause: RequestFailure | None, *, first: bool = True) -> None:
         """Wait for the next attempt, unless the command is cancelled or invalid."""
-        retries, machine = self._retries, self._retries.node.machine
+        retries, store = self._retries, self._retries.node.store
         if self._done is None:
             self._finish(cause)
         elif not self.size and (refused := retries.validate(self._command)) is not None:
-            self._finish(Answer(refused, machine.revision, machine.index))
+            self._finish(Answer(refused, store.revision, store.index))
         else:
             if not self.size:
                 self.size = len(encode_command(self._command))
@@ -348,7 +348,7 @@ class _Write(_Command):
         retries, command = self._retries, self._command
         node, sessions = retries.node, retries.sessions
         if self._identity is not None:
-            query = node.machine.access.as_node(Resolve(self._identity))
+            query = node.store.access.as_node(Resolve(self._identity))
             node.follow_up(query, self.deadline, self._on_resolved)
             return
         self._identity = identity = sessions.issue()

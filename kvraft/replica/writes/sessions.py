@@ -6,8 +6,8 @@ from typing import Protocol
 
 from kvraft.core.format.commands import Command, SessionOpen, SessionRequestId
 from kvraft.core.format.results import SessionResult
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.deduplication import FIRST_SEQUENCE
+from kvraft.core.view import StoreView
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 
@@ -20,7 +20,7 @@ SUSPENSION_S = 1.0
 class Submitter(Protocol):
     """The part of the replica that submits single attempts."""
 
-    machine: StateMachine
+    store: StoreView
 
     def now(self) -> float: ...
 
@@ -102,7 +102,7 @@ class SessionPool:
         """Start to open another session, unless that is in progress or the pool is full."""
         if not self._is_opening and len(self._sessions) < self._limits.node_sessions:
             self._is_opening = True
-            command = self._node.machine.access.as_node(SessionOpen())
+            command = self._node.store.access.as_node(SessionOpen())
             self._node.follow_up(command, self._node.now() + OPEN_S, self._opened)
 
     def forget(self, session_id: int) -> None:
@@ -142,7 +142,7 @@ class SessionPool:
             self._on_opened(outcome)
             return
         if isinstance(outcome.result, SessionResult):
-            number, window = outcome.result.session_id, self._node.machine.limits.session_window
+            number, window = outcome.result.session_id, self._node.store.limits.session_window
             self._sessions[number] = _Session(number, window, self._node.now())
         else:
             self.suspend()

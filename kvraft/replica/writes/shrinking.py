@@ -17,14 +17,14 @@ from kvraft.core.format.commands import (
     Update,
 )
 from kvraft.core.format.conditions import All, Clause, Condition, Operator, Target
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.writes.traits import takes_space
 
 PUNCTUATION_BYTES = 4
 """Allowance for the punctuation of one level of a JSON pointer, or for a sum's sign and carry."""
 
 
-def cannot_grow(command: Command, machine: StateMachine, *, key_bytes: int) -> bool:
+def cannot_grow(command: Command, store: StoreView, *, key_bytes: int) -> bool:
     """Return whether a command deletes at least as much as it writes, or is certain to fail.
 
     Other commands can be applied first. A deleted key therefore counts only if the condition
@@ -37,8 +37,8 @@ def cannot_grow(command: Command, machine: StateMachine, *, key_bytes: int) -> b
     deleted = {each.key for each in txn.then if isinstance(each, Delete)}
     freed = 0
     for key, revision in _required_revisions(txn.condition).items():
-        if key in deleted and revision <= machine.revision:
-            entry = machine.get(key)
+        if key in deleted and revision <= store.revision:
+            entry = store.keys.entry(key)
             if entry is None or entry.mod_revision != revision:
                 return True  # revisions are never reused, so the condition stays false
             freed += key_bytes + len(key) + len(entry.value)

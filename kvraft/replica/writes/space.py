@@ -14,8 +14,8 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.limits import Amounts, ApplyLimits, RequestLimits
 from kvraft.core.format.versions import LONG_HISTORY_SINCE
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.history import EVENT_BYTES
+from kvraft.core.view import StoreView
 from kvraft.problems import Code, Problem
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes, log_tail_bytes
 from kvraft.replica.outcomes import RequestFailure, denied_by
@@ -60,7 +60,7 @@ class SpaceGuard:
         self.state_limit = state_bytes
         self.memory.update(memory)
 
-    def check(self, sent: Command, machine: StateMachine) -> RequestFailure | None:
+    def check(self, sent: Command, store: StoreView) -> RequestFailure | None:
         """Return a NO_SPACE error if a command needs space that is not available, else None."""
         command = sent.command if sent.__class__ is As else sent
         lack_of_disk = self._disk.stops_growth
@@ -70,80 +70,80 @@ class SpaceGuard:
                 return denied_by(no_room, Reason.NO_QUORUM, self._retry_ms)
             return denied_by(no_room, Reason.NO_SPACE)
         if isinstance(command, SetLimits):
-            excess = too_low(command, machine) or self.memory.excess(command, machine)
+            excess = too_low(command, store) or self.memory.excess(command, store)
             return (
                 None
                 if excess is None
                 else RequestFailure(Reason.NO_SPACE, Outcome.NOT_APPLIED, excess)
             )
-        full = self.full(machine)
+        full = self.full(store)
         problem = full or lack_of_disk
-        if problem is None or not (takes_space(command) or _is_surplus_lock(command, machine)):
+        if problem is None or not (takes_space(command) or _is_surplus_lock(command, store)):
             return None
         # The answer depends on stored keys, so it must not differ for a caller without access.
         if (
             lack_of_disk is None
-            and self._cannot_grow(command, machine)
-            and not _is_denied(sent, machine)
+            and self._cannot_grow(command, store)
+            and not _is_denied(sent, store)
         ):
             return None
         return denied_by(problem, Reason.NO_SPACE, retry_after_ms=None if full is None else 0)
 
-    def _cannot_grow(self, command: Command, machine: StateMachine) -> bool:
-        key_bytes = 0 if self.memory.shortage(machine) is None else KEY_BYTES
-        return cannot_grow(command, machine, key_bytes=key_bytes)
+    def _cannot_grow(self, command: Command, store: StoreView) -> bool:
+        key_bytes = 0 if self.memory.shortage(store) is None else KEY_BYTES
+        return cannot_grow(command, store, key_bytes=key_bytes)
 
-    def full(self, machine: StateMachine) -> Problem | None:
+    def full(self, store: StoreView) -> Problem | None:
         """Return a warning if the store has reached its size limit or memory limit, else None."""
-        if machine.state_bytes < self.state_limit:
-            return self.memory.shortage(machine)
-        return Code.STATE_LIMIT.of(used_bytes=machine.state_bytes, limit_bytes=self.state_limit)
+        if store.keys.size_bytes < self.state_limit:
+            return self.memory.shortage(store)
+        return Code.STATE_LIMIT.of(used_bytes=store.keys.size_bytes, limit_bytes=self.state_limit)
 
-    def fullness(self, machine: StateMachine) -> float:
+    def fullness(self, store: StoreView) -> float:
         """Return the used share of the store's capacity, by its size limit or by memory."""
-        return max(machine.state_bytes / self.state_limit, self.memory.fullness(machine))
+        return max(store.keys.size_bytes / self.state_limit, self.memory.fullness(store))
 
-    def problems(self, machine: StateMachine) -> list[Problem]:
+    def problems(self, store: StoreView) -> list[Problem]:
         """Return a warning for each limit of the store at which the leader rejects requests."""
-        full = self.full(machine)
+        full = self.full(store)
         found = [] if full is None else [full.after("the store cannot grow: ")]
-        if machine.outcomes_are_full:
-            found.append(Code.OUTCOME_LIMIT.of(used_bytes=machine.amounts().outcome_bytes))
-        if machine.session_count >= machine.limits.sessions:
-            found.append(Code.SESSION_LIMIT.of(sessions=machine.session_count))
-        return found + self._limits_below_use(machine)
+        if store.outcomes_are_full:
+            found.append(Code.OUTCOME_LIMIT.of(used_bytes=store.amounts().outcome_bytes))
+        if len(store.sessions) >= store.limits.sessions:
+            found.append(Code.SESSION_LIMIT.of(sessions=len(store.sessions)))
+        return found + self._limits_below_use(store)
 
-    def _limits_below_use(self, machine: StateMachine) -> list[Problem]:
-        if machine.limits is self._limits_met:  # saves a visit to every lock
+    def _limits_below_use(self, store: StoreView) -> list[Problem]:
+        if store.limits is self._limits_met:  # saves a visit to every lock
             return []
         found = [
             Code.LIMIT_BELOW_USE.of(name=name, limit=limit, used=used)
-            for name, used in machine.usage().items()
-            if name not in OVERSHOOTING and used > (limit := getattr(machine.limits, name))
+            for name, used in store.usage().items()
+            if name not in OVERSHOOTING and used > (limit := getattr(store.limits, name))
         ]
-        self._limits_met = None if found else machine.limits
+        self._limits_met = None if found else store.limits
         return found
 
 
-def _is_denied(command: Command, machine: StateMachine) -> bool:
-    return machine.access.mode is Mode.ON and machine.denial(command) is not None
+def _is_denied(command: Command, store: StoreView) -> bool:
+    return store.access.mode is Mode.ON and store.denial(command) is not None
 
 
-def _is_surplus_lock(command: Command, machine: StateMachine) -> bool:
+def _is_surplus_lock(command: Command, store: StoreView) -> bool:
     """Return whether a command is a new lock request that a full store must reject.
 
     That applies if the request creates its own lease, and `RESERVED_LOCKS` requests already exist.
     """
     if not isinstance(command, Acquire) or command.ttl_ms is None:
         return False
-    return machine.place_count >= RESERVED_LOCKS and machine.acquisition(command.key) is None
+    return len(store.locks) >= RESERVED_LOCKS and store.acquisition(command.key) is None
 
 
-def too_low(command: SetLimits, machine: StateMachine) -> str | None:
+def too_low(command: SetLimits, store: StoreView) -> str | None:
     """Return an error message if a new size limit is not above the store's current size."""
     for limit in command.limits:
-        if limit.name == "state_bytes" and limit.value <= machine.state_bytes:
-            return f"state_bytes={limit.value} is too low: {machine.state_bytes} bytes are in use"
+        if limit.name == "state_bytes" and limit.value <= store.keys.size_bytes:
+            return f"state_bytes={limit.value} is too low: {store.keys.size_bytes} bytes are in use"
     return None
 
 
@@ -185,66 +185,66 @@ class MemoryMonitor:
         if smallest != self.smallest:
             self.smallest, self._index = smallest, -1
 
-    def shortage(self, machine: StateMachine) -> Problem | None:
+    def shortage(self, store: StoreView) -> Problem | None:
         """Return a warning if the state needs more memory than the lowest limit of any member."""
-        if self.smallest is not None and machine.index != self._index:
-            self._index, (allowed, name) = machine.index, self.smallest
-            needed = self.needed_bytes(machine, allowed)
+        if self.smallest is not None and store.index != self._index:
+            self._index, (allowed, name) = store.index, self.smallest
+            needed = self.needed_bytes(store, allowed)
             self._shortage = None
             if needed > allowed:
-                is_long = machine.limits.history_bytes > machine.limits.default_history_bytes
+                is_long = store.limits.history_bytes > store.limits.default_history_bytes
                 way = "lower history_bytes (`kvraft limits`)" if is_long else "delete something"
                 self._shortage = Code.MEMORY_LIMIT.of(
                     needed_mib=(needed >> 20) + 1, member=name, limit_mib=allowed >> 20, detail=way
                 )
         return None if self.smallest is None else self._shortage
 
-    def fullness(self, machine: StateMachine) -> float:
+    def fullness(self, store: StoreView) -> float:
         """Return the used fraction of the memory available for data on the member with least
         memory.
         """
         if self.smallest is None:
             return 0.0
         allowed, _ = self.smallest
-        left = allowed - self.needed_bytes(machine, allowed)
-        used = contents_bytes(machine.amounts())
+        left = allowed - self.needed_bytes(store, allowed)
+        used = contents_bytes(store.amounts())
         return used / (used + left) if left > 0 else 1.0
 
-    def too_small(self, machine: StateMachine, allowed: int) -> str | None:
+    def too_small(self, store: StoreView, allowed: int) -> str | None:
         """Return an error message if the state needs more than `allowed` bytes of memory."""
-        needed = self.needed_bytes(machine, allowed)
+        needed = self.needed_bytes(store, allowed)
         if not allowed or needed <= allowed:
             return None
         return f"the node needs {(needed >> 20) + 1} MiB of memory, but may use {allowed >> 20} MiB"
 
-    def excess(self, command: SetLimits, machine: StateMachine) -> str | None:
+    def excess(self, command: SetLimits, store: StoreView) -> str | None:
         """Return an error message if a new history size limit would exhaust a member's memory."""
         values = {each.name: each.value for each in command.limits}
-        changed = machine.limits.changed(values, machine.version)
+        changed = store.limits.changed(values, store.version)
         if self.smallest is None or isinstance(changed, str):
             return None
         allowed, name = self.smallest
-        needed = self.needed_bytes(machine, allowed, changed.history_bytes)
-        if needed <= allowed or changed.history_bytes <= machine.limits.history_bytes:
+        needed = self.needed_bytes(store, allowed, changed.history_bytes)
+        if needed <= allowed or changed.history_bytes <= store.limits.history_bytes:
             return None
         return (
             f"history_bytes={changed.history_bytes} is too large: each node would need "
             f"{(needed >> 20) + 1} MiB of memory, but {name} may use {allowed >> 20} MiB at most"
         )
 
-    def needed_bytes(self, machine: StateMachine, allowed: int, history: int | None = None) -> int:
+    def needed_bytes(self, store: StoreView, allowed: int, history: int | None = None) -> int:
         """Estimate the peak memory usage of a member whose memory limit is `allowed` (0: unknown).
 
         If `history` is given, it replaces the configured size limit of the revision history.
         """
-        amounts, history = machine.amounts(), history or machine.limits.history_bytes
+        amounts, history = store.amounts(), history or store.limits.history_bytes
         return (
             PROCESS_BYTES
             + allowed // SPARE_SHARE
             + log_memory_bytes(self._limits, amounts.state_bytes, history)
             + SMALL_ENTRY_FACTOR * log_tail_bytes(allowed)
             + contents_bytes(amounts)
-            + history_bytes(amounts, history, machine.version)
+            + history_bytes(amounts, history, store.version)
         )
 
 

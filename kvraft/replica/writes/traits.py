@@ -47,7 +47,7 @@ from kvraft.core.format.etcd_commands import (
 )
 from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import RENEWAL_CHECKED_KEYS
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 
 # -- Cost estimates, which bound the time to apply an entry; one unit is a put (0.2 ms)
 
@@ -81,10 +81,8 @@ class EntryCosts:
     and in the `earlier` entries that are still in flight.
     """
 
-    def __init__(
-        self, machine: StateMachine, wide: int, earlier: Sequence["EntryCosts"] = ()
-    ) -> None:
-        self._machine = machine
+    def __init__(self, store: StoreView, wide: int, earlier: Sequence["EntryCosts"] = ()) -> None:
+        self._store = store
         self._earlier = [each._written_bytes for each in earlier]  # noqa: SLF001 - the same class
         self._wide = wide
         self._written_bytes: dict[bytes, int] = {}
@@ -100,7 +98,7 @@ class EntryCosts:
             command = command.mutation
         if self._caller is not None and (lease_id := getattr(command, "lease_id", None)):
             attaches = not isinstance(command, LeaseKeepAlive | LeaseRevoke)
-            keys = self._machine.checked_keys(self._caller, lease_id, attaches=attaches)
+            keys = self._store.checked_keys(self._caller, lease_id, attaches=attaches)
             condition += keys // CHECKED_KEYS_PER_COST_UNIT
         if isinstance(command, (Put, CompareAndSet, EtcdPut)):  # fast path
             key = command.key
@@ -111,8 +109,8 @@ class EntryCosts:
 
     def expiries(self, stamp_ms: int) -> int:
         """Return the cost of the lease expiries that an entry performs before its commands."""
-        most = self._machine.limits.expiries_per_entry
-        return self._wide * min(self._machine.count_due_leases(stamp_ms), most) // most
+        most = self._store.limits.expiries_per_entry
+        return self._wide * min(self._store.leases.count_due(stamp_ms), most) // most
 
     def txn(self, command: Txn) -> int:
         """Return a transaction's cost. Both branches count, because either branch may run."""
@@ -159,14 +157,14 @@ class EntryCosts:
         """Return the cost of revoking a lease, which grows with the lease's keys and locks."""
         if isinstance(command, Release) and not command.end_lease:
             return 1
-        return 1 + min(self._wide, self._machine.lease_extent(command) // ENTRIES_PER_COST_UNIT)
+        return 1 + min(self._wide, self._store.lease_extent(command) // ENTRIES_PER_COST_UNIT)
 
     def acquire(self, command: Acquire) -> int:
         """Return the cost of a lock request, including any deadlock detection that it causes."""
-        machine, cost = self._machine, 1 + len(command.names) // NAMES_PER_COST_UNIT
-        if not command.owner or not machine.has_places(command.owner):
+        store, cost = self._store, 1 + len(command.names) // NAMES_PER_COST_UNIT
+        if not command.owner or not store.locks.of_owner(command.owner):
             return cost
-        return cost + min(machine.place_count, machine.limits.deadlock_steps) // STEPS_PER_COST_UNIT
+        return cost + min(len(store.locks), store.limits.deadlock_steps) // STEPS_PER_COST_UNIT
 
     def attach(self, command: Attach) -> int:
         return 1 + len(command.places) // LOCK_REQUESTS_PER_COST_UNIT
@@ -176,7 +174,7 @@ class EntryCosts:
         cost = 1 + len(command.lease_ids) // RENEWALS_PER_COST_UNIT
         if self._caller is None:
             return cost
-        checked = partial(self._machine.checked_keys, self._caller, attaches=False)
+        checked = partial(self._store.checked_keys, self._caller, attaches=False)
         keys = min(sum(map(checked, command.lease_ids)), RENEWAL_CHECKED_KEYS)
         return cost + keys // CHECKED_KEYS_PER_COST_UNIT
 
@@ -188,7 +186,7 @@ class EntryCosts:
         return len(clauses) // CLAUSES_PER_COST_UNIT + read
 
     def _value_bytes(self, key: bytes) -> int:
-        found = self._machine.get(key)
+        found = self._store.keys.entry(key)
         sizes = [given.get(key, 0) for given in self._earlier]
         return self._written_bytes.get(key, 0) + max(
             [0 if found is None else len(found.value), *sizes]

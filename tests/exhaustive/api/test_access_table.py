@@ -82,13 +82,15 @@ async def outcomes(closed, frontend, api, mode):
         for user in CALLERS[:1] if path.endswith(("Login", "Authenticate")) else CALLERS:
             closed.refusals.clear()
             machine = closed.node.machine
-            revision, access_revision = machine.revision, machine.access.revision
+            revision, access_revision = machine.store.revision, machine.store.access.revision
             reply = await closed.call(frontend, path, sample(path, next(NUMBERS)), user)
-            events = (it for each in machine.history_after(revision, 99) for it in each.events)
+            events = (
+                it for each in machine.store.history.after(revision, 99) for it in each.events
+            )
             has_changed = any(event.cause is not Cause.EXPIRED for event in events)
-            has_changed |= machine.access.revision != access_revision
+            has_changed |= machine.store.access.revision != access_revision
             yield path, user, user in ALLOWED[row.right], reply, has_changed
-            if closed.node.machine.access.mode is not mode:
+            if closed.node.store.access.mode is not mode:
                 await closed.apply(SetAccess(mode))
 
 
@@ -136,7 +138,7 @@ async def test_a_dry_run_serves_every_call_and_records_those_that_lack_their_rig
     wrong = []
     async with closed_node(Mode.DRY_RUN) as closed:
         async for path, user, is_allowed, reply, _ in outcomes(closed, frontend, api, Mode.DRY_RUN):
-            if closed.node.machine.access.mode is not Mode.DRY_RUN:
+            if closed.node.store.access.mode is not Mode.DRY_RUN:
                 continue
             recorded = {each.is_dry_run for each in closed.refusals}
             if is_refusal(path, reply, user) or recorded != (set() if is_allowed else {True}):

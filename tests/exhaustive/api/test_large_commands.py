@@ -31,7 +31,7 @@ async def fill(etcd, value=b"v") -> int:
     for start in range(0, len(KEYS), 1_000):
         puts = tuple(EtcdPut(key, value, LEASE) for key in KEYS[start : start + 1_000])
         await apply(etcd, EtcdTxn((), puts))
-    return etcd.node.machine.revision
+    return etcd.node.store.revision
 
 
 async def watch(channel, **fields):
@@ -86,7 +86,7 @@ async def test_watches_get_a_revocation_that_exceeds_the_history(etcd, channel):
     await leases.LeaseRevoke(lease_pb2.LeaseRevokeRequest(ID=LEASE))
     await apply(etcd, EtcdPut(KEYS[9], b"again"))
 
-    assert etcd.node.machine.compacted_revision == revision
+    assert etcd.node.store.history.compacted_revision == revision
     for call, expected in ((whole, KEYS), (fragments, KEYS), (one, KEYS[9:10])):
         events = await next_revision(call)
         assert [(each.kv.key, each.kv.mod_revision) for each in events] == [

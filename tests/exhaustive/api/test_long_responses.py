@@ -19,7 +19,7 @@ from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.frontends.grpc.nghttp2.stream import Stream
 from kvraft.frontends.grpc.server import Nghttp2Server
 from tests.harness.waiting import eventually
-from tests.support.core.states import apply_entry
+from tests.support.core.states import alter, apply_entry
 from tests.support.net import raw_http2 as h2
 from tests.support.nodes.etcd_requests import ALL, failure, then
 from tests.support.nodes.grpc_wire import FRONTENDS, failing
@@ -39,7 +39,7 @@ def kv(etcd):
 def apply(etcd, *commands):
     machine = etcd.node.machine
     apply_entry(machine, Entry(None, commands))
-    etcd.node.consensus.index = machine.index
+    etcd.node.consensus.index = machine.store.index
 
 
 def fill(etcd, count, size):
@@ -68,9 +68,9 @@ def between_slices(etcd, monkeypatch, action):
 
 def forget_history(etcd):
     machine = etcd.node.machine
-    machine.limits = replace(machine.limits, history_bytes=0)
+    alter(machine, limits=replace(machine.store.limits, history_bytes=0))
     apply(etcd, Put(b"newer", b""))
-    assert machine.compacted_revision == machine.revision
+    assert machine.store.history.compacted_revision == machine.store.revision
 
 
 # -- Content
@@ -105,7 +105,7 @@ async def test_a_range_shows_one_revision_while_writes_continue(etcd, kv, monkey
     between_slices(etcd, monkeypatch, write)
 
     assert await kv.Range(RangeRequest(**ALL, **order)) == expected
-    assert etcd.node.machine.revision > expected.header.revision + 9
+    assert etcd.node.store.revision > expected.header.revision + 9
 
 
 @pytest.mark.parametrize("limits", [ServiceLimits(range_batch_keys=8)])
@@ -129,7 +129,7 @@ async def test_a_read_starts_again_if_its_history_is_trimmed(etcd, kv, monkeypat
     between_slices(etcd, monkeypatch, lambda number: number == 2 and forget_history(etcd))
     read = await kv.Range(RangeRequest(**ALL))
 
-    assert (len(read.kvs), read.header.revision) == (601, etcd.node.machine.revision)
+    assert (len(read.kvs), read.header.revision) == (601, etcd.node.store.revision)
 
 
 async def test_a_read_of_the_past_fails_if_its_history_is_trimmed(etcd, kv, monkeypatch):
@@ -144,7 +144,7 @@ async def test_a_write_whose_previous_value_is_trimmed_times_out(etcd, kv, monke
     between_slices(etcd, monkeypatch, lambda _: forget_history(etcd))
 
     assert await failure(kv.Put(PutRequest(key=b"a", value=b"new", prev_kv=True))) == UNKNOWN
-    assert etcd.node.machine.get(b"a").value == b"new"
+    assert etcd.node.store.keys.entry(b"a").value == b"new"
 
 
 async def test_a_retried_write_is_completed_from_the_history(etcd, kv):
@@ -239,7 +239,7 @@ async def test_an_applied_write_above_the_size_limit_does_not_look_rejected(etcd
     assert (told["outcome"], told["limit"]) == ("UNKNOWN", str(1 << 20))
     assert "the write was applied" in told["message"]
     assert await failure(kv.DeleteRange(DeleteRangeRequest(**ALL, prev_kv=True))) == UNKNOWN
-    assert etcd.node.machine.key_count == 0
+    assert len(etcd.node.store.keys) == 0
 
 
 @pytest.mark.parametrize("frontend", FRONTENDS)

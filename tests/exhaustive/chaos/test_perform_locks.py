@@ -59,7 +59,7 @@ def passing(node, monkeypatch):
 
     async def pause(call):
         node.time_ms += call.argument["ms"]
-        applied = node.machine.apply_whole(node.machine.index + 1, Entry(node.time_ms, ()))
+        applied = node.machine.apply_whole(node.store.index + 1, Entry(node.time_ms, ()))
         node.watches.feed(applied.changes)
 
     monkeypatch.setattr(perform, "_pause", pause)

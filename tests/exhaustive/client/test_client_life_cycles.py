@@ -72,7 +72,7 @@ def test_the_sync_client_logs_in_again_without_disturbing_its_streams(node, expi
     with kv.watch("shop/1") as watch, ThreadPoolExecutor(1) as pool:
         with held:
             waiting = pool.submit(wait_for_lock)
-            until(lambda: node.store.run(lambda: node.store.node.machine.place_count) == 2)
+            until(lambda: node.store.run(lambda: len(node.store.node.store.locks)) == 2)
             for number, call in enumerate((kv.status, kv.members, kv.access.whoami) * 2):
                 expire()
                 call()
@@ -156,7 +156,7 @@ def test_a_retried_create_token_creates_one_token(node):
 def test_before_cluster_version_6_the_node_generates_the_token(node, monkeypatch):
     monkeypatch.setattr("kvraft.api.native.access.new_token", lambda: "kvr_from_the_node")
     assert node.admin.access.create_token("root").secret != "kvr_from_the_node"
-    later = node.store.node.machine.version + 1
+    later = node.store.node.store.version + 1
     monkeypatch.setattr("kvraft_client._sync.access.CLIENT_TOKENS_SINCE", later)
 
     made = node.admin.access.create_token("root", ttl=600)
@@ -180,7 +180,7 @@ def test_a_request_id_needs_the_hash_of_a_token(node):
             with pytest.raises(grpc.RpcError) as caught:
                 create(**wrong)
             assert caught.value.code() is grpc.StatusCode.INVALID_ARGUMENT
-        assert node.store.node.machine.access.by_proof(token_digest(create().token.encode()))
+        assert node.store.node.store.access.by_proof(token_digest(create().token.encode()))
         assert create(token_sha256=sha256(b"mine").digest(), identity=identity).token == ""
     assert node.client(token="mine").access.whoami().user == "root"
 
@@ -340,4 +340,4 @@ def test_removing_a_user_names_its_leases_and_leaves_them(node, token):
     printed = run("user remove shop").stdout
 
     assert f"remain until they expire: {ids[0]}, {ids[1]}\n" in printed
-    assert node.store.run(lambda: node.store.node.machine.amounts().leases) == 2
+    assert node.store.run(lambda: node.store.node.store.amounts().leases) == 2

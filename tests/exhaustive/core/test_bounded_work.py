@@ -38,7 +38,7 @@ from kvraft.core.tables.etcd_reads import PageRead
 from kvraft.core.tables.history import Chunk
 from kvraft.core.tables.keyspace import Keyspace, Table
 from kvraft_chaos.simulation.checks.past_reads import page_at
-from tests.support.core.states import apply, bootstrapped, last_entry
+from tests.support.core.states import alter, apply, bootstrapped, last_entry
 
 LIMITS = ApplyLimits()
 OPERATIONS = RequestLimits().txn_operations
@@ -101,7 +101,7 @@ def test_a_thousand_leases_with_keys_expire_in_one_entry_and_no_more(touched):
     touched.clear()
     apply(machine, at=1_000)
     assert touched == {"remove": LIMITS.expiries_per_entry * 11}
-    assert (machine.lease_count, machine.key_count) == (500, 5_000)
+    assert (machine.store.leases.granted_count, len(machine.store.keys)) == (500, 5_000)
 
 
 def test_leases_with_many_keys_share_the_bound_of_an_entry(touched):
@@ -116,9 +116,9 @@ def test_leases_with_many_keys_share_the_bound_of_an_entry(touched):
     touched.clear()
     apply(machine, at=1_000)
     assert touched == {"remove": 2 + LIMITS.touched_entries}
-    assert [lease.lease_id for lease in machine.list_leases(0, 9)[0]] == [3]
+    assert [lease.lease_id for lease in machine.store.list_leases(0, 9)[0]] == [3]
     apply(machine)
-    assert (machine.lease_count, machine.key_count) == (0, 0)
+    assert (machine.store.leases.granted_count, len(machine.store.keys)) == (0, 0)
 
 
 @pytest.fixture
@@ -153,13 +153,13 @@ def test_the_largest_deletes_take_few_calls_a_key(calls_of, kind):
     command = LeaseRevoke(1) if kind == "lease" else DeleteRange(b"", None)
     most = {"range": 18, "lease": 16, "ttl": 48}[kind]
     assert calls_of(lambda: apply(machine, command)) <= most * keys
-    assert machine.key_count == 0
+    assert len(machine.store.keys) == 0
 
 
 def test_dropping_history_takes_few_calls_per_event(calls_of):
     machine = bootstrapped()
     fill(machine, 4_000)
-    machine.limits = replace(LIMITS, history_bytes=1, history_removals=4_000)
+    alter(machine, limits=replace(LIMITS, history_bytes=1, history_removals=4_000))
     assert calls_of(lambda: apply(machine)) <= 14 * 4_000
     assert len(machine._history) == 0
 
@@ -169,7 +169,7 @@ def test_a_lease_above_the_bound_of_an_entry_still_ends():
     apply(machine, LeaseGrant(1_000), at=0)
     fill(machine, 5, lease_id=1)
     apply(machine, at=1_000)
-    assert (machine.lease_count, machine.key_count) == (0, 0)
+    assert (machine.store.leases.granted_count, len(machine.store.keys)) == (0, 0)
 
 
 def test_a_revoke_is_bounded_by_what_a_lease_may_carry(touched):
@@ -336,7 +336,7 @@ def test_the_updates_of_one_command_write_a_bounded_number_of_bytes():
     assert refused.message == (
         "then[1]: then[2]: the updates write 101 bytes, the limit written_bytes is 100"
     )
-    assert machine.get(b"a").value == b"v" * 40
+    assert machine.store.keys.entry(b"a").value == b"v" * 40
     one = Update(b"a", (Action(ActionKind.APPEND, b"w" * 61),))
     assert apply(machine, one).reason is Reason.TOO_LARGE, "no transaction: the same bound"
 
@@ -348,15 +348,15 @@ def test_a_page_of_the_past_looks_at_a_bounded_number_of_keys_a_call(touched):
     machine = bootstrapped()
     fill(machine, 1_000)
     apply(machine, DeleteRange(b"k000500", None))
-    at = machine.revision - 1
+    at = machine.store.revision - 1
     apply(machine, *(Put(b"j%06d" % number, b"v") for number in range(1_000)))
-    whole = page_at(machine, b"", None, at, limit=999, max_bytes=1 << 20)
+    whole = page_at(machine.store, b"", None, at, limit=999, max_bytes=1 << 20)
     assert [entry.key for entry in whole.entries] == [b"k%06d" % number for number in range(999)]
     assert whole.more
     part = PageRead(b"", None, at, limit=999, max_bytes=1 << 20)
     touched.clear()
     size = 0
-    while not machine.read_past(part):
+    while not machine.store.read_past(part):
         assert touched.pop("between", 0) <= RANGE_READ_KEYS + PAGE_READ_KEYS + 2
         assert len(part.entries) - size <= PAGE_READ_KEYS
         size = len(part.entries)
@@ -368,7 +368,7 @@ def test_a_read_of_the_past_undoes_only_the_events_near_its_page(monkeypatch):
     monkeypatch.setattr("kvraft.core.tables.etcd_reads.RANGE_READ_EVENTS", 500)
     machine = bootstrapped()
     fill(machine, 2_000)
-    at = machine.revision
+    at = machine.store.revision
     fill(machine, 2_000)
     events, plain = [], Chunk.replacements
 
@@ -378,7 +378,7 @@ def test_a_read_of_the_past_undoes_only_the_events_near_its_page(monkeypatch):
 
     monkeypatch.setattr(Chunk, "replacements", counted)
     part, calls = PageRead(b"", None, at, limit=3, max_bytes=1 << 20), 1
-    while not machine.read_past(part):
+    while not machine.store.read_past(part):
         calls += 1
     assert [entry.version for entry in part.entries] == [1, 1, 1]
     assert calls == 4
@@ -389,13 +389,13 @@ def test_a_page_of_an_older_revision_is_unaffected_by_new_writes(monkeypatch):
     monkeypatch.setattr("kvraft.core.tables.etcd_reads.PAGE_READ_KEYS", 1)
     machine = bootstrapped()
     fill(machine, 20)
-    at = machine.revision
-    whole = page_at(machine, b"", None, at, limit=15, max_bytes=1 << 20)
+    at = machine.store.revision
+    whole = page_at(machine.store, b"", None, at, limit=15, max_bytes=1 << 20)
     part = PageRead(b"", None, at, limit=15, max_bytes=1 << 20)
     for number in range(15):
         apply(machine, Delete(b"k%06d" % (19 - number)), Put(b"k%06d/" % number, b""))
         apply(machine, Put(b"k%06d" % number, b"other"))
-        assert not machine.read_past(part)
-    while not machine.read_past(part):
+        assert not machine.store.read_past(part)
+    while not machine.store.read_past(part):
         pass
     assert part.page() == whole

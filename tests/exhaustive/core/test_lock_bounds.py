@@ -64,7 +64,7 @@ def test_a_change_in_a_full_queue_only_checks_its_first_waiter(touched):
     machine = many_leases()
     apply(machine, acquire("h", "x", lease_id=11), Confirm(b"h"))
     crowd(machine, LIMITS.waiters_per_lock, "x")
-    assert machine.describe_lock(b"x", 1).waiter_count == LIMITS.waiters_per_lock
+    assert machine.store.locks.describe(b"x", 1).waiter_count == LIMITS.waiters_per_lock
     touched.clear()
     apply(machine, free("h"))
     assert touched.total() < 20
@@ -82,14 +82,14 @@ def test_the_waiter_behind_a_full_queue_is_refused():
     machine = many_leases()
     apply(machine, acquire("h", "x", lease_id=11), Confirm(b"h"))
     crowd(machine, LIMITS.waiters_per_lock, "x")
-    revision = machine.revision
+    revision = machine.store.revision
 
     refused = apply(machine, acquire("one more", "x", lease_id=11))
 
     assert refused.reason is Reason.TOO_MANY_WAITERS
     assert "10000 wait for lock 'x', the limit waiters_per_lock is 10000" in refused.message
-    assert machine.revision == revision
-    assert machine.describe_lock(b"x", 1).waiter_count == 10_000
+    assert machine.store.revision == revision
+    assert machine.store.locks.describe(b"x", 1).waiter_count == 10_000
 
 
 def test_a_search_for_a_cycle_in_a_full_queue_is_bounded(touched):
@@ -134,7 +134,7 @@ def test_leases_with_many_places_share_the_bound_of_an_entry():
     assert len(last_entry(machine).lock_changes) == 2_000, "each counts for five of touched_entries"
     apply(machine)
     apply(machine)
-    assert (machine.place_count, machine.lease_count) == (0, 0)
+    assert (len(machine.store.locks), machine.store.leases.granted_count) == (0, 0)
 
 
 def test_grants_of_many_locks_at_once_share_the_bound_of_an_entry():

@@ -8,7 +8,7 @@ import pytest
 from kvraft.core.format.commands import Entry
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
 from kvraft.core.format.limits import HISTORY_CHUNK_EVENTS
-from tests.support.core.states import apply_entry, encoding, loaded, upgraded
+from tests.support.core.states import alter, apply_entry, encoding, loaded, upgraded
 
 REVISIONS = 600
 
@@ -24,7 +24,7 @@ def with_long_history(version):
         ]
         unix_ms = number // 3 if number < REVISIONS - 5 else 0
         apply_entry(machine, Entry(number, (EtcdTxn((), tuple(writes)),), unix_ms))
-    assert machine.amounts().events > HISTORY_CHUNK_EVENTS
+    assert machine.store.amounts().events > HISTORY_CHUNK_EVENTS
     return machine
 
 
@@ -33,11 +33,11 @@ def test_a_loaded_history_has_the_same_events_and_is_trimmed_alike(version, piec
     saved = with_long_history(version)
     twin = loaded(encoding(saved), piece)
 
-    assert twin.history_after(1, REVISIONS) == saved.history_after(1, REVISIONS)
-    assert twin.amounts() == saved.amounts()
+    assert twin.store.history.after(1, REVISIONS) == saved.store.history.after(1, REVISIONS)
+    assert twin.store.amounts() == saved.store.amounts()
     for machine in (saved, twin):
-        machine.limits = replace(machine.limits, history_revisions=100, history_ms=1)
+        alter(machine, limits=replace(machine.store.limits, history_revisions=100, history_ms=1))
         apply_entry(machine, Entry(REVISIONS, ()))
-    assert saved.compacted_revision > 1
+    assert saved.store.history.compacted_revision > 1
     assert encoding(twin) == encoding(saved)
     assert encoding(loaded(encoding(twin))) == encoding(saved)

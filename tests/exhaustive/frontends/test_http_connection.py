@@ -98,7 +98,7 @@ async def test_a_malformed_request_is_refused(data, status):
         assert (problem["status"], problem["outcome"]) == (status, "NOT_APPLIED")
         assert ("percent-encoded" in problem["detail"]) == (data[:1] in b"h\x16" or b"\xc3" in data)
         assert (problem["reason"] == "TOO_LARGE") == (status == 413)
-        assert http.node.machine.revision == 1
+        assert http.node.store.revision == 1
 
 
 async def test_slowly_sent_headers_end_the_connection():
@@ -112,7 +112,7 @@ async def test_slowly_sent_headers_end_the_connection():
         slow_body = b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nabc"
         assert await said(http, slow_body) == b""
         assert time.monotonic() - begun > QUICK.idle_s + QUICK.body_s
-        assert http.node.machine.revision == 1
+        assert http.node.store.revision == 1
 
 
 async def test_a_body_is_asked_for_at_once():

@@ -16,7 +16,7 @@ from tests.support.core.backup_files import backup_of
 from tests.support.core.states import full
 
 RESTORE = ("--restore", "/backup")
-KEYS = full().key_count
+KEYS = len(full().store.keys)
 WAITING = "waiting for data"
 
 
@@ -43,7 +43,7 @@ def start(monkeypatch):
             if opened.snapshots.current is None:
                 return WAITING if opened.directory.identity.rejoining else 0
             assert opened.directory.identity.origin
-            return open_disk.load_state(opened.snapshots.current).key_count
+            return len(open_disk.load_state(opened.snapshots.current).store.keys)
 
     return start
 

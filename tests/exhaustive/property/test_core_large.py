@@ -25,17 +25,29 @@ LARGE_AT_ONCE = {
 
 def visible(machine):
     """Return everything that queries can tell about keys, leases, locks and the history."""
-    leases = [each.lease_id for each in machine.list_leases(0, 100)[0]]
+    leases = [each.lease_id for each in machine.store.list_leases(0, 100)[0]]
     return (
-        (machine.index, machine.compacted_revision, machine.key_count, machine.state_bytes),
-        machine.page(b"", None, limit=100, max_bytes=1 << 20),
-        [(machine.get(key), machine.key_names(key, 2)) for key in KEYS],
-        machine.history_after(machine.compacted_revision, 1_000),
-        machine.list_leases(0, 100),
-        [(machine.describe_lease(each), machine.lease_owner(each)) for each in leases],
-        [sorted(machine.lease_samples(each, KEYS)) for each in leases],
-        (machine.quotas(), machine.lease_quotas(), machine.totals()["ttl_leases"]),
-        list(machine.places()),
+        (
+            machine.store.index,
+            machine.store.history.compacted_revision,
+            len(machine.store.keys),
+            machine.store.keys.size_bytes,
+        ),
+        machine.store.keys.page(b"", None, limit=100, max_bytes=1 << 20),
+        [(machine.store.keys.entry(key), machine.store.keys.names(key, 2)) for key in KEYS],
+        machine.store.history.after(machine.store.history.compacted_revision, 1_000),
+        machine.store.list_leases(0, 100),
+        [
+            (machine.store.describe_lease(each), machine.store.leases.owner_of(each))
+            for each in leases
+        ],
+        [sorted(machine.store.lease_samples(each, KEYS)) for each in leases],
+        (
+            machine.store.quotas.rows(),
+            machine.store.lease_quotas(),
+            machine.store.totals()["ttl_leases"],
+        ),
+        list(machine.store.locks.items()),
     )
 
 
@@ -51,7 +63,7 @@ def paused(monkeypatch):
         (applied, steps), seen = outcome, {}
         for _ in chain([None], steps):
             now = visible(machine)
-            assert seen.setdefault((machine.revision, len(applied.results)), now) == now
+            assert seen.setdefault((machine.store.revision, len(applied.results)), now) == now
         kinds.update(each.events[0].cause for each in applied.changes if is_large(each))
         return applied
 

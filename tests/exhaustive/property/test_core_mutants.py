@@ -63,7 +63,7 @@ def condition_comes_before_the_identity(patch):
         if command.condition is not None:
             unmet = machine.unmet(self._keys.plan(), command.condition)
             if unmet is not None:
-                return machine.bounded_unmet(unmet, self.limits.reply_bytes)
+                return machine.bounded_unmet(unmet, self._context.limits.reply_bytes)
         return request(self, command)
 
     patch(machine.StateMachine, "_request", wrong)
@@ -189,7 +189,7 @@ def fences_come_after_the_condition(patch):
         if command.condition is not None:
             unmet = machine.unmet(self._keys.plan(), command.condition)
             if unmet is not None:
-                return machine.bounded_unmet(unmet, self.limits.reply_bytes)
+                return machine.bounded_unmet(unmet, self._context.limits.reply_bytes)
         return decide(self, command)
 
     patch(machine.StateMachine, "_decide", wrong)

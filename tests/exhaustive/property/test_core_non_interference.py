@@ -74,7 +74,7 @@ class Twins:
     def apply(self, which, command, stamp_ms=None):
         machine, entry = self.machines[which], c.Entry(stamp_ms, (command,))
         if which == 0:
-            self.model.apply(machine.index + 1, entry)
+            self.model.apply(machine.store.index + 1, entry)
         return apply_entry(machine, entry)[0]
 
     def both(self, command, stamp_ms=None):
@@ -96,7 +96,7 @@ class Twins:
             command = c.As(caller, traffic.command(random))
         else:  # most random transactions are denied, and then have nothing to leak
             draws = (c.As(caller, traffic.request(traffic.mutation())) for _ in range(6))
-            allowed = (each for each in draws if self.machines[0].denial(each) is None)
+            allowed = (each for each in draws if self.machines[0].store.denial(each) is None)
             command = next(allowed, c.As(caller, c.SessionOpen()))
         results = self.both(command, self.model.now_ms + random.choice(PASSED_MS) // 4)
         first, second = (
@@ -109,9 +109,9 @@ class Twins:
     def read(self, random):
         """Read and watch a range, from a past revision on."""
         need = Grant(Verb.READ, random.choice([b"", *KEYS]), random.choice([*KEYS, None]))
-        revision = random.randint(1, self.machines[0].revision)
+        revision = random.randint(1, self.machines[0].store.revision)
         first, second = (
-            machine.access.denial(USERS[0], need) or contents(machine, *need[1:], revision)
+            machine.store.access.denial(USERS[0], need) or contents(machine, *need[1:], revision)
             for machine in self.machines
         )
         assert first == second, need
@@ -128,7 +128,7 @@ class Twins:
 
     def secret_write(self, machine, key, random):
         kind, value = self.kinds[key], self.traffic.value()
-        if kind == WRITE_ONLY and machine.get(key):
+        if kind == WRITE_ONLY and machine.store.keys.entry(key):
             return random.choice([None, c.Update(key, (c.Action(c.ActionKind.SET, value),))])
         writes = [None, c.Delete(key), c.Put(key, value), c.Put(key, value, PRIVATE_LEASE)]
         return random.choice(writes) if kind == HIDDEN else None
@@ -142,7 +142,7 @@ class Twins:
     def constrain(self, random):
         """Add an invariant or a guard, whose errors could describe a stored value."""
         traffic = self.traffic
-        revision = random.randint(1, self.machines[0].revision)
+        revision = random.randint(1, self.machines[0].store.revision)
         choices = [traffic.set_invariant(), traffic.guard_prefix(), Compact(revision)]
         self.both(c.As(RECOVERY, random.choice(choices)))
 
@@ -159,10 +159,10 @@ def reply(machine, command, result):
         if isinstance(query := step.operation, EtcdRange):
             read = etcd_reads.RangeRead(query.key, query.range_end, step.point)
             while not read.is_done:
-                parts += machine.read_range(read)
+                parts += machine.store.read_range(read)
             parts.append(read.count)
         elif not isinstance(query, EtcdTxn) and query.prev_kv:
-            parts.append(machine.previous(step))
+            parts.append(machine.store.previous(step))
     return parts
 
 
@@ -170,15 +170,15 @@ def contents(machine, start, end, revision):
     """Return a range at a revision and now, and its events in between."""
     events = [
         (change.revision, change.user, event)
-        for change in machine.history_after(revision, FAR)
+        for change in machine.store.history.after(revision, FAR)
         for event in change.events
         if start <= event.key and (end is None or event.key < end)
     ]
     sizes = {"limit": 100, "max_bytes": FAR}
     return (
-        page_at(machine, start, end, revision, **sizes),
+        page_at(machine.store, start, end, revision, **sizes),
         events,
-        machine.page(start, end, **sizes),
+        machine.store.keys.page(start, end, **sizes),
     )
 
 

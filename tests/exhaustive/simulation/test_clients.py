@@ -65,7 +65,7 @@ def call(world, client, effect, serve, seconds=3.0, limit=10.0):
 
 
 def read(key=b"k"):
-    return view(lambda machine: machine.get(key))
+    return view(lambda state: state.keys.entry(key))
 
 
 def raw(world, name, serve, limit=3.0):
@@ -143,16 +143,16 @@ def test_a_lost_answer_is_unknown_and_the_write_stands(world, client):
     assert isinstance(came, Failed)
     assert came.outcome is Outcome.UNKNOWN
     world.run(0.1)  # followers are told soon
-    assert world["B"].ledger.machine.get(b"k").value == b"2"
+    assert world["B"].ledger.store.keys.entry(b"k").value == b"2"
 
 
 def test_a_held_request_arrives_after_healing_though_the_client_gave_up(world):
     world.front.links["c", "A"].cut = True
     assert raw(world, "A", mutate(PUT), 0.5) == NoAnswer("DEADLINE_EXCEEDED")
-    assert world["A"].ledger.machine.get(b"k") is None
+    assert world["A"].ledger.store.keys.entry(b"k") is None
     world.front.heal()
     world.run(0.5)
-    assert world["A"].ledger.machine.get(b"k").value == b"1"
+    assert world["A"].ledger.store.keys.entry(b"k").value == b"1"
 
 
 def test_a_reset_ends_open_calls_and_the_node_is_probed_again(world, client):

@@ -114,7 +114,7 @@ class Cluster:
         node = self.world["C"]
         if node.process.role is not Role.FOLLOWER:
             return False
-        behind = self.world[self.leader].ledger.machine.revision - node.ledger.machine.revision
+        behind = self.world[self.leader].ledger.store.revision - node.ledger.store.revision
         return behind <= WRITES_PER_S / 2
 
     def share_since(self, begun):

@@ -66,7 +66,7 @@ def resize(world, names, size):
 
 
 def wait_for_catch_up(world, limit_s):
-    world.until(lambda: len({it.ledger.machine.index for it in world.running()}) == 1, limit_s)
+    world.until(lambda: len({it.ledger.store.index for it in world.running()}) == 1, limit_s)
 
 
 @pytest.mark.parametrize("small", ["ABC", "BC"])
@@ -74,7 +74,7 @@ def test_growth_stops_while_a_snapshot_fits_and_a_delete_frees_the_disks(world, 
     resize(world, small, SMALL_BYTES)
     assert fill(world, 100) is Reason.NO_SPACE
     world.run(1.0)
-    assert world["B"].disk.free_bytes("/") > world["B"].ledger.machine.state_bytes > 150_000
+    assert world["B"].disk.free_bytes("/") > world["B"].ledger.store.keys.size_bytes > 150_000
 
     assert submit(world, BULK_RANGE) is None
     world.until(lambda: max(map(used, world.running())) < 60_000)

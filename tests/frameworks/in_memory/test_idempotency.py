@@ -451,9 +451,9 @@ def test_answers_share_leases_and_are_kept_for_a_day(define, node, kv, monkeypat
     for each in "_sync", "_async":
         monkeypatch.setattr(f"kvraft_client.{each}.lease_pool.KEYS", 10)
     charged = define(lambda order, cents=1: order, "charge", key="order")
-    before = node.machine.lease_count
+    before = node.store.leases.granted_count
     assert [charged(each) for each in range(25)] == [*range(25)]
-    assert node.machine.lease_count - before <= 1 + 3
+    assert node.store.leases.granted_count - before <= 1 + 3
 
     (lease,) = {kv.get(f"kvraft/once/charge/{each}").lease_id for each in range(20, 25)}
     kv.leases.revoke(lease)  # as a restore does

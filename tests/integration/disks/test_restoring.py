@@ -23,7 +23,7 @@ def backup(tmp_path):
     """As `kvraft snapshot save` makes it."""
     machine = bootstrapped()
     applied(machine, *(Put(b"k/%d" % number, b"v") for number in range(KEYS)))
-    encoder, file = SnapshotEncoder(machine.index, 1, b""), tmp_path / "backup.kvraft"
+    encoder, file = SnapshotEncoder(machine.store.index, 1, b""), tmp_path / "backup.kvraft"
     frozen = machine.freeze()
     parts = [encoder.header(), *map(encoder.feed, frozen.blocks()), encoder.finish()]
     frozen.release()

@@ -62,4 +62,4 @@ def test_accounts_that_do_not_fit_stop_the_import(run_as_root, target, monkeypat
     monkeypatch.setattr(imported_accounts, limit, 1)
 
     assert (run_as_root("--dry-run").exit_code, run_as_root().exit_code) == (1, 1)
-    assert (target.node.machine.revision, target.rights()) == (1, {})
+    assert (target.node.store.revision, target.rights()) == (1, {})

@@ -31,7 +31,7 @@ def test_keys_leases_and_queues_arrive_and_no_journal_does(source, target):
     assert (target.values(), count_of(target.api, JOURNALS)[1]) == (source.values(), 0)
     assert target.queue(b"lock") == [9, 7, 8]
     assert target.lease(target.entries()[-1].lease).grantedTTL == 700
-    assert shown["bump_revision"] > source.node.machine.revision
+    assert shown["bump_revision"] > source.node.store.revision
     assert f"--bump-revision {shown['bump_revision']} " in export(source, target).stdout
 
 

@@ -25,6 +25,7 @@ from kvraft.cli.data.migration.options import EtcdOptions
 from kvraft.core.format.limits import REVISION_LEAP, RequestLimits
 from kvraft_client import Client
 from kvraft_client.errors import UpgradePending
+from tests.support.core.states import alter
 from tests.support.nodes.migration_stores import PATIENT, killed_after, running_store, visible
 from tests.support.processes.command_line import kvraft
 
@@ -103,11 +104,11 @@ def test_all_keys_arrive_and_a_second_run_writes_nothing(run, source, target):
         "loaded 153 keys; verified 153 keys against etcd's revision 154: values, leases, versions, "
         "creation order, modification order, lock queues\n"
     )
-    assert f"etcd was at 154, and kvraft is at {target.node.machine.revision}." in done.stderr
+    assert f"etcd was at 154, and kvraft is at {target.node.store.revision}." in done.stderr
     assert "WARNING" not in done.stderr
-    revision = target.node.machine.revision
+    revision = target.node.store.revision
     assert run().stdout.startswith("loaded 0 keys, 153 already present; verified 153 keys")
-    assert target.node.machine.revision == revision
+    assert target.node.store.revision == revision
 
 
 def test_a_prefix_limits_both_stores(run, source, target):
@@ -304,7 +305,7 @@ def test_an_import_that_is_killed_after_any_write_is_finished_later(monkeypatch,
             assert (status, done.exit_code) == (137, 0), done.output
             assert (target.values(), target.rights()) == (source.values(), source.rights())
             assert visible(target.entries()) == visible(source.entries())
-            assert target.is_compacted(source.node.machine.revision + 1)
+            assert target.is_compacted(source.node.store.revision + 1)
     assert writes > 7
 
 
@@ -315,7 +316,7 @@ def test_no_revision_of_etcd_is_used_again(run, source, target):
     for values in (ABC, {b"a": b"new"}):
         for _ in range(20):
             source.put(values)
-        last = source.node.machine.revision
+        last = source.node.store.revision
 
         shown = json.loads(run("-o", "json").stdout)
 
@@ -329,7 +330,7 @@ def test_equal_keys_with_revisions_of_etcd_are_written_again(run, source, target
         store.put(ABC)
 
     assert run().exit_code == 0
-    assert min(each.mod_revision for each in target.entries()) > source.node.machine.revision
+    assert min(each.mod_revision for each in target.entries()) > source.node.store.revision
 
 
 def test_a_prefix_in_a_store_in_use_is_compacted_only_on_request(run, source, target):
@@ -349,7 +350,7 @@ def test_a_prefix_in_an_unused_store_is_compacted(run, source, target):
     source.put({b"a/1": b"1"})
 
     assert run("--prefix", "a/").exit_code == 0
-    assert target.is_compacted(source.node.machine.revision + 1)
+    assert target.is_compacted(source.node.store.revision + 1)
 
 
 def test_an_older_cluster_gets_the_keys_with_a_warning(run, source, target, monkeypatch):
@@ -446,7 +447,7 @@ def test_another_etcd_does_not_replace_an_import(run, source, target, has_same_i
     run()
     with running_store() as other:
         if has_same_id:  # as have all etcds with the default settings
-            other.node.machine.cluster_id = source.node.machine.cluster_id
+            alter(other.node.machine, cluster_id=source.node.store.cluster_id)
         other.put({b"a": b"other"})
         for _ in range(5):
             other.put({b"z": b""})
@@ -460,7 +461,7 @@ def test_a_younger_etcd_with_the_same_id_deletes_nothing(run, source, target, sh
     source.put(ABC)
     run()
     with running_store() as other:
-        other.node.machine.cluster_id = source.node.machine.cluster_id
+        alter(other.node.machine, cluster_id=source.node.store.cluster_id)
         other.put(shared | {b"%d" % number: b"" for number in range(4)})
         for number in range(4):
             other.delete(b"%d" % number)

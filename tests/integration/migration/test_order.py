@@ -70,13 +70,13 @@ def test_a_store_in_use_keeps_its_history_and_gets_the_order(
     loaded = [shown(run("--prefix", "j/", "-o", "json"))["loaded"] for _ in range(2)]
     assert loaded == [7, 5 if segments == 2 else 0]
     target.revoke(7)
-    seen = target.node.machine.revision
+    seen = target.node.store.revision
 
     assert shown(run("--prefix", "j/", "-o", "json"))["not_kept"] == []
 
     copies = target.entries()[:-1]
     assert visible(copies) == visible(source.entries())
-    history = target.node.machine.history_after(seen, 99)
+    history = target.node.store.history.after(seen, 99)
     events = {(event.key, it.revision) for it in history for event in it.events}
     assert events >= {(it.key, it.mod_revision) for it in copies}
     assert not target.is_compacted(2)
@@ -182,12 +182,12 @@ def test_a_key_that_has_lost_its_lease_is_restored(
 
 def test_a_repeated_pass_renews_leases_without_a_call_for_each(run, target, monkeypatch):
     run()
-    expiry_ms = target.node.machine.first_expiry_ms([7])
+    expiry_ms = target.node.store.leases.first_expiry_ms([7])
     monkeypatch.delattr(Connection, "grant")
     monkeypatch.setattr(Connection, "lease", lambda *_, **__: pytest.fail("a call for one lease"))
 
     assert run().exit_code == 0
-    assert target.node.machine.first_expiry_ms([7]) > expiry_ms
+    assert target.node.store.leases.first_expiry_ms([7]) > expiry_ms
 
 
 @pytest.mark.parametrize("side", ["source", "target"])

@@ -26,8 +26,10 @@ class WatchedLog:
         """Apply an entry; `tamper` may change its results or the recorded changes."""
         self.now = seconds
         entry = Entry(round(seconds * 1000) if stamp_ms is None else stamp_ms, commands)
-        self.last = self.machine.apply_whole(self.machine.index + 1, entry)
+        self.last = self.machine.apply_whole(self.machine.store.index + 1, entry)
         if tamper is not None:
             tamper(self.last)
-        self.applied_log.write(self.machine.index, encode_entry(entry), self.last, self.machine)
+        self.applied_log.write(
+            self.machine.store.index, encode_entry(entry), self.last, self.machine
+        )
         return self.last.results

@@ -17,6 +17,7 @@ from kvraft.core.format.limits import ApplyLimits, RequestLimits
 from kvraft.node.in_memory import InMemoryEnvironment, MemoryNode, SimulatedEnvironment
 from kvraft.scheduling.scheduler import Scheduler
 from kvraft.v1 import kv_pb2, lease_pb2, lock_pb2
+from tests.support.core.states import alter
 
 METHODS = {
     GetMessageClass(method.input_type): method
@@ -108,7 +109,7 @@ class FakeStore:
     def _end_wait(self, key):
         """Move the clock to the deadline of a lock request, if the request is still queued."""
         environment = self._node.environment
-        for _, each in list(self._node.machine.places()):
+        for _, each in list(self._node.store.locks.items()):
             if each.key == key and each.wait_deadline_ms is not None:
                 environment.advance((each.wait_deadline_ms + 1) / 1000 - environment.now())
 
@@ -123,14 +124,14 @@ class FakeStore:
         """Start with an empty state. Pages are short, so that tests read several of them."""
         with patch("kvraft.node.in_memory.secrets", randbits=lambda _: 1):  # sessions count from 1
             self._node = node = MemoryNode(StoppedClock)
-        node.machine.limits = replace(node.machine.limits, ttl_min_ms=1)  # for quick tests
+        alter(node.machine, limits=replace(node.store.limits, ttl_min_ms=1))  # for quick tests
         limits = ServiceLimits(lease_page=2, lock_page=page)
         node.services = Services(node, requests=RequestLimits(page_entries=page), limits=limits)
 
     @_on_loop
     def limit(self, **limits):
         """Set fields of `ApplyLimits`, also to values that an operator cannot choose."""
-        self._node.machine.limits = replace(self._node.machine.limits, **limits)
+        alter(self._node.machine, limits=replace(self._node.store.limits, **limits))
 
     def advance(self, seconds):
         """Move the clock, and apply a log entry with the new time."""
@@ -160,28 +161,30 @@ class FakeStore:
 
     @property
     def revision(self):
-        return self._node.machine.revision
+        return self._node.store.revision
 
     @property
     def session_count(self):
-        return self._node.machine.session_count
+        return len(self._node.store.sessions)
 
     @property
     @_on_loop
     def entries(self):
-        return {key: self._node.machine.get(key) for key in self._node.machine.key_names(b"", ALL)}
+        return {
+            key: self._node.store.keys.entry(key) for key in self._node.store.keys.names(b"", ALL)
+        }
 
     @property
     @_on_loop
     def leases(self):
         """The TTL of each lease, by its ID."""
-        return {each.lease_id: each.ttl_ms for each in self._node.machine.list_leases(0, ALL)[0]}
+        return {each.lease_id: each.ttl_ms for each in self._node.store.list_leases(0, ALL)[0]}
 
     @property
     @_on_loop
     def lock_requests(self):
         """The granted and the queued lock requests, oldest first."""
-        return [each for _, each in self._node.machine.places()]
+        return [each for _, each in self._node.store.locks.items()]
 
 
 def _poll(answers):

@@ -86,7 +86,7 @@ def by(machine, caller, *commands, at=None):
 
 def upgrade(machine, version=6):
     apply(machine, *knowing(version), Upgrade(version))
-    assert machine.version == version
+    assert machine.store.version == version
 
 
 def life_cycle_log():

@@ -208,12 +208,14 @@ class CallerPair(EtcdPair):
     def check(self, chosen=0):
         super().check(chosen)
         machine, model = self.machine, self.model
-        owners = {lease_id: machine.lease_owner(lease_id) for lease_id in model.leases}
+        owners = {lease_id: machine.store.leases.owner_of(lease_id) for lease_id in model.leases}
         assert owners == {lease_id: lease.owner for lease_id, lease in model.leases.items()}
-        deadlines = [record.attach_deadline_ms or NEVER for _, record in machine.places()]
+        deadlines = [
+            record.attach_deadline_ms or NEVER for _, record in machine.store.locks.items()
+        ]
         assert deadlines == [place.attached_until_ms for place in model.places]
         quotas = model.quotas
-        assert list(machine.quotas()) == [
+        assert list(machine.store.quotas.rows()) == [
             (quota, *quotas.known_use(prefix, model.entries), quotas.uncounted.get(prefix))
             for prefix, quota in sorted(quotas.limits.items())
         ]
@@ -222,14 +224,14 @@ class CallerPair(EtcdPair):
         self.check_reads(RandomStream(chosen, str(model.index)))
 
     def check_life_cycles(self):
-        machine, model, access = self.machine, self.model, self.machine.access
+        machine, model, access = self.machine, self.model, self.machine.store.access
         assert [it for _, it in rows_of(access.logins.table)] == list(model.logins.items())
         assert all(access.login(digest) == login for digest, login in model.logins.items())
         assert dict(rows_of(access.token_deadlines.table)) == model.token_deadlines
         guests = {key: it for it, lease in model.leases.items() for key in lease.guests}
         assert dict(rows_of(machine._leases.foreign_keys, b"")) == guests
         ids = {name: user.user_id for name, user in model.access.users.items()}
-        assert machine.lease_quotas() == [
+        assert machine.store.lease_quotas() == [
             (name, limit, len(model.leases_of(ids[name])))
             for name, limit in sorted(model.lease_quotas.items())
         ]
@@ -237,10 +239,10 @@ class CallerPair(EtcdPair):
             assert access.owner(user_id) == (user_id, name, False)
         for user_id, name in model.removed_users.items():
             for lease_id in model.leases_of(user_id):
-                assert machine.lease_user(lease_id) == (user_id, name, True)
+                assert machine.store.lease_user(lease_id) == (user_id, name, True)
 
     def check_directory(self):
-        ours, models = self.machine.access, self.model.access
+        ours, models = self.machine.store.access, self.model.access
         assert (ours.mode, ours.revision) == (models.mode, models.revision)
         assert ours.next_id == models.next_id
         assert {name: set(grants) for name, grants in ours.roles.items()} == models.roles
@@ -253,7 +255,7 @@ class CallerPair(EtcdPair):
                 assert ours.by_certificate([CommonName(secret), secret]) == models.identify(secret)
 
     def check_reads(self, chance):
-        ours, models = self.machine.access, self.model.access
+        ours, models = self.machine.store.access, self.model.access
         for caller in callers_of(models):
             principal = models.principal(caller)
             need = Grant(chance.pick(list(Verb)), chance.pick(BOUNDS), chance.pick([*BOUNDS, None]))

@@ -9,6 +9,7 @@ from kvraft.core.format.etcd_commands import Compare, EtcdCommand, EtcdRange, Et
 from kvraft.core.format.limits import COMPARED_BYTES, ETCD_LEASE_IDS, RequestLimits
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.snapshot import restored
+from kvraft.core.tables.etcd_reads import refuse_revision
 from kvraft.core.tables.history import HistoryPoint
 from kvraft_chaos.model.etcd import selected, writes_twice
 from kvraft_chaos.model.store import without_messages
@@ -87,7 +88,7 @@ class EtcdPair(Pair):
         machine, model = self.machine, self.model
         chance = RandomStream(chosen, str(model.index))
         commands = etcd_commands(chance, model)
-        assert machine.etcd_floor == model.floor
+        assert machine.store.history.floor == model.floor
         self.begin_read(commands.range())
         self.evaluate(read_only(commands.any_txn()))
         self.continue_replies(chance)
@@ -102,7 +103,7 @@ class EtcdPair(Pair):
     def begin_read(self, query):
         model = self.model
         revision = query.revision if query.revision > 0 else model.revision
-        refused = self.machine.refuse_revision(revision)
+        refused = refuse_revision(revision, self.machine.store.history, self.machine.store.revision)
         assert (refused and refused.reason) == model.readable.refusal(revision), revision
         if refused is None:
             expected = selected(query, model.entries_at(revision))
@@ -112,7 +113,7 @@ class EtcdPair(Pair):
         """Run a transaction without a log entry."""
         model = self.model
         model.etcd_steps = [()]
-        result = without_messages(self.machine.evaluate(txn))
+        result = without_messages(self.machine.store.evaluate(txn))
         assert result == model.attempt(txn, None, ()), txn
         if model.etcd_steps[0]:
             self.replies.append((txn, result, model.etcd_steps[0]))

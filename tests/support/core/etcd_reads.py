@@ -31,7 +31,7 @@ class CheckedRead:
     def step(self, machine: StateMachine, limit: int) -> bool:
         """Read up to `limit` further rows, and check the read. Return whether it is over."""
         read, what = self._read, f"{self.query} at {self.moment}"
-        rows = machine.read_range(read, limit)
+        rows = machine.store.read_range(read, limit)
         if rows is None:
             _check_lost(what, self.moment.revision, machine, self.report)
             return True
@@ -65,7 +65,7 @@ def check_reply(
         if isinstance(operation, EtcdRange):
             reads.append(CheckedRead(operation, step.point, entries, report))
         elif not isinstance(operation, EtcdTxn) and operation.prev_kv:
-            rows = machine.previous(step)
+            rows = machine.store.previous(step)
             if rows is None:
                 _check_lost(str(operation), result.revision - bool(result.changed), machine, report)
             elif rows != _rows_of(entries):
@@ -75,7 +75,7 @@ def check_reply(
 
 def _check_lost(what: str, revision: int, machine: StateMachine, report: Report) -> None:
     """Check that the history no longer holds all events after a revision."""
-    if revision >= machine.compacted_revision:
+    if revision >= machine.store.history.compacted_revision:
         report("history-lost", f"{what} failed, but revision {revision} is kept")
 
 

@@ -34,11 +34,11 @@ def standings(machine, keys):
         LockRequestState.GRANTED: "g",
         LockRequestState.ENDED: "e",
     }
-    return "".join(letters[machine.acquisition(key.encode()).standing] for key in keys)
+    return "".join(letters[machine.store.acquisition(key.encode()).standing] for key in keys)
 
 
 def tokens(machine, name, limit=9_999):
-    described = machine.describe_lock(name.encode(), limit)
+    described = machine.store.locks.describe(name.encode(), limit)
     return () if described is None else tuple(place.token for place in described.holders)
 
 

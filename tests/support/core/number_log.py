@@ -67,7 +67,7 @@ def main(versions):
         entry = c.Entry(index, batch)
         apply_entry(machine, entry, index)
         sys.stdout.write(f"{b64encode(c.encode_entry(entry)).decode()} {digest(machine)[:16]}\n")
-    assert machine.version == versions[-1]
+    assert machine.store.version == versions[-1]
 
 
 if __name__ == "__main__":

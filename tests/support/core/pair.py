@@ -26,7 +26,7 @@ class Pair:
     def apply(self, commands, *, gap=1, passed_ms=None):
         # A stamp from behind (a new leader's base may lie below) must not turn time back.
         stamp = None if passed_ms is None else self.model.now_ms + passed_ms - 1
-        index = self.machine.index + gap
+        index = self.machine.store.index + gap
         entry = decode_entry(encode_entry(Entry(stamp, tuple(commands), unix_ms=index % 7)))
         told = list(map(without_messages, apply_entry(self.machine, entry, index)))
         expected = self.model.apply(index, entry)
@@ -63,83 +63,89 @@ class Pair:
         self.check_locks()
         self.check_past(chosen)
         machine, model = self.machine, self.model
-        told = (machine.revision, machine.cluster_time_ms, machine.cluster_id)
+        told = (machine.store.revision, machine.store.cluster_time_ms, machine.store.cluster_id)
         assert told == (model.revision, model.now_ms, model.cluster_id)
-        assert (machine.members, machine.version) == (model.members, model.version)
-        assert machine.cluster_name == model.cluster_name
+        assert (machine.store.members, machine.store.version) == (model.members, model.version)
+        assert machine.store.cluster_name == model.cluster_name
         demands = [model.invariants[place] for place in sorted(model.invariants)]
-        by_place = sorted(machine.invariants(), key=lambda demand: (demand.key, demand.is_prefix))
+        by_place = sorted(
+            machine.store.invariants.rows(), key=lambda demand: (demand.key, demand.is_prefix)
+        )
         assert by_place == demands
-        assert machine.session_count == len(model.identities.sessions)
+        assert len(machine.store.sessions) == len(model.identities.sessions)
 
     def check_keys(self):
         machine, model = self.machine, self.model
-        everything = machine.page(b"", None, limit=100, max_bytes=1 << 20)
+        everything = machine.store.keys.page(b"", None, limit=100, max_bytes=1 << 20)
         assert list(everything.entries) == [model.entries[k] for k in sorted(model.entries)]
-        assert machine.key_count == len(model.entries)
-        assert machine.state_bytes == sum(len(e.key + e.value) for e in model.entries.values())
+        assert len(machine.store.keys) == len(model.entries)
+        assert machine.store.keys.size_bytes == sum(
+            len(e.key + e.value) for e in model.entries.values()
+        )
 
     def check_leases(self):
         machine, model = self.machine, self.model
         described = [model.describe(lease_id) for lease_id in sorted(model.leases)]
-        assert [machine.describe_lease(d.lease_id) for d in described] == described
-        listed, more = machine.list_leases(0, 100)
+        assert [machine.store.describe_lease(d.lease_id) for d in described] == described
+        listed, more = machine.store.list_leases(0, 100)
         assert (listed, more) == ([replace(d, keys=()) for d in described], False)
         granted = [lease for lease in model.leases.values() if not lease.implicit]
-        assert machine.lease_count == len(granted)
+        assert machine.store.leases.granted_count == len(granted)
         deadlines = [lease.deadline_ms for lease in model.leases.values()]
         deadlines += [place.until_ms for place in model.places if place.until_ms < NEVER]
         deadlines += [at + limits.EXPIRED_TOKEN_MS for at in model.token_deadlines.values()]
         has_work = model.grantable or model.quotas.uncounted
         next_ms = model.now_ms if has_work else min(deadlines, default=None)
-        assert machine.next_deadline_ms() == next_ms
+        assert machine.store.next_deadline_ms() == next_ms
         ttls = [lease.ttl_ms for lease in model.leases.values()]
-        assert machine.smallest_ttl_ms() == min(ttls, default=None)
+        assert machine.store.leases.smallest_ttl_ms() == min(ttls, default=None)
 
     def check_locks(self):
         machine, model = self.machine, self.model
         assert machine._locks.next_token == model.next_token
-        assert machine.place_count == len(model.places)
+        assert len(machine.store.locks) == len(model.places)
         kept = machine._lock_requests
         assert all([*kept._of_lease.values(), *kept._of_owner.values()]), "else they only grow"
         keys = [place.request.key for place in model.places] + [ended.key for ended in model.ended]
         for key in [*keys, b"nobody's"]:
-            assert machine.acquisition(key) == model.acquisition(key), key
+            assert machine.store.acquisition(key) == model.acquisition(key), key
         for name in [*LOCKS, b"nobody's"]:
-            assert machine.describe_lock(name, 2) == model.describe_lock(name, 2), name
+            assert machine.store.locks.describe(name, 2) == model.describe_lock(name, 2), name
         for place in model.places:
             for name, token in zip(place.names, place.tokens, strict=False):
-                assert machine.holds(name, token)
-                assert not machine.holds(name, token + 1_000)
+                assert machine.store.locks.holds(name, token)
+                assert not machine.store.locks.holds(name, token + 1_000)
         names = model.lock_names()
-        listed, more = machine.list_locks(None, b"", 2)
+        listed, more = machine.store.locks.page(None, b"", 2)
         assert ([lock.name for lock in listed], more) == (names[:2], len(names) > 2)
-        listed, more = machine.list_locks(b"a", b"", 9)
+        listed, more = machine.store.locks.page(b"a", b"", 9)
         assert ([lock.name for lock in listed], more) == ([n for n in names if n > b"a"], False)
-        assert [guard.prefix for guard in machine.guards()] == sorted(model.guards)
-        assert list(machine.guards()) == [model.guards[prefix] for prefix in sorted(model.guards)]
+        assert [guard.prefix for guard in machine.store.guards.rows()] == sorted(model.guards)
+        assert list(machine.store.guards.rows()) == [
+            model.guards[prefix] for prefix in sorted(model.guards)
+        ]
 
     def check_past(self, chosen):
         machine, model = self.machine, self.model
-        assert machine.compacted_revision == model.compacted
+        assert machine.store.history.compacted_revision == model.compacted
         kept = model.revision - model.compacted + 1
         revision = model.revision - chosen % kept
         past = model.entries_at(revision)
         entries = [past[key] for key in sorted(past)]
-        page = page_at(machine, b"", None, revision, limit=100, max_bytes=FAR)
+        page = page_at(machine.store, b"", None, revision, limit=100, max_bytes=FAR)
         assert list(page.entries) == entries, revision
-        part = page_at(machine, b"b", b"c", revision, limit=2, max_bytes=FAR, keys_only=True)
+        part = page_at(machine.store, b"b", b"c", revision, limit=2, max_bytes=FAR, keys_only=True)
         inside = [entry._replace(value=b"") for entry in entries if b"b" <= entry.key < b"c"]
         assert (list(part.entries), part.more) == (inside[:2], len(inside) > 2)
-        assert get_at(machine, b"ba", revision) == past.get(b"ba")
-        assert machine.history_after(revision, 1_000) == model.after(revision)
-        assert machine.history_after(revision, 2) == model.after(revision)[:2]
+        assert get_at(machine.store, b"ba", revision) == past.get(b"ba")
+        assert machine.store.history.after(revision, 1_000) == model.after(revision)
+        assert machine.store.history.after(revision, 2) == model.after(revision)[:2]
 
 
 def sizes_of(machine):
     """Return the sizes that limits apply to, counted from a snapshot."""
     outcomes = machine._deduplication.outcomes
-    return machine.state_bytes, machine.amounts().history_bytes, outcomes.size_bytes
+    return machine.store.keys.size_bytes, machine.store.amounts().history_bytes, outcomes.size_bytes
 
 
 def name_of(answer):

@@ -58,13 +58,26 @@ def apply(machine, *commands, at=None):
 
 def apply_entry(machine, entry, index=None):
     """Apply a whole entry, by default at the next index, and return its commands' results."""
-    _LAST[machine] = machine.apply_whole(index or machine.index + 1, entry)
+    _LAST[machine] = machine.apply_whole(index or machine.store.index + 1, entry)
     return _LAST[machine].results
 
 
 def last_entry(machine):
     """Return the `EntryResult` of the last entry that `apply` or `apply_entry` has applied."""
     return _LAST[machine]
+
+
+def alter(machine, **fields):
+    """Set the index, the limits, the version or the cluster's identity without a log entry."""
+    for name, value in fields.items():
+        setattr(machine._context, name, value)
+    machine.store.publish()
+
+
+def install(node, machine):
+    """Replace the state machine of a node or a harness, as a snapshot install does."""
+    machine.publish_to(node.machine.store)
+    node.machine = machine
 
 
 def encoding(machine):

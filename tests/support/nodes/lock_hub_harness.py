@@ -33,7 +33,7 @@ class LockHubHarness:
         self.probes: list[Done] = []
         self.calls: list[int] = []
         self.scheduler = ManualLoop().scheduler
-        self.hub = LockHub(self, limits, lambda: self.machine, self.submit)
+        self.hub = LockHub(self, limits, self.machine.store, self.submit)
 
     # -- doors
 
@@ -89,29 +89,31 @@ class LockHubHarness:
 
     def waiter_count(self) -> int:
         """Return the number of waiters."""
-        found = self.machine.describe_lock(b"l", 10)
+        found = self.machine.store.locks.describe(b"l", 10)
         return 0 if found is None else found.waiter_count
 
     def apply(self, *commands: Command) -> Answer:
         leader = self.elsewhere
         entry = Entry(int(self.time * 1000), commands)
-        applied = leader.apply_whole(leader.index + 1, entry)
+        applied = leader.apply_whole(leader.store.index + 1, entry)
         if leader is self.machine:
             self.hub.feed(applied)
         else:
             self.behind.append(entry)
-        return Answer(applied.results[0] if commands else None, leader.revision, leader.index)
+        return Answer(
+            applied.results[0] if commands else None, leader.store.revision, leader.store.index
+        )
 
     def lag(self) -> None:
         """Apply later entries only on another node."""
         twin = StateMachine()
-        assert self.machine.index == 0
+        assert self.machine.store.index == 0
         self.elsewhere = twin
 
     def catch_up(self) -> None:
         behind, self.behind = self.behind, []
         for entry in behind:
-            self.hub.feed(self.machine.apply_whole(self.machine.index + 1, entry))
+            self.hub.feed(self.machine.apply_whole(self.machine.store.index + 1, entry))
 
     def deny(self, denied: RequestFailure) -> None:
         """Refuse all submitted commands."""

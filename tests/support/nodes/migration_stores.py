@@ -54,7 +54,7 @@ class Store:
         return self.api.lease(lease_id)
 
     def compact(self):
-        self.api.compact(self.node.machine.revision)
+        self.api.compact(self.node.store.revision)
 
     def entries(self):
         """Return all keys but the journal."""
@@ -73,7 +73,7 @@ class Store:
         return [each.lease for each in sorted(waiting, key=lambda each: each.create_revision)]
 
     def is_compacted(self, revision):
-        return revision < self.node.machine.etcd_floor
+        return revision < self.node.store.history.floor
 
     def add_role(self, name, prefix, kind=Permission.READWRITE):
         self.api.auth("RoleAdd", name=name)

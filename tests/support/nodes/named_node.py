@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from kvraft.api.services import Services
 from kvraft.frontends.grpc.server import Nghttp2Server
 from tests.harness.relay import Relay
+from tests.support.core.states import alter
 from tests.support.nodes.scripted_node import ScriptedNode
 
 
@@ -29,7 +30,8 @@ class NamedNodes:
 
     async def _start(self, cluster_name, cluster_id, limits):
         node = ScriptedNode().form()
-        node.machine.cluster_id, node.cluster_name = cluster_id, cluster_name
+        alter(node.machine, cluster_id=cluster_id)
+        node.cluster_name = cluster_name
         server = self._frontend(Services(node, limits=limits), "127.0.0.1:0")
         await server.start()
         self._servers.append(server)

@@ -63,8 +63,9 @@ class ScriptedNode:
         self.name = name
         self.scheduler = loop_scheduler()
         self.machine = StateMachine()
+        self.store, self.history_missed_ms = self.machine.store, None
         self.serving_floor = ServingFloor()
-        self.serving = Serving(self, lambda: self.machine, requires_access=False)
+        self.serving = Serving(self, self.store, requires_access=False)
         self.term = self.leader_term = 7
         self.leader: str | None = name
         self.cluster_name = ""
@@ -84,8 +85,8 @@ class ScriptedNode:
         self.hashes: list[StateHash] | RequestFailure = []
         self._arrived = asyncio.Event()
         self.clock: Callable[[], float] | None = None
-        self.watches = WatchHub(self, ReplicaLimits(), lambda: self.machine)
-        self.locks = LockHub(self, ReplicaLimits(), lambda: self.machine, self.submit)
+        self.watches = WatchHub(self, ReplicaLimits(), self.store)
+        self.locks = LockHub(self, ReplicaLimits(), self.store, self.submit)
         self.admission = Admission(limits := limits or ReplicaLimits())
         self.retries = Retries(
             self,
@@ -94,7 +95,7 @@ class ScriptedNode:
             validate=lambda it: validate(it, self.requests),
             wake=self.wake,
         )
-        self.contention = Contention(lambda: self.machine.cluster_time_ms)
+        self.contention = Contention(lambda: self.store.cluster_time_ms)
         self.timings = Timings(self.now)
         self.applied_at = self.now()
         self.unix_ms = lambda: 0
@@ -102,7 +103,7 @@ class ScriptedNode:
             mode_index=0,
             obstacles=list,
             unconfirmed_members=list,
-            expiries=lambda: Expiries(self.machine.access),
+            expiries=lambda: Expiries(self.store.access),
         )
 
     def form(self) -> Self:
@@ -117,11 +118,11 @@ class ScriptedNode:
 
     def apply(self, command: Command) -> Answer:
         machine = self.machine
-        applied = machine.apply_whole(machine.index + 1, Entry(self.time_ms, (command,)))
+        applied = machine.apply_whole(machine.store.index + 1, Entry(self.time_ms, (command,)))
         self.watches.feed(applied.changes)
         self.locks.feed(applied)
         self.contention.observe(applied.commands, applied.results, applied.lock_changes)
-        return Answer(applied.results[0], machine.revision, machine.index)
+        return Answer(applied.results[0], machine.store.revision, machine.store.index)
 
     # -- what the hub asks of a node's driver
 
@@ -145,7 +146,7 @@ class ScriptedNode:
     def submit(self, command: Command, deadline: float, done: Done, connection: str = "") -> None:
         refused = validate(command, self.requests)
         if refused is not None:
-            done(Answer(refused, self.machine.revision, self.machine.index))
+            done(Answer(refused, self.store.revision, self.store.index))
             return
         self.submitted.append((command, deadline))
         if self.script:
@@ -197,23 +198,23 @@ class ScriptedNode:
             role=Role.LEADER if self.leader == self.name else Role.FOLLOWER,
             term=self.term,
             leader=self.leader,
-            commit_index=machine.index,
-            applied_index=machine.index,
-            last_index=machine.index + 2,
-            durable_index=machine.index + 1,
+            commit_index=machine.store.index,
+            applied_index=machine.store.index,
+            last_index=machine.store.index + 2,
+            durable_index=machine.store.index + 1,
             snapshot_index=3,
             peers=(PeerStatus("n2", True, 5, 40), PeerStatus("n3", False, 0, None)),
             counters={"elections": 1},
         )
         return NodeStatus(
             consensus=seen,
-            cluster_id=machine.cluster_id,
+            cluster_id=machine.store.cluster_id,
             disk_id=0xABCDEF,
-            revision=machine.revision,
-            cluster_time_ms=machine.cluster_time_ms,
-            keys=machine.key_count,
-            leases=machine.lease_count,
-            state_bytes=machine.state_bytes,
+            revision=machine.store.revision,
+            cluster_time_ms=machine.store.cluster_time_ms,
+            keys=len(machine.store.keys),
+            leases=machine.store.leases.granted_count,
+            state_bytes=machine.store.keys.size_bytes,
             version="9.9",
             upgrade_waits_for=["n3 runs kvraft 0.1.0"],
             state_limit_bytes=RequestLimits().state_bytes,

@@ -32,30 +32,32 @@ class FakePast:
     def __init__(self) -> None:
         self.access = Access()
         self.revision = 1
-        self.compacted_revision = 1
-        self.etcd_floor = 0
         self.everything: list[Revision] = []
         self.scanned: list[int] = []
-        self._history = History()
+        self.history = History()
 
     def write(self, *events: Event) -> list[Revision]:
         self.revision += 1
         self.everything.append(Revision(self.revision, 0, events))
-        self._history.append(self.everything[-1])
+        self.history.append(self.everything[-1])
         return self.everything[-1:] if events else []
+
+    def replace(self, other: "FakePast") -> None:
+        """Show another history from now on, as after a snapshot install."""
+        vars(self).update(vars(other))
 
     def successor(self) -> "FakePast":
         """Return a copy, as a snapshot contains it."""
         newer = FakePast()
         for each in self.everything:
             newer.write(*each.events)
-        newer.compacted_revision = self.compacted_revision
+        newer.history.compacted_revision = self.history.compacted_revision
         return newer
 
     def scan_history(self, start: bytes, end: bytes | None, after: int) -> Scan:
-        assert after >= self.compacted_revision, "the caller checks the bound"
+        assert after >= self.history.compacted_revision, "the caller checks the bound"
         self.scanned.append(after)
-        return scan(self._history, start, end, after, self.revision)
+        return scan(self.history, start, end, after, self.revision)
 
 
 class WatchHubHarness:
@@ -69,7 +71,7 @@ class WatchHubHarness:
         self.called: dict[Watcher, int] = {}
         self.loop = ManualLoop()
         self.scheduler = self.loop.scheduler
-        self.hub = WatchHub(self, limits, lambda: self.past)
+        self.hub = WatchHub(self, limits, self.past)
 
     def now(self) -> float:
         return self.time

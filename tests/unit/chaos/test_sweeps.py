@@ -77,7 +77,7 @@ async def test_a_sweep_stays_in_its_scope_and_leaves_only_expiring_leases():
         assert {name.rpartition(b"/n1/")[0] for name in await names()} == {b"run/~probe/sweep"}
         await sweep.drop()
         assert await names() == []
-        assert max(it.ttl_ms for it in served.node.machine.list_leases(0, 100)[0]) <= 2_000
+        assert max(it.ttl_ms for it in served.node.store.list_leases(0, 100)[0]) <= 2_000
 
 
 async def test_the_calls_that_a_release_lacks_are_skipped_by_name():

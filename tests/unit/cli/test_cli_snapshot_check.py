@@ -13,7 +13,7 @@ import pytest
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.formats.etcd_snapshot import ADVICE, UNREADABLE, padding
 from kvraft.storage.snapshot_file import SnapshotEncoder
-from tests.support.core.states import encoding, full
+from tests.support.core.states import alter, encoding, full
 
 
 @pytest.fixture
@@ -34,17 +34,17 @@ def test_a_whole_backup_says_what_is_in_it(kvraft, node, backup):
 
     assert told.exit_code == 0
     assert told.stdout == (
-        f"{backup} is intact: 3 keys, revision {machine.revision}, of cluster 0000000000000007, "
-        "for kvraft 0.1 or newer\n"
+        f"{backup} is intact: 3 keys, revision {machine.store.revision}, "
+        "of cluster 0000000000000007, for kvraft 0.1 or newer\n"
         "access control is off, so a restored node serves anybody unless it runs with "
         "--require-access-control\n"
     )
     assert json.loads(kvraft("snapshot", "check", str(backup), "-o", "json").stdout) == {
         "file": str(backup),
         "index": 12,
-        "revision": machine.revision,
+        "revision": machine.store.revision,
         "bytes": backup.stat().st_size,
-        "keys": machine.key_count,
+        "keys": len(machine.store.keys),
         "cluster_id": "0000000000000007",
         "cluster_name": None,
         "command_version": 2,
@@ -53,7 +53,7 @@ def test_a_whole_backup_says_what_is_in_it(kvraft, node, backup):
     }
     assert node.calls == []
 
-    machine.version, machine.cluster_name = NEWEST_VERSION, "shop"
+    alter(machine, version=NEWEST_VERSION, cluster_name="shop")
     backup.write_bytes(file_of(encoding(machine)))
     assert "of cluster 0000000000000007 (shop)" in kvraft("snapshot", "check", str(backup)).stdout
 
@@ -81,7 +81,7 @@ def test_a_snapshot_of_etcd_is_refused_with_the_way_to_import_it(kvraft, backup,
 def test_a_backup_of_a_newer_kvraft_is_not_called_damaged(kvraft, backup):
     """Somebody who returns to an older release might delete it."""
     machine = full()
-    machine.version = NEWEST_VERSION + 1
+    alter(machine, version=NEWEST_VERSION + 1)
     backup.write_bytes(file_of(encoding(machine)))
     refused = kvraft("snapshot", "check", str(backup))
 

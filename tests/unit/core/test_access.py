@@ -51,6 +51,7 @@ from kvraft.core.frozen import Section, section
 from kvraft.core.machine import StateMachine
 from tests.support.core.access import ADA, ALICE, BOB, access_log, by, on_prefix, with_users
 from tests.support.core.states import (
+    alter,
     apply,
     apply_entry,
     digest,
@@ -119,11 +120,11 @@ def test_grants_in_words():
 def test_built_in_roles(role, verbs):
     machine = with_users()
     by(machine, ADA, ChangeUser("bob", grant_roles=(role,), revoke_roles=("b",)))
-    assert {verb for verb in Verb if machine.access.denial(BOB, Grant(verb)) is None} == verbs
+    assert {verb for verb in Verb if machine.store.access.denial(BOB, Grant(verb)) is None} == verbs
 
 
 def test_listings_show_what_a_user_may_use():
-    rights = with_users().access.rights(BOB)
+    rights = with_users().store.access.rights(BOB)
     names = [b"a/public/1", b"b/1", b"c"]
     assert [rights.sees_key(name) for name in names] == [True, True, False]
     assert [rights.sees_lock(name) for name in names] == [False, True, False]
@@ -135,7 +136,7 @@ def test_listings_show_what_a_user_may_use():
 def test_a_token_is_valid_until_it_expires_or_is_revoked():
     machine = with_users()
     token_id = by(machine, ADA, AddToken("bob", DIGEST, "ci", 5_000)).token_id
-    access, caller = machine.access, machine.access.by_proof(token_digest(b"token"))
+    access, caller = machine.store.access, machine.store.access.by_proof(token_digest(b"token"))
     assert (caller, access.by_proof(token_digest(b"other"))) == (("bob", token_id), None)
     assert access.denial(caller, None, 4_999) is None
     assert access.denial(caller, None, 5_000).refused.reason is Reason.UNAUTHENTICATED
@@ -152,7 +153,7 @@ def test_a_token_is_valid_until_it_expires_or_is_revoked():
 
 def test_a_new_password_ends_the_old_one():
     machine = with_users()
-    access, first = machine.access, Password(b"pepper", DIGEST)
+    access, first = machine.store.access, Password(b"pepper", DIGEST)
     by(machine, ADA, ChangeUser("bob", password=first))
     old = access.by_proof(token_digest(b"token"))
     assert access.users["bob"].password.salt == b"pepper"
@@ -227,7 +228,7 @@ def test_the_state_is_bounded(monkeypatch, bound, value, command):
 
 def test_a_change_without_effect_is_no_change():
     machine = with_users()
-    before = AccessResult(machine.access.revision)
+    before = AccessResult(machine.store.access.revision)
     same = ChangeUser("bob", True, ("b",), add_certificates=("bob.example",))
     assert by(machine, ADA, same, SetAccess(Mode.ON)) == [before, before]
     assert not last_entry(machine).rights_changed
@@ -237,10 +238,10 @@ def test_a_permission_is_replaced_and_a_deleted_role_is_taken_from_its_users():
     machine = with_users()
     read, write = on_prefix(b"b/", READ, WRITE)
     by(machine, ADA, ChangeRole("b", grant=(read,), revoke=(write,)))
-    assert [machine.access.denial(BOB, it) is None for it in (read, write)] == [True, False]
+    assert [machine.store.access.denial(BOB, it) is None for it in (read, write)] == [True, False]
     by(machine, ADA, DeleteRole("b"), SetRole("b", (read,)))
-    assert machine.access.users["bob"].roles == ()
-    assert machine.access.denial(BOB, read).requirement == read
+    assert machine.store.access.users["bob"].roles == ()
+    assert machine.store.access.denial(BOB, read).requirement == read
 
 
 def test_the_last_admin_cannot_lose_its_custom_role():
@@ -268,12 +269,12 @@ def test_switching_on_is_refused_if_the_caller_would_lock_itself_out():
     assert {it.reason for it in apply(machine, on, As(BOB, on))} == {Reason.LOCKOUT}
     assert by(upgraded(5), RECOVERY, on).reason is Reason.LOCKOUT
     by(machine, RECOVERY, on)
-    assert machine.access.mode is Mode.ON
+    assert machine.store.access.mode is Mode.ON
 
 
 def test_etcd_switches_on_anonymously_for_root():
     machine, on = upgraded(5), SetAccess(Mode.ON, for_root=True)
-    assert machine.access.as_node(SessionOpen()) == SessionOpen()
+    assert machine.store.access.as_node(SessionOpen()) == SessionOpen()
     steps = [
         AddUser("root"),
         ChangeUser("root", grant_roles=("root",)),
@@ -282,7 +283,7 @@ def test_etcd_switches_on_anonymously_for_root():
     reasons = [apply(machine, on, step)[0].reason for step in steps]
     assert reasons == ["USER_NOT_FOUND", "ROLE_NOT_GRANTED", "LOCKOUT"]
     apply(machine, SetRole("root", must_be_new=True), on)
-    assert (machine.access.mode, machine.revision) == (Mode.ON, 1)
+    assert (machine.store.access.mode, machine.store.revision) == (Mode.ON, 1)
 
 
 @pytest.mark.parametrize(
@@ -386,8 +387,8 @@ def test_events_carry_their_user_and_time_through_a_snapshot():
     machine.apply_whole(21, Entry(2_000, (As(ADA, DeleteRange(b"s/", None)),), 6_000))
     expected = [("alice", 7_000), ("bob", 7_000), ("bob", 7_000), ("", 6_000), ("ada", 6_000)]
     for each in (machine, loaded(encoding(machine))):
-        assert [(it.user, it.unix_ms) for it in each.history_after(1, 9)] == expected
-    machine.limits = replace(machine.limits, history_bytes=1)
+        assert [(it.user, it.unix_ms) for it in each.store.history.after(1, 9)] == expected
+    alter(machine, limits=replace(machine.store.limits, history_bytes=1))
     apply(machine)
     assert digest(loaded(encoding(machine))) == digest(machine)
 

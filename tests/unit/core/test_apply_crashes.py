@@ -100,29 +100,32 @@ def test_omitting_leases_equals_revoking_them(monkeypatch):
     omitted = frozenset({8, timed.entry.lease_id})
     expected = loaded(encoding(machine))
     by(expected, ADA, *map(LeaseRevoke, omitted))
-    by(machine, ADA, RaiseRevision(expected.revision))
+    by(machine, ADA, RaiseRevision(expected.store.revision))
     monkeypatch.setattr(Leases, "end", lambda *_: 1 // 0)
 
     found = rescued(machine, leases=omitted)
 
-    assert found.key_names(b"", 9) == [b"a/9", b"b/9", b"b/y"]
+    assert found.store.keys.names(b"", 9) == [b"a/9", b"b/9", b"b/y"]
     assert encoding(found) == encoding(restored(expected))
 
 
 def test_a_lease_that_holds_locks_can_be_omitted():
     machine = rescued(with_locks(), leases={5})
-    assert (machine.has_lease(5), machine.key_names(b"", 9)) == (False, [b"b", b"c"])
+    assert (5 in machine.store.leases, machine.store.keys.names(b"", 9)) == (False, [b"b", b"c"])
 
 
 def test_an_omitted_token_does_not_expire_again():
     machine = rescued(with_token(), tokens={TOKEN})
-    assert (machine.access.credential(TOKEN), machine.next_deadline_ms()) == (None, None)
-    assert machine.access.rights(BOB) is not None
+    assert (machine.store.access.credential(TOKEN), machine.store.next_deadline_ms()) == (
+        None,
+        None,
+    )
+    assert machine.store.access.rights(BOB) is not None
 
 
 @pytest.mark.parametrize("outcomes", [False, True])
 def test_stored_outcomes_are_omitted_only_on_request(outcomes):
-    amounts = rescued(with_locks(), outcomes=outcomes).amounts()
+    amounts = rescued(with_locks(), outcomes=outcomes).store.amounts()
     assert (not amounts.outcome_bytes, not amounts.endings, amounts.keys) == (outcomes, outcomes, 3)
 
 

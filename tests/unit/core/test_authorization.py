@@ -285,16 +285,16 @@ def test_a_node_has_no_rights_to_data():
     for command in (Put(b"k", b""), Resolve(KEY), Release(b"r"), LeaseGrant(5_000)):
         assert_denied(machine, NODE, command)
     by(machine, ALICE, Acquire(b"r", (b"a/l",), ttl_ms=5_000))
-    assert apply(machine, machine.access.as_node(Release(b"r", None, True, True))).released
+    assert apply(machine, machine.store.access.as_node(Release(b"r", None, True, True))).released
 
 
 @pytest.mark.parametrize("mode", Mode)
 def test_a_wrapped_member_list_never_takes_effect(mode):
     machine, wanted = with_users(mode), Configure(1, (Peer("n1"),))
-    assert machine.denial(As(ADA, wanted)) is None
-    assert machine.denial(As(ALICE, wanted)).requirement == Grant(Verb.OPERATE)
+    assert machine.store.denial(As(ADA, wanted)) is None
+    assert machine.store.denial(As(ALICE, wanted)).requirement == Grant(Verb.OPERATE)
     assert reason(by(machine, ADA, wanted)) is Reason.INVALID
-    assert len(machine.members) == 3
+    assert len(machine.store.members) == 3
 
 
 @pytest.mark.parametrize(
@@ -325,7 +325,9 @@ def test_a_new_user_with_an_old_name_inherits_nothing():
     lease = by(machine, ALICE, LeaseGrant(5_000)).lease_id
     by(machine, ADA, DeleteUser("alice"), AddUser("alice", ("a",), ("alice.example",)))
     assert_denied(machine, ALICE, Put(b"a/1", b""), UNKNOWN)
-    assert_denied(machine, machine.access.by_certificate(["alice.example"]), LeaseRevoke(lease))
+    assert_denied(
+        machine, machine.store.access.by_certificate(["alice.example"]), LeaseRevoke(lease)
+    )
 
 
 def test_the_mode_and_rights_survive_a_snapshot_and_a_restore():
@@ -338,7 +340,7 @@ def test_the_mode_and_rights_survive_a_snapshot_and_a_restore():
 def test_rights_are_checked_while_the_table_of_outcomes_is_full():
     machine = with_users(outcome_records=1)
     by(machine, ALICE, Request(Put(b"a/1", b""), None, KEY))
-    assert machine.outcomes_are_full
+    assert machine.store.outcomes_are_full
     assert_denied(machine, BOB, Request(Put(b"a/1", b""), None, KEY))
 
 
@@ -381,7 +383,7 @@ def test_an_idempotency_key_is_applied_once_across_both_switches():
     by(machine, ADA, SetAccess(Mode.OFF))
     assert isinstance(apply(machine, during), Replayed)
     assert reason(apply(machine, Request(Delete(b"x"), None, during.identity))) is Reason.KEY_REUSED
-    assert machine.get(b"s/1").value == b"2"
+    assert machine.store.keys.entry(b"s/1").value == b"2"
 
 
 def test_the_idempotency_keys_of_two_users_never_meet():
@@ -391,8 +393,8 @@ def test_the_idempotency_keys_of_two_users_never_meet():
     machine = loaded(encoding(machine))
     assert [by(machine, it, request).result.entry.value for it in (ALICE, BOB)] == [b"1", b"2"]
     assert reason(by(machine, ADA, request)) is Reason.ABANDONED
-    apply(machine, at=machine.limits.key_retention_ms)
-    assert machine.amounts().outcome_bytes == 0
+    apply(machine, at=machine.store.limits.key_retention_ms)
+    assert machine.store.amounts().outcome_bytes == 0
     assert by(machine, BOB, request).entry.value == b"3"
 
 
@@ -414,7 +416,7 @@ def test_the_session_of_another_user_does_not_exist(is_old):
 
 def test_a_session_of_a_node_serves_all_users_but_no_client():
     machine = with_users()
-    session = apply(machine, machine.access.as_node(SessionOpen())).session_id
+    session = apply(machine, machine.store.access.as_node(SessionOpen())).session_id
     for sequence, caller in enumerate((ALICE, BOB), 1):
         identity = SessionRequestId(session, sequence, 1)
         request = Request(EtcdPut(b"s/1", b""), None, identity)
@@ -460,7 +462,7 @@ def test_a_writer_learns_no_version_of_an_unreadable_key():
     machine = with_users()
     by(machine, ADA, Put(b"w/1", b"old"))
     request = Request(Put(b"w/1", b"new"), None, KEY)
-    blind = PutResult(KeyValue(b"w/1", b"new", 0, machine.revision + 1, 0, 0))
+    blind = PutResult(KeyValue(b"w/1", b"new", 0, machine.store.revision + 1, 0, 0))
     first, replayed, resolved = by(machine, ALICE, request, request, Resolve(KEY))
     assert first == replayed.result == blind
     assert resolved.result.entry == blind.entry._replace(value=b"", value_omitted=True)
@@ -529,11 +531,14 @@ def uses_of(lease):
 def test_only_the_owner_or_an_admin_uses_a_lease(caller):
     machine = with_users()
     lease = by(machine, ALICE, LeaseGrant(5_000)).lease_id
-    assert machine.lease_owner(lease) == machine.access.users["alice"].user_id
+    assert machine.store.leases.owner_of(lease) == machine.store.access.users["alice"].user_id
     for command in uses_of(lease):
         assert_denied(machine, BOB, command)
     assert [reason(each) for each in by(machine, caller, *uses_of(lease))] == [None] * 7
-    assert (last_entry(machine).changes[-1].user, machine.lease_owner(lease)) == (caller.user, 0)
+    assert (last_entry(machine).changes[-1].user, machine.store.leases.owner_of(lease)) == (
+        caller.user,
+        0,
+    )
     assert reason(by(machine, BOB, LeaseKeepAlive(lease))) is Reason.LEASE_NOT_FOUND
 
 
@@ -578,7 +583,7 @@ def test_the_leader_counts_the_check_of_a_large_lease_as_work():
     by(machine, ALICE, EtcdLeaseGrant(5_000, 7), *(Put(b"s/%d" % n, b"", 7) for n in range(500)))
     put, renew = Put(b"s/1", b"", 7), LeaseKeepAlive(7)
     uses = [(ALICE, put), (ADA, renew), (BOB, put), (ALICE, renew), (BOB, Txn(None, (put,)))]
-    assert [EntryCosts(machine, 9).of(As(*each)) for each in uses] == [1, 1, 2, 2, 2]
+    assert [EntryCosts(machine.store, 9).of(As(*each)) for each in uses] == [1, 1, 2, 2, 2]
 
 
 # -- Locks
@@ -617,8 +622,8 @@ def test_a_waiter_from_before_the_switch_is_granted():
     machine = with_users(Mode.OFF)
     apply(machine, lock(BOB), lock(ALICE).command, As(ADA, SetAccess(Mode.ON)))
     by(machine, BOB, Release(b"bob"))
-    apply(machine, at=machine.limits.attach_ms)
-    assert machine.acquisition(b"alice").standing is LockRequestState.GRANTED
+    apply(machine, at=machine.store.limits.attach_ms)
+    assert machine.store.acquisition(b"alice").standing is LockRequestState.GRANTED
 
 
 def test_a_lock_from_before_the_switch_keeps_working():
@@ -640,15 +645,15 @@ def test_a_revoked_holder_keeps_its_lock_until_its_lease_ends(revocation, is_con
         assert reason(by(machine, ALICE, command, at=1_000)) in {DENIED, UNKNOWN}
     assert apply(machine, lock(BOB), at=59_999).standing is LockRequestState.QUEUED
     apply(machine, at=60_000)
-    assert machine.acquisition(b"alice").ending is Ending.LEASE_EXPIRED
-    assert machine.acquisition(b"bob").standing is LockRequestState.GRANTED
+    assert machine.store.acquisition(b"alice").ending is Ending.LEASE_EXPIRED
+    assert machine.store.acquisition(b"bob").standing is LockRequestState.GRANTED
 
 
 def test_an_unconfirmed_grant_of_a_user_with_the_right_still_ends():
     machine = with_users()
     apply(machine, lock(ALICE))
-    apply(machine, at=machine.limits.attach_ms)
-    assert machine.acquisition(b"alice").ending is Ending.UNATTENDED
+    apply(machine, at=machine.store.limits.attach_ms)
+    assert machine.store.acquisition(b"alice").ending is Ending.UNATTENDED
 
 
 def test_a_revoked_waiter_is_never_granted():
@@ -664,10 +669,10 @@ def test_a_revoked_waiter_is_never_granted():
 def test_a_waiter_that_asks_again_with_a_new_credential_keeps_its_turn(user):
     machine = with_users()
     by(machine, ADA, *(AddToken(user, token_digest(it)) for it in (b"old", b"new")))
-    old, new = (machine.access.by_proof(token_digest(each)) for each in (b"old", b"new"))
+    old, new = (machine.store.access.by_proof(token_digest(each)) for each in (b"old", b"new"))
     apply(machine, lock(BOB), lock(old), As(ADA, RevokeToken(old.credential)), lock(new))
     by(machine, BOB, Release(b"bob"))
-    assert machine.acquisition(user.encode()).standing is LockRequestState.GRANTED
+    assert machine.store.acquisition(user.encode()).standing is LockRequestState.GRANTED
 
 
 def test_a_revoked_waiter_gets_no_more_keepalives():
@@ -676,5 +681,5 @@ def test_a_revoked_waiter_gets_no_more_keepalives():
     by(machine, ADA, Confirm(b"ada"), REVOKE_SHARED)
     apply(machine, Attach((alice.place, bob.place)), at=9_000)
     apply(machine, at=10_000)
-    assert machine.acquisition(b"alice").ending is Ending.UNATTENDED
-    assert machine.acquisition(b"bob").standing is LockRequestState.QUEUED
+    assert machine.store.acquisition(b"alice").ending is Ending.UNATTENDED
+    assert machine.store.acquisition(b"bob").standing is LockRequestState.QUEUED

@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.core.format.commands import Delete, Put
 from kvraft.core.snapshot import restored
-from tests.support.core.states import apply, bootstrapped, encoding, loaded
+from tests.support.core.states import alter, apply, bootstrapped, encoding, loaded
 
 KEYS = [b"key%d" % number for number in range(8)]
 VALUE = bytes(10_000)
@@ -70,7 +70,7 @@ def test_large_values_count_until_the_encoder_reaches_them(monkeypatch):
 def test_trimmed_events_count_once_new_events_have_replaced_them(machine):
     apply(machine, *(Put(KEYS[0], VALUE) for _ in range(5)))
     expected, frozen = encoding(machine), machine.freeze()
-    machine.limits = replace(machine.limits, history_bytes=1)
+    alter(machine, limits=replace(machine.store.limits, history_bytes=1))
     apply(machine, Put(b"new", VALUE))
     assert frozen.held_bytes < len(VALUE)
     apply(machine, *(Put(b"new", VALUE) for _ in range(9)))

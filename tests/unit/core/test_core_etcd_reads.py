@@ -24,9 +24,9 @@ KEYS = [bytes([letter]) for letter in b"abcdefghijkl"]
 def rows_of(machine, key, range_end, moment):
     read, rows = RangeRead(key, range_end, moment), []
     while not read.is_done:
-        rows += machine.read_range(read)
+        rows += machine.store.read_range(read)
     assert read.count == len(rows)
-    assert machine.read_range(read) == []
+    assert machine.store.read_range(read) == []
     return rows
 
 
@@ -51,7 +51,7 @@ def test_the_steps_give_what_each_operation_saw():
     assert [step.revision for step in ran] == [5, 5, 5, 6, 6, 6, 6, 6, 6]
     seen = [values(rows_of(machine, b"\0", b"\0", ran[index].point)) for index in (2, 6, 8)]
     assert seen == [{b"a": b"1", b"b": b"2", b"c": b"3"}, {b"a": b"4"}, {b"a": b"0"}]
-    replaced = [values(machine.previous(ran[index])) for index in (1, 3, 5, 7)]
+    replaced = [values(machine.store.previous(ran[index])) for index in (1, 3, 5, 7)]
     assert replaced == [{}, {b"a": b"1"}, {b"b": b"2", b"c": b"3"}, {}]
 
 
@@ -85,7 +85,7 @@ def test_a_read_returns_its_moment_despite_writes_and_snapshots(monkeypatch, see
         read, rows = RangeRead(start, range_end, moment), []
         while not read.is_done:
             limit = random.randint(0, 3)
-            part = machine.read_range(read, limit)
+            part = machine.store.read_range(read, limit)
             assert len(part) <= limit
             assert read.count == len(expected) or (read.count is None and not part)
             rows += part
@@ -99,23 +99,23 @@ def test_a_read_returns_its_moment_despite_writes_and_snapshots(monkeypatch, see
 def test_dropped_events_are_reported_but_a_read_that_keeps_up_outlives_its_revision():
     machine = upgraded(5, history_bytes=1_000)
     apply(machine, *[EtcdPut(key, b"old") for key in KEYS])
-    moment, put = HistoryPoint(machine.revision), EtcdPut(b"a", b"new", prev_kv=True)
+    moment, put = HistoryPoint(machine.store.revision), EtcdPut(b"a", b"new", prev_kv=True)
     (step,) = steps(put, apply(machine, put))
     read, rows = RangeRead(b"a", b"\0", moment), []
     for key in reversed(KEYS):
-        rows += machine.read_range(read, 1)
+        rows += machine.store.read_range(read, 1)
         apply(machine, EtcdDelete(key) if key != b"b" else EtcdPut(b"z", b""))
-    assert machine.compacted_revision > moment.revision
+    assert machine.store.history.compacted_revision > moment.revision
     assert values(rows) == dict.fromkeys(KEYS, b"old")
-    assert machine.read_range(RangeRead(b"a", b"\0", moment)) is None
-    assert machine.previous(step) is None
+    assert machine.store.read_range(RangeRead(b"a", b"\0", moment)) is None
+    assert machine.store.previous(step) is None
     assert values(rows_of(machine, b"b", b"", moment)) == {b"b": b"old"}, "it needs no events"
 
 
 def test_a_count_at_a_past_revision_visits_no_key(monkeypatch):
     machine = upgraded(5)
     apply(machine, *[EtcdPut(key, b"") for key in KEYS])
-    read = RangeRead(b"b", b"k", HistoryPoint(machine.revision))
+    read = RangeRead(b"b", b"k", HistoryPoint(machine.store.revision))
     apply(machine, EtcdDelete(b"a", b"e"), EtcdPut(b"b", b""), EtcdPut(b"bb", b""))
     monkeypatch.setattr("kvraft.core.tables.keyspace.Keyspace.between", None)
-    assert (machine.read_range(read, 0), read.count) == ([], 9)
+    assert (machine.store.read_range(read, 0), read.count) == ([], 9)

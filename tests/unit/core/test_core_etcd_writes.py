@@ -32,6 +32,7 @@ from kvraft.core.format.limits import ETCD_LEASE_IDS, ETCD_TTL_MAX_MS
 from kvraft.core.format.results import EtcdResult, KeyValue, LeaseResult, Replayed, RevokeResult
 from kvraft.core.frozen import HISTORY_WITH_FLOOR, Section, section
 from kvraft.core.snapshot import restored
+from kvraft.core.tables.etcd_reads import refuse_revision
 from kvraft_chaos.simulation.checks.past_reads import get_at
 from tests.support.core.states import apply, digest, encoding, last_entry, loaded, upgraded
 
@@ -58,9 +59,12 @@ def then(*operations):
 
 def reason_of(machine, command):
     """Apply a command that must be rejected and change nothing; return the reason."""
-    before = machine.revision, machine.page(b"", None, limit=99, max_bytes=1 << 20)
+    before = machine.store.revision, machine.store.keys.page(b"", None, limit=99, max_bytes=1 << 20)
     refused = apply(machine, command)
-    assert (machine.revision, machine.page(b"", None, limit=99, max_bytes=1 << 20)) == before
+    assert (
+        machine.store.revision,
+        machine.store.keys.page(b"", None, limit=99, max_bytes=1 << 20),
+    ) == before
     return refused.reason
 
 
@@ -86,8 +90,8 @@ def test_the_commands_need_cluster_version_5(command):
 )
 def test_a_put_replaces_or_keeps_the_value_and_the_lease(machine, put, value, lease_id):
     assert apply(machine, put) == EtcdResult(6, 1, (1,))
-    assert machine.get(b"a") == KeyValue(b"a", value, 2, 6, 2, lease_id)
-    assert machine.describe_lease(9).key_count == (lease_id == 9)
+    assert machine.store.keys.entry(b"a") == KeyValue(b"a", value, 2, 6, 2, lease_id)
+    assert machine.store.describe_lease(9).key_count == (lease_id == 9)
 
 
 @pytest.mark.parametrize(
@@ -122,7 +126,7 @@ def test_a_delete_counts_its_keys_and_takes_a_revision_only_for_some(
     assert apply(machine, EtcdDelete(key, range_end)) == EtcdResult(
         5 + (count > 0), count, (count,)
     )
-    assert machine.key_count == 3 - count
+    assert len(machine.store.keys) == 3 - count
 
 
 def test_overlapping_deletes_count_each_key_once(machine):
@@ -133,7 +137,7 @@ def test_overlapping_deletes_count_each_key_once(machine):
     )
     assert apply(machine, then(*deletes)) == EtcdResult(6, 3, (1, 1, 1, 0, 1, 1))
     assert [event.key for event in last_entry(machine).changes[0].events] == [b"b", b"a", b"c"]
-    assert machine.describe_lease(9).keys == ()
+    assert machine.store.describe_lease(9).keys == ()
 
 
 def test_the_touched_entries_are_limited():
@@ -209,7 +213,7 @@ def test_a_command_whose_reply_could_leave_the_history_is_rejected():
 )
 def test_a_comparison_has_the_meaning_of_etcd(machine, compare, holds):
     txn = EtcdTxn((Compare(b"c", VALUE, EQ, b"3"), compare), ())
-    assert machine.evaluate(txn) == apply(machine, txn) == EtcdResult(5, 0, (holds,))
+    assert machine.store.evaluate(txn) == apply(machine, txn) == EtcdResult(5, 0, (holds,))
 
 
 def test_nested_comparisons_see_the_state_before_the_transaction(machine):
@@ -217,7 +221,7 @@ def test_nested_comparisons_see_the_state_before_the_transaction(machine):
     was_there = EtcdTxn((Compare(b"c", VERSION, EQ, 0, b"d"),), (), (then(was_absent),))
     txn = then(EtcdPut(b"x", b""), EtcdDelete(b"c"), was_there)
     assert apply(machine, txn) == EtcdResult(6, 3, (1, 1, 1, 0, 1, 1, 1))
-    assert machine.get(b"y").value == b"absent"
+    assert machine.store.keys.entry(b"y").value == b"absent"
 
 
 def test_the_work_of_comparisons_is_limited_but_stops_at_a_mismatch():
@@ -234,8 +238,8 @@ def test_the_work_of_comparisons_is_limited_but_stops_at_a_mismatch():
 
 def test_evaluating_a_read_only_transaction_changes_nothing(machine):
     before = digest(machine)
-    assert machine.evaluate(then(EtcdRange(b"a", revision=3))) == EtcdResult(5, 0, (1, 0))
-    assert machine.evaluate(then(EtcdRange(b"a", revision=6))).reason is Reason.FUTURE
+    assert machine.store.evaluate(then(EtcdRange(b"a", revision=3))) == EtcdResult(5, 0, (1, 0))
+    assert machine.store.evaluate(then(EtcdRange(b"a", revision=6))).reason is Reason.FUTURE
     assert digest(machine) == before
 
 
@@ -247,23 +251,32 @@ def test_the_floor_only_rises_and_takes_no_revision(machine):
     assert apply(machine, Compact(0), Compact(4)) == [EtcdResult(5)] * 2
     assert reason_of(machine, Compact(4)) is Reason.COMPACTED
     assert reason_of(machine, Compact(6)) is Reason.FUTURE
-    assert machine.etcd_floor == 4
+    assert machine.store.history.floor == 4
 
 
 def test_only_the_etcd_api_obeys_the_floor(machine):
     assert apply(machine, then(EtcdRange(b"a", revision=-1))).outcomes == (1, 0)
     apply(machine, Compact(4))
-    assert machine.refuse_revision(4) is machine.refuse_revision(5) is None
-    assert machine.refuse_revision(3).reason is Reason.COMPACTED
+    assert (
+        refuse_revision(4, machine.store.history, machine.store.revision)
+        is refuse_revision(5, machine.store.history, machine.store.revision)
+        is None
+    )
+    assert (
+        refuse_revision(3, machine.store.history, machine.store.revision).reason is Reason.COMPACTED
+    )
     for revision, reason in (-1, Reason.COMPACTED), (3, Reason.COMPACTED), (6, Reason.FUTURE):
         txn = then(EtcdPut(b"x", b""), EtcdRange(b"a", revision=revision))
         assert reason_of(machine, txn) is reason
-    assert (machine.compacted_revision, get_at(machine, b"b", 3).value) == (1, b"")
+    assert (machine.store.history.compacted_revision, get_at(machine.store, b"b", 3).value) == (
+        1,
+        b"",
+    )
 
 
 def test_a_trimmed_revision_cannot_be_read_but_can_be_compacted():
     machine = filled(history_bytes=500)
-    assert machine.compacted_revision == 3
+    assert machine.store.history.compacted_revision == 3
     assert reason_of(machine, then(EtcdRange(b"a", revision=2))) is Reason.COMPACTED
     assert apply(machine, Compact(2)) == EtcdResult(5)
 
@@ -273,8 +286,8 @@ def test_the_floor_is_in_the_snapshot_and_the_hash(machine):
     apply(machine, Compact(3))
     apply(twin, Compact(4))
     assert digest(machine) != digest(twin)
-    assert loaded(encoding(machine)).etcd_floor == 3
-    assert restored(machine).etcd_floor == -1
+    assert loaded(encoding(machine)).store.history.floor == 3
+    assert restored(machine).store.history.floor == -1
 
 
 @pytest.mark.parametrize("floor", [-1, 6])
@@ -299,9 +312,13 @@ def test_a_lease_takes_a_revision_only_to_delete_keys(machine, reload):
     machine = reload(machine)
     assert apply(machine, LeaseRevoke(2)) == RevokeResult(2, 0)
     apply(machine, at=2_000)
-    assert (machine.revision, machine.lease_count) == (5, 1)
+    assert (machine.store.revision, machine.store.leases.granted_count) == (5, 1)
     apply(machine, at=5_000)
-    assert (machine.revision, machine.lease_count, machine.get(b"a")) == (6, 0, None)
+    assert (
+        machine.store.revision,
+        machine.store.leases.granted_count,
+        machine.store.keys.entry(b"a"),
+    ) == (6, 0, None)
 
 
 @pytest.mark.parametrize("ending", [LeaseRevoke(1), Release(b"id", end_lease=True)])
@@ -318,26 +335,28 @@ def test_a_lease_may_last_as_long_as_in_etcd(machine):
     assert apply(machine, longest) == LeaseResult(INT64_MAX, ETCD_TTL_MAX_MS, ETCD_TTL_MAX_MS)
     assert reason_of(machine, longest) is Reason.LEASE_EXISTS
     machine = loaded(encoding(machine))
-    assert machine.usage()["ttl_max_ms"] == 0, "the limit does not apply, so it causes no warning"
+    assert machine.store.usage()["ttl_max_ms"] == 0, (
+        "the limit does not apply, so it causes no warning"
+    )
     apply(machine, at=ETCD_TTL_MAX_MS - 1)
-    assert machine.has_lease(INT64_MAX)
+    assert INT64_MAX in machine.store.leases
     apply(machine, at=ETCD_TTL_MAX_MS)
-    assert not machine.has_lease(INT64_MAX)
+    assert INT64_MAX not in machine.store.leases
 
 
 def test_the_smallest_ttl_covers_leases_of_both_apis(machine):
-    assert machine.smallest_ttl_ms() == 5_000
+    assert machine.store.leases.smallest_ttl_ms() == 5_000
     apply(machine, LeaseGrant(6_000))
-    assert machine.smallest_ttl_ms() == 5_000
+    assert machine.store.leases.smallest_ttl_ms() == 5_000
     apply(machine, Put(b"t", b"", ttl_ms=4_000))
-    assert machine.smallest_ttl_ms() == 4_000
-    assert machine.is_implicit_lease(machine.get(b"t").lease_id)
-    assert not machine.is_implicit_lease(9)
+    assert machine.store.leases.smallest_ttl_ms() == 4_000
+    assert machine.store.leases.is_implicit(machine.store.keys.entry(b"t").lease_id)
+    assert not machine.store.leases.is_implicit(9)
 
 
 def test_a_chosen_id_is_large_and_never_one_in_use_or_chosen_before():
     machine = upgraded(5)
-    first = ETCD_LEASE_IDS + machine.cluster_id // 4 + 1
+    first = ETCD_LEASE_IDS + machine.store.cluster_id // 4 + 1
     assert apply(machine, EtcdLeaseGrant(2_000)).lease_id == first
     apply(machine, LeaseRevoke(first), EtcdLeaseGrant(2_000, first + 1))
     assert apply(machine, EtcdLeaseGrant(2_000)).lease_id == first + 2

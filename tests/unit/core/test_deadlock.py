@@ -37,13 +37,13 @@ def chain(machine, parties):
 def test_exactly_the_wait_that_closes_a_cycle_is_refused(machine, parties):
     chain(machine, parties)
     other = loaded(encoding(machine))
-    revision = machine.revision
+    revision = machine.store.revision
     last = acquire("w", "l0", owner=b"o%d" % (parties - 1))
     refused = apply(machine, last)
     assert refused.reason is Reason.DEADLOCK
     assert refused.message.count("waits for lock") == parties
-    assert machine.revision == revision
-    assert machine.acquisition(b"w") is None
+    assert machine.store.revision == revision
+    assert machine.store.acquisition(b"w") is None
     assert apply(other, last) == refused
     apply(machine, free(f"h{parties - 1}"))
     waiting = [f"w{n}" for n in range(parties - 1)]
@@ -84,9 +84,9 @@ def test_a_deadlock_is_found_across_several_leases(machine):
     apply(machine, acquire("1", "x", owner=b"a", ttl_ms=5_000))
     apply(machine, acquire("2", "y", owner=b"b", ttl_ms=5_000))
     apply(machine, acquire("3", "y", owner=b"a", ttl_ms=5_000))
-    leases = machine.lease_count
+    leases = machine.store.leases.granted_count
     assert apply(machine, acquire("4", "x", owner=b"b", ttl_ms=5_000)).reason is Reason.DEADLOCK
-    assert machine.lease_count == leases
+    assert machine.store.leases.granted_count == leases
 
 
 def test_a_reader_waits_for_the_writer_ahead_of_it(machine):

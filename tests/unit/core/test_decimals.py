@@ -170,7 +170,7 @@ def test_a_nested_transaction_compares_the_exact_sum():
     exact = Txn(Clause(b"k", Target.JSON, Operator.EQ, (0.3,)), (Put(b"exact", b""),), ())
     machine = upgraded(7)
     apply(machine, Put(b"k", b"0.1"), Txn(None, (add(0.2), exact), ()))
-    assert machine.get(b"exact") is not None
+    assert machine.store.keys.entry(b"exact") is not None
 
 
 def test_version_6_uses_floats():
@@ -181,9 +181,9 @@ def test_version_6_uses_floats():
 def test_decimals_begin_with_the_entry_after_the_upgrade():
     machine, commands = upgraded(6), (Put(b"k", b"0.1"), add(0.2))
     apply(machine, *knowing(7), Upgrade(7), *commands)
-    assert machine.get(b"k").value == b"0.30000000000000004"
+    assert machine.store.keys.entry(b"k").value == b"0.30000000000000004"
     apply(machine, *commands)
-    assert machine.get(b"k").value == b"0.3"
+    assert machine.store.keys.entry(b"k").value == b"0.3"
 
 
 def test_the_thread_context_is_neither_read_nor_changed():

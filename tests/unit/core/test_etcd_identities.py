@@ -30,7 +30,7 @@ def machine():
 
 
 def user_of(machine, common_name, *others):
-    caller = machine.access.by_certificate([CommonName(common_name), *others, common_name])
+    caller = machine.store.access.by_certificate([CommonName(common_name), *others, common_name])
     return caller and caller.user
 
 
@@ -52,7 +52,7 @@ def test_a_common_name_cannot_take_a_certificate_from_another_user(machine):
 
 def test_a_certificate_name_replaces_the_users_equal_common_name(machine):
     by(machine, ADA, AddEtcdUser("reader"), ChangeUser("reader", add_certificates=("reader",)))
-    user = machine.access.users["reader"]
+    user = machine.store.access.users["reader"]
     assert (user.certificates, user.common_names) == (("reader",), ())
     assert user_of(machine, "reader") == user_of(machine, "nobody", "reader") == "reader"
 
@@ -61,7 +61,7 @@ def test_a_certificate_name_replaces_the_users_equal_common_name(machine):
 def test_a_role_with_the_name_of_a_built_in_role_is_ordinary(machine, name):
     role = role_of_etcd(name)
     by(machine, ADA, AddEtcdUser("app"), SetRole(role, APP, True), GrantEtcdRole("app", name))
-    access = machine.access
+    access = machine.store.access
     assert access.rights_of(access.users["app"]).grants() == list(APP)
     assert [role_for_etcd(each) for each in access.users["app"].roles] == [name]
     by(machine, ADA, DeleteRole(role))
@@ -72,22 +72,27 @@ def test_without_such_a_role_only_operator_means_the_built_in_role(machine):
     for name in "viewer", "admin":
         assert by(machine, ADA, GrantEtcdRole("bob", name)).reason is Reason.ROLE_NOT_FOUND
     by(machine, ADA, GrantEtcdRole("bob", "operator"), GrantEtcdRole("bob", "root"))
-    assert machine.access.users["bob"].roles == ("b", "operator", "root")
+    assert machine.store.access.users["bob"].roles == ("b", "operator", "root")
 
 
 def test_an_earlier_grant_stays_until_it_is_revoked(machine):
     by(machine, ADA, ChangeUser("bob", grant_roles=("viewer",)), SetRole("etcd:viewer", APP))
     by(machine, ADA, GrantEtcdRole("bob", "viewer"))
-    assert machine.access.users["bob"].roles == ("b", "etcd:viewer", "viewer")
+    assert machine.store.access.users["bob"].roles == ("b", "etcd:viewer", "viewer")
     _, again = by(machine, ADA, *[RevokeEtcdRole("bob", "viewer")] * 2)
-    assert (machine.access.users["bob"].roles, again.reason) == (("b",), Reason.ROLE_NOT_GRANTED)
+    assert (machine.store.access.users["bob"].roles, again.reason) == (
+        ("b",),
+        Reason.ROLE_NOT_GRANTED,
+    )
     assert by(machine, ADA, RevokeEtcdRole("ada", "admin")).reason is Reason.LOCKOUT
 
 
 def test_the_verb_for_backups_allows_nothing_else(machine):
     by(machine, ADA, SetRole("a", (Grant(Verb.BACKUP),)))
-    assert [verb for verb in Verb if machine.access.rights(ALICE).allows_any(verb)] == [Verb.BACKUP]
-    assert machine.access.rights(ADA).allows(Verb.BACKUP)
+    assert [verb for verb in Verb if machine.store.access.rights(ALICE).allows_any(verb)] == [
+        Verb.BACKUP
+    ]
+    assert machine.store.access.rights(ADA).allows(Verb.BACKUP)
     ranged = SetRole("a", on_prefix(b"a/", Verb.BACKUP))
     assert validate(ranged, RequestLimits()).reason is Reason.INVALID
 

@@ -60,7 +60,7 @@ def test_two_copies_in_one_entry_have_one_effect():
     first, other, second = apply(machine, KEYED, ADD, KEYED)
     assert isinstance(first, UpdateResult)
     assert second == Replayed(first, 2)
-    assert machine.get(b"n").value == b"2"
+    assert machine.store.keys.entry(b"n").value == b"2"
     assert last_entry(machine).revisions == [2, 3, 3]
     assert other.entry.value == b"2"
 
@@ -78,11 +78,11 @@ def test_copies_decoded_from_the_wire_are_the_same_request(request_):
 def test_a_repeated_request_in_a_session_has_one_effect():
     machine = bootstrapped()
     opened, first, again = apply(machine, SessionOpen(), in_session(1), in_session(1))
-    assert (opened, machine.session_count) == (SessionResult(1), 1)
+    assert (opened, len(machine.store.sessions)) == (SessionResult(1), 1)
     assert again == Replayed(first, 2)
     late = apply(machine, in_session(2, first_unacked=2), in_session(1))[1]
     assert late.reason is Reason.SESSION_EXPIRED
-    assert machine.get(b"n").value == b"2"
+    assert machine.store.keys.entry(b"n").value == b"2"
 
 
 def test_identities_are_checked_before_conditions():
@@ -99,10 +99,10 @@ def test_a_stored_false_condition_is_returned_again():
     apply(machine, Put(b"n", b"500"))
     request = Request(ADD, ABOVE, KeyRequestId(b"once"))
     missed = apply(machine, request)
-    assert missed == Unmet(0, (), (machine.get(b"n"),))
+    assert missed == Unmet(0, (), (machine.store.keys.entry(b"n"),))
     apply(machine, Put(b"n", b"501"))
     assert apply(machine, request) == Replayed(missed, 2)
-    assert machine.get(b"n").value == b"501"
+    assert machine.store.keys.entry(b"n").value == b"501"
 
 
 def test_a_refusal_is_recorded():
@@ -111,7 +111,7 @@ def test_a_refusal_is_recorded():
     refused = apply(machine, request)
     apply(machine, LeaseGrant(1_000, 5))
     assert apply(machine, request) == Replayed(refused, 1)
-    assert machine.get(b"k") is None
+    assert machine.store.keys.entry(b"k") is None
 
 
 @pytest.mark.parametrize(
@@ -128,7 +128,7 @@ def test_an_identity_used_for_another_request_is_refused(other):
     refused = apply(machine, other)
     assert refused.reason is Reason.KEY_REUSED
     assert apply(machine, KEYED) == Replayed(first, 2)
-    assert machine.get(b"n").value == b"1"
+    assert machine.store.keys.entry(b"n").value == b"1"
 
 
 @pytest.mark.parametrize(
@@ -146,7 +146,7 @@ def test_every_mutation_can_carry_an_identity(mutation):
     request = Request(mutation, None, KeyRequestId(b"once"))
     first, again = apply(machine, request, request)
     assert again == Replayed(first, 2)
-    assert machine.revision == 2
+    assert machine.store.revision == 2
 
 
 def test_a_resolved_identity_stays_resolved():
@@ -155,7 +155,7 @@ def test_a_resolved_identity_stays_resolved():
     burned, copy, asked = apply(machine, Resolve(identity), KEYED, Resolve(identity))
     assert (burned, asked) == (Resolved(None), Resolved(None))
     assert copy.reason is Reason.ABANDONED
-    assert machine.get(b"n") is None
+    assert machine.store.keys.entry(b"n") is None
     done, told = (
         apply(machine, SessionOpen(), in_session(1))[1],
         apply(machine, Resolve(in_session(1).identity)),
@@ -180,7 +180,7 @@ def test_a_stored_false_condition_names_its_clause_however_large_the_values():
     machine = bootstrapped(outcome_reply_bytes=100)
     apply(machine, Put(b"n", b"x" * 200))
     request = Request(ADD, ABOVE, KeyRequestId(b"once"))
-    met = machine.get(b"n")
+    met = machine.store.keys.entry(b"n")
     assert apply(machine, request) == Unmet(0, (0,), (met,))
     apply(machine, Put(b"n", b"501"))
     told_twice(machine, request, Unmet(0, (0,), (valueless(met),)), 2)
@@ -191,8 +191,8 @@ def test_a_stored_failed_compare_and_set_is_reported_however_large_the_value():
     apply(machine, Put(b"k", b"x" * 200))
     swap = CompareAndSet(b"k", b"y", Expect(absent=True))
     request = Request(swap, None, KeyRequestId(b"once"))
-    assert apply(machine, request) == CasResult(False, machine.get(b"k"))
-    told_twice(machine, request, CasResult(False, valueless(machine.get(b"k"))), 2)
+    assert apply(machine, request) == CasResult(False, machine.store.keys.entry(b"k"))
+    told_twice(machine, request, CasResult(False, valueless(machine.store.keys.entry(b"k"))), 2)
 
 
 def test_a_stored_transaction_keeps_its_branch_however_large_the_results():
@@ -224,7 +224,7 @@ def test_a_full_table_refuses_before_anything_is_done():
     first = apply(machine, KEYED)
     refused = apply(machine, Request(ADD, None, KeyRequestId(b"more")))
     assert refused.reason is Reason.OVERLOAD
-    assert machine.get(b"n").value == b"1"
+    assert machine.store.keys.entry(b"n").value == b"1"
     assert apply(machine, KEYED) == Replayed(first, 2)
 
 
@@ -235,7 +235,7 @@ def test_sessions_close_and_are_bounded():
     assert apply(machine, SessionClose(1)) == SessionResult(1)
     assert apply(machine, in_session(1)).reason is Reason.SESSION_EXPIRED
     assert apply(machine, SessionOpen()) == SessionResult(2)
-    assert machine.revision == 1
+    assert machine.store.revision == 1
 
 
 def test_a_reloaded_state_keeps_all_outcomes():
@@ -255,8 +255,8 @@ def test_a_request_without_an_identity_is_done_each_time():
     request = Request(Update(b"n", (Action(ActionKind.ADD, -75),)), ABOVE)
     told = [apply(machine, request) for _ in range(3)]
     assert [result.entry.value for result in told[:2]] == [b"575", b"500"]
-    assert told[2] == Unmet(0, (), (machine.get(b"n"),))
-    assert machine.get(b"n").value == b"500"
+    assert told[2] == Unmet(0, (), (machine.store.keys.entry(b"n"),))
+    assert machine.store.keys.entry(b"n").value == b"500"
 
 
 def test_stored_answers_of_lease_commands_are_replayed():
@@ -264,5 +264,5 @@ def test_stored_answers_of_lease_commands_are_replayed():
     request = Request(LeaseGrant(1_000), None, KeyRequestId(b"lease"))
     apply(machine, request)
     assert apply(machine, request) == Replayed(LeaseResult(1, 1_000, 1_000), 2)
-    assert machine.lease_count == 1
+    assert machine.store.leases.granted_count == 1
     assert not isinstance(apply(machine, LeaseGrant(1_000)), Refused)

@@ -58,7 +58,7 @@ def test_a_superseded_token_is_refused_and_the_holders_named(machine):
     apply(machine, free("b"))
     refused = apply(machine, fenced(Put(b"k", b""), Fence(b"x", 2)))
     assert refused.message == "token 2 of lock 'x' is not valid: nobody holds it"
-    assert machine.key_count == 0
+    assert len(machine.store.keys) == 0
 
 
 def test_the_token_of_a_former_shared_holder_is_stale(machine):
@@ -84,7 +84,7 @@ def test_identity_comes_before_fences_and_fences_before_the_condition(machine):
     put = fenced(Put(b"k", b""), Fence(b"x", 1), identity=KeyRequestId(b"i"))
     done = apply(machine, put)
     apply(machine, free("a"))
-    assert apply(machine, put) == Replayed(done, machine.revision - 1)
+    assert apply(machine, put) == Replayed(done, machine.store.revision - 1)
     missing = Clause(b"absent", Target.EXISTS, Operator.EQ, (True,))
     stale = fenced(Put(b"k", b""), Fence(b"x", 1), condition=missing)
     assert apply(machine, stale).reason is Reason.STALE_FENCE
@@ -94,8 +94,8 @@ def test_a_stale_fence_is_recorded_like_any_refusal(machine):
     put = fenced(Put(b"k", b""), Fence(b"x", 1), identity=KeyRequestId(b"i"))
     refused = apply(machine, put)
     apply(machine, acquire("a", "x"))
-    assert machine.holds(b"x", 1)
-    assert apply(machine, put) == Replayed(refused, machine.revision - 1)
+    assert machine.store.locks.holds(b"x", 1)
+    assert apply(machine, put) == Replayed(refused, machine.store.revision - 1)
 
 
 def test_the_same_request_with_another_fence_is_another_request(machine):
@@ -135,9 +135,9 @@ def test_a_transactions_own_condition_can_ask_for_a_token(machine):
     apply(machine, acquire("a", "x"))
     txn = Txn(clause(b"x", Operator.EQ, 1), (Put(b"k", b"then"),), (Put(b"k", b"else"),))
     apply(machine, txn)
-    assert machine.get(b"k").value == b"then"
+    assert machine.store.keys.entry(b"k").value == b"then"
     apply(machine, free("a"), txn)
-    assert machine.get(b"k").value == b"else"
+    assert machine.store.keys.entry(b"k").value == b"else"
 
 
 # -- guards
@@ -165,12 +165,12 @@ WRITES = [
 def test_every_way_to_change_a_guarded_key_needs_its_locks_fence(machine, write):
     apply(machine, Put(b"p/k", b"1"), GuardPrefix(b"p/", lock=b"x"))
     apply(machine, acquire("a", "x"), acquire("b", "y"))
-    revision = machine.revision
+    revision = machine.store.revision
     assert needs(apply(machine, write), b"x")
     assert needs(apply(machine, fenced(write, Fence(b"y", 2))), b"x")
-    assert (machine.revision, machine.get(b"p/k").value) == (revision, b"1")
+    assert (machine.store.revision, machine.store.keys.entry(b"p/k").value) == (revision, b"1")
     assert not isinstance(apply(machine, fenced(write, Fence(b"x", 1))), Refused)
-    assert machine.revision == revision + 1
+    assert machine.store.revision == revision + 1
 
 
 @pytest.mark.parametrize(
@@ -228,7 +228,7 @@ def test_the_end_of_a_lease_is_exempt_from_guards(machine):
     apply(machine, LeaseGrant(1_000, lease_id=5), Put(b"p", b"", lease_id=5), at=0)
     apply(machine, Put(b"q", b"", ttl_ms=1_000), GuardPrefix(b"", lock=b"x"))
     apply(machine, at=1_000)
-    assert machine.key_count == 0
+    assert len(machine.store.keys) == 0
 
 
 def test_a_range_over_several_guards_needs_the_fences_of_all_that_hold_keys(machine):
@@ -259,13 +259,16 @@ def test_checking_a_range_costs_its_guards_and_not_its_keys(machine, monkeypatch
 
 
 def test_setting_a_guard_takes_a_revision_only_where_it_changes_something(machine):
-    revision = machine.revision
+    revision = machine.store.revision
     assert apply(machine, GuardPrefix(b"q", lock=b"x")) == GuardResult(b"q")
     apply(machine, GuardPrefix(b"p", per_key=True), GuardPrefix(b"q", lock=b"x"))
-    assert machine.guards() == (GuardPrefix(b"p", per_key=True), GuardPrefix(b"q", lock=b"x"))
+    assert machine.store.guards.rows() == (
+        GuardPrefix(b"p", per_key=True),
+        GuardPrefix(b"q", lock=b"x"),
+    )
     apply(machine, GuardPrefix(b"q", lock=b"y"), GuardPrefix(b"p"), GuardPrefix(b"p"))
-    assert machine.guards() == (GuardPrefix(b"q", lock=b"y"),)
-    assert machine.revision == revision + 4
+    assert machine.store.guards.rows() == (GuardPrefix(b"q", lock=b"y"),)
+    assert machine.store.revision == revision + 4
 
 
 def test_guards_are_bounded_in_number_and_in_lengths():

@@ -25,7 +25,7 @@ from kvraft.core.frozen import EVENT, KEY
 from kvraft.core.snapshot import state_hash
 from kvraft.core.tables.history import Cause, Event, History, Revision
 from kvraft.core.tables.keyspace import Table
-from tests.support.core.states import apply, asked, bootstrapped, encoding, full, loaded
+from tests.support.core.states import alter, apply, asked, bootstrapped, encoding, full, loaded
 
 WHOLE = {"limit": 999, "max_bytes": 1 << 30}
 
@@ -45,8 +45,8 @@ def filled():
 def test_a_frozen_state_has_its_index_and_revision():
     machine = filled()
     frozen = machine.freeze()
-    assert (frozen.index, frozen.revision) == (machine.index, machine.revision)
-    assert frozen.state_bytes == machine.state_bytes == 18
+    assert (frozen.index, frozen.revision) == (machine.store.index, machine.store.revision)
+    assert frozen.state_bytes == machine.store.keys.size_bytes == 18
 
 
 @pytest.mark.usefixtures("_one_record_a_chunk")
@@ -71,7 +71,7 @@ def test_a_frozen_state_stays_constant_between_two_blocks(read_before):
 def test_identities_and_history_are_constant_too(read_before, monkeypatch):
     monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_BYTES", 1)
     machine = full()
-    machine.limits = replace(machine.limits, history_bytes=1, history_removals=3)
+    alter(machine, limits=replace(machine.store.limits, history_bytes=1, history_removals=3))
     whole = encoding(machine)
     frozen = machine.freeze()
     blocks = frozen.blocks()
@@ -80,10 +80,14 @@ def test_identities_and_history_are_constant_too(read_before, monkeypatch):
     apply(machine, asked(Put(b"c", b"5"), SessionRequestId(2, 2, 2)), SessionOpen())
     apply(machine, asked(Delete(b"c"), SessionRequestId(1, 1, 1)), SessionClose(2), Delete(b"a"))
     apply(machine, asked(Put(b"a", b""), KeyRequestId(b"new")), SetInvariant(b"i", True))
-    apply(machine, at=machine.cluster_time_ms + machine.limits.key_retention_ms)
-    apply(machine, Put(b"d", b""), at=machine.cluster_time_ms + machine.limits.session_idle_ms)
+    apply(machine, at=machine.store.cluster_time_ms + machine.store.limits.key_retention_ms)
+    apply(
+        machine,
+        Put(b"d", b""),
+        at=machine.store.cluster_time_ms + machine.store.limits.session_idle_ms,
+    )
     assert len(machine._history) < kept
-    assert machine.session_count == len(machine._deduplication.outcomes) == 0
+    assert len(machine.store.sessions) == len(machine._deduplication.outcomes) == 0
     assert read + b"".join(blocks) == whole
     assert b"".join(frozen.blocks()) == whole
     frozen.release()
@@ -115,7 +119,7 @@ def test_a_view_of_the_history_does_not_retain_the_new_values():
 
 def test_apply_frees_the_history_that_only_a_view_kept():
     machine = full()
-    machine.limits = replace(machine.limits, history_bytes=1)
+    alter(machine, limits=replace(machine.store.limits, history_bytes=1))
     frozen = machine.freeze()
     apply(machine)
     frozen.release()
@@ -164,11 +168,13 @@ def test_blocks_are_small_even_where_a_value_is_large():
     sizes = [len(block) for block in frozen.blocks()]
     assert max(sizes) == SNAPSHOT_BLOCK_BYTES
     heads = len(encoding(bootstrapped()))
-    events = sum(EVENT.size + len(entry.key) for entry in machine.page(b"", None, **WHOLE).entries)
-    keys = KEY.size * machine.key_count + machine.state_bytes
+    events = sum(
+        EVENT.size + len(entry.key) for entry in machine.store.keys.page(b"", None, **WHOLE).entries
+    )
+    keys = KEY.size * len(machine.store.keys) + machine.store.keys.size_bytes
     assert sum(sizes) == heads + keys + events
     again = loaded(encoding(machine), SNAPSHOT_BLOCK_BYTES)
-    assert again.page(b"", None, **WHOLE) == machine.page(b"", None, **WHOLE)
+    assert again.store.keys.page(b"", None, **WHOLE) == machine.store.keys.page(b"", None, **WHOLE)
 
 
 def test_a_long_history_comes_in_blocks():

@@ -5,6 +5,7 @@ import pytest
 from kvraft.core.format.commands import Delete, Entry, Put, Txn
 from kvraft.core.format.etcd_commands import EtcdDelete
 from kvraft.core.tables.etcd_reads import PageRead
+from kvraft.core.tables.history_search import search
 from tests.support.core.states import apply, apply_entry, upgraded
 
 KEYS = [b"%02d" % number for number in range(12)]
@@ -29,13 +30,15 @@ def flat(revisions):
 
 
 def filtered(machine, start, end):
-    return [each for each in flat(machine.history_after(1, 999)) if start <= each[1].key < end]
+    return [
+        each for each in flat(machine.store.history.after(1, 999)) if start <= each[1].key < end
+    ]
 
 
 def searched(machine, edges, newest, before=b""):
     found = []
     while newest is not None:
-        changes, newest = machine.search_history(edges, 0, newest, before)
+        changes, newest = search(machine.store.history, edges, 0, newest, before)
         found, before = found + flat(changes), b""
     return found[::-1]
 
@@ -44,8 +47,8 @@ def searched(machine, edges, newest, before=b""):
 def test_a_scan_returns_each_revision_whole_and_in_order(machine, start, end):
     for _ in ("building the index", "using the index"):
         after, steps = 1, []
-        while after < machine.revision:
-            revisions, after = machine.scan_history(start, end, after)
+        while after < machine.store.revision:
+            revisions, after = machine.store.scan_history(start, end, after)
             steps.append(list(revisions))
         found = [each for step in steps for each in step]
         assert flat(found) == filtered(machine, start, end)
@@ -56,42 +59,41 @@ def test_a_scan_returns_each_revision_whole_and_in_order(machine, start, end):
 @pytest.mark.parametrize("edges", RANGES)
 def test_a_search_continues_before_any_event(machine, edges):
     expected = filtered(machine, *edges)
-    assert machine.search_history(edges, 0, machine.revision, b"").rest is not None
-    assert searched(machine, edges, machine.revision) == expected
+    assert search(machine.store.history, edges, 0, machine.store.revision, b"").rest is not None
+    assert searched(machine, edges, machine.store.revision) == expected
     for position, (revision, event) in enumerate(expected):
         assert searched(machine, edges, revision, event.key) == expected[:position]
 
 
 def test_a_search_does_not_reveal_whether_a_key_outside_its_ranges_changed(machine):
-    edges, revision = (b"03", b"10"), machine.revision - 1
+    edges, revision = (b"03", b"10"), machine.store.revision - 1
     for key in (b"00", b"never written"):
         assert searched(machine, edges, revision, key) == searched(machine, edges, revision - 1)
 
 
 def test_the_times_of_the_oldest_event():
     machine = upgraded(6)
-    assert (machine.oldest_event_ms, machine.oldest_event_unix_ms) == (None, 0)
+    assert (machine.store.history.oldest_ms(), machine.store.history.oldest_unix_ms()) == (None, 0)
     for time_ms in (5, 6):
         apply_entry(machine, Entry(time_ms, (Put(b"k", b""),), 1_000 + time_ms))
-    assert (machine.oldest_event_ms, machine.oldest_event_unix_ms) == (5, 1_005)
+    assert (machine.store.history.oldest_ms(), machine.store.history.oldest_unix_ms()) == (5, 1_005)
 
 
 def test_an_idle_history_keeps_its_minimum_of_revisions():
     machine = upgraded(6, history_revisions=4, history_ms=100)
     apply(machine, *(Put(key, b"") for key in KEYS), at=1)
     apply(machine, at=1_000)
-    assert machine.compacted_revision == machine.revision - 4
+    assert machine.store.history.compacted_revision == machine.store.revision - 4
 
 
-def test_a_read_below_a_full_history_is_noted():
+def test_a_full_history_knows_which_revisions_it_dropped_for_space():
     machine = upgraded(6, history_bytes=1_000)
     apply(machine, *(Put(key, b"") for key in KEYS), at=5)
-    machine.note_missed(machine.compacted_revision)
-    assert machine.history_missed_ms is None
-    machine.note_missed(machine.compacted_revision - 1)
-    assert machine.history_missed_ms == 5
+    history = machine.store.history
+    assert not history.lacked_space_for(history.compacted_revision)
+    assert history.lacked_space_for(history.compacted_revision - 1)
 
 
 def test_an_empty_range_has_no_past_keys(machine):
-    page = PageRead(b"", b"\0", machine.revision - 1, limit=9, max_bytes=999)
-    assert (machine.read_past(page), page.entries, page.more) == (True, [], False)
+    page = PageRead(b"", b"\0", machine.store.revision - 1, limit=9, max_bytes=999)
+    assert (machine.store.read_past(page), page.entries, page.more) == (True, [], False)

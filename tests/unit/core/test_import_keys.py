@@ -33,14 +33,14 @@ def pair():
     made = Pair(ApplyLimits())
     made.apply([*knowing(7), Upgrade(7)])
     made.apply([EtcdLeaseGrant(60_000, 9), *[Put(b"z", b"")] * 9])
-    assert made.machine.revision == 10
+    assert made.machine.store.revision == 10
     yield made
     made.check()
     made.reload(100)
 
 
 def numbers(pair, key):
-    entry = pair.machine.get(key)
+    entry = pair.machine.store.keys.entry(key)
     return entry.create_revision, entry.mod_revision, entry.version
 
 
@@ -56,7 +56,7 @@ def test_revisions_above_the_base_follow_the_stores_revision(pair):
         (11, 13, 50),
         (2, 14, 10),
     ]
-    history = pair.machine.history_after(10, 9)
+    history = pair.machine.store.history.after(10, 9)
     assert [(it.revision, len(it.events)) for it in history] == [(13, 2), (14, 1)]
     assert version_of(command) == 7
 
@@ -66,7 +66,10 @@ def test_a_backdated_key_reaches_running_watches_and_compacts_the_history(pair):
 
     assert (numbers(pair, b"a"), numbers(pair, b"b")) == ((3, 8, 50), (3, 12, 50))
     assert [it.revision for it in last_entry(pair.machine).changes] == [11, 12]
-    assert (pair.machine.compacted_revision, pair.machine.etcd_floor) == (12, 12)
+    assert (pair.machine.store.history.compacted_revision, pair.machine.store.history.floor) == (
+        12,
+        12,
+    )
 
 
 def test_a_changed_key_stops_the_whole_command(pair):
@@ -90,7 +93,7 @@ def test_a_rejected_command_changes_nothing(pair, setup, base, last, reason):
 
     (result,) = pair.apply([ImportKeys(base, (A, last))])
 
-    assert (result.reason, pair.machine.key_count) == (reason, 1)
+    assert (result.reason, len(pair.machine.store.keys)) == (reason, 1)
 
 
 @pytest.mark.parametrize(
@@ -120,9 +123,9 @@ def test_an_invalid_command_is_refused(base, keys):
 def test_random_imports_agree_with_the_model_and_survive_snapshots(pair):
     random, names = Random(1), [b"a", b"b", b"c", b"z"]
     for number in range(100):
-        base, keys = random.randint(5, pair.machine.revision), []
+        base, keys = random.randint(5, pair.machine.store.revision), []
         for name in random.sample(names, 2):
-            modified, old = base + random.randint(0, 4), pair.machine.get(name)
+            modified, old = base + random.randint(0, 4), pair.machine.store.keys.entry(name)
             seen = old.mod_revision if old and modified > base else 0
             created, version = modified - random.randint(0, 3), random.randint(modified == base, 3)
             keys.append(

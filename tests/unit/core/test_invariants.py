@@ -77,7 +77,7 @@ def test_a_value_that_violates_an_invariant_is_refused(write, value, why):
     machine = demanding(BALANCE)
     refused = apply(machine, write(value))
     assert refused == broken(f"the invariant of prefix 'acct/': {why}")
-    assert (machine.key_count, last_entry(machine).changes) == (0, [])
+    assert (len(machine.store.keys), last_entry(machine).changes) == (0, [])
     inside = (
         apply(machine, Txn(None, (write(value),)))
         if not isinstance(write(value), CompareAndSet)
@@ -90,7 +90,7 @@ def test_existing_values_are_checked_when_they_change():
     machine = bootstrapped()
     apply(machine, Put(KEY, b"500"))
     apply(machine, BALANCE)
-    assert machine.get(KEY).value == b"500"
+    assert machine.store.keys.entry(KEY).value == b"500"
     assert apply(machine, add(-1)).reason is Reason.INVARIANT
     assert apply(machine, add(-450)).entry.value == b"50"
     assert apply(machine, Delete(KEY)) == DeleteResult(1)
@@ -121,7 +121,7 @@ def test_all_matching_invariants_are_checked():
 def test_an_immutable_key_can_be_created_and_not_changed():
     machine = demanding(FIXED)
     assert isinstance(apply(machine, Put(b"fixed/a", b"1")), PutResult)
-    state = machine.get(b"fixed/a")
+    state = machine.store.keys.entry(b"fixed/a")
     message = "the immutable invariant of prefix 'fixed/': key 'fixed/a' stays"
     for write in (Put(b"fixed/a", b"1"), add(1, b"fixed/a")):
         assert apply(machine, write) == broken(f"{message} as it is")
@@ -129,7 +129,7 @@ def test_an_immutable_key_can_be_created_and_not_changed():
     gone = Update(b"fixed/a", (Action(ActionKind.DELETE),))
     assert apply(machine, gone) == broken(message)
     assert apply(machine, Delete(b"fixed/no")) == DeleteResult(0)
-    assert machine.get(b"fixed/a") == state
+    assert machine.store.keys.entry(b"fixed/a") == state
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_a_range_with_an_immutable_key_is_not_deleted(start, end, refused):
     apply(machine, *(Put(key, b"") for key in (b"a", b"c", b"e", b"fixed/a", b"z")))
     result = apply(machine, DeleteRange(start, end))
     assert isinstance(result, Refused) is refused
-    assert machine.key_count == (5 if refused else 5 - result.deleted)
+    assert len(machine.store.keys) == (5 if refused else 5 - result.deleted)
 
 
 def test_a_key_can_be_deleted_once_it_is_no_longer_immutable():
@@ -175,9 +175,9 @@ def test_the_expiry_of_a_lease_ignores_invariants():
     apply(machine, LeaseGrant(1_000, 5), at=0)
     apply(machine, Put(b"fixed/a", b"", lease_id=5), Put(b"fixed/b", b"", ttl_ms=1_000))
     apply(machine, LeaseRevoke(5))
-    assert machine.key_count == 1
+    assert len(machine.store.keys) == 1
     apply(machine, at=1_000)
-    assert machine.key_count == 0
+    assert len(machine.store.keys) == 0
 
 
 def test_a_transaction_is_checked_write_by_write_and_refused_as_a_whole():
@@ -186,22 +186,25 @@ def test_a_transaction_is_checked_write_by_write_and_refused_as_a_whole():
     refused = apply(machine, Txn(None, (add(-60), add(60, b"acct/2"))))
     message = "then[0]: the invariant of prefix 'acct/': the value -10 is below the minimum 0"
     assert refused == broken(message)
-    assert machine.get(b"acct/2").value == b"50"
+    assert machine.store.keys.entry(b"acct/2").value == b"50"
     apply(machine, Txn(None, (add(-50), add(50, b"acct/2"))))
-    assert (machine.get(b"acct/1").value, machine.get(b"acct/2").value) == (b"0", b"100")
+    assert (
+        machine.store.keys.entry(b"acct/1").value,
+        machine.store.keys.entry(b"acct/2").value,
+    ) == (b"0", b"100")
 
 
 def test_setting_an_invariant_takes_a_revision_only_if_it_changes():
     machine = bootstrapped()
     assert apply(machine, BALANCE) == InvariantResult(b"acct/", True)
-    assert machine.revision == 2
+    assert machine.store.revision == 2
     apply(machine, BALANCE, SetInvariant(b"acct/", False), SetInvariant(b"no", True))
-    assert (machine.revision, last_entry(machine).changes) == (2, [])
+    assert (machine.store.revision, last_entry(machine).changes) == (2, [])
     wider = SetInvariant(b"acct/", True, minimum=-5)
     apply(machine, wider)
-    assert (machine.revision, machine.invariants()) == (3, (wider,))
+    assert (machine.store.revision, machine.store.invariants.rows()) == (3, (wider,))
     apply(machine, SetInvariant(b"acct/", True))
-    assert (machine.revision, machine.invariants()) == (4, ())
+    assert (machine.store.revision, machine.store.invariants.rows()) == (4, ())
     assert isinstance(apply(machine, Put(KEY, b"text")), PutResult)
 
 
@@ -213,9 +216,9 @@ def test_invariants_are_listed_in_order_and_survive_a_reload():
         SetInvariant(b"b", False, 1, 2, immutable=True),
     )
     machine = demanding(*reversed(rows))
-    assert machine.invariants() == rows
+    assert machine.store.invariants.rows() == rows
     again = loaded(encoding(machine))
-    assert (again.invariants(), digest(again)) == (rows, digest(machine))
+    assert (again.store.invariants.rows(), digest(again)) == (rows, digest(machine))
     for each in (machine, again):
         apply(each, Put(b"a", b"1"), SetInvariant(b"b", False))
         assert apply(each, Put(b"a", b"2")).reason is Reason.INVARIANT

@@ -43,12 +43,12 @@ def holding():
 def test_a_release_is_done_once():
     machine = holding()
     assert apply(machine, asked(Release(key=b"a"), ID)) == ReleaseResult(True)
-    revision = machine.revision
+    revision = machine.store.revision
     again = loaded(encoding(machine))
     for one in (machine, again):
         assert apply(one, asked(Release(key=b"a"), ID)) == Replayed(ReleaseResult(True), revision)
         assert apply(one, Release(key=b"a")) == ReleaseResult(False)
-        assert one.revision == revision
+        assert one.store.revision == revision
 
 
 def test_a_release_refused_for_overload_can_be_sent_again():
@@ -67,7 +67,7 @@ def test_a_guard_is_set_once():
     assert apply(machine, GuardPrefix(b"p")) == GuardResult(b"p")
     assert apply(loaded(encoding(machine)), command).result == GuardResult(b"p")
     assert apply(machine, command).result == GuardResult(b"p")
-    assert machine.guards() == ()
+    assert machine.store.guards.rows() == ()
 
 
 def test_a_request_with_other_fences_is_another_request():

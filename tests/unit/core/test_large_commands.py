@@ -51,7 +51,7 @@ def test_only_a_lease_of_etcds_api_takes_any_number_of_keys(version, grant, keys
 
     apply(machine, *(EtcdPut(key, b"", lease_id) for key in (b"a", b"b", b"c")))
 
-    assert machine.describe_lease(lease_id).key_count == keys
+    assert machine.store.describe_lease(lease_id).key_count == keys
 
 
 def test_a_large_delete_makes_room_on_a_full_lease():
@@ -69,7 +69,7 @@ def test_previous_values_beyond_the_history_are_refused_before_any_change():
 
     refused = apply(machine, EtcdDelete(b"\0", b"\0", prev_kv=True))
 
-    assert (refused.reason, machine.key_count) == (Reason.TOO_LARGE, 9)
+    assert (refused.reason, len(machine.store.keys)) == (Reason.TOO_LARGE, 9)
     assert "history_bytes" in refused.message
 
 
@@ -84,19 +84,19 @@ def test_a_delete_beyond_the_history_needs_little_memory_of_its_own():
         tracemalloc.stop()
 
     assert peak < 32 * count
-    assert machine.compacted_revision == machine.revision
+    assert machine.store.history.compacted_revision == machine.store.revision
 
 
 def test_a_large_revision_is_written_and_read_in_bounded_steps():
     count = LARGE_EVENTS + 1_000
     machine = filled(count)
-    before = machine.revision
-    _, steps = machine.apply(machine.index + 1, Entry(None, (ALL,)))
+    before = machine.store.revision
+    _, steps = machine.apply(machine.store.index + 1, Entry(None, (ALL,)))
 
     assert len(list(steps)) >= 3 * count // LARGE_STEP_KEYS
-    keys, moment = machine.changed_keys(HistoryPoint(before), 100)
+    keys, moment = machine.store.changed_keys(HistoryPoint(before), 100)
     assert (len(list(keys)), moment) == (100, HistoryPoint(before, 100))
-    keys, moment = machine.changed_keys(moment, 1_000)
+    keys, moment = machine.store.changed_keys(moment, 1_000)
     assert (len(list(keys)), moment) == (count - 100, HistoryPoint(before + 1))
 
 
@@ -124,17 +124,17 @@ def test_a_rejected_operation_after_a_large_delete_changes_nothing(rule, last, r
 
     refused = apply(machine, EtcdTxn((), (EtcdDelete(b"0", b"1"), last)))
 
-    assert (refused.reason, machine.key_count) == (reason, 4)
+    assert (refused.reason, len(machine.store.keys)) == (reason, 4)
 
 
 def test_keys_with_a_ttl_count_for_their_user_until_a_large_delete_ends():
     machine = with_users(version=6, touched_entries=2)
     by(machine, ADA, SetLeaseQuota("alice", 9))
     by(machine, ALICE, *(Put(b"a/%d" % number, b"", ttl_ms=9_000) for number in range(5)))
-    _, steps = machine.apply(machine.index + 1, Entry(None, (As(ADA, ALL),)))
+    _, steps = machine.apply(machine.store.index + 1, Entry(None, (As(ADA, ALL),)))
 
-    assert {machine.lease_quotas()[0] for _ in steps} == {("alice", 9, 5)}
-    assert machine.lease_quotas() == [("alice", 9, 0)]
+    assert {machine.store.lease_quotas()[0] for _ in steps} == {("alice", 9, 5)}
+    assert machine.store.lease_quotas() == [("alice", 9, 0)]
 
 
 def test_counts_include_the_keys_that_a_large_delete_has_already_removed():

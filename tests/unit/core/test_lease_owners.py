@@ -53,28 +53,28 @@ def machine():
 
 
 def users(machine):
-    leases, _ = machine.list_leases(0, 999)
-    return [machine.lease_user(each.lease_id) for each in leases]
+    leases, _ = machine.store.list_leases(0, 999)
+    return [machine.store.lease_user(each.lease_id) for each in leases]
 
 
 @each_kind
 def test_a_lease_names_its_user_even_after_the_removal(machine, command):
     by(machine, ALICE, command)
     assert users(machine) == [(3, "alice", False)]
-    (lease,), _ = machine.list_leases(0, 9)
+    (lease,), _ = machine.store.list_leases(0, 9)
     removed = by(machine, ADA, DeleteUser("alice"))
     assert (removed.lease_count, removed.lease_ids) == (1, (lease.lease_id,))
     by(machine, ADA, AddUser("alice"), DeleteUser("bob"))
     assert users(loaded(encoding(machine))) == [(3, "alice", True)]
     apply(machine, at=TTL_MS)
     assert by(machine, ADA, DeleteUser("alice")).__class__ is AccessResult
-    assert (users(machine), machine.access.removed_users) == ([], {})
+    assert (users(machine), machine.store.access.removed_users) == ([], {})
 
 
 def test_a_removal_counts_all_leases_and_names_the_first(machine):
     by(machine, ALICE, *[LeaseGrant(TTL_MS)] * (NAMED_LEASES + 5))
     removed = by(machine, ADA, DeleteUser("alice"))
-    assert removed.lease_count == machine.lease_count == NAMED_LEASES + 5
+    assert removed.lease_count == machine.store.leases.granted_count == NAMED_LEASES + 5
     assert removed.lease_ids == tuple(range(1, NAMED_LEASES + 1))
 
 
@@ -89,8 +89,8 @@ def test_leases_from_before_the_upgrade():
 
 def test_the_user_of_a_lock_request(machine):
     by(machine, RECOVERY, KINDS["lock"])
-    assert machine.lock_user(Release(b"request")) == (-1, "(recovery)", False)
-    assert machine.lock_user(Release(b"other")) is None
+    assert machine.store.lock_user(Release(b"request")) == (-1, "(recovery)", False)
+    assert machine.store.lock_user(Release(b"other")) is None
 
 
 # -- Quotas
@@ -104,7 +104,7 @@ def test_a_quota_limits_the_leases_of_one_user(command, mode):
     by(machine, BOB, LeaseGrant(TTL_MS))
     _, refused = by(machine, ALICE, LeaseGrant(TTL_MS, LEASE), command)
     assert refused.reason is Reason.QUOTA_EXCEEDED
-    assert machine.lease_quotas() == [("alice", 1, 1)]
+    assert machine.store.lease_quotas() == [("alice", 1, 1)]
     _, result = by(machine, ALICE, LeaseRevoke(LEASE), command)
     assert not isinstance(result, Refused)
     assert isinstance(by(machine, BOB, LeaseGrant(TTL_MS)), LeaseResult)
@@ -123,7 +123,7 @@ def test_a_quota_ends_on_request_or_with_its_user(machine):
     by(machine, ADA, SetLeaseQuota("alice", 0), SetLeaseQuota("bob", 0))
     assert by(machine, ALICE, SetLeaseQuota("alice")).reason is Reason.PERMISSION_DENIED
     by(machine, ADA, SetLeaseQuota("alice"), DeleteUser("bob"), AddUser("bob"))
-    assert machine.lease_quotas() == []
+    assert machine.store.lease_quotas() == []
     assert by(machine, ADA, SetLeaseQuota("nobody", 1)).reason is Reason.USER_NOT_FOUND
 
 

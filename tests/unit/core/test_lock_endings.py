@@ -40,7 +40,7 @@ def machine():
 
 
 def ending(machine, key):
-    return machine.acquisition(key.encode()).ending
+    return machine.store.acquisition(key.encode()).ending
 
 
 # -- waiting
@@ -51,26 +51,26 @@ def test_a_waiter_leaves_when_its_time_is_up(machine):
     apply(machine, Confirm(b"a"))
     apply(machine, at=2_999)
     assert standings(machine, "abc") == "gqq"
-    revision = machine.revision
+    revision = machine.store.revision
     apply(machine, at=3_000)
     assert ending(machine, "b") is Ending.TIMED_OUT
-    assert (machine.revision, standings(machine, "ac")) == (revision + 1, "gq")
+    assert (machine.store.revision, standings(machine, "ac")) == (revision + 1, "gq")
 
 
 def test_a_waiter_without_signs_of_life_leaves(machine):
     apply(machine, acquire("a", "x"), acquire("b", "x"), Confirm(b"a"), at=0)
-    assert machine.next_deadline_ms() == ATTACH_MS
+    assert machine.store.next_deadline_ms() == ATTACH_MS
     apply(machine, at=ATTACH_MS)
     assert ending(machine, "b") is Ending.UNATTENDED
 
 
 def test_a_waiter_with_signs_of_life_stays(machine):
     apply(machine, acquire("a", "x"), *(acquire(key, "x") for key in "bcde"), Confirm(b"a"), at=0)
-    revision = machine.revision
+    revision = machine.store.revision
     apply(machine, Attach((2, 3, 77)), at=ATTACH_MS - 1)
     assert apply(machine, Attach((2, 3, 77))) == AttachResult(2)
     apply(machine, acquire("d", "x"), Confirm(b"e"))
-    assert machine.revision == revision
+    assert machine.store.revision == revision
     apply(machine, at=2 * ATTACH_MS - 2)
     assert standings(machine, "bcde") == "qqqq"
     apply(machine, at=2 * ATTACH_MS - 1)
@@ -91,21 +91,21 @@ def test_an_unconfirmed_grant_passes_to_the_next_waiter(machine):
     apply(machine, acquire("a", "x"), acquire("b", "x"), at=0)
     apply(machine, Attach((2,)), at=5_000)
     apply(machine, Attach((1,)), at=6_000)
-    revision = machine.revision
+    revision = machine.store.revision
     apply(machine, at=ATTACH_MS)
     assert changed(machine) == [("ENDED", "a", (1,), "UNATTENDED"), ("GRANTED", "b", (2,), None)]
-    assert machine.revision == revision + 1
-    assert machine.next_deadline_ms() == 2 * ATTACH_MS, "and this one has its own time"
+    assert machine.store.revision == revision + 1
+    assert machine.store.next_deadline_ms() == 2 * ATTACH_MS, "and this one has its own time"
 
 
 def test_a_confirmed_grant_stays_as_long_as_its_lease(machine):
     apply(machine, acquire("a", "x", wait_ms=5_000), at=0)
     confirmed = apply(machine, Confirm(b"a"), at=ATTACH_MS - 1)
-    assert confirmed == machine.acquisition(b"a")
+    assert confirmed == machine.store.acquisition(b"a")
     assert confirmed.standing is LockRequestState.GRANTED
     apply(machine, at=80_000_000)
     assert standings(machine, "a") == "g"
-    assert machine.next_deadline_ms() == 86_400_000
+    assert machine.store.next_deadline_ms() == 86_400_000
 
 
 # -- leases
@@ -114,15 +114,17 @@ def test_a_confirmed_grant_stays_as_long_as_its_lease(machine):
 def test_an_expired_lease_hands_its_locks_over_in_the_same_revision(machine):
     apply(machine, LeaseGrant(1_000, lease_id=5), Put(b"k", b"", lease_id=5), at=0)
     apply(machine, acquire("a", "x", lease_id=5), acquire("b", "x"), acquire("c", "y", lease_id=5))
-    revision = machine.revision
+    revision = machine.store.revision
     apply(machine, at=1_000)
     assert changed(machine) == [
         ("ENDED", "a", (1,), "LEASE_EXPIRED"),
         ("ENDED", "c", (2,), "LEASE_EXPIRED"),
         ("GRANTED", "b", (3,), None),
     ]
-    assert (machine.revision, machine.key_count) == (revision + 1, 0)
-    assert {change.revision for change in last_entry(machine).lock_changes} == {machine.revision}
+    assert (machine.store.revision, len(machine.store.keys)) == (revision + 1, 0)
+    assert {change.revision for change in last_entry(machine).lock_changes} == {
+        machine.store.revision
+    }
     assert [event.cause for event in last_entry(machine).changes[0].events] == [Cause.EXPIRED]
 
 
@@ -145,10 +147,10 @@ def test_a_place_that_ends_in_an_entry_gets_no_lock_in_it(machine):
         ("GRANTED", "d", (2,), None),
     ]
     assert [change.revision for change in last_entry(machine).lock_changes] == [
-        machine.revision - 2,
-        machine.revision - 1,
-        machine.revision,
-        machine.revision,
+        machine.store.revision - 2,
+        machine.store.revision - 1,
+        machine.store.revision,
+        machine.store.revision,
     ]
 
 
@@ -163,7 +165,7 @@ def test_places_end_by_deadline_then_id_and_the_rest_in_the_next_entry():
     )
     apply(machine, at=9)
     assert [change[1] for change in changed(machine)] == ["c", "d"]
-    assert machine.next_deadline_ms() == 9
+    assert machine.store.next_deadline_ms() == 9
     apply(machine)
     assert [change[1] for change in changed(machine)] == ["b"]
 
@@ -176,7 +178,7 @@ def test_an_expired_waiter_gets_no_lock_from_other_endings():
     assert standings(machine, "bcd") == "eqq"
     again = loaded(encoding(machine))
     for each in (machine, again):
-        assert each.next_deadline_ms() == 9
+        assert each.store.next_deadline_ms() == 9
         apply(each)
         assert standings(each, "bcd") == "eeg"
         assert ending(each, "c") is Ending.TIMED_OUT
@@ -196,13 +198,13 @@ def test_a_place_with_many_keys_on_its_lease_waits_for_an_entry_of_its_own():
     machine = with_long_lease(bootstrapped(touched_entries=8))
     apply(machine, acquire("a", "x"), Confirm(b"a"), at=0)
     apply(machine, acquire("b", "x", wait_ms=8), acquire("c", "x", ttl_ms=9_000, wait_ms=9))
-    lease_id = machine.acquisition(b"c").lease_id
+    lease_id = machine.store.acquisition(b"c").lease_id
     apply(machine, *(Put(b"%d" % number, b"", lease_id=lease_id) for number in range(7)))
     apply(machine, at=9)
     assert [change[1] for change in changed(machine)] == ["b"]
     apply(machine)
     assert [change[1] for change in changed(machine)] == ["c"]
-    assert machine.get(b"0") is None
+    assert machine.store.keys.entry(b"0") is None
 
 
 def test_a_place_that_expires_with_its_lease_ends_once():
@@ -217,10 +219,10 @@ def test_a_place_that_expires_with_its_lease_ends_once():
 
 
 def test_an_acquisitions_own_lease_is_granted_with_it(machine):
-    revision = machine.revision
+    revision = machine.store.revision
     granted = apply(machine, acquire("a", "x", ttl_ms=5_000), at=0)
-    assert machine.describe_lease(granted.lease_id).ttl_ms == 5_000
-    assert machine.revision == revision + 1
+    assert machine.store.describe_lease(granted.lease_id).ttl_ms == 5_000
+    assert machine.store.revision == revision + 1
 
 
 @pytest.mark.parametrize(
@@ -233,10 +235,10 @@ def test_its_own_lease_ends_when_it_leaves_the_queue(machine, at, how):
     wait_ms = 1_000 if at == 1_000 else None
     queued = apply(machine, acquire("b", "x", ttl_ms=50_000, wait_ms=wait_ms))
     apply(machine, Put(b"k", b"", lease_id=queued.lease_id))
-    revision = machine.revision
+    revision = machine.store.revision
     apply(machine, *how, at=at)
-    assert machine.describe_lease(queued.lease_id) is None
-    assert (machine.revision, machine.key_count) == (revision + 1, 0)
+    assert machine.store.describe_lease(queued.lease_id) is None
+    assert (machine.store.revision, len(machine.store.keys)) == (revision + 1, 0)
     assert standings(machine, "b") == "e"
 
 
@@ -244,7 +246,7 @@ def test_its_own_lease_ends_when_the_grant_is_taken_back(machine):
     granted = apply(machine, acquire("a", "x", ttl_ms=50_000), at=0)
     apply(machine, acquire("b", "y", lease_id=granted.lease_id), Confirm(b"b"))
     apply(machine, at=ATTACH_MS)
-    assert machine.describe_lease(granted.lease_id) is None
+    assert machine.store.describe_lease(granted.lease_id) is None
     assert ending(machine, "a") is Ending.UNATTENDED
     assert ending(machine, "b") is Ending.LEASE_EXPIRED
 
@@ -252,21 +254,21 @@ def test_its_own_lease_ends_when_the_grant_is_taken_back(machine):
 def test_the_own_lease_of_a_released_place_stays_unless_requested(machine):
     granted = apply(machine, acquire("a", "x", ttl_ms=50_000), acquire("b", "y", ttl_ms=50_000))
     apply(machine, Put(b"k", b"", lease_id=granted[1].lease_id))
-    revision = machine.revision
+    revision = machine.store.revision
     apply(machine, free("a"), free("b", end_lease=True))
-    assert machine.describe_lease(granted[0].lease_id) is not None
-    assert machine.describe_lease(granted[1].lease_id) is None
-    assert (machine.revision, machine.key_count) == (revision + 2, 0)
+    assert machine.store.describe_lease(granted[0].lease_id) is not None
+    assert machine.store.describe_lease(granted[1].lease_id) is None
+    assert (machine.store.revision, len(machine.store.keys)) == (revision + 2, 0)
     assert [event.cause for event in last_entry(machine).changes[0].events] == [Cause.REVOKED]
 
 
 def test_release_can_end_the_lease_with_all_that_hangs_on_it(machine):
     apply(machine, LeaseGrant(1_000, lease_id=5))
     apply(machine, acquire("a", "x", lease_id=5), acquire("b", "y", lease_id=5), acquire("c", "y"))
-    revision = machine.revision
+    revision = machine.store.revision
     assert apply(machine, free("a", end_lease=True)) == ReleaseResult(True)
     assert [ending(machine, key) for key in "ab"] == [Ending.RELEASED, Ending.LEASE_REVOKED]
-    assert (machine.revision, standings(machine, "c")) == (revision + 1, "g")
+    assert (machine.store.revision, standings(machine, "c")) == (revision + 1, "g")
 
 
 def test_renewing_its_own_lease_confirms_a_place(machine):
@@ -311,12 +313,16 @@ def test_grants_that_are_left_over_are_made_by_a_loaded_state_too():
     apply(machine, acquire("z", "a", "e"), acquire("y", "a"), acquire("x", "e"))
     apply(machine, LeaseRevoke(5))
     other = loaded(encoding(machine))
-    assert other.next_deadline_ms() == machine.next_deadline_ms() == machine.cluster_time_ms
-    while machine.next_deadline_ms() == machine.cluster_time_ms:
+    assert (
+        other.store.next_deadline_ms()
+        == machine.store.next_deadline_ms()
+        == machine.store.cluster_time_ms
+    )
+    while machine.store.next_deadline_ms() == machine.store.cluster_time_ms:
         apply(machine)
         apply(other)
         assert last_entry(other).lock_changes == last_entry(machine).lock_changes
-    assert other.next_deadline_ms() == machine.next_deadline_ms()
+    assert other.store.next_deadline_ms() == machine.store.next_deadline_ms()
     assert tokens(machine, "d") != ()
 
 
@@ -341,12 +347,12 @@ def test_a_restored_cluster_has_no_places_and_higher_tokens(machine):
         at=0,
     )
     revived = machine.successor(index=1, leap=REVISION_LEAP)
-    assert (revived.place_count, revived.lease_count) == (0, 2)
-    assert revived.acquisition(b"a") is None
+    assert (len(revived.store.locks), revived.store.leases.granted_count) == (0, 2)
+    assert revived.store.acquisition(b"a") is None
     assert ending(revived, "e") is Ending.RELEASED
     apply(revived, acquire("c", "x"))
     assert fence(revived, "x").token == 3 + REVISION_LEAP
-    assert revived.acquisition(b"c").place == 4 + REVISION_LEAP
+    assert revived.store.acquisition(b"c").place == 4 + REVISION_LEAP
 
 
 @pytest.mark.parametrize(("wait_ms", "kept_ms"), [(0, 60_000), (1, 600_000)])
@@ -357,4 +363,4 @@ def test_a_failed_try_is_forgotten_sooner_than_a_wait(machine, wait_ms, kept_ms)
     apply(machine, at=wait_ms + kept_ms - 1)
     assert ending(machine, "b") is Ending.TIMED_OUT
     apply(machine, at=wait_ms + kept_ms)
-    assert machine.acquisition(b"b") is None
+    assert machine.store.acquisition(b"b") is None

@@ -9,26 +9,30 @@ from tests.support.core.states import apply, bootstrapped
 def test_it_is_known_whether_an_acquisition_would_wait(machine):
     apply(machine, acquire("a", "x"), acquire("b", "x"), acquire("gone", "y"), free("gone"))
     asked = {"a": "x", "b": "x", "gone": "x", "new": "x", "other": "y"}
-    waiting = [key for key, name in asked.items() if machine.would_wait(acquire(key, name))]
+    waiting = [key for key, name in asked.items() if machine.store.would_wait(acquire(key, name))]
     assert waiting == ["b", "new"]
 
 
 def test_it_is_known_whether_an_owner_has_any_place(machine):
     apply(machine, acquire("a", "x", owner=b"o"), acquire("b", "x", owner=b"p"))
-    assert [machine.has_places(owner) for owner in (b"o", b"p", b"q")] == [True, True, False]
+    assert [bool(machine.store.locks.of_owner(owner)) for owner in (b"o", b"p", b"q")] == [
+        True,
+        True,
+        False,
+    ]
 
 
 def test_the_cost_of_ending_a_lease_with_its_locks_is_known(machine):
     apply(machine, acquire("a", "x", "y"), acquire("b", "z"), Put(b"k", b"", lease_id=LEASE))
     held = [free("a"), Release(fence=Fence(b"z", 3)), free("none"), Release(fence=Fence(b"z", 9))]
-    assert [machine.lease_extent(release) for release in held] == [4, 4, 0, 0]
+    assert [machine.store.lease_extent(release) for release in held] == [4, 4, 0, 0]
     ends = [LeaseRevoke(LEASE), LeaseRevoke(LEASE + 1)]
-    assert [machine.lease_extent(revoke) for revoke in ends] == [4, 0]
+    assert [machine.store.lease_extent(revoke) for revoke in ends] == [4, 0]
 
 
 def test_keys_bytes_leases_and_places_are_counted(machine):
     apply(machine, acquire("a", "x"), acquire("b", "x"), Put(b"k", b"value", lease_id=LEASE))
-    amounts = machine.amounts()
+    amounts = machine.store.amounts()
     assert (amounts.keys, amounts.state_bytes, amounts.leases, amounts.places) == (1, 6, 1, 2)
 
 
@@ -45,17 +49,17 @@ def test_a_release_of_nothing_changes_nothing(machine):
 
 def test_the_blocking_owners_of_a_lock_are_found(machine):
     apply(machine, acquire("1", "x", owner=b"a"), acquire("2", "y", owner=b"b"), acquire("3", "z"))
-    assert machine.blockers(b"x") == machine.blockers(b"none") == []
+    assert machine.store.locks.wait_chain(b"x") == machine.store.locks.wait_chain(b"none") == []
     apply(machine, acquire("4", "x", owner=b"c"), acquire("5", "y", owner=b"a"))
-    assert machine.blockers(b"x") == ["c", "a", "b"]
+    assert machine.store.locks.wait_chain(b"x") == ["c", "a", "b"]
     apply(machine, acquire("6", "z", owner=b"b"))
-    assert machine.blockers(b"x") == ["c", "a", "b", "place 3"]
+    assert machine.store.locks.wait_chain(b"x") == ["c", "a", "b", "place 3"]
 
 
 def test_a_waiter_blocks_the_ones_after_it(machine):
     apply(machine, acquire("1", "x", owner=b"a"), acquire("2", "x", "y", owner=b"b"))
     apply(machine, acquire("3", "z", owner=b"c"), acquire("4", "y", owner=b"c"), acquire("5", "z"))
-    assert machine.blockers(b"z") == ["place 5", "c", "b", "a"]
+    assert machine.store.locks.wait_chain(b"z") == ["place 5", "c", "b", "a"]
 
 
 def test_a_waiter_that_can_be_granted_is_not_blocked():
@@ -64,6 +68,6 @@ def test_a_waiter_that_can_be_granted_is_not_blocked():
     apply(machine, acquire("b", "x"), acquire("c", "y", lease_id=5))
     apply(machine, free("a"))
     assert standings(machine, "bc") == "gq"
-    assert machine.blockers(b"y") == ["place 3"]
+    assert machine.store.locks.wait_chain(b"y") == ["place 3"]
     apply(machine, at=1_000)  # c could be granted to, and ends
     assert (standings(machine, "c"), machine._locks.next_token) == ("e", 4)

@@ -38,24 +38,24 @@ from tests.support.core.states import apply, bootstrapped, last_entry
 
 
 def test_a_free_lock_is_granted_at_once_with_a_token(machine):
-    revision = machine.revision
+    revision = machine.store.revision
     granted = apply(machine, acquire("a", "x"), at=40)
     assert granted == AcquireResult(1, LockRequestState.GRANTED, LEASE, (Fence(b"x", 1),))
-    assert machine.revision == revision + 1
+    assert machine.store.revision == revision + 1
     assert changed(machine) == [("GRANTED", "a", (1,), None)]
-    assert last_entry(machine).lock_changes[0].revision == machine.revision
-    assert machine.holds(b"x", 1)
-    assert not machine.holds(b"x", 2)
+    assert last_entry(machine).lock_changes[0].revision == machine.store.revision
+    assert machine.store.locks.holds(b"x", 1)
+    assert not machine.store.locks.holds(b"x", 2)
 
 
 def test_waiters_are_served_first_in_first_out_in_the_revision_of_the_release(machine):
     apply(machine, *(acquire(key, "x") for key in "abcd"))
     assert standings(machine, "abcd") == "gqqq"
-    revision = machine.revision
+    revision = machine.store.revision
     assert apply(machine, free("a")) == ReleaseResult(True)
     assert changed(machine) == [("ENDED", "a", (1,), "RELEASED"), ("GRANTED", "b", (2,), None)]
     assert {change.revision for change in last_entry(machine).lock_changes} == {revision + 1}
-    assert machine.revision == revision + 1
+    assert machine.store.revision == revision + 1
     apply(machine, free("c"), free("b"))
     assert standings(machine, "abcd") == "eeeg"
     assert tokens(machine, "x") == (3,)
@@ -66,7 +66,7 @@ def test_a_waiter_learns_its_position_and_who_is_in_its_way(machine):
     assert apply(machine, acquire("c", "x", "y")) == AcquireResult(
         4, LockRequestState.QUEUED, LEASE, position=1, holders=(1, 2)
     )
-    assert machine.acquisition(b"b").position == 0
+    assert machine.store.acquisition(b"b").position == 0
     assert apply(machine, acquire("d", "a", "x")).position == 2, "of all queues the longest"
     apply(machine, *(acquire(f"r{number}", "z", mode=SHARED) for number in range(20)))
     assert len(apply(machine, acquire("w", "z")).holders) == 16
@@ -107,7 +107,7 @@ def test_a_counted_lock_has_as_many_holders_as_its_capacity(machine):
     assert standings(machine, "abcd") == "ggqq"
     apply(machine, free("b"))
     assert standings(machine, "acd") == "ggq"
-    assert machine.describe_lock(b"x", 1) == LockDescription(
+    assert machine.store.locks.describe(b"x", 1) == LockDescription(
         b"x",
         2,
         (LockRequestDescription(1, b"", LEASE, COUNTED, 1, 0),),
@@ -141,7 +141,7 @@ def test_several_locks_are_granted_together_once_their_place_heads_all_queues(ma
     apply(machine, free("b"))
     assert changed(machine)[1] == ("GRANTED", "all", (3, 4, 5), None)
     fences = (Fence(b"x", 3), Fence(b"y", 4), Fence(b"z", 5))
-    assert machine.acquisition(b"all").fences == fences
+    assert machine.store.acquisition(b"all").fences == fences
     apply(machine, free("all"))
     assert tokens(machine, "z") == (6,)
 
@@ -162,10 +162,10 @@ def test_a_place_with_several_locks_does_not_overtake_on_any_of_them(machine):
 
 def test_a_try_is_granted_or_ends_at_once(machine):
     assert apply(machine, acquire("a", "x", wait_ms=0)).standing is LockRequestState.GRANTED
-    revision, leases = machine.revision, machine.lease_count
+    revision, leases = machine.store.revision, machine.store.leases.granted_count
     tried = apply(machine, acquire("b", "x", wait_ms=0, ttl_ms=5_000))
     assert tried == AcquireResult(2, LockRequestState.ENDED, ending=Ending.TIMED_OUT)
-    assert (machine.revision, machine.lease_count) == (revision, leases)
+    assert (machine.store.revision, machine.store.leases.granted_count) == (revision, leases)
     assert last_entry(machine).lock_changes == []
     apply(machine, free("a"))
     assert apply(machine, acquire("b", "x", wait_ms=0, ttl_ms=5_000)) == tried
@@ -174,9 +174,9 @@ def test_a_try_is_granted_or_ends_at_once(machine):
 def test_a_repeated_acquire_returns_the_current_state_of_its_place(machine):
     granted = apply(machine, acquire("a", "x"))
     queued = apply(machine, acquire("b", "x"))
-    revision = machine.revision
+    revision = machine.store.revision
     assert apply(machine, acquire("a", "x"), acquire("b", "x")) == [granted, queued]
-    assert machine.revision == revision
+    assert machine.store.revision == revision
     apply(machine, free("a"))
     assert apply(machine, acquire("b", "x")).fences == (Fence(b"x", 2),)
     assert apply(machine, acquire("a", "x")) == AcquireResult(
@@ -186,9 +186,9 @@ def test_a_repeated_acquire_returns_the_current_state_of_its_place(machine):
 
 def test_a_repeated_acquire_with_its_own_lease_makes_no_second_lease(machine):
     granted = apply(machine, acquire("a", "x", ttl_ms=5_000))
-    leases = machine.lease_count
+    leases = machine.store.leases.granted_count
     assert apply(machine, acquire("a", "x", ttl_ms=5_000)) == granted
-    assert machine.lease_count == leases
+    assert machine.store.leases.granted_count == leases
 
 
 @pytest.mark.parametrize(
@@ -215,42 +215,42 @@ def test_an_ending_is_remembered_for_its_time(machine):
     apply(machine, at=59_999)
     assert standings(machine, "ab") == "ee"
     apply(machine, at=60_000)
-    assert machine.acquisition(b"a") is None
+    assert machine.store.acquisition(b"a") is None
     apply(machine, at=599_999)
     assert standings(machine, "b") == "e"
     apply(machine, at=600_000)
-    assert machine.acquisition(b"b") is None
+    assert machine.store.acquisition(b"b") is None
 
 
 def test_a_release_that_arrives_before_its_acquire_wins(machine):
-    revision = machine.revision
+    revision = machine.store.revision
     assert apply(machine, free("a")) == ReleaseResult(False)
     assert apply(machine, acquire("a", "x")).ending is Ending.RELEASED
     assert apply(machine, free("a")) == ReleaseResult(False)
-    assert (machine.revision, machine.describe_lock(b"x", 9)) == (revision, None)
+    assert (machine.store.revision, machine.store.locks.describe(b"x", 9)) == (revision, None)
     apply(machine, at=599_999)
     assert standings(machine, "a") == "e", "its acquire may be on its way for as long as any"
 
 
 def test_a_release_of_what_is_not_held_changes_nothing(machine):
     apply(machine, acquire("a", "x"))
-    revision = machine.revision
+    revision = machine.store.revision
     assert apply(machine, Release(fence=Fence(b"x", 2))) == ReleaseResult(False)
     assert apply(machine, Release(fence=Fence(b"y", 1))) == ReleaseResult(False)
-    assert (machine.revision, tokens(machine, "x")) == (revision, (1,))
+    assert (machine.store.revision, tokens(machine, "x")) == (revision, (1,))
 
 
 def test_releasing_by_one_fence_ends_the_whole_acquisition(machine):
     apply(machine, acquire("a", "x", "y"))
     assert apply(machine, Release(fence=Fence(b"y", 2))) == ReleaseResult(True)
-    assert machine.describe_lock(b"x", 9) is None
+    assert machine.store.locks.describe(b"x", 9) is None
 
 
 def test_a_release_can_carry_an_identity_and_a_fence(machine):
     apply(machine, acquire("a", "x"))
     request = Request(free("a"), identity=KeyRequestId(b"i"), fences=(Fence(b"x", 1),))
     assert apply(machine, request) == ReleaseResult(True)
-    assert apply(machine, request) == Replayed(ReleaseResult(True), machine.revision)
+    assert apply(machine, request) == Replayed(ReleaseResult(True), machine.store.revision)
 
 
 def test_a_full_memory_of_endings_refuses_new_acquisitions():
@@ -266,9 +266,13 @@ def test_endings_are_forgotten_in_order_and_a_bounded_number_an_entry():
     machine = with_lease(bootstrapped(expiries_per_entry=1))
     apply(machine, *(acquire(key, "x", wait_ms=0) for key in "abcd"), at=0)
     apply(machine, at=600_000)
-    assert [machine.acquisition(key) is None for key in (b"b", b"c", b"d")] == [True, False, False]
+    assert [machine.store.acquisition(key) is None for key in (b"b", b"c", b"d")] == [
+        True,
+        False,
+        False,
+    ]
     apply(machine, Put(b"k", b""))
-    assert machine.acquisition(b"d") is None, "two more for each command"
+    assert machine.store.acquisition(b"d") is None, "two more for each command"
 
 
 def test_an_owner_cannot_wait_for_itself(machine):
@@ -280,7 +284,7 @@ def test_an_owner_cannot_wait_for_itself(machine):
         Refused(Reason.ALREADY_HELD, "owner 'o' holds lock 'x' already"),
         Refused(Reason.ALREADY_HELD, "owner 'p' waits for lock 'x' already"),
     ]
-    assert machine.acquisition(b"d") is None
+    assert machine.store.acquisition(b"d") is None
 
 
 def test_places_without_an_owner_belong_to_different_owners(machine):
@@ -300,7 +304,7 @@ def test_places_without_an_owner_belong_to_different_owners(machine):
 def test_a_place_needs_a_lease_that_can_carry_it(machine, command, reason):
     apply(machine, Put(b"k", b"", ttl_ms=5_000))
     assert apply(machine, command).reason is reason
-    assert machine.place_count == 0
+    assert len(machine.store.locks) == 0
 
 
 def test_an_acquisition_cannot_make_more_leases_than_there_may_be():
@@ -331,27 +335,29 @@ def test_tokens_are_counted_over_all_locks_and_never_given_again(machine):
 def test_grants_beyond_the_bound_of_an_entry_follow_in_the_next():
     machine = with_lease(bootstrapped(grants_per_entry=2))
     apply(machine, acquire("w", "x"), *(acquire(key, "x", mode=SHARED) for key in "abcde"), at=7)
-    assert machine.next_deadline_ms() == 7 + 10_000
+    assert machine.store.next_deadline_ms() == 7 + 10_000
     apply(machine, free("w"))
     assert standings(machine, "abcde") == "ggqqq"
-    assert machine.next_deadline_ms() == 7, "there is something to do at once"
-    revision = machine.revision
+    assert machine.store.next_deadline_ms() == 7, "there is something to do at once"
+    revision = machine.store.revision
     apply(machine)
     assert standings(machine, "abcde") == "ggggq"
-    assert machine.revision == revision + 1
-    assert {change.revision for change in last_entry(machine).lock_changes} == {machine.revision}
+    assert machine.store.revision == revision + 1
+    assert {change.revision for change in last_entry(machine).lock_changes} == {
+        machine.store.revision
+    }
     assert apply(machine, acquire("f", "y")).standing is LockRequestState.GRANTED
     assert standings(machine, "abcde") == "ggggg"
-    assert machine.next_deadline_ms() == 7 + 10_000
-    revision = machine.revision
+    assert machine.store.next_deadline_ms() == 7 + 10_000
+    revision = machine.store.revision
     apply(machine)
-    assert machine.revision == revision
+    assert machine.store.revision == revision
 
 
 def test_described_places_start_with_the_oldest():
     machine = with_lease(bootstrapped())
     apply(machine, acquire("b", "x"), acquire("a", "x"))
-    assert [(place.key, bool(place.tokens)) for _, place in machine.places()] == [
+    assert [(place.key, bool(place.tokens)) for _, place in machine.store.locks.items()] == [
         (b"b", True),
         (b"a", False),
     ]
@@ -360,7 +366,7 @@ def test_described_places_start_with_the_oldest():
 def test_an_immediate_grant_does_not_count_towards_the_bound_of_an_entry():
     machine = with_lease(bootstrapped(grants_per_entry=1))
     apply(machine, *(acquire(f"{number}", f"l{number}") for number in range(9)))
-    assert machine.place_count == 9
+    assert len(machine.store.locks) == 9
     assert standings(machine, (f"{number}" for number in range(9))) == "g" * 9
 
 
@@ -368,18 +374,18 @@ def test_locks_are_listed_in_the_order_of_their_names(machine):
     apply(
         machine, *(acquire(name, name) for name in ("b2", "a", "b1", "b3", "c")), acquire("w", "b1")
     )
-    found, more = machine.list_locks(None, b"b", 2)
+    found, more = machine.store.locks.page(None, b"b", 2)
     assert [lock.name for lock in found] == [b"b1", b"b2"]
     assert (more, found[0].waiter_count) == (True, 1)
-    found, more = machine.list_locks(b"b2", b"b", 2)
+    found, more = machine.store.locks.page(b"b2", b"b", 2)
     assert ([lock.name for lock in found], more) == ([b"b3"], False)
 
 
 def test_an_unused_lock_takes_no_memory(machine):
     apply(machine, acquire("a", "x"), acquire("b", "x"), free("b"), free("a"))
-    assert machine.describe_lock(b"x", 9) is None
-    assert machine.list_locks(None, b"", 9) == ([], False)
-    assert machine.place_count == 0
+    assert machine.store.locks.describe(b"x", 9) is None
+    assert machine.store.locks.page(None, b"", 9) == ([], False)
+    assert len(machine.store.locks) == 0
 
 
 def test_confirming_an_unknown_place_says_so(machine):

@@ -37,11 +37,15 @@ ABSENT = Expect(absent=True)
 
 def test_an_empty_store_is_at_revision_one():
     machine = StateMachine()
-    assert (machine.revision, machine.index, machine.cluster_time_ms) == (1, 0, 0)
-    assert (machine.key_count, machine.lease_count, machine.state_bytes) == (0, 0, 0)
-    assert machine.next_deadline_ms() is None
-    assert machine.smallest_ttl_ms() is None
-    assert machine.get(b"k") is None
+    assert (machine.store.revision, machine.store.index, machine.store.cluster_time_ms) == (1, 0, 0)
+    assert (
+        len(machine.store.keys),
+        machine.store.leases.granted_count,
+        machine.store.keys.size_bytes,
+    ) == (0, 0, 0)
+    assert machine.store.next_deadline_ms() is None
+    assert machine.store.leases.smallest_ttl_ms() is None
+    assert machine.store.keys.entry(b"k") is None
 
 
 def test_a_write_takes_a_revision_even_of_an_equal_value():
@@ -53,12 +57,12 @@ def test_a_write_takes_a_revision_even_of_an_equal_value():
 def test_the_previous_entry_is_returned_only_on_request():
     machine = bootstrapped()
     assert apply(machine, Put(b"k", b"1", return_previous=True)).previous is None
-    first = machine.get(b"k")
+    first = machine.store.keys.entry(b"k")
     assert apply(machine, Put(b"k", b"2", return_previous=True)).previous == first
-    second = machine.get(b"k")
+    second = machine.store.keys.entry(b"k")
     assert apply(machine, Put(b"k", b"3")).previous is None
-    assert second != machine.get(b"k")
-    third = machine.get(b"k")
+    assert second != machine.store.keys.entry(b"k")
+    third = machine.store.keys.entry(b"k")
     assert apply(machine, Delete(b"k", return_previous=True)) == DeleteResult(1, third)
 
 
@@ -72,17 +76,17 @@ def test_a_delete_of_an_absent_key_takes_no_revision():
     machine = bootstrapped()
     assert apply(machine, Delete(b"k")) == DeleteResult(0)
     assert apply(machine, DeleteRange(b"", None)) == DeleteResult(0)
-    assert machine.revision == 1
+    assert machine.store.revision == 1
 
 
 def test_commands_that_change_no_key_take_an_index_but_no_revision():
     machine = bootstrapped()
     apply(machine, LeaseGrant(1_000, lease_id=5))
-    revision = machine.revision
+    revision = machine.store.revision
     apply(machine, at=10)
     apply(machine, LeaseKeepAlive(5), HashMarker(1), MemberDisk(Member("n1", 99)))
     apply(machine, CompareAndSet(b"k", b"v", Expect(version=1)), LeaseRevoke(404))
-    assert (machine.revision, machine.index) == (revision, 5)
+    assert (machine.store.revision, machine.store.index) == (revision, 5)
 
 
 def test_revisions_tell_the_store_revision_after_each_command():
@@ -112,11 +116,11 @@ def test_revisions_tell_the_store_revision_after_each_command():
 def test_compare_and_set_writes_only_if_all_expectations_hold(expect, holds):
     machine = bootstrapped()
     apply(machine, Put(b"k", b"1"), Put(b"k", b"2"))
-    before = machine.get(b"k")
+    before = machine.store.keys.entry(b"k")
     result = apply(machine, CompareAndSet(b"k", b"new", expect))
     after = KeyValue(b"k", b"new", 2, 4, 3, 0) if holds else before
     assert result == CasResult(holds, after)
-    assert machine.get(b"k") == after
+    assert machine.store.keys.entry(b"k") == after
 
 
 @pytest.mark.parametrize(
@@ -151,8 +155,8 @@ def test_a_range_goes_in_one_revision():
     machine = bootstrapped()
     apply(machine, *(Put(key, b"v") for key in (b"a", b"b", b"ba", b"c")))
     assert apply(machine, DeleteRange(b"b", b"c")) == DeleteResult(2)
-    assert machine.revision == 6
-    page = machine.page(b"", None, limit=9, max_bytes=99)
+    assert machine.store.revision == 6
+    page = machine.store.keys.page(b"", None, limit=9, max_bytes=99)
     assert [entry.key for entry in page.entries] == [b"a", b"c"]
     assert apply(machine, DeleteRange(b"c", b"a")) == DeleteResult(0)
     assert apply(machine, DeleteRange(b"", None)) == DeleteResult(2)
@@ -164,7 +168,7 @@ def test_a_range_beyond_the_limit_is_refused_with_its_count():
     refused = apply(machine, DeleteRange(b"", None))
     message = "the range holds 4 entries, the limit touched_entries is 3"
     assert refused == Refused(Reason.TOO_MANY_ENTRIES, message)
-    assert (machine.key_count, machine.revision) == (4, 5)
+    assert (len(machine.store.keys), machine.store.revision) == (4, 5)
     assert apply(machine, DeleteRange(b"1", None)) == DeleteResult(3)
 
 
@@ -173,7 +177,7 @@ def test_a_page_has_at_least_one_entry():
     apply(machine, *(Put(key, b"12345") for key in (b"a", b"b", b"c")))
 
     def keys(**bounds):
-        page = machine.page(b"", None, **bounds)
+        page = machine.store.keys.page(b"", None, **bounds)
         return [entry.key for entry in page.entries], page.more
 
     assert keys(limit=3, max_bytes=18) == ([b"a", b"b", b"c"], False)
@@ -181,18 +185,18 @@ def test_a_page_has_at_least_one_entry():
     assert keys(limit=3, max_bytes=17) == ([b"a", b"b"], True)
     assert keys(limit=3, max_bytes=0) == ([b"a"], True)
     assert keys(limit=3, max_bytes=3, keys_only=True) == ([b"a", b"b", b"c"], False)
-    only = machine.page(b"b", b"c", limit=3, max_bytes=99, keys_only=True)
+    only = machine.store.keys.page(b"b", b"c", limit=3, max_bytes=99, keys_only=True)
     assert only.entries == (KeyValue(b"b", b"", 3, 3, 1, 0),)
 
 
 def test_state_bytes_follow_every_change():
     machine = bootstrapped()
     apply(machine, Put(b"key", b"12345"))
-    assert machine.state_bytes == 8
+    assert machine.store.keys.size_bytes == 8
     apply(machine, Put(b"key", b"1"), Put(b"k", b""))
-    assert machine.state_bytes == 5
+    assert machine.store.keys.size_bytes == 5
     apply(machine, Delete(b"key"))
-    assert machine.state_bytes == 1
+    assert machine.store.keys.size_bytes == 1
 
 
 def test_indexes_increase_and_may_have_gaps():
@@ -207,7 +211,7 @@ def test_cluster_time_never_decreases_and_needs_a_stamp_to_advance():
     times = []
     for stamp in (5, 3, None, 6):
         apply(machine, at=stamp)
-        times.append(machine.cluster_time_ms)
+        times.append(machine.store.cluster_time_ms)
     assert times == [5, 5, 5, 6]
 
 
@@ -216,8 +220,12 @@ def test_the_first_bootstrap_wins():
     limits = ApplyLimits(leases=1)
     assert apply(machine, Bootstrap(7, MEMBERS, limits)) == MemberResult(7, "", 0)
     assert apply(machine, Bootstrap(8, (), ApplyLimits())) == MemberResult(7, "", 0)
-    assert (machine.cluster_id, machine.limits, machine.revision) == (7, limits, 1)
-    assert dict(machine.members) == {member.name: member for member in MEMBERS}
+    assert (machine.store.cluster_id, machine.store.limits, machine.store.revision) == (
+        7,
+        limits,
+        1,
+    )
+    assert dict(machine.store.members) == {member.name: member for member in MEMBERS}
 
 
 def test_sessions_of_different_clusters_have_different_numbers():
@@ -233,9 +241,9 @@ def test_sessions_of_different_clusters_have_different_numbers():
 
 def test_a_member_can_get_another_disk_and_an_unknown_name_cannot():
     machine = bootstrapped()
-    seen = machine.members
+    seen = machine.store.members
     assert apply(machine, MemberDisk(Member("n2", 99))) == MemberResult(7, "n2", 99)
-    assert machine.members["n2"] == Member("n2", 99)
+    assert machine.store.members["n2"] == Member("n2", 99)
     assert seen["n2"].disk_id == 12, "who holds the table keeps what it saw"
     message = "'n9' is no member; the members are: n1, n2, n3"
     assert apply(machine, MemberDisk(Member("n9", 1))) == Refused(Reason.MEMBER_UNKNOWN, message)

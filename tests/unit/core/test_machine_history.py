@@ -42,8 +42,8 @@ def test_each_revision_has_the_previous_values():
         (3, 7, (Event(b"k", second, first, Cause.REQUEST),)),
         (4, 7, (Event(b"k", None, second, Cause.REQUEST),)),
     ]
-    assert machine.history_after(1, 9) == last_entry(machine).changes
-    assert machine.history_after(2, 1) == last_entry(machine).changes[1:2]
+    assert machine.store.history.after(1, 9) == last_entry(machine).changes
+    assert machine.store.history.after(2, 1) == last_entry(machine).changes[1:2]
     apply(machine)
     assert last_entry(machine).changes == []
 
@@ -77,9 +77,9 @@ def test_an_entry_without_changes_is_not_in_the_history():
     apply(machine, LeaseGrant(1_000, 5), SetInvariant(b"k", False, minimum=0), SessionOpen())
     results = apply(machine, LeaseKeepAlive(5), Delete(b"k"), set_then_deleted, Txn(None, ()))
     assert not any(isinstance(result, Refused) for result in results)
-    assert (last_entry(machine).changes, machine.revision) == ([], 3)
+    assert (last_entry(machine).changes, machine.store.revision) == ([], 3)
     apply(machine, LeaseRevoke(5))
-    assert (last_entry(machine).changes, machine.revision) == ([], 4)
+    assert (last_entry(machine).changes, machine.store.revision) == ([], 4)
 
 
 def test_the_history_says_that_a_lease_ended():
@@ -105,7 +105,8 @@ def test_older_revisions_can_be_read():
     machine = bootstrapped()
     apply(machine, Put(b"a", b"1"), Put(b"b", b"1"), Put(b"a", b"2"), Delete(b"b"), Put(b"c", b""))
     assert [
-        get_at(machine, b"a", at) and get_at(machine, b"a", at).value for at in range(1, 7)
+        get_at(machine.store, b"a", at) and get_at(machine.store, b"a", at).value
+        for at in range(1, 7)
     ] == [
         None,
         b"1",
@@ -114,13 +115,13 @@ def test_older_revisions_can_be_read():
         b"2",
         b"2",
     ]
-    pages = [page_at(machine, b"", None, at, **WHOLE) for at in (1, 3, 6)]
+    pages = [page_at(machine.store, b"", None, at, **WHOLE) for at in (1, 3, 6)]
     assert [[entry.key for entry in page.entries] for page in pages] == [
         [],
         [b"a", b"b"],
         [b"a", b"c"],
     ]
-    only = page_at(machine, b"b", None, 3, limit=1, max_bytes=9, keys_only=True)
+    only = page_at(machine.store, b"b", None, 3, limit=1, max_bytes=9, keys_only=True)
     assert [entry.value for entry in only.entries] == [b""]
 
 
@@ -128,19 +129,25 @@ def test_old_history_is_dropped_inside_apply():
     machine = bootstrapped(history_revisions=2, history_ms=1_000)
     for number in range(5):
         apply(machine, Put(b"k", b"%d" % number), at=100 * number)
-    assert machine.compacted_revision == 1
+    assert machine.store.history.compacted_revision == 1
     apply(machine, at=1_150)
-    assert machine.compacted_revision == 3, "of 2 at 0 ms and 3 at 100 ms, 4 at 200 ms is younger"
-    assert get_at(machine, b"k", 3).value == b"1"
+    assert machine.store.history.compacted_revision == 3, (
+        "of 2 at 0 ms and 3 at 100 ms, 4 at 200 ms is younger"
+    )
+    assert get_at(machine.store, b"k", 3).value == b"1"
     apply(machine, at=9_000)
-    assert machine.compacted_revision == 4
-    assert [one.revision for one in machine.history_after(4, 9)] == [5, 6]
+    assert machine.store.history.compacted_revision == 4
+    assert [one.revision for one in machine.store.history.after(4, 9)] == [5, 6]
 
 
 def test_a_restore_begins_a_new_history():
     machine = bootstrapped()
     apply(machine, Put(b"k", b"v"), SessionOpen())
     again = machine.successor(index=0, leap=1_000)
-    assert (again.revision, again.compacted_revision, again.session_count) == (1_002, 1_002, 0)
-    assert again.history_after(1_002, 9) == []
-    assert get_at(again, b"k", 1_002) == again.get(b"k")
+    assert (
+        again.store.revision,
+        again.store.history.compacted_revision,
+        len(again.store.sessions),
+    ) == (1_002, 1_002, 0)
+    assert again.store.history.after(1_002, 9) == []
+    assert get_at(again.store, b"k", 1_002) == again.store.keys.entry(b"k")

@@ -25,15 +25,15 @@ from tests.support.core.states import apply, upgraded
 
 
 def remaining(machine):
-    return [each.remaining_ms for each in machine.list_leases(0, 9)[0]]
+    return [each.remaining_ms for each in machine.store.list_leases(0, 9)[0]]
 
 
 def test_each_lease_is_renewed_by_its_own_ttl_without_a_revision():
     machine = upgraded(6)
     apply(machine, LeaseGrant(2_000, 1), LeaseGrant(3_000, 2), LeaseGrant(4_000, 3))
-    revision = machine.revision
+    revision = machine.store.revision
     assert apply(machine, RenewLeases((2, 9, 1)), at=500) == RenewalResult((3_000, 0, 2_000))
-    assert (remaining(machine), machine.revision) == ([2_000, 3_000, 3_500], revision)
+    assert (remaining(machine), machine.store.revision) == ([2_000, 3_000, 3_500], revision)
     assert version_of(RenewLeases((1,))) == 6
 
 
@@ -41,8 +41,8 @@ def test_a_renewal_confirms_the_lock_of_its_lease():
     machine = upgraded(6)
     lease_id = apply(machine, Acquire(b"key", (b"lock",), ttl_ms=60_000)).lease_id
     apply(machine, RenewLeases((lease_id, 99)))
-    apply(machine, at=2 * machine.limits.attach_ms)
-    assert machine.place_count == 1
+    apply(machine, at=2 * machine.store.limits.attach_ms)
+    assert len(machine.store.locks) == 1
 
 
 def test_forbidden_and_unchecked_leases_are_skipped(monkeypatch):
@@ -77,7 +77,7 @@ def test_an_invalid_list_of_leases_is_rejected(lease_ids):
     ],
 )
 def test_the_upgrade_lifts_only_the_limits_at_their_old_default(version, given, expected):
-    limits = upgraded(version, **given).limits
+    limits = upgraded(version, **given).store.limits
     assert (limits.leases, limits.ttl_leases) == expected
 
 
@@ -91,5 +91,13 @@ def test_deadlines_of_several_leases():
     machine = upgraded(6)
     apply(machine, LeaseGrant(2_000, 1), LeaseGrant(1_000, 2), at=10)
 
-    assert [machine.first_expiry_ms(ids) for ids in ([1, 2], [1, 9], [9])] == [1_010, 2_010, inf]
-    assert [machine.count_due_leases(time_ms) for time_ms in (1_009, 1_010, 2_010)] == [0, 1, 2]
+    assert [machine.store.leases.first_expiry_ms(ids) for ids in ([1, 2], [1, 9], [9])] == [
+        1_010,
+        2_010,
+        inf,
+    ]
+    assert [machine.store.leases.count_due(time_ms) for time_ms in (1_009, 1_010, 2_010)] == [
+        0,
+        1,
+        2,
+    ]

@@ -63,15 +63,15 @@ def test_what_no_leader_may_propose(wrong):
 
 def test_rows_follow_the_list_and_both_are_in_a_snapshot_but_in_no_restored_one():
     machine = bootstrapped()
-    assert machine.configuration == Configure(0, tuple(Peer(each.name) for each in MEMBERS))
+    assert machine.store.configuration == Configure(0, tuple(Peer(each.name) for each in MEMBERS))
     changed = Configure(1, (LEARNER, *THREE.peers[:2]))
 
     apply(machine, changed)
 
     assert version_of(changed) == 4
-    assert [*machine.members.values()] == [Member("n0", EMPTY_SLOT), *MEMBERS[:2]]
+    assert [*machine.store.members.values()] == [Member("n0", EMPTY_SLOT), *MEMBERS[:2]]
     again = loaded(encoding(machine))
-    assert (again.configuration, digest(again)) == (changed, digest(machine))
+    assert (again.store.configuration, digest(again)) == (changed, digest(machine))
     with pytest.raises(CodecError, match="differs from the members"):
         loaded(encoding(machine).replace(b"\x02n0\x03h:0", b"\x02n9\x03h:0"))
-    assert restored(machine).configuration.peers == ()
+    assert restored(machine).store.configuration.peers == ()

@@ -33,7 +33,7 @@ def test_a_quota_limits_keys_and_bytes():
     assert allowed(machine, *writes, Put(b"a", b"outside")) == [False, True, True, False, True]
     assert allowed(machine, Txn(None, (Put(b"a/2", b""), Delete(b"a/1")))) == [True]
     assert allowed(machine, SetQuota(b"a/"), Put(b"a/3", b"")) == [True, True]
-    assert [tuple(quota[1:]) for quota in machine.quotas()] == [(1, 5, None)]
+    assert [tuple(quota[1:]) for quota in machine.store.quotas.rows()] == [(1, 5, None)]
 
 
 def test_shrinking_is_allowed_above_the_limit():
@@ -64,10 +64,10 @@ def test_many_keys_are_measured_over_several_entries(monkeypatch):
     monkeypatch.setattr("kvraft.core.tables.quotas.QUOTA_COUNTED_KEYS", 4)
     machine = upgraded(5)
     apply(machine, *(Put(b"%d" % n, b"v") for n in range(10)), SetQuota(b"", 99))
-    seen = [machine.quotas()[0].used_bytes]
-    while machine.next_deadline_ms() is not None:
+    seen = [machine.store.quotas.rows()[0].used_bytes]
+    while machine.store.next_deadline_ms() is not None:
         apply(machine)
-        seen.append(machine.quotas()[0].used_bytes)
+        seen.append(machine.store.quotas.rows()[0].used_bytes)
     assert seen == [8, 16, 20]
 
 
@@ -94,8 +94,8 @@ def test_counters_stay_exact_through_leases_ranges_snapshots_and_restores(monkey
         assert apply(machine, *batch, at=100 * step) == apply(twin, *batch, at=100 * step)
         assert digest(twin) == digest(machine)
         machine = restored(twin) if step % 50 == 49 else machine
-        entries = machine.page(b"", None, limit=99, max_bytes=9_999).entries
-        for limit, keys, size, uncounted in machine.quotas():
+        entries = machine.store.keys.page(b"", None, limit=99, max_bytes=9_999).entries
+        for limit, keys, size, uncounted in machine.store.quotas.rows():
             inside = [it for it in entries if it.key.startswith(limit.prefix)]
             counted = [it for it in inside if uncounted is None or it.key < uncounted]
             assert (keys, size) == (len(inside), sum(len(it.key + it.value) for it in counted))

@@ -34,9 +34,9 @@ def test_the_revision_only_rises_and_the_past_stays_readable():
     copy = loaded(encoding(machine))
     assert digest(copy) == digest(machine)
     for each in (machine, copy):
-        values = [get_at(each, b"a", at).value for at in (2, 9, HIGH, HIGH + 1)]
+        values = [get_at(each.store, b"a", at).value for at in (2, 9, HIGH, HIGH + 1)]
         assert values == [b"1", b"1", b"1", b"2"]
-        assert [change.revision for change in each.history_after(9, 9)] == [HIGH + 1]
+        assert [change.revision for change in each.store.history.after(9, 9)] == [HIGH + 1]
     assert version_of(RaiseRevision(HIGH)) == 6
 
 

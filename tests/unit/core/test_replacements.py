@@ -123,7 +123,7 @@ def test_a_snapshot_keeps_replacements_and_removals():
 
     again = loaded(encoding(machine))
 
-    assert (again.configuration, digest(again)) == (HALF_DONE, digest(machine))
+    assert (again.store.configuration, digest(again)) == (HALF_DONE, digest(machine))
 
 
 def test_the_members_of_an_unfinished_replacement_cannot_join_another_change():

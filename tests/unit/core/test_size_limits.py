@@ -9,7 +9,10 @@ def test_invariants_have_a_limited_number_of_prefix_lengths():
     machine = bootstrapped(prefix_lengths=1)
     results = apply(machine, *(SetInvariant(key, True, minimum=0) for key in (b"a", b"b", b"cc")))
 
-    assert (results[-1].reason, len(machine.invariants())) == (Reason.TOO_MANY_INVARIANTS, 2)
+    assert (results[-1].reason, len(machine.store.invariants.rows())) == (
+        Reason.TOO_MANY_INVARIANTS,
+        2,
+    )
 
 
 def test_the_updates_of_a_transaction_share_one_limit():

@@ -47,6 +47,7 @@ from tests.support.core.sections import (
 )
 from tests.support.core.states import (
     MEMBERS,
+    alter,
     apply,
     asked,
     bootstrapped,
@@ -113,7 +114,7 @@ def test_every_field_of_the_machine_is_in_the_encoding():
         seen.add(encoding(machine))
         return len(seen) == before + 1
 
-    machine.index += 1
+    machine._context.index += 1
     assert counts_as_new()
     machine._context.revision += 1
     assert counts_as_new()
@@ -123,9 +124,9 @@ def test_every_field_of_the_machine_is_in_the_encoding():
     assert counts_as_new()
     machine._leases.next_id += 1
     assert counts_as_new()
-    machine.cluster_id += 1
+    machine._context.cluster_id += 1
     assert counts_as_new()
-    machine.limits = ApplyLimits(leases=1)
+    alter(machine, limits=ApplyLimits(leases=1))
     assert counts_as_new()
     machine._member_disk(MemberDisk(Member("n1", 1)))
     assert counts_as_new()
@@ -143,7 +144,7 @@ def test_every_field_of_the_machine_is_in_the_encoding():
     assert counts_as_new()
     machine._deduplication.outcomes.add_key(b"new", 60, 1, ABANDONED)
     assert counts_as_new()
-    machine._keys.invariants.replace(SetInvariant(b"i", True, minimum=1), machine.limits)
+    machine._keys.invariants.replace(SetInvariant(b"i", True, minimum=1), machine.store.limits)
     assert counts_as_new()
     machine._history.compacted_revision += 1
     assert counts_as_new()
@@ -163,6 +164,7 @@ def test_every_attribute_of_the_machine_and_its_parts_is_stored_or_accounted_for
         *("unix_ms", "ending_leases", "ending_requests", "grants_left"),  # of the present entry
         *("audit", "changes", "results"),  # parts of the `EntryResult`
         *("requests", "sessions", "tables"),  # other names of stored tables
+        "store",  # the view of the state
         "next_version",  # equal to `version` between entries
         "unsettled",  # follows from the lock requests
     }
@@ -189,19 +191,16 @@ def test_a_state_loads_from_pieces_of_any_size(piece):
     again = loaded(encoding(machine), piece)
     assert digest(again) == digest(machine)
     everything = {"limit": 99, "max_bytes": 999}
-    assert again.page(b"", None, **everything) == machine.page(b"", None, **everything)
-    assert again.list_leases(0, 9) == machine.list_leases(0, 9)
-    assert again.members == machine.members
-    assert again.limits == machine.limits
-    for name in (
-        "index",
-        "revision",
-        "cluster_time_ms",
-        "cluster_id",
-        "state_bytes",
-        "lease_count",
-    ):
-        assert getattr(again, name) == getattr(machine, name)
+    assert again.store.keys.page(b"", None, **everything) == machine.store.keys.page(
+        b"", None, **everything
+    )
+    assert again.store.list_leases(0, 9) == machine.store.list_leases(0, 9)
+    assert again.store.members == machine.store.members
+    assert again.store.limits == machine.store.limits
+    for name in ("index", "revision", "cluster_time_ms", "cluster_id"):
+        assert getattr(again.store, name) == getattr(machine.store, name)
+    assert again.store.keys.size_bytes == machine.store.keys.size_bytes
+    assert again.store.leases.granted_count == machine.store.leases.granted_count
 
 
 def test_a_reloaded_state_behaves_the_same():
@@ -241,15 +240,19 @@ def test_the_hand_made_state_of_these_tests_loads():
             ),
         )
     )
-    assert machine.invariants() == (FIRST, SECOND)
-    assert [event.cause for event in machine.history_after(4, 9)[0].events] == [1, 2]
-    assert get_at(machine, b"d", 4) == KeyValue(b"d", b"v", 4, 4, 1, 0)
-    assert get_at(machine, b"d", 5) is get_at(machine, b"d", 3) is None
-    assert get_at(machine, b"c", 3) == KeyValue(b"c", b"v", 2, 2, 1, 0)
-    assert machine.describe_lease(3).keys == (b"a",)
-    assert machine.describe_lease(4).keys == (b"b",)
-    assert machine.get(b"c") == KeyValue(b"c", b"", 2, 5, 3, 0)
-    assert (machine.index, machine.revision, machine.cluster_time_ms) == (9, 5, 100)
+    assert machine.store.invariants.rows() == (FIRST, SECOND)
+    assert [event.cause for event in machine.store.history.after(4, 9)[0].events] == [1, 2]
+    assert get_at(machine.store, b"d", 4) == KeyValue(b"d", b"v", 4, 4, 1, 0)
+    assert get_at(machine.store, b"d", 5) is get_at(machine.store, b"d", 3) is None
+    assert get_at(machine.store, b"c", 3) == KeyValue(b"c", b"v", 2, 2, 1, 0)
+    assert machine.store.describe_lease(3).keys == (b"a",)
+    assert machine.store.describe_lease(4).keys == (b"b",)
+    assert machine.store.keys.entry(b"c") == KeyValue(b"c", b"", 2, 5, 3, 0)
+    assert (machine.store.index, machine.store.revision, machine.store.cluster_time_ms) == (
+        9,
+        5,
+        100,
+    )
     assert apply(machine, Resolve(SessionRequestId(2, 4, 4))) == Resolved(None)
     assert apply(machine, Resolve(KeyRequestId(b"k1"))) == Resolved(
         DeleteResult(1), 3, omitted=True
@@ -267,20 +270,20 @@ def test_the_size_of_a_backup_is_known_before_its_keys_are_read():
 
 def test_a_restore_reuses_no_ids_and_no_tokens():
     machine = full()
-    old = machine.revision
+    old = machine.store.revision
     lease_id = apply(machine, LeaseGrant(1_000)).lease_id
     session_id = apply(machine, SessionOpen()).session_id
     token = machine._locks.next_token
     first = restored(loaded(encoding(machine)), index=3)
-    assert (first.index, first.cluster_id, dict(first.members)) == (3, 0, {})
-    assert first.revision == old + 1 + REVISION_LEAP
+    assert (first.store.index, first.store.cluster_id, dict(first.store.members)) == (3, 0, {})
+    assert first.store.revision == old + 1 + REVISION_LEAP
     assert first._locks.next_token == token + REVISION_LEAP
-    assert first.cluster_time_ms == machine.cluster_time_ms
-    assert first.get(b"c") == machine.get(b"c")
-    assert first.list_leases(0, 9) == machine.list_leases(0, 9)
-    assert first.invariants() == machine.invariants()
+    assert first.store.cluster_time_ms == machine.store.cluster_time_ms
+    assert first.store.keys.entry(b"c") == machine.store.keys.entry(b"c")
+    assert first.store.list_leases(0, 9) == machine.store.list_leases(0, 9)
+    assert first.store.invariants.rows() == machine.store.invariants.rows()
     apply(first, Bootstrap(8, MEMBERS, ApplyLimits()))
-    assert first.cluster_id == 8
+    assert first.store.cluster_id == 8
     assert apply(first, LeaseGrant(1_000)).lease_id == lease_id + 1 + REVISION_LEAP
     assert apply(first, SessionOpen()).session_id == session_id + 1 + REVISION_LEAP
     assert digest(loaded(encoding(first))) == digest(first)
@@ -298,7 +301,7 @@ def test_a_restore_ends_sessions_and_keeps_what_was_done_under_keys():
     ended = apply(first, asked(Put(b"c", b"2"), SessionRequestId(2, 1, 1)))
     assert isinstance(ended, Refused)
     assert ended.reason is Reason.SESSION_EXPIRED
-    assert first.session_count == 0
+    assert len(first.store.sessions) == 0
     outcomes = first._deduplication.outcomes
     assert len(outcomes) == len(outcomes.keyed) == 2
     assert outcomes.size_bytes == loaded(encoding(first))._deduplication.outcomes.size_bytes
@@ -307,19 +310,19 @@ def test_a_restore_ends_sessions_and_keeps_what_was_done_under_keys():
 def test_a_restore_begins_a_new_history():
     """A watch from an older revision must be told that it missed changes."""
     first = restored(full())
-    assert first.compacted_revision == first.revision
-    assert first.history_after(first.compacted_revision, 9) == []
-    assert get_at(first, b"c", first.revision) == first.get(b"c")
+    assert first.store.history.compacted_revision == first.store.revision
+    assert first.store.history.after(first.store.history.compacted_revision, 9) == []
+    assert get_at(first.store, b"c", first.store.revision) == first.store.keys.entry(b"c")
     apply(first, Put(b"c", b"new"))
-    assert get_at(first, b"c", first.compacted_revision).value == b"4"
+    assert get_at(first.store, b"c", first.store.history.compacted_revision).value == b"4"
     assert digest(loaded(encoding(first))) == digest(first)
 
 
 CHANGES = {
     Section.COUNTERS: lambda machine: setattr(machine._locks, "next_token", 99),
-    Section.CLUSTER: lambda machine: setattr(machine, "cluster_id", 99),
+    Section.CLUSTER: lambda machine: alter(machine, cluster_id=99),
     Section.MEMBERS: lambda machine: machine._member_disk(MemberDisk(Member("n1", 99))),
-    Section.LIMITS: lambda machine: setattr(machine, "limits", ApplyLimits(leases=99)),
+    Section.LIMITS: lambda machine: alter(machine, limits=ApplyLimits(leases=99)),
     Section.LEASES: lambda machine: machine._leases.renew(5, 99_999),
     Section.KEYS: lambda machine: machine._keyspace.put(b"c", (b"rot", 2, 5, 3, 0)),
     Section.SESSIONS: lambda machine: machine._deduplication.sessions.use(1, 2, 50),
@@ -327,22 +330,26 @@ CHANGES = {
         machine._deduplication.outcomes.sequences
     ),
     Section.KEY_OUTCOMES: lambda machine: rot(machine._deduplication.outcomes.keyed),
-    Section.INVARIANTS: lambda machine: machine._keys.invariants.replace(FIRST, machine.limits),
+    Section.INVARIANTS: lambda machine: machine._keys.invariants.replace(
+        FIRST, machine.store.limits
+    ),
     Section.HISTORY: lambda machine: machine._history._chunks[0].causes.__setitem__(0, 2),
     Section.PLACES: lambda machine: machine._lock_requests.replace(
         1, machine._lock_requests.live(1)._replace(attach_deadline_ms=99_999)
     ),
     Section.ENDED_PLACES: lambda machine: rot_ending(machine._locks.ended.table),
-    Section.GUARDS: lambda machine: machine._keys.guards.replace(GuardPrefix(b"g"), machine.limits),
+    Section.GUARDS: lambda machine: machine._keys.guards.replace(
+        GuardPrefix(b"g"), machine.store.limits
+    ),
     Section.ACCESS: lambda machine: machine._execute(AddUser("u")),
     Section.LEASE_OWNERS: lambda machine: machine._leases.owners.put(5, (1, 0)),
     Section.SESSION_OWNERS: lambda machine: machine._deduplication.sessions.owners.put(1, (1, 0)),
     Section.PLACE_OWNERS: lambda machine: machine._lock_requests.owners.put(1, (1, 2)),
     Section.QUOTAS: lambda machine: machine._execute(SetQuota(b"a", 1)),
-    Section.TOKEN_DEADLINES: lambda machine: machine.access.token_deadlines.put(2, 5),
-    Section.LOGINS: lambda machine: machine.access.logins.add(bytes(32), Login(RECOVERY, 0)),
-    Section.LEASE_QUOTAS: lambda machine: machine.access.lease_quotas.update({1: 5}),
-    Section.REMOVED_USERS: lambda machine: machine.access.removed_users.update({1: "u"}),
+    Section.TOKEN_DEADLINES: lambda machine: machine.store.access.token_deadlines.put(2, 5),
+    Section.LOGINS: lambda machine: machine.store.access.logins.add(bytes(32), Login(RECOVERY, 0)),
+    Section.LEASE_QUOTAS: lambda machine: machine.store.access.lease_quotas.update({1: 5}),
+    Section.REMOVED_USERS: lambda machine: machine.store.access.removed_users.update({1: "u"}),
     Section.FOREIGN_KEYS: lambda machine: machine._leases.foreign_keys.put(b"a", 5),
 }
 
@@ -381,7 +388,7 @@ def test_the_state_hash_covers_every_section(part):
 
 def test_a_history_that_was_cut_inside_a_chunk_returns():
     machine = full()
-    machine.limits = replace(machine.limits, history_bytes=700)
+    alter(machine, limits=replace(machine.store.limits, history_bytes=700))
     apply(machine)
     kept, again = machine._history, loaded(encoding(machine))._history
     assert kept._chunks[0].first < kept._first

@@ -26,6 +26,7 @@ from tests.support.core.sections import (
     state,
 )
 from tests.support.core.states import (
+    alter,
     apply,
     bootstrapped,
     digest,
@@ -59,13 +60,13 @@ def test_places_endings_and_guards_survive_a_snapshot():
     assert encoding(returned) == encoding(machine)
     assert list(returned._lock_requests.locks) == list(machine._lock_requests.locks)
     for name in (b"n", b"x", b"y", b"z"):
-        assert returned.describe_lock(name, 9) == machine.describe_lock(name, 9)
+        assert returned.store.locks.describe(name, 9) == machine.store.locks.describe(name, 9)
     for asked in (b"both", b"next", b"r1", b"w", b"c1", b"try", b"never"):
-        told = returned.acquisition(asked)
-        assert told == machine.acquisition(asked)
+        told = returned.store.acquisition(asked)
+        assert told == machine.store.acquisition(asked)
         assert told is not None
-    assert returned.guards() == machine.guards()
-    assert returned.next_deadline_ms() == machine.next_deadline_ms()
+    assert returned.store.guards.rows() == machine.store.guards.rows()
+    assert returned.store.next_deadline_ms() == machine.store.next_deadline_ms()
 
 
 def test_a_reloaded_state_behaves_the_same():
@@ -76,20 +77,20 @@ def test_a_reloaded_state_behaves_the_same():
         apply(one, Acquire(b"new", (b"x",), lease_id=5), Release(b"next"), at=1_000)
     assert last_entry(returned).lock_changes == last_entry(machine).lock_changes
     assert digest(returned) == digest(machine)
-    assert machine.acquisition(b"new").standing == LockRequestState.GRANTED
+    assert machine.store.acquisition(b"new").standing == LockRequestState.GRANTED
 
 
 def test_grants_that_an_entry_did_not_reach_are_known_again():
     machine = with_locks()
-    machine.limits = replace(machine.limits, grants_per_entry=1)
+    alter(machine, limits=replace(machine.store.limits, grants_per_entry=1))
     apply(machine, Release(b"r1"), Release(b"both"), Release(b"r2"), at=400)
-    assert machine.next_deadline_ms() == 400
-    assert machine.acquisition(b"w").standing == LockRequestState.QUEUED
+    assert machine.store.next_deadline_ms() == 400
+    assert machine.store.acquisition(b"w").standing == LockRequestState.QUEUED
     returned = loaded(encoding(machine))
-    assert returned.next_deadline_ms() == 400
+    assert returned.store.next_deadline_ms() == 400
     for one in (machine, returned):
         apply(one)
-        assert one.acquisition(b"w").standing == LockRequestState.GRANTED
+        assert one.store.acquisition(b"w").standing == LockRequestState.GRANTED
     assert digest(returned) == digest(machine)
 
 
@@ -97,7 +98,7 @@ def test_a_wait_without_an_end_returns():
     """Its deadline is beyond int64: a valid request must never stop a snapshot."""
     machine = with_locks()
     apply(machine, Acquire(b"long", (b"x",), lease_id=5, wait_ms=(1 << 63) - 1), at=500)
-    assert machine.acquisition(b"long").standing == LockRequestState.QUEUED
+    assert machine.store.acquisition(b"long").standing == LockRequestState.QUEUED
     assert digest(loaded(encoding(machine))) == digest(machine)
 
 
@@ -135,14 +136,14 @@ def test_a_restore_ends_all_places_and_hands_out_no_number_twice():
     token, number, leases_before = (
         machine._locks.next_token,
         machine._lock_requests.next_id,
-        machine.lease_count,
+        machine.store.leases.granted_count,
     )
     first = restored(machine)
-    assert (first.place_count, first.describe_lock(b"x", 9)) == (0, None)
-    assert first.lease_count == leases_before
-    assert [guard.prefix for guard in first.guards()] == [b"g", b"h"]
-    assert first.acquisition(b"try").ending == Ending.TIMED_OUT
-    assert first.acquisition(b"both") is None
+    assert (len(first.store.locks), first.store.locks.describe(b"x", 9)) == (0, None)
+    assert first.store.leases.granted_count == leases_before
+    assert [guard.prefix for guard in first.store.guards.rows()] == [b"g", b"h"]
+    assert first.store.acquisition(b"try").ending == Ending.TIMED_OUT
+    assert first.store.acquisition(b"both") is None
     assert apply(first, Acquire(b"both", (b"x",), lease_id=5)) == AcquireResult(
         number + REVISION_LEAP, LockRequestState.GRANTED, 5, (Fence(b"x", token + REVISION_LEAP),)
     )

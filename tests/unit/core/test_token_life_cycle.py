@@ -66,7 +66,7 @@ def after(machine, passed_ms, *commands, skew_ms=0, caller=RECOVERY):
 
 
 def labels(machine, user="bob"):
-    return [token.name for token in machine.access.users[user].tokens]
+    return [token.name for token in machine.store.access.users[user].tokens]
 
 
 def token(label, ttl_ms=0, user="bob"):
@@ -87,12 +87,12 @@ def test_a_retried_creation_returns_the_same_token(machine):
 
 def test_an_expired_token_is_removed_after_a_day_without_any_command(machine):
     after(machine, 0, token("short", HOUR_MS), token("long", YEAR_MS), token("permanent"))
-    assert machine.next_deadline_ms() == HOUR_MS + EXPIRED_TOKEN_MS
-    after(machine, machine.next_deadline_ms() - 1)
+    assert machine.store.next_deadline_ms() == HOUR_MS + EXPIRED_TOKEN_MS
+    after(machine, machine.store.next_deadline_ms() - 1)
     assert labels(machine) == ["short", "long", "permanent"]
-    after(machine, machine.next_deadline_ms())
+    after(machine, machine.store.next_deadline_ms())
     assert (labels(machine), last_entry(machine).rights_changed) == (["long", "permanent"], True)
-    assert machine.access.by_proof(secret("short")) is None
+    assert machine.store.access.by_proof(secret("short")) is None
 
 
 def test_rotation_leaves_no_expired_tokens(machine):
@@ -110,10 +110,10 @@ def test_a_wall_clock_far_in_the_future_destroys_no_token(machine):
 
 def test_a_token_is_kept_while_the_wall_clock_accepts_it(machine):
     after(machine, 0, token("a", HOUR_MS))
-    after(machine, machine.next_deadline_ms(), token("b"), skew_ms=-YEAR_MS)
+    after(machine, machine.store.next_deadline_ms(), token("b"), skew_ms=-YEAR_MS)
     assert labels(machine) == ["a", "b"]
-    after(machine, machine.next_deadline_ms())
-    assert (labels(machine), machine.next_deadline_ms()) == (["b"], None)
+    after(machine, machine.store.next_deadline_ms())
+    assert (labels(machine), machine.store.next_deadline_ms()) == (["b"], None)
 
 
 @pytest.mark.parametrize("command", [token("new"), ChangeUser("bob", add_certificates=("new",))])
@@ -130,9 +130,9 @@ def test_tokens_of_version_5_count_until_the_upgrade_and_are_removed_after_it():
     old = [AddToken("bob", secret(it), "", NOW + 1) for it in range(CREDENTIALS_PER_USER)]
     after(machine, 0, *old[1:])
     assert after(machine, YEAR_MS, old[0])[0].reason is Reason.ACCESS_LIMIT
-    assert machine.next_deadline_ms() is None
+    assert machine.store.next_deadline_ms() is None
     upgrade(machine)
-    after(machine, machine.next_deadline_ms())
+    after(machine, machine.store.next_deadline_ms())
     assert labels(machine) == []
 
 
@@ -141,7 +141,7 @@ def test_an_entry_removes_a_bounded_number_of_tokens(machine):
     after(machine, 0, *(token((it, number), 1, it) for it in users for number in range(50)))
     after(machine, YEAR_MS)
     assert sum(len(labels(machine, it)) for it in users) == 150 - REMOVED_TOKENS_PER_ENTRY
-    assert machine.next_deadline_ms() < machine.cluster_time_ms
+    assert machine.store.next_deadline_ms() < machine.store.cluster_time_ms
 
 
 def test_the_removal_of_a_token_does_not_permit_a_lockout(machine):
@@ -160,25 +160,34 @@ def test_the_largest_ttl_can_be_stored(machine):
 
 
 def with_password(machine, user):
-    by(machine, ADA, ChangeUser(user, password=Password(b"salt", secret((user, machine.index)))))
-    return machine.access.by_credential(machine.access.users[user].password.credential_id)
+    by(
+        machine,
+        ADA,
+        ChangeUser(user, password=Password(b"salt", secret((user, machine.store.index)))),
+    )
+    return machine.store.access.by_credential(
+        machine.store.access.users[user].password.credential_id
+    )
 
 
 def logins(machine, names):
-    return [name for name in names if machine.access.login(secret(name))]
+    return [name for name in names if machine.store.access.login(secret(name))]
 
 
 def test_a_logout_ends_one_login_of_the_callers_user(machine):
     alice = with_password(machine, "alice")
-    revision = machine.access.revision
+    revision = machine.store.access.revision
     by(machine, alice, AddLogin(secret(1), 99), AddLogin(secret(2)))
     by(machine, BOB, EndLogin(secret(1)))
-    assert machine.access.login(secret(1)) == (alice, 99)
-    assert (machine.access.revision, machine.access.by_proof(secret(1))) == (revision, None)
+    assert machine.store.access.login(secret(1)) == (alice, 99)
+    assert (machine.store.access.revision, machine.store.access.by_proof(secret(1))) == (
+        revision,
+        None,
+    )
     by(machine, alice, EndLogin(secret(1)))
     assert (logins(machine, [1, 2]), last_entry(machine).rights_changed) == ([2], True)
-    assert machine.access.revision == revision
-    assert machine.access.rights(alice) is not None
+    assert machine.store.access.revision == revision
+    assert machine.store.access.rights(alice) is not None
 
 
 @pytest.mark.parametrize("mode", list(Mode))
@@ -211,7 +220,7 @@ def test_a_secret_identifies_one_caller(machine):
     alice, bob = with_password(machine, "alice"), with_password(machine, "bob")
     by(machine, ADA, token("token"))
     first, again = by(machine, alice, *[AddLogin(secret("login"))] * 2)
-    assert first == again == AccessResult(machine.access.revision)
+    assert first == again == AccessResult(machine.store.access.revision)
     refused = by(machine, bob, AddLogin(secret("login")), AddLogin(secret("token")))
     refused += by(machine, ADA, token("login"), token("login", user="alice"))
     assert {each.reason for each in refused} == {Reason.CREDENTIAL_EXISTS}
@@ -221,7 +230,7 @@ def test_endless_logins_end_only_the_oldest_of_the_same_user(machine):
     by(machine, with_password(machine, "bob"), AddLogin(secret("bob")))
     numbers = range(LOGINS_PER_USER + 10)
     results = by(machine, with_password(machine, "alice"), *map(AddLogin, map(secret, numbers)))
-    assert set(results) == {AccessResult(machine.access.revision)}
+    assert set(results) == {AccessResult(machine.store.access.revision)}
     assert logins(machine, ["bob", *numbers]) == ["bob", *numbers[10:]]
     assert isinstance(by(machine, ADA, token("a", user="alice")), TokenResult)
 
@@ -253,13 +262,13 @@ def test_bad_fields_are_invalid(command):
 
 def restore(backup, cluster_id):
     machine = loaded(encoding(restored(loaded(backup))))
-    apply(machine, Bootstrap(cluster_id, MEMBERS, machine.limits))
+    apply(machine, Bootstrap(cluster_id, MEMBERS, machine.store.limits))
     return machine
 
 
 def new_ids(machine):
     by(machine, RECOVERY, AddUser("new"), AddToken("new", secret("new")))
-    user = machine.access.users["new"]
+    user = machine.store.access.users["new"]
     return {user.user_id, user.tokens[0].credential_id}
 
 
@@ -286,7 +295,7 @@ def test_a_restore_ends_all_logins(machine):
     alice = with_password(machine, "alice")
     by(machine, alice, AddLogin(secret(1)))
     machine = restore(encoding(machine), 8)
-    assert (logins(machine, [1]), machine.access.rights(alice).user) == ([], "alice")
+    assert (logins(machine, [1]), machine.store.access.rights(alice).user) == ([], "alice")
 
 
 # -- Snapshots
@@ -345,6 +354,6 @@ def test_an_inconsistent_section_is_refused(machine, kind, items, words):
 
 def test_a_state_of_version_5_has_none_of_these_sections(machine):
     quota = pack("<2q", 1, 1)
-    assert loaded(with_section(machine, Section.LEASE_QUOTAS, quota)).lease_quotas()
+    assert loaded(with_section(machine, Section.LEASE_QUOTAS, quota)).store.lease_quotas()
     with pytest.raises(CodecError, match="found section 22"):
         loaded(with_section(with_users(), Section.LEASE_QUOTAS, quota))

@@ -7,7 +7,6 @@ from kvraft.core.format.commands import (
     ActionKind,
     Delete,
     DeleteRange,
-    Entry,
     Get,
     GetRange,
     LeaseGrant,
@@ -58,7 +57,7 @@ def stored(**limits):
     machine = bootstrapped(**limits)
     apply(machine, *(Put(key, b"1") for key in (b"a", b"b", b"c")), LeaseGrant(9_000, LEASE))
     apply(machine, Put(b"d", b"1", lease_id=LEASE), Put(b"e", b"1", lease_id=LEASE))
-    assert machine.revision == 7
+    assert machine.store.revision == 7
     return machine
 
 
@@ -82,7 +81,11 @@ def test_all_operations_take_one_revision_and_answer_in_order():
             GetResult(a),
         ),
     )
-    assert (machine.revision, machine.get(b"a"), machine.get(b"b")) == (8, a, None)
+    assert (
+        machine.store.revision,
+        machine.store.keys.entry(b"a"),
+        machine.store.keys.entry(b"b"),
+    ) == (8, a, None)
 
 
 def test_a_false_condition_is_reported_and_the_other_list_runs():
@@ -91,7 +94,10 @@ def test_a_false_condition_is_reported_and_the_other_list_runs():
     result = apply(machine, Txn(condition, (Put(b"x", b""),), (Put(b"y", b""),)))
     standing = (KeyValue(b"a", b"1", 2, 2, 1, 0), KeyValue(b"c", b"1", 4, 4, 1, 0))
     assert result.unmet == Unmet(1, (), standing)
-    assert (machine.get(b"x"), machine.get(b"y").mod_revision) == (None, 8)
+    assert (machine.store.keys.entry(b"x"), machine.store.keys.entry(b"y").mod_revision) == (
+        None,
+        8,
+    )
 
 
 def test_a_transaction_without_changes_takes_no_revision():
@@ -100,7 +106,7 @@ def test_a_transaction_without_changes_takes_no_revision():
     result = apply(machine, then(Get(b"a"), Delete(b"no"), minimum, DeleteRange(b"x", None)))
     a = KeyValue(b"a", b"1", 2, 2, 1, 0)
     assert result.results[2] == UpdateResult(a, a)
-    assert (machine.revision, last_entry(machine).changes) == (7, [])
+    assert (machine.store.revision, last_entry(machine).changes) == (7, [])
 
 
 def test_a_range_read_sees_what_was_written_and_deleted_before_it():
@@ -146,7 +152,9 @@ def test_a_deleted_range_is_gone_for_what_follows():
     first, second, page, read, nested = result.results
     assert (first, second) == (DeleteResult(2), DeleteResult(2))
     assert (keys_of(page), read, nested.unmet) == ([b"e"], GetResult(None), None)
-    assert [entry.key for entry in machine.page(b"", None, limit=9, max_bytes=99).entries] == [
+    assert [
+        entry.key for entry in machine.store.keys.page(b"", None, limit=9, max_bytes=99).entries
+    ] == [
         b"e",
         b"x",
     ]
@@ -169,7 +177,7 @@ def test_a_nested_condition_sees_what_was_written_before_it():
     assert result.results[5].unmet is None
     assert result.results[2] == TxnResult(None, (PutResult(KeyValue(b"yes", b"", 8, 8, 1, 0)),))
     assert result.results[3].unmet == Unmet(0, (), ())
-    assert machine.get(b"other").mod_revision == 8
+    assert machine.store.keys.entry(b"other").mod_revision == 8
 
 
 REFUSED = {
@@ -201,9 +209,9 @@ def test_a_refused_operation_leaves_no_trace(operation, reason, nested):
     place = "then[3]: then[1]: " if nested else "then[3]: "
     assert (refused.reason, refused.message.startswith(place)) == (reason, True), refused
     apply(other)
-    assert machine.revision == other.revision
+    assert machine.store.revision == other.store.revision
     assert digest(machine) == digest(other)
-    again = [each.apply(each.index + 1, Entry(9_000, (txn,))) for each in (machine, other)]
+    again = [apply(each, txn, at=9_000) for each in (machine, other)]
     assert again[0] == again[1]
 
 
@@ -219,11 +227,11 @@ def test_the_limit_of_a_lease_holds_over_the_sum():
     refused = apply(machine, then(*puts))
     message = "then[1]: lease 5 has 3 keys, the limit keys_per_lease is 3"
     assert refused == Refused(Reason.LEASE_FULL, message)
-    assert machine.describe_lease(LEASE).keys == (b"d", b"e")
+    assert machine.store.describe_lease(LEASE).keys == (b"d", b"e")
     for leaving in (Delete(b"d"), Put(b"d", b""), DeleteRange(b"d", b"e")):
         machine = stored(keys_per_lease=3)
         apply(machine, then(leaving, *puts))
-        assert machine.describe_lease(LEASE).keys == (b"e", b"x", b"y")
+        assert machine.store.describe_lease(LEASE).keys == (b"e", b"x", b"y")
 
 
 def test_the_limit_of_ttl_leases_holds_over_the_sum():
@@ -234,9 +242,9 @@ def test_the_limit_of_ttl_leases_holds_over_the_sum():
     message = "then[1]: 2 keys have a ttl_ms, the limit ttl_leases is 2"
     assert refused == Refused(Reason.TOO_MANY_LEASES, message)
     apply(machine, then(Delete(b"k"), *puts))
-    assert machine.key_count == 2
+    assert len(machine.store.keys) == 2
     apply(machine, then(Put(b"x", b"", ttl_ms=2_000), Put(b"y", b"", ttl_ms=2_000)))
-    assert machine.smallest_ttl_ms() == 2_000
+    assert machine.store.leases.smallest_ttl_ms() == 2_000
     apply(machine, LeaseGrant(9_000, 50))
     moved = then(Put(b"x", b"", lease_id=50), Put(b"z", b"", ttl_ms=3_000))
     assert isinstance(apply(machine, moved), TxnResult)
@@ -247,7 +255,7 @@ def test_ids_of_implicit_leases_are_known_before_they_begin():
     apply(machine, LeaseGrant(1_000, lease_id=2))
     result = apply(machine, then(Put(b"x", b"", ttl_ms=1_000), Put(b"y", b"", ttl_ms=2_000)))
     assert [one.entry.lease_id for one in result.results] == [6, 7]
-    assert machine.describe_lease(7).keys == (b"y",)
+    assert machine.store.describe_lease(7).keys == (b"y",)
     apply(machine, DeleteRange(b"x", None), LeaseRevoke(2))
     assert apply(machine, LeaseGrant(1_000)).lease_id == 8, "an id is never handed out twice"
 
@@ -265,9 +273,9 @@ def test_an_update_keeps_the_lease_unless_one_is_given():
     machine = stored()
     apply(machine, LeaseGrant(9_000, 50))
     apply(machine, then(add(b"d", 1), add(b"e", 1, lease_id=50), add(b"a", 1, ttl_ms=1_000)))
-    assert machine.get(b"d").lease_id == LEASE
-    assert machine.describe_lease(50).keys == (b"e",)
-    assert machine.describe_lease(machine.get(b"a").lease_id).ttl_ms == 1_000
+    assert machine.store.keys.entry(b"d").lease_id == LEASE
+    assert machine.store.describe_lease(50).keys == (b"e",)
+    assert machine.store.describe_lease(machine.store.keys.entry(b"a").lease_id).ttl_ms == 1_000
     assert apply(machine, LeaseRevoke(LEASE)).deleted == 1
 
 
@@ -295,7 +303,7 @@ def test_values_beyond_the_bytes_of_a_reply_are_left_out():
     apply(machine, Put(b"a", bytes(4)), Put(b"b", bytes(7)), Put(b"c", bytes(2)))
     clause = Clause(b"c", Target.VALUE, Operator.EQ, (b"",))
     result = apply(machine, Txn(clause, (), (Get(b"a"), GetRange(b"b", None, 9), Get(b"a"))))
-    c, b, a = (machine.get(key) for key in (b"c", b"b", b"a"))
+    c, b, a = (machine.store.keys.entry(key) for key in (b"c", b"b", b"a"))
     omitted = b._replace(value=b"", value_omitted=True)
     assert result.unmet.entries == (c,)
     assert result.results == (
@@ -310,7 +318,7 @@ def test_values_beyond_the_bytes_of_a_reply_are_left_out():
     assert updated.entry.value == bytes(7) + b"x"
     assert updated.previous == omitted
     assert apply(machine, Put(b"b", bytes(9), return_previous=True)).previous.value_omitted
-    assert machine.get(b"b").value == bytes(9)
+    assert machine.store.keys.entry(b"b").value == bytes(9)
 
 
 def test_a_page_in_a_transaction_ends_with_the_bytes_of_its_keys():
@@ -334,4 +342,4 @@ def test_events_are_in_the_order_of_the_actions():
         Event(b"c", None, before[b"c"], Cause.REQUEST),
         Event(b"a", (b"2", 2, 8, 2, 0), before[b"a"], Cause.REQUEST),
     )
-    assert machine.history_after(7, 9) == [revision]
+    assert machine.store.history.after(7, 9) == [revision]

@@ -44,6 +44,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import restored
 from tests.support.core.states import (
     MEMBERS,
+    alter,
     apply,
     bootstrapped,
     digest,
@@ -75,7 +76,7 @@ def test_a_version_waits_until_every_member_knows_it(late, names):
     apply(machine, *knowing(3), MemberDisk(late))
     refused = apply(machine, Upgrade(3))
     assert refused == Refused(Reason.UPGRADE_PENDING, f"version 3 is not known to {names}")
-    assert machine.version == 2
+    assert machine.store.version == 2
 
 
 @pytest.mark.parametrize("late", [Member("n3", 13), Member("n3", EMPTY_SLOT)])
@@ -98,7 +99,7 @@ def test_a_new_version_holds_from_the_next_entry_on():
     change = Update(b"k", (Action(ActionKind.JSON_SET, b"2", "/b"),))
     _, first = apply(machine, Upgrade(3), change)
     assert first.entry.value == b'{"a":1.5,"b":2}'
-    assert (apply(machine, Upgrade(2)), machine.version) == (UpgradeResult(3), 3)
+    assert (apply(machine, Upgrade(2)), machine.store.version) == (UpgradeResult(3), 3)
 
 
 @pytest.mark.parametrize(
@@ -149,13 +150,13 @@ def test_the_first_release_reads_a_state_until_the_switch():
     assert len(encoding(machine)) == len(before)
     apply(machine, Upgrade(3))
     again = loaded(encoding(machine))
-    assert (again.version, digest(again)) == (3, digest(machine))
+    assert (again.store.version, digest(again)) == (3, digest(machine))
     assert len(encoding(machine)) == len(before) + 2
 
 
 def test_a_state_of_a_newer_version_is_refused_by_name():
     machine = upgraded()
-    machine.version = NEWEST_VERSION + 1
+    alter(machine, version=NEWEST_VERSION + 1)
     with pytest.raises(UnknownCommandError, match=f"version {NEWEST_VERSION + 1}, but this node"):
         loaded(encoding(machine))
 
@@ -165,7 +166,7 @@ def test_limits_are_changed_for_all():
     limits = replace(ApplyLimits(), leases=7, sessions=20_000)
     changed = apply(machine, SetLimits((Limit("leases", 7), Limit("sessions", 20_000))))
     assert changed == LimitsResult(limits)
-    assert machine.limits == loaded(encoding(machine)).limits == limits
+    assert machine.store.limits == loaded(encoding(machine)).store.limits == limits
 
 
 @pytest.mark.parametrize(
@@ -182,9 +183,9 @@ def test_limits_are_changed_for_all():
 )
 def test_a_limit_that_would_do_harm_is_refused(limit, words):
     machine = upgraded()
-    before = machine.limits
+    before = machine.store.limits
     assert apply(machine, SetLimits((limit,))) == Refused(Reason.INVALID, words)
-    assert machine.limits is before
+    assert machine.store.limits is before
 
 
 def test_the_limit_of_keys_and_values_is_part_of_the_state_once_it_is_set():
@@ -193,11 +194,11 @@ def test_the_limit_of_keys_and_values_is_part_of_the_state_once_it_is_set():
     older, machine = upgraded(), upgraded(4)
     assert apply(older, raise_it).reason is Reason.INVALID
     assert version_of(raise_it) == 4
-    assert loaded(encoding(machine)).limits.state_bytes == 0
+    assert loaded(encoding(machine)).store.limits.state_bytes == 0
 
     assert apply(machine, raise_it).limits.state_bytes == 1 << 30
     again = loaded(encoding(machine))
-    assert (again.limits, digest(again)) == (machine.limits, digest(machine))
+    assert (again.store.limits, digest(again)) == (machine.store.limits, digest(machine))
 
 
 def test_a_waiter_gets_the_lock_when_a_limit_is_raised():
@@ -215,11 +216,11 @@ def test_a_waiter_gets_the_lock_when_a_limit_is_raised():
 def test_a_new_cluster_keeps_the_limits_of_its_backup():
     begin = Bootstrap(8, MEMBERS, ApplyLimits())
     for machine, leases in ((upgraded(), 7), (bootstrapped(leases=7), 20_000)):
-        if machine.version == 3:
+        if machine.store.version == 3:
             apply(machine, SetLimits((Limit("leases", 7),)))
         new = restored(machine)
         apply(new, begin)
-        assert (new.version, new.limits.leases) == (machine.version, leases)
+        assert (new.store.version, new.store.limits.leases) == (machine.store.version, leases)
 
 
 def test_a_cluster_keeps_its_first_name_and_a_backup_leaves_it_behind():
@@ -228,16 +229,16 @@ def test_a_cluster_keeps_its_first_name_and_a_backup_leaves_it_behind():
     assert apply(machine, NameCluster("shop")) == NameResult("shop")
     assert apply(machine, NameCluster("bank")) == NameResult("shop")
     again = loaded(encoding(machine))
-    assert (again.cluster_name, digest(again)) == ("shop", digest(machine))
+    assert (again.store.cluster_name, digest(again)) == ("shop", digest(machine))
     assert len(encoding(machine)) == len(before) + len(b"\x04shop")
     new = restored(machine)
-    assert new.cluster_name == ""
+    assert new.store.cluster_name == ""
     apply(new, Bootstrap(8, MEMBERS, ApplyLimits()))
     assert apply(new, NameCluster("bank")) == NameResult("bank")
 
 
 def test_an_empty_machine_is_of_the_first_version():
-    assert StateMachine().version == FIRST_VERSION
+    assert StateMachine().store.version == FIRST_VERSION
 
 
 def test_an_older_node_stops_at_a_switch_that_it_does_not_know():

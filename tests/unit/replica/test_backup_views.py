@@ -8,12 +8,13 @@ from kvraft.core.format.commands import Entry, HashMarker, Put, Reason, encode_e
 from kvraft.replica.backup_views import BackupAbortedError
 from kvraft.replica.limits import BACKUP_MEMORY_SHARE, ReplicaLimits
 from kvraft.replica.peer_messages import HashReport, decode
+from tests.support.core.states import alter
 
 VALUE = bytes(10_000)
 
 
 def apply(rig, *commands):
-    rig.replica.apply(rig.replica.machine.index + 1, encode_entry(Entry(None, commands)))
+    rig.replica.apply(rig.replica.store.index + 1, encode_entry(Entry(None, commands)))
 
 
 def puts(count):
@@ -82,7 +83,7 @@ def test_a_snapshot_takes_the_allowance_only_beyond_its_reserve(make_rig, change
     rig = make_rig(limits=ReplicaLimits(snapshot_log_bytes=1, snapshot_backlog_bytes=0))
     rig.bootstrap()
     machine = rig.replica.machine
-    machine.limits = replace(machine.limits, history_bytes=1)
+    alter(machine, limits=replace(machine.store.limits, history_bytes=1))
     rig.replica._snapshotter.abort()
     apply(rig, *puts(20))
     rig.replica.resources.fit_watches(55_000 * BACKUP_MEMORY_SHARE)

@@ -158,7 +158,7 @@ def test_a_shared_acquire_beside_shared_holders_is_proposed_at_once(rig):
 
 
 def test_acquires_and_keepalives_gather_together(held):
-    lease_id = held.replica.machine.acquisition(b"holder").lease_id
+    lease_id = held.replica.store.acquisition(b"holder").lease_id
     held.submit(LeaseKeepAlive(lease_id))
     held.submit(acquire(b"a"))
     held.tick()

@@ -36,7 +36,7 @@ def apply(rig, *commands):
 
 def switch(rig, mode):
     apply(rig, As(RECOVERY, SetAccess(mode)))
-    return rig.replica.machine.index
+    return rig.replica.store.index
 
 
 def know(rig, **versions):

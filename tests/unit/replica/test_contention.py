@@ -159,7 +159,7 @@ def test_a_loaded_state_has_its_holders_and_waiters(seen: Seen) -> None:
     other = Seen()
     other.do(acquire(b"a", max_hold_ms=100), acquire(b"b"), acquire(b"c", b"n"))
     seen.machine = other.machine
-    seen.contention.replaced(seen.machine.places())
+    seen.contention.replaced(seen.machine.store.locks.items())
     assert seen.contention.waiting == 1
     assert seen.contention.waiters() == {b"l": 1}
     assert seen.contention.overheld(1_100) == {}
@@ -175,7 +175,7 @@ def test_nothing_is_left_of_places_that_are_gone(seen: Seen) -> None:
     for number in reversed(range(20)):
         seen.do(Release(key=b"x%d" % number), Release(key=b"%d" % number))
     assert seen.contention.abandoned
-    assert seen.machine.place_count == 0
+    assert len(seen.machine.store.locks) == 0
     assert (seen.contention._queued, seen.contention._holds) == ({}, {})
 
 

@@ -89,7 +89,7 @@ def machine() -> StateMachine:
     ],
 )
 def test_the_estimated_cost_of_each_command(machine, command, least, most) -> None:
-    assert least <= EntryCosts(machine, WIDE).of(command) <= most
+    assert least <= EntryCosts(machine.store, WIDE).of(command) <= most
 
 
 def test_a_value_in_the_same_entry_counts_for_later_commands(machine) -> None:
@@ -103,7 +103,7 @@ def test_a_value_in_the_same_entry_counts_for_later_commands(machine) -> None:
         Txn(None, (Put(b"new", large),)),
         update(ActionKind.APPEND, key=b"new", operand=large),
     ):
-        costs = EntryCosts(machine, WIDE)
+        costs = EntryCosts(machine.store, WIDE)
         costs.of(first)
         assert 95 <= costs.of(update(ActionKind.JSON_ADD, key=b"new")) <= 105, first
         assert 95 <= costs.of(reading) <= 105, first
@@ -136,7 +136,7 @@ def test_the_estimated_cost_of_lock_commands() -> None:
     machine = StateMachine()
 
     def cost(command) -> int:
-        return EntryCosts(machine, WIDE).of(command)
+        return EntryCosts(machine.store, WIDE).of(command)
 
     def apply(*commands) -> list:
         return apply_entry(machine, Entry(None, commands))

@@ -11,6 +11,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader
 from kvraft.replica.cluster.defaults import default_history_bytes
 from kvraft.replica.limits import ReplicaLimits, snapshot_due_bytes
+from tests.support.core.states import alter
 
 MIB = 1 << 20
 
@@ -19,7 +20,7 @@ MIB = 1 << 20
 def _newest_members(rig) -> None:
     rig.consensus.known = {
         name: replace(rig.consensus.hello(name), disk_id=it.disk_id, command_version=NEWEST_VERSION)
-        for name, it in rig.replica.machine.members.items()
+        for name, it in rig.replica.store.members.items()
     }
 
 
@@ -27,8 +28,8 @@ def settle(rig) -> ApplyLimits:
     for _ in range(12):
         rig.tick(1.1)
         rig.consensus.commit()
-    assert rig.replica.machine.version >= 6
-    return rig.replica.machine.limits
+    assert rig.replica.store.version >= 6
+    return rig.replica.store.limits
 
 
 def set_limit(rig, name: str, mebibytes: int) -> ApplyLimits:
@@ -50,8 +51,8 @@ def test_the_limit_follows_the_quota_until_an_operator_changes_it(rig):
     assert set_limit(rig, "history_bytes", 3_000).history_bytes == 3_000 * MIB
     limits = set_limit(rig, "state_bytes", 1_024)
     assert (limits.history_bytes, limits.default_history_bytes) == (3_000 * MIB, 128 * MIB)
-    index = rig.replica.machine.index
-    assert (settle(rig), rig.replica.machine.index) == (limits, index)
+    index = rig.replica.store.index
+    assert (settle(rig), rig.replica.store.index) == (limits, index)
 
 
 def test_the_default_gives_way_to_the_keys_and_returns_with_a_margin(rig, monkeypatch):
@@ -70,11 +71,11 @@ def test_the_default_gives_way_to_the_keys_and_returns_with_a_margin(rig, monkey
 def test_a_snapshot_keeps_the_default(quota):
     limits = ApplyLimits(state_bytes=quota).with_defaults(128 * MIB)
     machine = StateMachine()
-    machine.limits = limits
+    alter(machine, limits=limits)
     loader = StateLoader()
     for block in machine.freeze().blocks():
         loader.feed(block)
-    assert loader.finish().limits == limits
+    assert loader.finish().store.limits == limits
 
 
 @pytest.mark.parametrize(("version", "reason"), [(5, Reason.INVALID), (6, None)])

@@ -47,7 +47,7 @@ def codes(rig):
 
 
 def refusal(rig, command):
-    denied = rig.replica.space.check(command, rig.replica.machine)
+    denied = rig.replica.space.check(command, rig.replica.store)
     assert denied is None or denied.outcome is Outcome.NOT_APPLIED
     return denied and denied.reason
 
@@ -81,7 +81,7 @@ def test_the_estimate_covers_the_snapshot_with_its_history(rig, size):
     machine = rig.replica.machine
     actual = sum(map(len, machine.freeze().blocks()))
 
-    assert actual <= snapshot_bytes(machine.amounts()) <= actual + 100 * 100
+    assert actual <= snapshot_bytes(machine.store.amounts()) <= actual + 100 * 100
 
 
 def test_the_manuals_sizes_follow_from_the_estimate():
@@ -141,7 +141,7 @@ def test_a_full_leader_appends_nothing_and_expires_no_lease(rig):
 
     rig.set_disk(300)
     apply(rig, PUT)
-    assert rig.replica.machine.lease_count == 1
+    assert rig.replica.store.leases.granted_count == 1
 
 
 def test_the_leader_refuses_only_for_followers_that_its_quorum_needs(rig):

@@ -45,7 +45,7 @@ def test_the_size_limits_rise_with_cluster_version_5(rig, command, limit):
     assert (refused.reason, refused.limit) == (Reason.TOO_LARGE, limit)
     assert "the limit is higher from cluster version 5, but n" in refused.message
     apply(rig.replica.machine, *knowing(5), Upgrade(5))
-    rig.consensus.applied_index = rig.replica.machine.index
+    rig.consensus.applied_index = rig.replica.store.index
     assert outcome_of(rig, command).revision == 2
 
 

@@ -16,6 +16,7 @@ from kvraft.core.format.versions import FORWARDED_BATCHES_SINCE
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
 from kvraft.replica.peer_messages import Batch, Forward, ForwardReply, HasRoom, decode, encode, join
+from tests.support.core.states import alter
 
 PUTS = [Put(b"%d" % number, b"v") for number in range(3)]
 BATCH_BYTES = ReplicaLimits().forward_batch_bytes
@@ -23,7 +24,7 @@ BATCH_BYTES = ReplicaLimits().forward_batch_bytes
 
 @pytest.fixture
 def follower(follower):
-    follower.replica.machine.version = FORWARDED_BATCHES_SINCE
+    alter(follower.replica.machine, version=FORWARDED_BATCHES_SINCE)
     return follower
 
 
@@ -49,7 +50,7 @@ def test_the_commands_of_an_iteration_share_a_message_and_each_gets_its_response
 
 
 def test_an_older_cluster_gets_a_message_for_each_command(follower):
-    follower.replica.machine.version = FORWARDED_BATCHES_SINCE - 1
+    alter(follower.replica.machine, version=FORWARDED_BATCHES_SINCE - 1)
     for put in PUTS:
         follower.submit(put)
     assert commands(follower) == [[put] for put in PUTS]
@@ -98,9 +99,8 @@ def test_a_command_that_has_failed_is_not_sent_afterwards(follower):
 
 @pytest.mark.parametrize(("behind", "sizes"), [(0, [32, 8]), (1, [1] * 40)])
 def test_the_responses_of_an_entry_share_bounded_messages(rig, behind, sizes):
-    rig.replica.machine.version = rig.replica.machine._next_version = (
-        FORWARDED_BATCHES_SINCE - behind
-    )
+    rig.replica.machine._next_version = version = FORWARDED_BATCHES_SINCE - behind
+    alter(rig.replica.machine, version=version)
     for number in range(40):
         rig.replica.on_peer_message("n3", encode(Forward(number, 1_000, PUTS[0])))
     rig.tick()
@@ -116,7 +116,7 @@ def test_each_command_of_a_batch_is_checked_on_its_own(rig):
     rig.consensus.commit()
     told = {each.request_id: each.outcome for parts in messages(rig) for each in parts}
     assert (told[1].result.reason, told[2].reason) == (Reason.INVALID, Reason.DEADLINE)
-    assert [rig.replica.machine.get(put.key) is not None for put in PUTS[:2]] == [False, True]
+    assert [rig.replica.store.keys.entry(put.key) is not None for put in PUTS[:2]] == [False, True]
 
 
 def test_a_malformed_batch_is_rejected():

@@ -9,7 +9,7 @@ from kvraft.core.format.commands import Entry, Put, Reason, encode_entry
 from kvraft.core.format.etcd_commands import EtcdDelete
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.streams.watches import EVENT_OVERHEAD_BYTES, EventsDroppedError, Kind, WatchSpec
-from tests.support.core.states import digest, loaded, upgraded
+from tests.support.core.states import digest, install, loaded, upgraded
 from tests.support.nodes.watch_hub_harness import ALL, WatchHubHarness, delete, drain, keys
 
 KEYS = [b"k%02d" % number for number in range(20)]
@@ -23,11 +23,12 @@ class Node:
     def __init__(self, rig):
         self.rig, self.replica = rig, rig.replica
         rig.consensus.continue_applying = bool  # the test takes the steps itself
-        self.replica.machine = self.machine = upgraded(6, touched_entries=2, history_bytes=3_000)
+        self.machine = upgraded(6, touched_entries=2, history_bytes=3_000)
+        install(self.replica, self.machine)
         self.apply(*(Put(key, b"") for key in KEYS))
 
     def begin(self, *commands):
-        return self.replica.apply(self.machine.index + 1, encode_entry(Entry(None, commands)))
+        return self.replica.apply(self.machine.store.index + 1, encode_entry(Entry(None, commands)))
 
     def apply(self, *commands):
         applying = self.begin(*commands)
@@ -106,8 +107,8 @@ def test_stalled_watches_keep_the_records_only_until_the_store_needs_their_memor
 
 def published(node, *commands):
     """Apply an entry in the shortest slices, until its last command has taken effect."""
-    index, applying = node.machine.index + 1, node.begin(*commands)
-    while node.machine.index < index:
+    index, applying = node.replica.store.index + 1, node.begin(*commands)
+    while node.replica.store.index < index:
         assert applying.step() is None
     return applying
 
@@ -128,7 +129,7 @@ def test_a_large_revision_is_matched_to_the_watches_in_slices(node):
 def test_no_watch_passes_a_large_revision_that_it_was_not_yet_matched_to(node):
     watchers = [node.watch(WatchSpec(Kind.KEY, key)) for key in KEYS]
     marked, reporting, closed, rewritten, replaced = watchers[-5:]
-    revision = node.machine.revision + 1
+    revision = node.replica.store.revision + 1
 
     published(node, DELETE, Put(KEYS[-2], b""))
 

@@ -33,9 +33,9 @@ def test_a_new_term_does_not_remember_the_join_requests_of_the_last(rig):
 def test_members_are_not_changed_before_the_first_entry_of_the_term(follower):
     rows = tuple(MemberDisk(Member(f"n{n}", n, NEWEST_VERSION)) for n in (1, 2, 3))
     for commands in (rows, (Upgrade(NEWEST_VERSION),), ()):  # it counts from the next entry
-        index = follower.replica.machine.index + 1
+        index = follower.replica.store.index + 1
         follower.replica.apply(index, encode_entry(Entry(None, commands)))
-    present = follower.replica.machine.configuration
+    present = follower.replica.store.configuration
     peers = tuple(replace(peer, address=f"{peer.name}:1") for peer in present.peers)
     follower.consensus.role = Role.LEADER
     (denied,) = follower.submit(replace(present, generation=present.generation + 1, peers=peers))

@@ -20,6 +20,7 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.streams import locks
 from kvraft.scheduling.scheduler import Handler, Origin
+from tests.support.core.states import install
 from tests.support.nodes.lock_hub_harness import (
     LOST,
     REFUSED,
@@ -39,7 +40,7 @@ def test_granted_at_once(harness: LockHubHarness) -> None:
     assert harness.calls == [1]
     assert shown(stream.take()) == GRANTED
     assert stream.take() is None
-    assert stream.revision == harness.machine.revision == 2
+    assert stream.revision == harness.machine.store.revision == 2
 
 
 def test_queued_then_granted(held: LockHubHarness) -> None:
@@ -163,7 +164,7 @@ def test_an_answer_newer_than_this_nodes_state_counts(harness: LockHubHarness) -
     harness.lag()
     harness.apply(acquire(b"holder"))
     stream = harness.begin(acquire(b"a"))
-    assert harness.machine.index == 0
+    assert harness.machine.store.index == 0
     assert shown(stream.take()) == ("queued", 0)
     harness.apply(Release(key=b"holder"))
     harness.catch_up()
@@ -255,7 +256,7 @@ def test_without_a_stream_a_place_ends(held: LockHubHarness) -> None:
     held.apply(acquire(b"a"))
     held.time += 10.1
     held.apply()
-    found = held.machine.acquisition(b"a")
+    found = held.machine.store.acquisition(b"a")
     assert found is not None
     assert found.ending is Ending.UNATTENDED
 
@@ -299,7 +300,7 @@ def test_without_a_leader_streams_end_and_their_places_stay(held: LockHubHarness
 def test_an_installed_snapshot_ends_the_streams(held: LockHubHarness) -> None:
     stream = held.begin(acquire(b"a"))
     held.begin(acquire(b"b")).close()
-    held.machine = StateMachine()
+    install(held, StateMachine())
     held.hub.replaced()
     assert isinstance(stream.ended, RequestFailure)
     assert (stream.ended.reason, stream.ended.outcome) == (Reason.UNKNOWN_RESULT, Outcome.UNKNOWN)

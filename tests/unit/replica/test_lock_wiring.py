@@ -26,7 +26,7 @@ def opened(rig, command) -> Waiter:
 def applied(rig, *commands) -> None:
     """Apply what another node's client asked."""
     rig.consensus.applied_index += 1
-    stamp_ms = rig.replica.machine.cluster_time_ms
+    stamp_ms = rig.replica.store.cluster_time_ms
     entry = encode_entry(Entry(stamp_ms, commands))
     rig.replica.apply(rig.consensus.applied_index, entry)
 
@@ -101,11 +101,11 @@ def test_an_unattended_wait_ends_by_the_leaders_ticks(rig) -> None:
     rig.submit(Confirm(b"1"))
     rig.tick()
     rig.consensus.commit()
-    assert rig.replica.machine.place_count == 2
+    assert len(rig.replica.store.locks) == 2
     for _ in range(101):
         rig.tick(0.1)
         rig.consensus.commit()
-    assert rig.replica.machine.place_count == 1
+    assert len(rig.replica.store.locks) == 1
 
 
 def test_an_installed_snapshot_ends_the_streams(follower, rig) -> None:
@@ -114,7 +114,7 @@ def test_an_installed_snapshot_ends_the_streams(follower, rig) -> None:
     follower.install(rig)
     assert isinstance(stream.ended, RequestFailure)
     assert (stream.ended.reason, stream.ended.outcome) == (Reason.UNKNOWN_RESULT, Outcome.UNKNOWN)
-    assert follower.replica.machine.place_count == 2
+    assert len(follower.replica.store.locks) == 2
 
 
 def test_a_follower_without_a_leader_ends_its_streams(follower) -> None:

@@ -75,12 +75,12 @@ def test_commands_that_free_memory_or_renew_leases_continue(rig):
 
 def test_leases_count_toward_memory(rig):
     memory, machine = rig.replica.space.memory, rig.replica.machine
-    before = memory.needed_bytes(machine, 0)
+    before = memory.needed_bytes(machine.store, 0)
     rig.submit(LeaseGrant(60_000))
     rig.tick()
     rig.consensus.commit()
 
-    assert memory.needed_bytes(machine, 0) - before == 700
+    assert memory.needed_bytes(machine.store, 0) - before == 700
 
 
 def test_a_full_store_accepts_only_a_reserve_of_locks_with_leases_of_their_own(rig, monkeypatch):
@@ -104,7 +104,7 @@ def test_a_longer_history_without_room_is_refused(rig, history, refused):
     """Otherwise every write would be refused from then on."""
     tell(rig, n1=4000, n2=300)
     command = SetLimits((Limit("history_bytes", history),))
-    denied = rig.replica.space.check(command, rig.replica.machine)
+    denied = rig.replica.space.check(command, rig.replica.store)
 
     assert (denied is None) == (refused is None)
     if refused:

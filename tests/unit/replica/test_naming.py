@@ -33,7 +33,7 @@ def test_a_name_that_all_say_is_kept(rig):
 def test_a_missing_or_another_name_decides_nothing(rig, names):
     say(rig, *names)
     assert rig.settle(NameCluster) == []
-    assert rig.replica.machine.cluster_name == ""
+    assert rig.replica.store.cluster_name == ""
 
 
 def test_the_name_waits_for_nodes_that_could_not_read_it(rig):

@@ -23,11 +23,11 @@ def test_the_place_of_a_closed_stream_is_released(held: LockHubHarness) -> None:
     held.log()
     held.work(5)
     assert (held.waiter_count(), held.submitted(), held.hub.is_busy) == (0, [], False)
-    assert held.machine.lease_count == 1
+    assert held.machine.store.leases.granted_count == 1
 
 
 def test_a_lease_that_the_client_brought_is_not_ended(held: LockHubHarness) -> None:
-    lease = held.machine.acquisition(b"holder")
+    lease = held.machine.store.acquisition(b"holder")
     assert lease is not None
     command = replace(acquire(b"a"), ttl_ms=None, lease_id=lease.lease_id)
     held.begin(command).close()
@@ -77,7 +77,7 @@ def test_a_grant_that_the_client_may_know_is_kept(harness: LockHubHarness) -> No
     stream.close()
     harness.wait()
     assert harness.submitted() == []
-    assert harness.machine.holds(b"l", 1)
+    assert harness.machine.store.locks.holds(b"l", 1)
 
 
 def test_a_second_stream_of_a_holder_releases_nothing(held: LockHubHarness) -> None:
@@ -134,9 +134,9 @@ def test_a_failover_starts_the_grace_period_again(held: LockHubHarness) -> None:
 def test_closed_streams_share_their_probes(held: LockHubHarness) -> None:
     for number in range(4):
         held.begin(acquire(b"%d" % number)).close()
-    before = held.machine.index
+    before = held.machine.store.index
     held.work(1.5)
-    assert (held.machine.index - before, len(held.submitted())) == (6, 4)
+    assert (held.machine.store.index - before, len(held.submitted())) == (6, 4)
 
 
 def test_an_old_stream_that_breaks_late_releases_nothing(held: LockHubHarness) -> None:
@@ -205,7 +205,7 @@ def test_closed_streams_leave_nothing_behind(held: LockHubHarness) -> None:
     hub = held.hub
     assert (hub._by_key, hub._waiters, hub._pending.by_key) == ({}, {}, {})
     assert len(hub._position_checks) == 0
-    assert held.machine.place_count == 1
+    assert len(held.machine.store.locks) == 1
 
 
 def test_a_late_apply_of_the_streams_own_request_is_no_second_request(
@@ -233,7 +233,7 @@ def test_a_grant_that_this_node_applies_late_is_released(
     harness.work(1.5, catches_up=True)
     assert harness.submitted() == [RELEASE]
     harness.log()
-    assert (harness.elsewhere.place_count, len(harness.hub)) == (0, 0)
+    assert (len(harness.elsewhere.store.locks), len(harness.hub)) == (0, 0)
 
 
 def test_a_finished_stream_is_forgotten_at_once(harness: LockHubHarness) -> None:
@@ -286,4 +286,4 @@ def test_a_grant_that_was_confirmed_after_its_stream_broke_is_kept(harness: Lock
     harness.apply(Confirm(b"a"))
     harness.work(1.5)
     harness.log()
-    assert harness.machine.holds(b"l", 1)
+    assert harness.machine.store.locks.holds(b"l", 1)

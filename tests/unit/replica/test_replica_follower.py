@@ -48,6 +48,7 @@ from kvraft.replica.peer_messages import (
     decode,
     encode,
 )
+from tests.support.core.states import alter
 
 ABOVE = Clause(b"k", Target.NUMBER, Operator.GT, (500,))
 MESSAGES = (
@@ -120,7 +121,7 @@ def test_a_command_is_forwarded_to_the_leader_and_its_answer_passed_on(follower)
 
 @pytest.mark.parametrize(("version", "named"), [(6, ""), (7, "10.0.0.1:50000")])
 def test_a_forwarded_command_names_its_connection_from_version_7(follower, version, named):
-    follower.replica.machine.version = version
+    alter(follower.replica.machine, version=version)
     follower.replica.submit(Put(b"k", b"v"), follower.deadline, [].append, "10.0.0.1:50000")
     follower.tick()
     assert forwarded(follower).connection == named

@@ -1,5 +1,7 @@
 """A leader's side: batches, certainty, time, space."""
 
+from types import SimpleNamespace
+
 from kvraft.consensus.interface import Failure, NotHandedOver
 from kvraft.core.format.commands import (
     Attach,
@@ -254,7 +256,7 @@ def test_cluster_time_continues_after_a_change_of_leader(rig):
     rig.submit(Put(b"k", b"v"))
     rig.tick()
 
-    assert rig.consensus.entries()[0].stamp_ms == rig.replica.machine.cluster_time_ms
+    assert rig.consensus.entries()[0].stamp_ms == rig.replica.store.cluster_time_ms
 
 
 def test_without_deadlines_there_are_no_ticks(rig):
@@ -271,13 +273,13 @@ def test_the_leader_ticks_until_a_lease_has_ended(rig):
     put = rig.submit(Put(b"k", b"v", lease_id=grant[0].result.lease_id))
     rig.tick()
     rig.consensus.commit()
-    begun = rig.replica.machine.cluster_time_ms
+    begun = rig.replica.store.cluster_time_ms
     ticks = 0
-    while rig.replica.machine.get(b"k") is not None:
+    while rig.replica.store.keys.entry(b"k") is not None:
         rig.tick(seconds=0.02)
         ticks += len(rig.consensus.proposed)
         rig.consensus.commit()
-    ended = rig.replica.machine.cluster_time_ms
+    ended = rig.replica.store.cluster_time_ms
 
     assert isinstance(put[0].result, PutResult)
     assert 2000 <= ended - begun <= 2100
@@ -286,13 +288,13 @@ def test_the_leader_ticks_until_a_lease_has_ended(rig):
 
 def test_without_space_writes_are_refused_and_deletes_pass(rig):
     admission = SpaceGuard(RequestLimits(state_bytes=10), ReplicaLimits(), rig.replica.disk)
-    machine = type("Full", (), {"state_bytes": 10})()
+    store = SimpleNamespace(keys=SimpleNamespace(size_bytes=10))
 
     for command in (Put(b"k", b"v"), CompareAndSet(b"k", b"v", Expect()), LeaseGrant(1000)):
-        denied = admission.check(command, machine)
+        denied = admission.check(command, store)
         assert (denied.reason, denied.outcome) == (Reason.NO_SPACE, Outcome.NOT_APPLIED)
     for command in (Delete(b"k"), DeleteRange(b"", None), LeaseKeepAlive(1)):
-        assert admission.check(command, machine) is None
+        assert admission.check(command, store) is None
 
 
 def test_no_quorum_and_shutting_down_are_refused_at_once(rig):

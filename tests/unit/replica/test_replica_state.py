@@ -27,7 +27,7 @@ def test_the_first_leader_waits_for_every_disk_then_bootstraps(make_rig):
     rig.tick()
 
     assert rig.consensus.members == (
-        rig.replica.machine.cluster_id,
+        rig.replica.store.cluster_id,
         {name: rig.consensus.hello(name).disk_id for name in ("n1", "n2", "n3")},
     )
     assert rig.consensus.proposed == []
@@ -127,7 +127,7 @@ def test_a_snapshot_is_due_by_bytes_of_log_and_encoded_in_slices(make_rig):
     loading = rig.replica.begin_load(Source(b"".join(sink.blocks)))
     while not loading.step():
         pass
-    assert loading.machine().get(b"key0007").value == b"v" * 1000
+    assert loading.machine().store.keys.entry(b"key0007").value == b"v" * 1000
 
 
 def test_other_requests_run_between_two_slices_of_a_snapshot(make_rig):
@@ -182,8 +182,8 @@ def test_an_installed_state_replaces_the_current_one_and_ends_work_on_it(rig, ma
     other.replica.adopt(loading, 50)
 
     assert not backup.is_open
-    assert other.replica.machine.get(b"key0003").value == b"v" * 1000
-    assert other.consensus.members[0] == rig.replica.machine.cluster_id
+    assert other.replica.store.keys.entry(b"key0003").value == b"v" * 1000
+    assert other.consensus.members[0] == rig.replica.store.cluster_id
 
 
 def test_hashes_of_equal_states_are_equal_and_gathered(rig, make_rig):

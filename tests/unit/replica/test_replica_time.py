@@ -1,6 +1,7 @@
 """Cluster time on the leader: stamps, ticks, and how late an ending may be."""
 
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,6 +10,7 @@ from kvraft.core.format.commands import LeaseGrant, Put, decode_entry
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.replica.cluster.leadership import Ticker
 from kvraft.replica.limits import ReplicaLimits
+from tests.support.core.states import alter
 
 # -- cluster time
 
@@ -23,12 +25,12 @@ def test_leases_left_over_by_an_entry_end_in_the_next_at_once(make_rig):
     rig.tick()
     rig.consensus.commit()
     lefts = []
-    while left := rig.replica.machine.lease_count:
+    while left := rig.replica.store.leases.granted_count:
         rig.runtime.woken = 0
         rig.runtime.time += 0.02 if left == 2500 else 0.0
         rig.replica.tick()
         rig.consensus.commit()
-        left = rig.replica.machine.lease_count
+        left = rig.replica.store.leases.granted_count
         if left < 2500:
             lefts.append(left)
             assert rig.runtime.woken == (1 if left else 0)
@@ -46,13 +48,13 @@ def test_an_ending_is_late_by_at_most_the_period_after_a_change_of_leader(make_r
         rig.submit(LeaseGrant(ttl_ms))
         rig.tick()
         rig.consensus.commit()
-        led_s, granted_ms = 0.0, rig.replica.machine.cluster_time_ms
-        while rig.replica.machine.lease_count:
+        led_s, granted_ms = 0.0, rig.replica.store.cluster_time_ms
+        while rig.replica.store.leases.granted_count:
             step = rng.uniform(0.001, 0.02)
             led_s += step
             rig.tick(seconds=step)
             rig.consensus.commit()
-            behind_ms = led_s * 1000 - (rig.replica.machine.cluster_time_ms - granted_ms)
+            behind_ms = led_s * 1000 - (rig.replica.store.cluster_time_ms - granted_ms)
             assert behind_ms <= min(ttl_ms // 4, 10_000) + 21
         assert 0 <= led_s * 1000 - ttl_ms <= 21 + 1
 
@@ -69,11 +71,11 @@ def test_a_deposed_leader_stamps_and_ticks_nothing(rig):
 
 
 def test_an_entry_without_a_stamp_leaves_the_time_alone(rig):
-    before = rig.replica.machine.cluster_time_ms
+    before = rig.replica.store.cluster_time_ms
     rig.tick(seconds=0.4)
     rig.bootstrap()
 
-    assert rig.replica.machine.cluster_time_ms == before
+    assert rig.replica.store.cluster_time_ms == before
 
 
 def test_a_clock_that_jumps_back_does_not_take_time_back(rig):
@@ -95,31 +97,22 @@ def test_status_reports_the_term_of_its_role(rig):
 
 def test_the_ticker_without_a_deadline_has_nothing_to_do(rig):
     ticker = Ticker(10_000)
-    assert not ticker.due(rig.replica.machine, 10**9)
-    assert not ticker.overdue(rig.replica.machine)
-    keyless = type("Machine", (), {"cluster_time_ms": 5, "place_count": 0, "index": 1})()
+    assert not ticker.due(rig.replica.store, 10**9)
+    assert not ticker.overdue(rig.replica.store)
+    keyless = SimpleNamespace(cluster_time_ms=5, locks=[], leases=SimpleNamespace(), index=1)
     keyless.next_deadline_ms = lambda: 90_000
-    keyless.smallest_ttl_ms = lambda: None
+    keyless.leases.smallest_ttl_ms = lambda: None
     assert not ticker.due(keyless, 10_004)
     assert ticker.due(keyless, 10_005)
-    keyless.place_count, keyless.limits = 1, ApplyLimits(attach_ms=8_000)
+    keyless.locks, keyless.limits = ["a request"], ApplyLimits(attach_ms=8_000)
     assert not ticker.due(keyless, 2_005), "nothing changes but with an entry"
     keyless.index += 1
     assert not ticker.due(keyless, 2_004)
     assert ticker.due(keyless, 2_005)
-    keyless.smallest_ttl_ms = lambda: 1000
+    keyless.leases.smallest_ttl_ms = lambda: 1000
     keyless.index += 1
     assert not ticker.due(keyless, 254)
     assert ticker.due(keyless, 255)
-
-
-def test_the_ticker_looks_again_at_a_state_that_was_replaced(rig):
-    ticker = Ticker(10_000)
-    assert not ticker.due(rig.replica.machine, 10**9)
-    timed = type("Machine", (), {"cluster_time_ms": 5, "place_count": 0})()
-    timed.index = rig.replica.machine.index
-    timed.next_deadline_ms, timed.smallest_ttl_ms = (lambda: 5), (lambda: None)
-    assert ticker.overdue(timed)
 
 
 def test_a_leader_that_is_elected_again_stamps_nothing_before_its_own_entry(rig):
@@ -133,11 +126,12 @@ def test_a_leader_that_is_elected_again_stamps_nothing_before_its_own_entry(rig)
 @pytest.mark.parametrize(("version", "unix_ms"), [(4, 0), (5, 1_800_000_000_500)])
 def test_entries_have_a_wall_clock_time_once_all_nodes_can_decode_it(rig, version, unix_ms):
     machine = rig.replica.machine
-    machine.version = machine._next_version = version
+    machine._next_version = version
+    alter(machine, version=version)
     rig.submit(Put(b"k", b"v"))
     payloads, apply = [], rig.replica.apply
     rig.replica.apply = lambda index, payload: payloads.append(payload) or apply(index, payload)
     rig.tick()
     rig.consensus.commit()
     assert {decode_entry(payload).unix_ms for payload in payloads} == {unix_ms}
-    assert machine.history_after(1, 1)[0].unix_ms == unix_ms
+    assert machine.store.history.after(1, 1)[0].unix_ms == unix_ms

@@ -221,7 +221,7 @@ def test_a_node_with_too_many_views_says_so_and_is_missing(make_rig):
     assert [(report.nonce, report.digest) for report in reports] == [(2, "")] * 2
 
     for name in ("n2", "n3"):
-        report = HashReport(2, 5, machine.revision, "ab" * 32)
+        report = HashReport(2, 5, machine.store.revision, "ab" * 32)
         rig.replica.on_peer_message(name, encode(report))
     assert [found.node for found in refused[0]] == ["n2", "n3"], "told at once, n1 is missing"
 

@@ -70,7 +70,7 @@ def test_the_window_stays_narrow_while_many_leases_expire(rig):
         rig.tick(0.4)
     offer(rig, Put(b"k", b"v"))
 
-    assert rig.replica.machine.lease_count == 1_000
+    assert rig.replica.store.leases.granted_count == 1_000
     assert len(rig.consensus.proposed) == 3
 
 

@@ -30,6 +30,7 @@ from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.peer_messages import ForwardReply, decode, encode
+from tests.support.core.states import alter
 
 COUNT = Update(b"n", (Action(ActionKind.ADD, 1),))
 PUT = Put(b"k", b"v")
@@ -49,7 +50,7 @@ def run(rig, seconds: float = 0.2) -> None:
 
 
 def count(rig) -> int:
-    found = rig.replica.machine.get(b"n")
+    found = rig.replica.store.keys.entry(b"n")
     return 0 if found is None else int(found.value)
 
 
@@ -94,7 +95,7 @@ def warm(rig):
     """A leader that already holds a session."""
     start(rig, PUT)
     run(rig)
-    assert rig.replica.machine.session_count == 1
+    assert len(rig.replica.store.sessions) == 1
     return rig
 
 
@@ -109,11 +110,11 @@ def warm_follower(follower):
 
 def test_a_node_opens_no_session_until_it_needs_one(rig):
     run(rig, 2)
-    assert rig.replica.machine.session_count == 0
+    assert len(rig.replica.store.sessions) == 0
     outcomes = [start(rig) for _ in range(3)]
     run(rig)
     assert [each.result.entry.value for (each,) in outcomes] == [b"1", b"2", b"3"]
-    assert rig.replica.machine.session_count == 1
+    assert len(rig.replica.store.sessions) == 1
 
 
 @pytest.mark.parametrize("was_applied", [True, False])
@@ -122,7 +123,7 @@ def test_a_write_with_an_unknown_outcome_is_applied_once(warm, was_applied):
     entry = depose(warm)
     if was_applied:
         apply(warm, entry)
-    revision = warm.replica.machine.revision
+    revision = warm.replica.store.revision
     run(warm, 1)
     assert outcomes == []
     elect(warm)
@@ -205,7 +206,7 @@ def test_a_write_is_not_repeated_if_its_session_expired_with_the_result(warm):
 @pytest.mark.parametrize("limit", ["sessions", "outcome_bytes"])
 def test_with_a_full_table_writes_work_but_are_not_repeated(rig, limit):
     machine = rig.replica.machine
-    machine.limits = replace(machine.limits, **{limit: 0})
+    alter(machine, limits=replace(machine.store.limits, **{limit: 0}))
     first = start(rig)
     run(rig, 0.3)
     assert isinstance(first[0].result, UpdateResult)
@@ -224,7 +225,7 @@ def test_a_burst_may_exceed_the_window_of_a_session(rig):
 
 def test_one_slow_write_does_not_hold_up_the_others(follower):
     machine, opened, sessions = follower.replica.machine, 0, []
-    machine.limits = replace(machine.limits, session_window=4)
+    alter(machine, limits=replace(machine.store.limits, session_window=4))
     for number in range(12):
         start(follower)
         while follower.consensus.sent:
@@ -245,12 +246,12 @@ def test_an_idle_node_closes_its_session_and_frees_the_stored_results(warm):
     machine = warm.replica.machine
     for _ in range(3):
         run(warm, 40)
-        assert machine.session_count == 1
+        assert len(machine.store.sessions) == 1
         start(warm)
     run(warm, 63)
     warm.submit(PUT)
     run(warm)
-    assert (machine.session_count, machine.amounts().outcome_bytes) == (0, 0)
+    assert (len(machine.store.sessions), machine.store.amounts().outcome_bytes) == (0, 0)
     assert warm.replica.retries.due_at == float("inf")
 
 
@@ -325,7 +326,7 @@ def test_a_cancelled_write_is_not_sent_again(warm):
     retries.submit(COUNT, warm.deadline, outcomes.append).cancel()
     elect(warm)
     run(warm, 63)
-    assert (outcomes, count(warm), warm.replica.machine.session_count) == ([], 0, 0)
+    assert (outcomes, count(warm), len(warm.replica.store.sessions)) == ([], 0, 0)
 
 
 @pytest.mark.parametrize("limits", [{"retry_requests": 2}, {"queue_bytes": 2_500}])
@@ -364,7 +365,7 @@ def test_reads_and_keepalives_outlast_an_election_but_other_commands_are_not_rep
 def test_a_write_waits_for_an_upgrade_only_if_nothing_prevents_it(warm):
     command, consensus = DetachingUpdate(b"n", COUNT.actions), warm.consensus
     assert failure(start(warm, command)) == (Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED)
-    for name, member in warm.replica.machine.members.items():
+    for name, member in warm.replica.store.members.items():
         hello = consensus.hello(name)
         consensus.known[name] = replace(
             hello, disk_id=member.disk_id, command_version=NEWEST_VERSION
@@ -388,7 +389,7 @@ def test_a_node_is_leaderless_only_after_more_than_an_ordinary_failover(warm):
 
 def test_the_writes_of_a_batch_that_cannot_be_sent_keep_their_order(warm_follower):
     follower, _ = warm_follower
-    follower.replica.machine.version = NEWEST_VERSION
+    alter(follower.replica.machine, version=NEWEST_VERSION)
     follower.consensus.sent.clear()
     commands = PUT, COUNT, EtcdDelete(b"lock/7")
     for command in commands:

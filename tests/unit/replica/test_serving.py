@@ -10,6 +10,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.tables.access import Access, Credential, CredentialKind, User
 from kvraft.replica.access.serving import Serving
 from kvraft.replica.access.token_warnings import Expiries
+from tests.support.core.states import alter
 
 DAY = 86_400_000
 
@@ -19,8 +20,9 @@ class Node:
 
     def __init__(self, floor, index=5, mode=Mode.OFF, *, requires_access=False):
         self.serving_floor, self.machine = floor, StateMachine()
-        self.machine.index, self.machine.access.mode = index, mode
-        self.serving = Serving(self, lambda: self.machine, requires_access=requires_access)
+        alter(self.machine, index=index)
+        self.machine.store.access.mode = mode
+        self.serving = Serving(self, self.machine.store, requires_access=requires_access)
 
     def raise_floor(self, index, *, is_caught_up, is_closed):
         self.serving_floor = ServingFloor(is_caught_up, is_closed, index)

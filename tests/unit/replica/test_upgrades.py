@@ -40,7 +40,7 @@ def run(rig, **versions: int) -> None:
 
 
 def rows(rig) -> dict[str, int]:
-    return {name: row.command_version for name, row in rig.replica.machine.members.items()}
+    return {name: row.command_version for name, row in rig.replica.store.members.items()}
 
 
 def hold(rig, *, held: bool) -> list:
@@ -54,7 +54,7 @@ def test_the_version_that_all_know_is_used_once_the_table_says_so(rig):
     seen = rig.settle(MemberDisk | Upgrade)
 
     assert [type(each) for each in seen] == [MemberDisk] * 3 + [Upgrade]
-    assert rig.replica.machine.version == NEWEST_VERSION
+    assert rig.replica.store.version == NEWEST_VERSION
     assert rig.consensus.members == (42, DISKS)
     assert rig.replica.status().upgrade_waits_for == []
     assert rig.settle(MemberDisk | Upgrade) == []
@@ -65,7 +65,7 @@ def test_one_older_node_keeps_the_older_version(rig):
     seen = rig.settle(MemberDisk | Upgrade)
 
     assert [each.member.name for each in seen] == ["n1", "n2"]
-    assert rig.replica.machine.version == FIRST_VERSION
+    assert rig.replica.store.version == FIRST_VERSION
     assert rig.replica.status().upgrade_waits_for == ["n3 runs kvraft 0.1"]
 
 
@@ -74,7 +74,7 @@ def test_an_absent_node_may_return_with_an_older_version(rig):
     rig.consensus.connected = False
     rig.settle(MemberDisk | Upgrade)
 
-    assert rig.replica.machine.version == FIRST_VERSION
+    assert rig.replica.store.version == FIRST_VERSION
 
 
 def test_a_node_that_went_back_is_noted(rig):
@@ -102,7 +102,7 @@ def test_a_held_upgrade_waits_until_it_is_let_go(rig):
     rig.settle(MemberDisk | Upgrade)
 
     assert outcomes == [None]
-    assert rig.replica.machine.version == FIRST_VERSION
+    assert rig.replica.store.version == FIRST_VERSION
     assert set(rows(rig).values()) == {NEWEST_VERSION | HELD}
     assert rig.replica.status().upgrade_waits_for == [
         "the upgrade is on hold (resume it with `kvraft upgrade go`)"
@@ -111,12 +111,12 @@ def test_a_held_upgrade_waits_until_it_is_let_go(rig):
     rig.replica.on_following("n2", 2, "heard n2")
     rig.lead()
     rig.settle(MemberDisk | Upgrade)
-    assert rig.replica.machine.version == FIRST_VERSION, "the table says it to the next leader"
+    assert rig.replica.store.version == FIRST_VERSION, "the table says it to the next leader"
 
     outcomes = hold(rig, held=False)
     rig.settle(MemberDisk | Upgrade)
     assert outcomes == [None]
-    assert rig.replica.machine.version == NEWEST_VERSION
+    assert rig.replica.store.version == NEWEST_VERSION
 
 
 def test_a_version_in_use_cannot_be_held_back(rig):
@@ -178,8 +178,7 @@ def test_the_table_counts_before_the_nodes_are_asked(rig):
     rig.settle(MemberDisk | Upgrade)
 
     assert {
-        name: known_version(row.command_version)
-        for name, row in rig.replica.machine.members.items()
+        name: known_version(row.command_version) for name, row in rig.replica.store.members.items()
     } == {
         "n1": NEWEST_VERSION,
         "n2": FIRST_VERSION,
@@ -217,7 +216,7 @@ def test_a_hold_overtaken_by_its_release_does_not_report_success(rig):
     rig.settle(MemberDisk | Upgrade)
     assert [denied.outcome for denied in first] == [Outcome.UNKNOWN]
     assert second == [None]
-    assert rig.replica.machine.version == NEWEST_VERSION
+    assert rig.replica.store.version == NEWEST_VERSION
 
 
 def test_absent_nodes_are_named(rig):
@@ -243,7 +242,7 @@ def lose_n3(rig, **versions: int) -> None:
 
 
 def remove(rig, name: str) -> list:
-    return rig.submit(without(rig.replica.machine.configuration, name, allow_single=False))
+    return rig.submit(without(rig.replica.store.configuration, name, allow_single=False))
 
 
 def test_the_removal_of_an_absent_voter_upgrades_the_cluster(rig):
@@ -253,23 +252,23 @@ def test_the_removal_of_an_absent_voter_upgrades_the_cluster(rig):
 
     assert rig.settle(MemberDisk | Upgrade) == [Upgrade(NEWEST_VERSION, ("n3",))]
     assert not isinstance(outcomes[0], RequestFailure)
-    assert list(rig.replica.machine.members) == ["n1", "n2"]
+    assert list(rig.replica.store.members) == ["n1", "n2"]
     assert any("without the absent members n3" in line for line in rig.runtime.events)
 
 
 @pytest.mark.parametrize("name", ["n3", "n4"])
 def test_the_replacement_of_an_absent_voter_upgrades_the_cluster(rig, name):
     lose_n3(rig)
-    rig.submit(replacing(rig.replica.machine.configuration, "n3", name, "h:4"))
+    rig.submit(replacing(rig.replica.store.configuration, "n3", name, "h:4"))
 
     assert rig.settle(MemberDisk | Upgrade) == [Upgrade(NEWEST_VERSION, ("n3",))]
-    assert [each.new for each in rig.replica.machine.configuration.replacements] == [name]
+    assert [each.new for each in rig.replica.store.configuration.replacements] == [name]
 
 
 def test_a_replacement_at_the_address_of_a_third_member_upgrades_nothing(rig, monkeypatch):
     monkeypatch.setattr(rig.consensus, "addresses", lambda: {"n2": "h:2", "n3": "h:3"})
     lose_n3(rig)
-    (denied,) = rig.submit(replacing(rig.replica.machine.configuration, "n3", "n4", "h:2"))
+    (denied,) = rig.submit(replacing(rig.replica.store.configuration, "n3", "n4", "h:2"))
 
     assert denied.message == "cannot add n4: h:2 is already the address of n2"
     assert rig.settle(MemberDisk | Upgrade) == []
@@ -321,7 +320,7 @@ def test_a_hold_that_is_not_stored_yet_stops_the_upgrade_for_a_removal(rig):
     rig.settle(MemberDisk | Upgrade)
 
     assert (denied.reason, held) == (Reason.UPGRADE_PENDING, [None])
-    assert rig.replica.machine.version == FIRST_VERSION
+    assert rig.replica.store.version == FIRST_VERSION
 
 
 @pytest.mark.parametrize("has_quorum", [True, False])
@@ -339,7 +338,7 @@ def test_a_node_without_a_cluster_names_the_bootstrap_instead_of_an_upgrade(
 
 def test_an_addition_does_not_upgrade_the_cluster_without_a_voter(rig):
     lose_n3(rig)
-    (denied,) = rig.submit(with_learners(rig.replica.machine.configuration, {"n4": "h:1"}))
+    (denied,) = rig.submit(with_learners(rig.replica.store.configuration, {"n4": "h:1"}))
 
     assert "n3 runs kvraft 0.1" in denied.message
     assert "`kvraft member replace`" in denied.advice
@@ -350,7 +349,7 @@ def test_an_addition_does_not_upgrade_the_cluster_without_a_voter(rig):
 def test_a_replacement_is_not_suggested_if_it_would_not_upgrade_the_cluster(rig, prepare):
     lose_n3(rig)
     prepare(rig)
-    (denied,) = rig.submit(with_learners(rig.replica.machine.configuration, {"n4": "h:1"}))
+    (denied,) = rig.submit(with_learners(rig.replica.store.configuration, {"n4": "h:1"}))
 
     assert (denied.reason, denied.advice) == (Reason.UPGRADE_PENDING, "")
 
@@ -371,4 +370,4 @@ def test_a_leader_that_steps_down_during_the_upgrade_drops_the_removal(rig, is_c
     assert [(it.reason, it.outcome) for it in outcomes] == [
         (Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED)
     ]
-    assert "n3" in rig.replica.machine.members
+    assert "n3" in rig.replica.store.members

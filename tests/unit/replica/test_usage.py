@@ -17,7 +17,7 @@ from kvraft.core.format.limits import CHANGEABLE
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Code
 from tests.support.core.locks import SHARED, acquire, with_lease
-from tests.support.core.states import apply
+from tests.support.core.states import alter, apply
 
 MIB = 1 << 20
 KEYS = (b"a", b"b", b"c")
@@ -46,14 +46,16 @@ def admission(rig):
 def below_use(admission, machine, **limits):
     """Change the given limits, and return the fields of the warnings about them."""
     if limits:
-        machine.limits = replace(machine.limits, **limits)
-    return [it.fields for it in admission.problems(machine) if it.code is Code.LIMIT_BELOW_USE]
+        alter(machine, limits=replace(machine.store.limits, **limits))
+    return [
+        it.fields for it in admission.problems(machine.store) if it.code is Code.LIMIT_BELOW_USE
+    ]
 
 
 def test_every_maximum_has_a_use(machine):
     retention = {"key_retention_ms", "history_revisions", "history_ms"}
 
-    assert machine.usage().keys() == CHANGEABLE.keys() - retention
+    assert machine.store.usage().keys() == CHANGEABLE.keys() - retention
 
 
 @pytest.mark.parametrize("name", USES)
@@ -75,12 +77,12 @@ def test_the_longest_lease_counts_until_it_ends(admission, machine):
 
 
 def test_stored_results_are_reported_as_soon_as_they_cause_rejections(admission, machine):
-    machine.limits = replace(machine.limits, outcome_bytes=6_000)
+    alter(machine, limits=replace(machine.store.limits, outcome_bytes=6_000))
     for number in range(20):
-        warned = [it.code for it in admission.problems(machine)] == [Code.OUTCOME_LIMIT]
-        before = machine.revision
+        warned = [it.code for it in admission.problems(machine.store)] == [Code.OUTCOME_LIMIT]
+        before = machine.store.revision
         apply(machine, Request(Put(b"k", b""), identity=KeyRequestId(b"%d" % number)))
-        assert warned == (machine.revision == before)
+        assert warned == (machine.store.revision == before)
     assert warned
 
 
@@ -88,10 +90,10 @@ def test_stored_results_are_reported_as_soon_as_they_cause_rejections(admission,
 def test_the_store_fills_from_0_to_100_percent(admission, machine, state_mib, memory_mib):
     admission.set_limits(state_mib * MIB, {"n1": 8_192 * MIB, "n2": memory_mib * MIB})
     shares, value = [], bytes(MIB)
-    while admission.full(machine) is None:
-        shares.append(admission.fullness(machine))
+    while admission.full(machine.store) is None:
+        shares.append(admission.fullness(machine.store))
         apply(machine, Put(b"%d" % len(shares), value))
 
     assert shares[0] < 0.01
     assert shares == sorted(shares)
-    assert 0.9 < shares[-1] < 1.0 <= admission.fullness(machine)
+    assert 0.9 < shares[-1] < 1.0 <= admission.fullness(machine.store)

@@ -187,7 +187,7 @@ def test_a_start_in_the_future_waits(harness: WatchHubHarness) -> None:
 def test_a_compacted_start_is_refused_with_the_oldest(harness: WatchHubHarness) -> None:
     for _ in range(9):
         harness.write(put(b"k"))
-    harness.past.compacted_revision = 5
+    harness.past.history.compacted_revision = 5
     outcome = harness.hub.open(ALL, 5, 1_000, lambda: None)
     assert isinstance(outcome, WatchEnd)
     assert (outcome.reason, outcome.oldest_revision) == (Reason.COMPACTED, 6)
@@ -224,7 +224,7 @@ def test_a_watch_that_history_has_passed_ends_with_where_to_resume(
     assert keys(drain(slow)) == [b"first"]
     for number in range(40):
         harness.write(put(b"%d" % number))
-    harness.past.compacted_revision = 30
+    harness.past.history.compacted_revision = 30
     assert drain(slow) == []
     assert slow.ended is not None
     assert (slow.ended.reason, slow.ended.resume_revision, slow.ended.oldest_revision) == (
@@ -247,8 +247,8 @@ def test_an_installed_snapshot_feeds_the_watches_from_its_history(
     newer = harness.past.successor()
     newer.write(put(b"b"))
     newer.write(put(b"c"))
-    newer.compacted_revision = 2 if drained else 1
-    harness.past = newer
+    newer.history.compacted_revision = 2 if drained else 1
+    harness.past.replace(newer)
     harness.hub.replaced()
     harness.settle()
     assert got + keys(drain(watcher)) == [b"a", b"b", b"c"]
@@ -260,8 +260,8 @@ def test_an_installed_snapshot_feeds_the_watches_from_its_history(
 def test_a_snapshot_whose_history_begins_above_a_watch_ends_it(harness: WatchHubHarness) -> None:
     watcher = harness.open()
     drain(watcher)
-    harness.past = FakePast()
-    harness.past.revision, harness.past.compacted_revision = 90, 80
+    harness.past.replace(FakePast())
+    harness.past.revision, harness.past.history.compacted_revision = 90, 80
     harness.hub.replaced()
     harness.settle()
     assert harness.called == {watcher: 1}
@@ -303,7 +303,7 @@ def test_progress_is_marked_before_history_passes_a_watch(harness: WatchHubHarne
         harness.write(put(b"other"))
     harness.tick(0.01)
     assert drain(watcher) == []
-    harness.past.compacted_revision = 2
+    harness.past.history.compacted_revision = 2
     harness.write(put(b"other"))
     harness.tick(0.01)
     assert drain(watcher) == [Message([], 22, True)]
@@ -488,7 +488,7 @@ def test_a_watch_without_progress_is_not_woken_for_it(harness: WatchHubHarness) 
     drain(watcher)
     for _ in range(20):
         harness.write(put(b"other"))
-        harness.past.compacted_revision = harness.past.revision - 1
+        harness.past.history.compacted_revision = harness.past.revision - 1
     harness.tick(1e6)
     assert (harness.called, drain(watcher)) == ({}, [])
 
@@ -588,10 +588,10 @@ def test_a_snapshot_reaches_many_watches_in_steps_and_none_misses_an_event() -> 
     harness, (*_, written, closed, idle) = many_idle_watches()
     newer = harness.past.successor()
     newer.write(*(put(each.topic.spec.start) for each in (written, closed, idle)))
-    harness.past = newer
+    harness.past.replace(newer)
     harness.hub.replaced()
     assert harness.hub.fell_behind == AT_ONCE
-    harness.past = newer.successor()
+    harness.past.replace(newer.successor())
     harness.hub.replaced()
     harness.write(put(written.topic.spec.start))
     closed.close()
@@ -615,7 +615,7 @@ def test_all_rights_are_revoked_in_steps_but_no_watch_sends_another_event() -> N
 
 def test_watches_get_only_the_memory_that_the_store_does_not_need(rig) -> None:
     replica, allowed = rig.replica, 200 << 20
-    free = allowed - replica.space.memory.needed_bytes(replica.machine, allowed)
+    free = allowed - replica.space.memory.needed_bytes(replica.store, allowed)
     replica.resources.fit_watches(allowed)
     assert LEAST_WATCHES < replica.watches.limit == free // WATCH_BYTES
     replica.resources.fit_watches(allowed // 4)
@@ -629,7 +629,7 @@ def test_a_watch_gets_a_revision_that_neither_buffer_nor_history_holds(is_memory
     harness = WatchHubHarness(replace(SMALL, watch_buffer_bytes=900, watch_total_bytes=1_000))
     watcher, names = harness.open(), [b"%d" % number for number in range(9)]
     drain(watcher)
-    harness.past.compacted_revision = 2
+    harness.past.history.compacted_revision = 2
     harness.write(*map(delete, names))
     harness.write(put(b"next"))
     harness.settle()

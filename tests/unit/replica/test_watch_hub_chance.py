@@ -56,7 +56,7 @@ def test_no_watch_misses_repeats_or_reorders_events(seed) -> None:
         past = harness.past
         match chance.randrange(12):
             case 0 if len(owners) < 12:
-                start = chance.randint(past.compacted_revision + 1, past.revision + 3)
+                start = chance.randint(past.history.compacted_revision + 1, past.revision + 3)
                 owners.append(Owner(harness, chance.choice(SPECS), start))
             case 1 | 2 | 3 | 4:
                 keys = chance.sample([b"k1", b"k2", b"k3", b"other"], chance.randint(0, 4))
@@ -71,10 +71,12 @@ def test_no_watch_misses_repeats_or_reorders_events(seed) -> None:
                 newer = past.successor()
                 for _ in range(chance.randint(0, 4)):
                     newer.write(put(b"k1"), delete(b"k3"))
-                harness.past = newer
+                harness.past.replace(newer)
                 harness.hub.replaced()
             case 8 if chance.random() < 0.3:
-                past.compacted_revision = chance.randint(past.compacted_revision, past.revision)
+                past.history.compacted_revision = chance.randint(
+                    past.history.compacted_revision, past.revision
+                )
             case 9 if owners and chance.random() < 0.2:
                 owners.pop(chance.randrange(len(owners))).watcher.close()
             case _ if owners:

@@ -95,7 +95,7 @@ class Availability:
 def _period(leader: SimulatedNode) -> float:
     store = leader.ledger
     assert isinstance(store, Store)
-    smallest_ms = store.machine.smallest_ttl_ms()
+    smallest_ms = store.machine.store.leases.smallest_ttl_ms()
     return TICK_MAX if smallest_ms is None else min(smallest_ms / 4000.0, TICK_MAX)
 
 

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from itertools import zip_longest
 
 from kvraft.core.format.results import KeyValue, LockRequestState
-from kvraft.core.machine import StateMachine
 from kvraft.core.tables.history import Revision
+from kvraft.core.view import StoreView
 from kvraft_chaos.model.store import Model, without_messages
 from kvraft_chaos.simulation.cluster.applied_log import AppliedEntry, AppliedLog
 
@@ -71,20 +71,20 @@ class ModelChecks:
             detail = f"{key!r}: a client was told {tokens}, the log has {self.granted.get(key)}"
             self.applied_log.report("wrong-tokens", detail)
 
-    def check_state(self, machine: StateMachine) -> None:
+    def check_state(self, state: StoreView) -> None:
         """Compare the store's final state with the reference model, to detect incorrect changes
         that produced no watch event.
         """
         model = self.model
-        entries = machine.page(b"", None, limit=ALL, max_bytes=1 << 40).entries
-        leases = [each.lease_id for each in machine.list_leases(0, ALL)[0]]
+        entries = state.keys.page(b"", None, limit=ALL, max_bytes=1 << 40).entries
+        leases = [each.lease_id for each in state.list_leases(0, ALL)[0]]
         for what, ours, models in (
             ("keys", list(entries), [model.entries[key] for key in sorted(model.entries)]),
             ("leases", leases, sorted(model.leases)),
-            ("places", [machine.place_count], [len(model.places)]),
-            ("sessions", [machine.session_count], [len(model.identities.sessions)]),
-            ("compaction floor", [machine.etcd_floor], [model.floor]),
-            ("oldest revision", [machine.compacted_revision], [model.compacted]),
+            ("places", [len(state.locks)], [len(model.places)]),
+            ("sessions", [len(state.sessions)], [len(model.identities.sessions)]),
+            ("compaction floor", [state.history.floor], [model.floor]),
+            ("oldest revision", [state.history.compacted_revision], [model.compacted]),
         ):
             self._compare("wrong-state", what, ours, models)
 

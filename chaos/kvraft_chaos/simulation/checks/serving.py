@@ -131,7 +131,10 @@ class ServingChecks:
         on` command would report.
         """
         store = application(node)
-        return store.machine.access.mode is Mode.ON and not store.enforcement.unconfirmed_members()
+        return (
+            store.machine.store.access.mode is Mode.ON
+            and not store.enforcement.unconfirmed_members()
+        )
 
     # -- Calls
 
@@ -162,7 +165,7 @@ class ServingChecks:
         api = served.services.etcd if read.is_etcd else served.services
         assert api is not None
         method = api.methods[f"/{read.method}"]
-        request = method.request(**read.fields(application(node).machine))
+        request = method.request(**read.fields(application(node).store))
         what = f"{node.machine}: {read.method} {_in_one_line(request)} by {by.kind}"
         call = _Call(node, read, by, what, reply, self._directory(node).has_refused)
 
@@ -196,7 +199,7 @@ class ServingChecks:
         """Return whether the node must answer this read from a valid user even without a quorum."""
         assert node.process is not None
         store, floor = application(node), node.process.directory.floor.stored
-        if store.machine.access.mode is Mode.ON:
+        if store.machine.store.access.mode is Mode.ON:
             is_stalled = store.hung_disk() and store.leader != node.name
             if is_stalled or store.cut_off_ms() >= STALE_RIGHTS_MS:
                 return False
@@ -204,7 +207,7 @@ class ServingChecks:
             return False
         if read is ETCD_RANGE:
             return self._processes[node.machine].has_served
-        has_kept_its_log = floor is None or store.machine.index >= floor.log_index
+        has_kept_its_log = floor is None or store.machine.store.index >= floor.log_index
         return read is GET and self.has_served(node) and has_kept_its_log
 
     def _check_response(self, call: _Call, message: Any) -> None:
@@ -218,7 +221,7 @@ class ServingChecks:
         if not read.is_data or (read is BACKUP and call.by == RECOVERY):
             return
         is_present = read.is_etcd and read is not ETCD_BACKUP  # a backup is a means of recovery
-        revision = application(node).machine.revision
+        revision = application(node).store.revision
         if is_present and not call.reply.messages and hasattr(message, "header"):
             revision = min(revision, message.header.revision or revision)
         if revision < directory.since:

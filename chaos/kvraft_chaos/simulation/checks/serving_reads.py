@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.v1 import kv_pb2
 
 SECRET: Final = b"secret"
@@ -22,7 +22,7 @@ class Read(NamedTuple):
 
     method: str
     """The gRPC path without its first slash."""
-    fields: Callable[[StateMachine], Fields] = lambda _: {}
+    fields: Callable[[StoreView], Fields] = lambda _: {}
     """Given the node's state machine, returns the fields of a request that the node can answer."""
     is_data: bool = True
     """Whether the read returns stored data. False for the status request, which a node answers even
@@ -34,8 +34,8 @@ class Read(NamedTuple):
         return not self.method.startswith("kvraft.")
 
 
-def _oldest(machine: StateMachine) -> int:
-    return max(machine.compacted_revision, machine.etcd_floor) + 1
+def _oldest(state: StoreView) -> int:
+    return max(state.history.compacted_revision, state.history.floor) + 1
 
 
 GET: Final = Read("kvraft.v1.KVService/Get", lambda _: {"key": KEY} | _LOCAL)

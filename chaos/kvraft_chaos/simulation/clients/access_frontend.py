@@ -55,7 +55,7 @@ class _OpenWatch:
 
 
 def _rights_at(node: SimulatedNode) -> int:
-    return application(node).machine.access.revision
+    return application(node).store.access.revision
 
 
 class AccessFrontend:

@@ -167,11 +167,11 @@ class Clients:
         world = self._world
         machines = level(world)
         for name, machine in machines.items():
-            self.tally.check_durable(name, machine.index)
+            self.tally.check_durable(name, machine.store.index)
             world.shared.applied_log.compare_state(name, machine)
         if machines:
             machine = next(iter(machines.values()))
-            self.model.check_state(machine)
+            self.model.check_state(machine.store)
             self._check_watches()
         self.watch.judge()
         self._check_mutations()
@@ -223,7 +223,7 @@ def level(world: World) -> dict[str, StateMachine]:
     while True:
         nodes = [node for node in world.nodes.values() if node.process is not None]
         machines = {node.name: application(node).machine for node in nodes}
-        is_level = len({machine.index for machine in machines.values()}) == 1
+        is_level = len({machine.store.index for machine in machines.values()}) == 1
         if is_level and len(machines) == len(world.nodes):
             return machines
         if world.now > end:

@@ -122,7 +122,7 @@ class ServedAcquisition:
         if isinstance(said, RequestFailure):
             done(said)
         else:
-            done(Reply(said, self._node.name, self._store.term, self._store.machine.index))
+            done(Reply(said, self._node.name, self._store.term, self._store.machine.store.index))
 
 
 def acquiring(command: Acquire) -> Serve[CallResult[News]]:
@@ -176,7 +176,7 @@ def _hang_up(
     served = store.served.get(_name(command))
     if isinstance(served, ServedAcquisition):
         served.close()
-    done(Reply(None, node.name, store.term, store.machine.index))
+    done(Reply(None, node.name, store.term, store.machine.store.index))
 
 
 def _name(command: Acquire) -> str:
@@ -612,7 +612,7 @@ class LockWorkload:
         if held is None:
             return
         seen = await self._process.call(
-            Effect.READ, view(lambda machine: machine.get(COUNTER)), 2.0
+            Effect.READ, view(lambda state: state.keys.entry(COUNTER)), 2.0
         )
         if isinstance(seen, Answered):
             entry = seen.reply.value

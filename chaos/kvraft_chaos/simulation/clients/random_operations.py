@@ -28,7 +28,7 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.conditions import All, AnyOf, Clause, Condition, Not, Operator, Target
 from kvraft.core.format.results import KeyValue, LeaseResult, Page, Refused, Result
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft_chaos.simulation.checks.leases import Holder, LeaseChecks, granted_by
 from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.checks.past_reads import get_at, page_at
@@ -355,7 +355,7 @@ class Reads:
         self._seen = seen
         self._anywhere = anywhere
 
-    async def ask(self, look: Callable[[StateMachine], T]) -> Answered[T] | Failed:
+    async def ask(self, look: Callable[[StoreView], T]) -> Answered[T] | Failed:
         """Run a linearizable read on the node that the client would choose, or on a random node."""
         seconds = self._chance.between(*TIMEOUT)
         if self._chance.happens(self._anywhere):
@@ -366,7 +366,7 @@ class Reads:
         """Read a key."""
         key = self._chance.pick(KEYS)
         asked = self._tally.applied_log.moment()
-        came = await self.ask(lambda machine: machine.get(key))
+        came = await self.ask(lambda state: state.keys.entry(key))
         if isinstance(came, Answered):
             self._seen[key] = came.reply.value
             revision = self._tally.check_read(f"get of {key.decode()}", came.reply.index, asked)
@@ -377,7 +377,7 @@ class Reads:
         start = KEYS[self._chance.below(len(KEYS))]
         asked = self._tally.applied_log.moment()
         came = await self.ask(
-            lambda machine: machine.page(start, None, limit=PAGE_ENTRIES, max_bytes=PAGE_BYTES)
+            lambda state: state.keys.page(start, None, limit=PAGE_ENTRIES, max_bytes=PAGE_BYTES)
         )
         if isinstance(came, Answered):
             revision = self._tally.check_read(
@@ -409,7 +409,7 @@ class Reads:
     async def get_past(self) -> None:
         """Read a key at a past revision."""
         key, revision = self._chance.pick((*KEYS, *ACCOUNTS)), self._before_now()
-        came = await self.ask(lambda machine: read_at(machine, key, revision))
+        came = await self.ask(lambda state: read_at(state, key, revision))
         if isinstance(came, Answered) and not self._is_gone(came.reply.value, revision):
             assert not isinstance(came.reply.value, Reason)
             self._model.check_read(key, revision, came.reply.value)
@@ -417,7 +417,7 @@ class Reads:
     async def list_past(self) -> None:
         """List all test keys at a past revision."""
         revision = self._before_now()
-        came = await self.ask(lambda machine: list_at(machine, revision))
+        came = await self.ask(lambda state: list_at(state, revision))
         if isinstance(came, Answered) and not self._is_gone(came.reply.value, revision):
             assert isinstance(came.reply.value, Page)
             found = {entry.key: entry for entry in came.reply.value.entries}
@@ -439,22 +439,22 @@ class Reads:
         return isinstance(value, Reason)
 
 
-def read_at(machine: StateMachine, key: bytes, revision: int) -> KeyValue | Reason | None:
+def read_at(state: StoreView, key: bytes, revision: int) -> KeyValue | Reason | None:
     """Read a key at a revision, or return the reason why the service would reject the read."""
-    return _refusal(machine, revision) or get_at(machine, key, revision)
+    return _refusal(state, revision) or get_at(state, key, revision)
 
 
-def list_at(machine: StateMachine, revision: int) -> Page | Reason:
+def list_at(state: StoreView, revision: int) -> Page | Reason:
     """List the test keys at a revision, or return the reason why the service would refuse."""
-    return _refusal(machine, revision) or page_at(
-        machine, KEYS[0], None, revision, limit=len(KEYS), max_bytes=PAGE_BYTES
+    return _refusal(state, revision) or page_at(
+        state, KEYS[0], None, revision, limit=len(KEYS), max_bytes=PAGE_BYTES
     )
 
 
-def _refusal(machine: StateMachine, revision: int) -> Reason | None:
-    if revision > machine.revision:
+def _refusal(state: StoreView, revision: int) -> Reason | None:
+    if revision > state.revision:
         return Reason.FUTURE
-    return Reason.COMPACTED if revision < machine.compacted_revision else None
+    return Reason.COMPACTED if revision < state.history.compacted_revision else None
 
 
 # -- The mix of all operations
@@ -693,7 +693,7 @@ class Workload:
             return
         lease_id = self._chance.pick(tuple(self._leases))
         asked = self._tally.applied_log.moment()
-        came = await self._reads.ask(lambda machine: machine.describe_lease(lease_id))
+        came = await self._reads.ask(lambda state: state.describe_lease(lease_id))
         if isinstance(came, Answered):
             self._tally.check_read(f"describe of lease {lease_id}", came.reply.index, asked)
 

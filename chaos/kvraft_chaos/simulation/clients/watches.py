@@ -86,7 +86,7 @@ class ServedWatch:
         done, self._done = self._done, None
         store = self._store
         assert done is not None
-        done(Reply(said, self._node.name, store.term, store.machine.index))
+        done(Reply(said, self._node.name, store.term, store.machine.store.index))
 
 
 def opening(asking: WatchRequest) -> Serve[CallResult[WatchEnd | None]]:
@@ -103,7 +103,7 @@ def _open(
     store = application(node)
     if asking.start is None:
         store.read_barrier(deadline, partial(_begin, asking, node, store, done))
-    elif not store.machine.cluster_id:
+    elif not store.machine.store.cluster_id:
         done(
             RequestFailure(
                 Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no member yet", retry_after_ms=100
@@ -137,7 +137,7 @@ def _begin(
         if isinstance(before, ServedWatch) and before.watcher is not None:
             before.watcher.close()  # The client has abandoned its previous stream.
         store.served[asking.client] = served
-    done(Reply(ended, node.name, store.term, store.machine.index))
+    done(Reply(ended, node.name, store.term, store.machine.store.index))
 
 
 def following(client: str, number: int) -> Serve[CallResult[Next]]:

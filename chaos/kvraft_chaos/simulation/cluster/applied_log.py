@@ -172,10 +172,10 @@ class AppliedLog:
             entry,
             batch.results,
             batch.revisions,
-            machine.revision,
+            machine.store.revision,
             [each._replace(events=tuple(each.events)) for each in batch.changes],
             batch.lock_changes,
-            machine.cluster_time_ms,
+            machine.store.cluster_time_ms,
             self._identities,
         )
         if self.indexes and index < self.indexes[-1]:
@@ -183,7 +183,7 @@ class AppliedLog:
         self.at[index] = applied
         if any(isinstance(each, HashMarker) for each in entry.commands):
             self.marked.add(index)
-        self.revision = machine.revision
+        self.revision = machine.store.revision
         self.indexes.append(index)
         self.applied.update(
             each for _, each, result in applied.executed() if not is_repeated(each, result)
@@ -204,7 +204,7 @@ class AppliedLog:
         if (
             batch.results != applied.results
             or batch.revisions != applied.revisions
-            or machine.cluster_time_ms != applied.cluster_time_ms
+            or machine.store.cluster_time_ms != applied.cluster_time_ms
             or batch.changes != applied.changes
             or batch.lock_changes != applied.lock_changes
         ):
@@ -217,7 +217,7 @@ class AppliedLog:
         *_, digest = state_hash(frozen)
         frozen.release()
         assert digest is not None, "the digest comes last"
-        self.compare_hash(name, machine.index, digest)
+        self.compare_hash(name, machine.store.index, digest)
 
     def compare_hash(self, name: str, index: int, digest: str) -> None:
         """Record a node's state hash, and check that it equals other hashes at the same index."""

@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 from kvraft.core.format.commands import Command, Reason, Request
 from kvraft.core.format.commands import Outcome as StoreOutcome
 from kvraft.core.format.results import Refused, Result
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.replica.interface import StateHash
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.simulation.cluster.application import Store
@@ -62,7 +62,7 @@ def serve_status(node: SimulatedNode, deadline: float, done: Answering[Reply[Sta
     del deadline
     store = application(node)
     status = Status(store.leader, store.term)
-    done(Reply(status, node.name, status.term, store.machine.index))
+    done(Reply(status, node.name, status.term, store.store.index))
 
 
 # The request handlers below are module-level functions wrapped in lambdas. Nested functions would
@@ -122,7 +122,7 @@ def _identified(
         _mutated(node, store, done, outcome)
 
 
-def view(look: Callable[[StateMachine], T]) -> Serve[CallResult[T]]:
+def view(look: Callable[[StoreView], T]) -> Serve[CallResult[T]]:
     """Return a request handler for a linearizable read. The handler waits for a read barrier, and
     then calls `look` to read from the state machine.
     """
@@ -130,7 +130,7 @@ def view(look: Callable[[StateMachine], T]) -> Serve[CallResult[T]]:
 
 
 def _view(
-    look: Callable[[StateMachine], T],
+    look: Callable[[StoreView], T],
     node: SimulatedNode,
     deadline: float,
     done: Answering[CallResult[T]],
@@ -140,7 +140,7 @@ def _view(
 
 
 def _viewed(
-    look: Callable[[StateMachine], T],
+    look: Callable[[StoreView], T],
     node: SimulatedNode,
     store: Store,
     done: Answering[CallResult[T]],
@@ -149,8 +149,8 @@ def _viewed(
     if denied is not None:
         done(denied)
         return
-    machine = store.machine
-    done(Reply(look(machine), node.name, store.term, machine.index))
+    state = store.store
+    done(Reply(look(state), node.name, store.term, state.index))
 
 
 def hash_state(
@@ -163,7 +163,7 @@ def hash_state(
         if isinstance(told, RequestFailure):
             done(told)
         else:
-            done(Reply(told, node.name, store.term, store.machine.index))
+            done(Reply(told, node.name, store.term, store.store.index))
 
     store.state_hash(deadline, settled)
 

@@ -874,12 +874,12 @@ class SimulatedNode:
             return set()
         assert isinstance(self.ledger, Store)
         machine, log = self.ledger.machine, self.process.log
-        first = max(machine.index + 1, log.first_index)
+        first = max(machine.store.index + 1, log.first_index)
         for entry in reversed(log.between(first, log.last_index)):
             _, listed = members_in(payload_of(entry.command)) or ({}, ())
             if listed:
                 return {peer.name for peer in listed if not peer.is_learner}
-        return voters(machine.configuration) or {*self.peers}
+        return voters(machine.store.configuration) or {*self.peers}
 
     @property
     def disk_lost(self) -> bool:

@@ -86,7 +86,7 @@ class RollingUpgrade:
         if not self.changed:
             self._world.invariants.report("not-upgraded", "no limit could be changed")
         for node in self._world.nodes.values():
-            used = application(node).machine.version if node.process else None
+            used = application(node).store.version if node.process else None
             if used != NEWEST_VERSION:
                 self._world.invariants.report("not-upgraded", f"{node.name} uses version {used}")
 

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 
 from kvraft.consensus.interface import Hello
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.datadir import quarantine
 from kvraft.replica.cluster import upgrades
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
@@ -23,8 +23,8 @@ def upgrade_waits_for_absent_learners() -> Patch:
 def upgrade_skips_absent_voters_unasked() -> Patch:
     """Bug: the leader upgrades the cluster as soon as the nodes of the old release are down."""
 
-    def absent(machine: StateMachine, connected: Collection[str], _: object) -> tuple[str, ...]:
-        return tuple(sorted(machine.members.keys() - connected))
+    def absent(state: StoreView, connected: Collection[str], _: object) -> tuple[str, ...]:
+        return tuple(sorted(state.members.keys() - connected))
 
     return replaced(upgrades, "skipped", absent)
 
@@ -33,7 +33,7 @@ def upgrade_skips_absent_voters_unasked() -> Patch:
 def any_member_change_forces_an_upgrade() -> Patch:
     """Bug: a request to remove a healthy member upgrades the cluster without an absent voter."""
 
-    def is_request(_machine: StateMachine, _connected: Collection[str], command: object) -> bool:
+    def is_request(_state: StoreView, _connected: Collection[str], command: object) -> bool:
         return command is not None
 
     return replaced(upgrades, "_drops_absent_voter", is_request)

@@ -18,6 +18,7 @@ from kvraft.core.tables.access import Access
 from kvraft.core.tables.deduplication import Outcomes
 from kvraft.core.tables.quotas import Quotas
 from kvraft.core.tables.state import State
+from kvraft.core.view import StoreView
 from kvraft.replica.access.credentials import Credential, Permits
 from kvraft.replica.streams.watches import WatchHub
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
@@ -125,7 +126,7 @@ def snapshot_forgets_the_access_mode() -> Patch:
 
     def switched_off(self: StateMachine, state: State | None = None) -> None:
         init(self, state)
-        self.access.mode = Mode.OFF
+        self.store.access.mode = Mode.OFF
 
     return replaced(StateMachine, "__init__", switched_off)
 
@@ -196,9 +197,9 @@ def revocation_ends_all_streams() -> Patch:
 
         init(self, unix_ms, end_all)
 
-    def if_open(self: Permits[Any], stream: object, machine: StateMachine) -> None:
+    def if_open(self: Permits[Any], stream: object, store: StoreView) -> None:
         if stream in self._streams:
-            check(self, stream, machine)
+            check(self, stream, store)
 
     check = Permits._check  # noqa: SLF001 - the bug is injected here
     return together(replaced(Permits, "__init__", ending_all), replaced(Permits, "_check", if_open))

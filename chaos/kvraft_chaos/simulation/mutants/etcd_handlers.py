@@ -27,10 +27,10 @@ def long_range_continues_at_the_present() -> Patch:
 
     def drifting(self: Selection) -> Iterator[list[Row]]:
         for rows in batches(self):
-            before = self._space.machine.revision
+            before = self._space.store.revision
             yield rows
-            if self._space.machine.revision > before:
-                self._read._seen = HistoryPoint(self._space.machine.revision)
+            if self._space.store.revision > before:
+                self._read._seen = HistoryPoint(self._space.store.revision)
 
     return replaced(Selection, "batches", drifting)
 

@@ -13,7 +13,7 @@ from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.peer_set import PeerSet
 from kvraft.consensus.quorum import Configuration
 from kvraft.core.format.commands import Configure
-from kvraft.core.machine import StateMachine
+from kvraft.core.view import StoreView
 from kvraft.problems import Code, Problem
 from kvraft.replica.cluster import leadership, member_checks
 from kvraft.replica.cluster.reconfiguration import Reconfiguration
@@ -177,9 +177,9 @@ def leader_removes_itself() -> Patch:
     """Bug: a leader proposes its own removal without transferring leadership first."""
 
     def request(
-        self: Reconfiguration, machine: StateMachine, wanted: Configure, _: float, done: Done
+        self: Reconfiguration, store: StoreView, wanted: Configure, _: float, done: Done
     ) -> None:
-        self._propose(machine, wanted, done)
+        self._propose(store, wanted, done)
 
     return replaced(Reconfiguration, "request", request)
 

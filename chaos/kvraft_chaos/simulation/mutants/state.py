@@ -102,10 +102,10 @@ def keepalive_acknowledged_before_commit() -> Patch:
     ) -> None:
         machine = self.machine
         if isinstance(command, LeaseKeepAlive):
-            lease = machine.describe_lease(command.lease_id)
+            lease = machine.store.describe_lease(command.lease_id)
             if lease is not None:
                 told = LeaseResult(command.lease_id, lease.ttl_ms, lease.ttl_ms)
-                done(Answer(told, machine.revision, machine.index))
+                done(Answer(told, machine.store.revision, machine.store.index))
                 submit(self, command, deadline, lambda _: None)
                 return
         submit(self, command, deadline, done, connection)
@@ -139,7 +139,7 @@ def revision_reused_after_restart() -> Patch:
 
     def of_the_keys(self: StateLoading) -> StateMachine:
         loaded = machine(self)
-        page = loaded.page(b"", None, limit=1 << 30, max_bytes=1 << 40, keys_only=True)
+        page = loaded.store.keys.page(b"", None, limit=1 << 30, max_bytes=1 << 40, keys_only=True)
         context = loaded._context  # noqa: SLF001 - the bug is injected here
         context.revision = max((entry.mod_revision for entry in page.entries), default=1)
         return loaded
@@ -471,7 +471,7 @@ def watch_skips_on_slow_consumer() -> Patch:
 
     def goes_on(self: Watcher, revision: int) -> None:
         fall_behind(self, revision)
-        self.position = self._hub.past().revision
+        self.position = self._hub.store.revision
 
     return replaced(Watcher, "fall_behind", goes_on)
 
@@ -482,7 +482,7 @@ def progress_mark_ahead_of_delivery() -> Patch:
     message = Watcher._message  # noqa: SLF001 - the bug is injected here
 
     def of_the_node(self: Watcher, changes: list[Change]) -> Message:
-        revision = self._hub.past().revision
+        revision = self._hub.store.revision
         return message(self, changes)._replace(revision=revision)
 
     return replaced(Watcher, "_message", of_the_node)
@@ -550,7 +550,7 @@ def meaning_by_the_header_of_an_entry() -> Patch:
 
     def by_header(self: Replica, index: int, payload: bytes) -> EntryResult | Applying:
         if self.leader != self.name:
-            self.machine.version = NEWEST_VERSION
+            self.machine._context.version = NEWEST_VERSION  # noqa: SLF001 - the bug is injected here
         return apply(self, index, payload)
 
     return replaced(Replica, "apply", by_header)

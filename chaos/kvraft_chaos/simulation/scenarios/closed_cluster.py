@@ -79,7 +79,7 @@ def apply(world: World, checks: ServingChecks, command: c.Command) -> None:
 
 def await_newest_version(world: World) -> None:
     nodes = world.running()
-    world.until(lambda: all(application(it).machine.version == NEWEST_VERSION for it in nodes))
+    world.until(lambda: all(application(it).store.version == NEWEST_VERSION for it in nodes))
 
 
 def fill(world: World, checks: ServingChecks) -> None:

@@ -106,8 +106,10 @@ class Overload:
     def _prepare(self) -> None:
         world, client, crowd = self._world, self._holder, self._crowd
         world.boot("A")
-        world.until(lambda: all(self._store(it).machine.version == NEWEST_VERSION for it in "ABC"))
-        self._term, self._start = world["A"].term, self._store("A").machine.revision + 1
+        world.until(
+            lambda: all(self._store(it).machine.store.version == NEWEST_VERSION for it in "ABC")
+        )
+        self._term, self._start = world["A"].term, self._store("A").machine.store.revision + 1
         for name in world.names:
             self._watcher.begin(self._watch(name, crowd.watches if name == "A" else 1))
         grants = [LeaseGrantRequest(ID=each, TTL=TTL_S) for each in self._leases]
@@ -160,7 +162,7 @@ class Overload:
         world = self._world
         if any(node.term != self._term for node in world.nodes.values()) or not world["A"].leads:
             self._report("unprovoked-election", world.summary())
-        if lost := [it for it in self._leases if not self._store("A").machine.has_lease(it)]:
+        if lost := [it for it in self._leases if it not in self._store("A").machine.store.leases]:
             self._report("lost-lease", f"the leases {lost} expired although they were renewed")
         if any(sent and world.now - sent[0] > STARVED_S for sent in self._unanswered):
             self._report("keepalives-starved", f"a keepalive has waited for {STARVED_S} s")
@@ -169,7 +171,7 @@ class Overload:
         """Return the number of watches that lack events. Every revision of the run is a put, so
         each watch must receive one event per revision.
         """
-        puts = self._store("A").machine.revision + 1 - self._start
+        puts = self._store("A").machine.store.revision + 1 - self._start
         return sum(len(each) < puts for each in self._revisions)
 
     def _store(self, name: str) -> Store:

@@ -145,7 +145,7 @@ class Strangers(Clients):
                 checks.excuse(each)
 
     def _reads_due(self, node: SimulatedNode) -> int:
-        now, index = self._world.now, application(node).machine.index
+        now, index = self._world.now, application(node).store.index
         process, before = self._seen.get(node.name, (None, 0))
         self._seen[node.name] = node.process, index
         if process is not node.process or before < index < self.model.model.index - LAG:
@@ -200,7 +200,7 @@ class CatchUpNemesis(MemberNemesis):
         def poll() -> None:
             if self._is_over or self._world.now > give_up_at:
                 return
-            if node.process is None or application(node).machine.index < goal:
+            if node.process is None or application(node).store.index < goal:
                 self._after(POLL_S / 4, poll)
                 return
             self._world.shared.count("catch_ups_interrupted")

@@ -61,7 +61,7 @@ def an_upgrade_skips_an_absent_learner(world: World) -> Findings:
     cluster.join("D", "A")
     cluster.repeat_until(lambda at: cluster.add(at, "D"), lambda: "D" in cluster.members)
     _install_newest(world, "C")
-    if machine(world, "A").version != NEWEST_VERSION:
+    if machine(world, "A").store.version != NEWEST_VERSION:
         return {"blocked"}
     world.restart("D")
     world.run(SETTLE_S)
@@ -78,7 +78,7 @@ def two_dead_voters_of_an_old_release_are_removed_in_turn(world: World) -> Findi
     cluster = _mixed(world, "ABCDE", D=FIRST_VERSION, E=FIRST_VERSION)
     world.crash("D", "E")
     world.run(SETTLE_S)
-    is_early = machine(world, "A").version != FIRST_VERSION
+    is_early = machine(world, "A").store.version != FIRST_VERSION
     if _removal(cluster, "B", "D"):
         return findings(blocked=True, used_too_early=is_early)
     world.restart("D", "E")
@@ -90,7 +90,7 @@ def two_dead_voters_of_an_old_release_are_removed_in_turn(world: World) -> Findi
         used_too_early=is_early,
         unexplained=not is_reported,
         no_service=not written.acknowledged,
-        left_out=machine(world, "E").configuration != cluster.listed,
+        left_out=machine(world, "E").store.configuration != cluster.listed,
     )
 
 
@@ -102,7 +102,7 @@ def a_refused_removal_upgrades_nothing(world: World) -> Findings:
     world.run(1.0)
     refusal = _removal(cluster, "B", "D")
     return findings(
-        used_too_early=machine(world, "A").version != FIRST_VERSION, not_refused=not refusal
+        used_too_early=machine(world, "A").store.version != FIRST_VERSION, not_refused=not refusal
     )
 
 

@@ -80,7 +80,9 @@ class Store:
         world.shared.applied_log.listeners.append(watch.on_applied)
         self.frontend, self.model = AccessFrontend(world, watch), watch.model
         world.boot("A")
-        world.until(lambda: all(machine(world, it).version == NEWEST_VERSION for it in world.names))
+        world.until(
+            lambda: all(machine(world, it).store.version == NEWEST_VERSION for it in world.names)
+        )
         for command in SETUP:
             self.write(ADMIN, command)
         world.run(REPORTS_S)
@@ -104,7 +106,7 @@ class Store:
     def lagging(self, name: str) -> Iterator[None]:
         """Keep the leader's messages from a node for a while, and then let its requests finish."""
         world = self._world
-        world.until(lambda: machine(world, name).index == self.model.index)
+        world.until(lambda: machine(world, name).store.index == self.model.index)
         world.network.cut("A", name, noticed=False)
         yield
         world.network.heal("A", name)

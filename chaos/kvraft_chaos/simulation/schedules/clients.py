@@ -148,11 +148,13 @@ def a_lease_ends_in_time_and_takes_its_keys(world: World) -> Findings:
     assert isinstance(lease, LeaseResult)
     answered(world, "C", put("held", 1, lease.lease_id))
     equal = set(digests(world))
-    while machine(world, "A").describe_lease(lease.lease_id) and world.now < granted_at + 10.0:
+    while (
+        machine(world, "A").store.describe_lease(lease.lease_id) and world.now < granted_at + 10.0
+    ):
         world.run(STEP)
     took = world.now - granted_at
-    world.until(lambda: len({machine(world, name).index for name in world.names}) == 1)
-    left = [name for name in world.names if machine(world, name).get(b"held")]
+    world.until(lambda: len({machine(world, name).store.index for name in world.names}) == 1)
+    left = [name for name in world.names if machine(world, name).store.keys.entry(b"held")]
     return findings(
         states_differ=len(equal) != 1,
         ended_early=took < TTL_MS / 1000,
@@ -180,12 +182,16 @@ def cluster_time_never_runs_backwards(world: World) -> Findings:
     answered(world, "A", LeaseGrant(60_000))
     world.run(3.0)
     answered(world, "A", put("k", 1))
-    world.until(lambda: machine(world, "B").cluster_time_ms == machine(world, "A").cluster_time_ms)
-    before = machine(world, "B").cluster_time_ms
+    world.until(
+        lambda: (
+            machine(world, "B").store.cluster_time_ms == machine(world, "A").store.cluster_time_ms
+        )
+    )
+    before = machine(world, "B").store.cluster_time_ms
     world.crash("A")
     world.until(lambda: world.leader() in ("B", "C") and world.leads(leader(world)))
     answered(world, leader(world), put("k", 2))
-    after = machine(world, leader(world)).cluster_time_ms
+    after = machine(world, leader(world)).store.cluster_time_ms
     return findings(stands_still=before < 2_000, ran_backwards=after < before)
 
 
@@ -250,11 +256,11 @@ def what_was_forwarded_and_lost_is_unknown(world: World) -> Findings:
     world.boot("A")
     world.network.links["A", "B"].delay = (0.2, 0.2)
     asked = Submission(world, "B", put("k", 7))
-    world.until(lambda: machine(world, "A").get(b"k"))
+    world.until(lambda: machine(world, "A").store.keys.entry(b"k"))
     world.reset("A", "B")
     world.until(lambda: asked.told)
     world.network.links["A", "B"].delay = (0.001, 0.001)
-    world.until(partial(machine(world, "B").get, b"k"))
+    world.until(partial(machine(world, "B").store.keys.entry, b"k"))
     told = asked.told[0]
     refused = isinstance(told, RequestFailure) and told.outcome is Outcome.NOT_APPLIED
     return findings(refused_but_applied=refused, answered=isinstance(told, Answer))
@@ -344,7 +350,7 @@ def what_was_answered_is_answered_after_a_restart(world: World) -> Findings:
     now_leads = restarted(world)
     again = [answered(world, now_leads, each) for each in requests]
     told = [each.result if isinstance(each, Replayed) else None for each in again]
-    found = machine(world, now_leads).get(b"c")
+    found = machine(world, now_leads).store.keys.entry(b"c")
     return findings(done_twice=found is None or found.value != b"2", differs=told != first)
 
 
@@ -382,7 +388,7 @@ def two_copies_in_one_entry_are_one_effect(world: World) -> Findings:
     world.until(lambda: all(each.told for each in copies))
     told = [each.told[0] for each in copies]
     entries = {each.index for each in told if isinstance(each, Answer)}
-    found = machine(world, "A").get(b"c")
+    found = machine(world, "A").store.keys.entry(b"c")
     assert found is not None
     return findings(
         two_entries=len(entries) != 1,
@@ -416,7 +422,7 @@ def what_was_resolved_as_never_applied_never_is(world: World) -> Findings:
     return findings(
         told_something=asked != Resolved(None),
         burned_but_done=not burned,
-        written=machine(world, "A").get(b"k"),
+        written=machine(world, "A").store.keys.entry(b"k"),
     )
 
 
@@ -439,12 +445,12 @@ def a_key_speaks_for_itself_after_failover(world: World) -> Findings:
     world.network.links["A", "B"].delay = (0.2, 0.2)
     request = said(Put(b"k", b"7"))
     asked = Submission(world, "B", request)
-    world.until(lambda: machine(world, "A").get(b"k"))
+    world.until(lambda: machine(world, "A").store.keys.entry(b"k"))
     world.crash("A")
     world.until(lambda: asked.told and world.leader() in ("B", "C") and machine(world, "C"))
     world.run(1.0)
     again = answered(world, "C", request)
-    found = machine(world, "C").get(b"k")
+    found = machine(world, "C").store.keys.entry(b"k")
     assert found is not None
     told = again_told(again)
     return findings(done_twice=found.version != 1, lost=not isinstance(told, PutResult))
@@ -467,7 +473,7 @@ def _open_bank(world: World) -> None:
 
 
 def _balances(world: World, name: str) -> list[int]:
-    found = [machine(world, name).get(key) for key in (RICH, POOR)]
+    found = [machine(world, name).store.keys.entry(key) for key in (RICH, POOR)]
     return [0 if each is None else int(each.value) for each in found]
 
 
@@ -525,7 +531,7 @@ def every_node_forgets_the_same(world: World) -> Findings:
     world.run(1.5)
     for number in range(3 * KEPT):
         answered(world, "A", put("k", number))
-    nothing_gone = machine(world, "A").compacted_revision <= 1
+    nothing_gone = machine(world, "A").store.history.compacted_revision <= 1
     return findings(
         states_differ=len(early) != 1 or len(set(digests(world))) != 1, nothing_gone=nothing_gone
     )
@@ -536,9 +542,9 @@ def the_past_is_the_same_after_a_restart(world: World) -> Findings:
     world.boot("A")
     written = [answered(world, "A", put("k", number)) for number in (1, 2, 3)]
     entries = [each.entry for each in written if isinstance(each, PutResult)]
-    state = machine(world, restarted(world))
+    state = machine(world, restarted(world)).store
     kept = [read_at(state, b"k", each.mod_revision) for each in entries]
-    events = state.history_after(1, 10)
+    events = state.history.after(1, 10)
     return findings(past_differs=kept != entries, events_are_gone=len(events) < len(entries))
 
 
@@ -554,9 +560,9 @@ def what_is_forgotten_is_refused(world: World) -> Findings:
         last = answered(world, "A", put("k", number))
     assert isinstance(last, PutResult)
     newest = last.entry.mod_revision
-    gone = read_at(machine(world, "A"), b"k", first.entry.mod_revision)
-    kept = read_at(machine(world, "A"), b"k", newest - KEPT)
-    beyond = read_at(machine(world, "A"), b"k", newest + 1)
+    gone = read_at(machine(world, "A").store, b"k", first.entry.mod_revision)
+    kept = read_at(machine(world, "A").store, b"k", newest - KEPT)
+    beyond = read_at(machine(world, "A").store, b"k", newest + 1)
     return findings(
         forgotten_but_answered=gone is not Reason.COMPACTED,
         kept_but_refused=not isinstance(kept, KeyValue),

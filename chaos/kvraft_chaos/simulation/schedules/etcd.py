@@ -104,7 +104,9 @@ class Store:
     def await_version(self, version: int) -> None:
         """Wait until all nodes use a cluster version."""
         world = self._world
-        world.until(lambda: {machine(world, name).version for name in world.names} == {version})
+        world.until(
+            lambda: {machine(world, name).store.version for name in world.names} == {version}
+        )
 
     def result(self, task: "asyncio.Task[T]") -> T:
         self._world.until(task.done, 20.0)

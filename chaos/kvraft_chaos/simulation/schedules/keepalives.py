@@ -47,7 +47,7 @@ def a_keepalive_on_the_leader_saves_its_lease(world: World) -> Findings:
     world.run(expires_at - world.now - 0.002)
     sent_at = world.now
     is_renewed = isinstance(answered(world, "A", LeaseKeepAlive(LEASE)), LeaseResult)
-    world.until(lambda: not machine(world, "A").has_lease(LEASE))
+    world.until(lambda: LEASE not in machine(world, "A").store.leases)
     return findings(
         expired_while_queued=not is_renewed,
         ended_early=is_renewed and world.now < sent_at + TTL_MS / 1000,

@@ -46,7 +46,7 @@ def agree(world: World) -> None:
     """Wait until all nodes have applied the same entries, and compare their states."""
     world.shared.load.fraction = 0.0
     world.run(1.0)
-    world.until(lambda: len({machine(world, name).index for name in world.names}) == 1)
+    world.until(lambda: len({machine(world, name).store.index for name in world.names}) == 1)
     for name in world.names:
         application = world[name].ledger
         assert isinstance(application, Application)
@@ -152,7 +152,7 @@ def a_large_delete_outlives_crashes(world: World) -> Findings:
         response = deleting.result()
         return findings(
             failed=isinstance(response, Failed) or response.deleted != len(KEYS),
-            keys_left=any(machine(world, name).key_count for name in world.names),
+            keys_left=any(len(machine(world, name).store.keys) for name in world.names),
         )
 
 
@@ -175,4 +175,4 @@ def a_snapshot_replaces_a_half_applied_delete(world: World) -> Findings:
             world.until(lambda: engine.status().counters["snapshots_installed"])
         store.write(EtcdDelete(b"later/", b"later0"))
         agree(world)
-        return findings(keys_left=machine(world, "C").key_count != 1)
+        return findings(keys_left=len(machine(world, "C").store.keys) != 1)

@@ -72,7 +72,7 @@ def take(world: World, key: bytes, *names: bytes, **more: Any) -> AcquireResult:
 
 def stands(world: World, key: bytes) -> AcquireResult:
     """Return the current state of a lock request, as recorded on the leader."""
-    found = machine(world, "A").acquisition(key)
+    found = machine(world, "A").store.acquisition(key)
     assert found is not None, key
     return found
 

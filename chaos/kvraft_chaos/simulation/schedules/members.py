@@ -580,13 +580,13 @@ def an_empty_node_dials_while_its_namesake_is_down(world: World) -> Findings:
     member that has the same name.
     """
     cluster = bootstrapped(world, "ABC")
-    disk_id = application(world["A"]).machine.members["C"].disk_id
+    disk_id = application(world["A"]).store.members["C"].disk_id
     world.wipe("C")
     world["C"].rejoin = True
     world["C"].addresses = replace(world["C"].addresses, own=cluster.new_address("C"))
     world.restart("C")
     world.run(SETTLE_S)
-    return findings(place_taken=application(world["A"]).machine.members["C"].disk_id != disk_id)
+    return findings(place_taken=application(world["A"]).store.members["C"].disk_id != disk_id)
 
 
 @schedule(size=5, settings=REAL)

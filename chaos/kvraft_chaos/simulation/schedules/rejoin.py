@@ -506,7 +506,7 @@ def copies_run_beside_their_nodes(world: World) -> Findings:
 
 def versions(world: World) -> set[int]:
     """Return the protocol versions that the nodes' state machines currently use."""
-    return {machine(world, name).version for name in world.names}
+    return {machine(world, name).store.version for name in world.names}
 
 
 @schedule(settings=REPLICA)
@@ -530,7 +530,7 @@ def a_cluster_waits_for_its_last_node(world: World) -> Findings:
     answered(world, "B", begin)
     answered(world, "B", count)
     states.append(digests(world))
-    found = machine(world, "A").get(b"j")
+    found = machine(world, "A").store.keys.entry(b"j")
     return findings(
         used_too_early=early,
         states_differ=any(len(set(each)) > 1 for each in states),
@@ -549,7 +549,7 @@ def an_upgrade_lets_no_disk_in(world: World) -> Findings:
     world["C"].command_version = FIRST_VERSION
     world.boot("A")
     world.run(5.0)
-    row = machine(world, "A").members["C"]
+    row = machine(world, "A").store.members["C"]
     world["C"].command_version = NEWEST_VERSION
     rejoin(world, "C")
     asked = arrivals(world, "C", "A")
@@ -557,7 +557,7 @@ def an_upgrade_lets_no_disk_in(world: World) -> Findings:
     world.until(lambda: peers()["C"].disk_id != row.disk_id)
     world.network.links["C", "A"].delay = (2.0, 2.0)
     world.until(lambda: decoded(asked, Join))
-    early = machine(world, "A").members["C"] != row
+    early = machine(world, "A").store.members["C"] != row
     world.network.links["C", "A"].delay = (0.001, 0.001)
     world.until(lambda: versions(world) == {NEWEST_VERSION}, 20)
     return findings(another_disk=early)

@@ -63,10 +63,10 @@ class Store:
         world.wipe("C")
         world["C"].rejoin = True
         world.restart("C")
-        world.until(lambda: machine(world, "C").get(KEY))
+        world.until(lambda: machine(world, "C").store.keys.entry(KEY))
         world.cut_off("C", reset=True)
         world.run(SAVED_S)
-        assert machine(world, "C").access.mode is Mode.OFF
+        assert machine(world, "C").store.access.mode is Mode.OFF
 
     def restart_alone(self) -> None:
         """Cut C's power, and start it without its peers."""
@@ -114,7 +114,7 @@ def a_restart_halfway_does_not_count_as_catching_up(world: World) -> Findings:
     world["C"].post(world["C"].ledger.snapshot)
     world.run(SAVED_S)
     store.restart_alone()
-    assert machine(world, "C").get(KEY)
+    assert machine(world, "C").store.keys.entry(KEY)
     store.ask(ABSENT)
     return store.judge()
 
@@ -168,7 +168,7 @@ def a_node_that_loses_the_entry_of_access_on_stays_closed(world: World) -> Findi
     store.checks.ask(world["C"], STATUS, ABSENT)
     world.run(0.1)
     store.restart_alone()
-    assert machine(world, "C").access.mode is Mode.OFF
+    assert machine(world, "C").store.access.mode is Mode.OFF
     store.ask(ABSENT)
     return store.judge()
 

@@ -111,9 +111,9 @@ def a_slow_apply_fills_no_followers_memory(world: World) -> Findings:
 def cluster_time_stands_still_in_repeated_stalls(world: World) -> Findings:
     """After the first stall, the leader accepts writes, but still acknowledges no keepalive."""
     world.boot("A")
-    before_ms = machine(world, "A").cluster_time_ms
+    before_ms = machine(world, "A").store.cluster_time_ms
     slow_down(world, "ABC", 8.0)
     keep_writing(world, 14.0, 1.0)
     slow_down(world, "ABC", 0.001)
     keep_writing(world, 4.0, 1.0)
-    return findings(leases_aged=machine(world, "A").cluster_time_ms - before_ms > 9_000)
+    return findings(leases_aged=machine(world, "A").store.cluster_time_ms - before_ms > 9_000)

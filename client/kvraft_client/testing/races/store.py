@@ -145,13 +145,13 @@ class Store:
 
     def _list_leases(self) -> dict[int, Lease]:
         machine = self._node.machine
-        found, _ = machine.list_leases(0, maxsize - 1)
-        of_locks = {each.lease_id for _, each in machine.places() if each.own_lease}
+        found, _ = machine.store.list_leases(0, maxsize - 1)
+        of_locks = {each.lease_id for _, each in machine.store.locks.items() if each.own_lease}
         return {
             each.lease_id: Lease(
                 each.ttl_ms / 1_000,
-                machine.first_expiry_ms([each.lease_id]) / 1_000,
-                machine.is_implicit_lease(each.lease_id) and each.lease_id not in of_locks,
+                machine.store.leases.first_expiry_ms([each.lease_id]) / 1_000,
+                machine.store.leases.is_implicit(each.lease_id) and each.lease_id not in of_locks,
                 each.lease_id in of_locks,
             )
             for each in found
@@ -159,7 +159,7 @@ class Store:
 
     def keys(self, lease_id: int) -> tuple[bytes, ...]:
         """Return the keys of a lease."""
-        found = self._node.machine.describe_lease(lease_id)
+        found = self._node.store.describe_lease(lease_id)
         return () if found is None else found.keys
 
     def keys_text(self, lease_id: int) -> str:
@@ -168,18 +168,18 @@ class Store:
 
     def next_deadline(self) -> float:
         """Return the time at which a lease or a wait for a lock ends next."""
-        due_ms = self._node.machine.next_deadline_ms()
+        due_ms = self._node.store.next_deadline_ms()
         return inf if due_ms is None else due_ms / 1_000
 
     def expire(self, lease_ids: Iterable[int]) -> None:
         """End leases now, as if they had expired."""
 
         def end() -> None:
-            first = self._node.machine.revision + 1
+            first = self._node.store.revision + 1
             for each in lease_ids:
                 self._expired.add(each)
                 self._node.end_lease(each)
-            self._expiries.update(range(first, self._node.machine.revision + 1))
+            self._expiries.update(range(first, self._node.store.revision + 1))
 
         self._loop.call_soon(end)
         self._scheduler.settle()

@@ -8,6 +8,7 @@ from kvraft.api.access.audit import AUDITED, Audit, _details
 from kvraft.core.format.commands import Configure, HashMarker, LeaseRevoke, Release, Upgrade
 from kvraft.core.format.declarations import DECLARATIONS, Right
 from kvraft.core.machine import StateMachine
+from tests.support.core.states import install
 from tests.support.nodes.closed_node import closed_node
 from tests.support.nodes.samples import METHODS, RIGHTS, sample
 
@@ -131,10 +132,11 @@ async def test_a_lagging_node_learns_the_owner_before_it_revokes_a_lease():
         lease_id, current, barrier = granted.response.lease_id, node.machine, node.read_barrier
 
         def catch_up(*given):
-            node.machine = current
+            install(node, current)
             barrier(*given)
 
-        node.machine, node.read_barrier = StateMachine(), catch_up
+        install(node, StateMachine())
+        node.read_barrier = catch_up
         await closed.call("in-process", REVOKE, {"lease_id": lease_id}, "admin")
         assert lines == [line("LeaseRevoke", lease_id=lease_id, owner="editor")]
 

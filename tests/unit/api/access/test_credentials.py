@@ -89,7 +89,7 @@ async def test_a_client_cannot_claim_an_identity_or_an_address(frontend):
         assert reply.code == "UNAUTHENTICATED"
         assert "192.0.2.1" not in closed.refusals[0].address
         reply = await closed.call(frontend, KV + "Put", {**OWN, "value": wrapped}, "writer")
-        assert (reply.code, closed.node.machine.get(b"other/k")) == ("OK", None)
+        assert (reply.code, closed.node.store.keys.entry(b"other/k")) == ("OK", None)
 
 
 async def test_no_request_message_has_a_field_for_its_caller():
@@ -119,7 +119,7 @@ async def test_the_recovery_token_makes_an_administrator_and_its_use_is_logged(c
     async with closed_node() as closed:
         metadata = {"authorization": RECOVERY_TOKEN}
         assert (await closed.call("in-process", KV + "Put", OWN, metadata=metadata)).code == "OK"
-        assert closed.node.machine.history_after(1, 1)[0].user == RECOVERY.user
+        assert closed.node.store.history.after(1, 1)[0].user == RECOVERY.user
         assert "uses the recovery token" in caplog.text
         assert RECOVERY_TOKEN not in caplog.text
         closed.services.access_controller.recovery = None  # another node
@@ -190,7 +190,7 @@ async def test_a_certificate_identifies_its_user_unless_a_token_is_sent(frontend
             issued = issue(authority, [it for it in names if it not in uris], uris, common_name)
             found = await user_of(frontend, address, authority, issued, metadata)
             if found is True:
-                found = closed.node.machine.history_after(1, 99)[-1].user
+                found = closed.node.store.history.after(1, 99)[-1].user
             assert (found or None) == user, (names, common_name)
 
 
@@ -344,7 +344,7 @@ async def test_a_node_without_a_quorum_keeps_the_write_of_a_stranger_only_briefl
 
 async def test_a_follower_catches_up_for_an_etcd_progress_report_without_a_refusal():
     async with closed_node(Mode.DRY_RUN) as closed:
-        closed.node.retries.revision = closed.node.machine.revision + 1
+        closed.node.retries.revision = closed.node.store.revision + 1
         stub = etcd_watch_pb2_grpc.WatchStub(await closed.channel("nghttp2"))
         requests = [{"progress_request": {}}, {"create_request": OWN}]
         messages = [etcd_watch_pb2.WatchRequest(**each) for each in requests]
@@ -360,9 +360,9 @@ async def test_a_follower_catches_up_for_an_etcd_progress_report_without_a_refus
 async def test_a_follower_keeps_a_refusal_that_arrives_before_the_start_of_the_dry_run():
     async with lagging(Mode.OFF, SetAccess(Mode.DRY_RUN)) as follower:
         assert (await follower.call("in-process", KV + "Put", OWN, "reader")).code == "OK"
-        assert follower.node.machine.access.mode is Mode.OFF
+        assert follower.node.store.access.mode is Mode.OFF
         await follower.services.access_controller.catch_up()
-        assert follower.node.machine.access.mode is Mode.DRY_RUN
+        assert follower.node.store.access.mode is Mode.DRY_RUN
         (listed,), _ = follower.services.access_controller.refusals.listed()
         assert (listed.latest.user, listed.count) == ("reader", 1)
 

@@ -94,10 +94,10 @@ def etcd_watch():
 
 async def test_a_login_writes_nothing_and_lasts_as_long_as_the_password():
     async with node_with(None) as node:
-        index = node.closed.node.machine.index
+        index = node.closed.node.store.index
         secret = await node.login()
 
-        assert (await node.login(), node.closed.node.machine.index) == (secret, index)
+        assert (await node.login(), node.closed.node.store.index) == (secret, index)
         node.unix_s += 1e9
         assert not (await node.do(ACCESS + "Logout", {}, secret)).ended
         assert await node.answers(secret) == {"OK"}
@@ -149,12 +149,12 @@ async def test_a_write_of_a_revocable_login_waits_for_a_logout_at_another_node()
         barrier = replica.read_barrier
 
         def catch_up(*arguments):  # only now does the node learn of the logout
-            replica.machine.access.logins.remove(token_digest(secret.encode()))
+            replica.store.access.logins.remove(token_digest(secret.encode()))
             barrier(*arguments)
 
         replica.read_barrier = catch_up
         assert (await node.call(KV + "Put", KEY, secret)).code == REFUSED
-        assert replica.machine.get(b"app/k") is None
+        assert replica.store.keys.entry(b"app/k") is None
 
 
 # -- With a lifetime
@@ -178,7 +178,7 @@ async def test_a_login_ends_with_its_lifetime(revocable):
 async def test_the_token_that_is_derived_from_the_password_does_not_bypass_the_lifetime():
     async with node_with(TTL_S) as node:
         passwords = node.closed.services.logins.passwords
-        stored = node.closed.node.machine.access.users["editor"].password
+        stored = node.closed.node.store.access.users["editor"].password
         derived = (await passwords.verify("", "editor", "pw", stored, 60)).decode()
 
         assert await node.answers(derived) == {REFUSED}
@@ -188,7 +188,7 @@ async def test_the_token_that_is_derived_from_the_password_does_not_bypass_the_l
 
 async def test_before_cluster_version_6_a_login_lasts_until_the_upgrade(monkeypatch):
     async with node_with(TTL_S) as node:
-        later = node.closed.node.machine.version + 1
+        later = node.closed.node.store.version + 1
         for module in ("native.logins", "execution.gateway"):
             monkeypatch.setattr(f"kvraft.api.{module}.LIFE_CYCLES_SINCE", later)
         secret = await node.login(revocable=True)
@@ -206,7 +206,7 @@ async def outlive(node, secret):
     """Let a login expire and be forgotten, and make the node check its open streams again."""
     node.unix_s += TTL_S
     await node.login()
-    assert node.closed.node.machine.access.login(token_digest(secret.encode())) is None
+    assert node.closed.node.store.access.login(token_digest(secret.encode())) is None
     await node.closed.apply(SetRole("spare"))
 
 

@@ -71,7 +71,7 @@ async def test_operations_are_checked_at_every_depth_and_in_both_branches(fronte
                 frontend, KV + "Txn", {"then": [{"put": OWN}, nested]}, "editor"
             )
             assert reply.code == DENIED, reply
-        assert closed.node.machine.key_count == 0
+        assert len(closed.node.store.keys) == 0
 
 
 @etcd_frontends
@@ -95,7 +95,7 @@ async def test_previous_values_and_leases_of_others_need_their_rights(frontend):
         calls = [(KV + "Put", previous), (KV + "Delete", previous), (KV + "Put", leased)]
         calls += [(KV + "Txn", {"then": [{"put": each}]}) for each in (previous, leased)]
         assert await codes(closed, frontend, "writer", calls) == [DENIED] * 5
-        assert closed.node.machine.get(b"app/k").value == b"hidden"
+        assert closed.node.store.keys.entry(b"app/k").value == b"hidden"
 
 
 @etcd_frontends
@@ -158,7 +158,7 @@ async def test_a_condition_on_an_unreadable_key_is_refused_whether_or_not_it_hol
 async def test_the_present_rights_decide_a_read_of_the_past(frontend):
     async with closed_node() as closed:
         await closed.apply(Put(b"app/k", b"v"), Put(b"other/secret", b"v"))
-        past = {"revision": closed.node.machine.revision}
+        past = {"revision": closed.node.store.revision}
         await closed.apply(Put(b"app/k", b"w"), SetRole("reader", grants(b"other/", Verb.READ)))
         calls = [(KV + "Get", {**OWN, **past}), (KV + "List", {"prefix": b"app/", **past})]
         calls += [(KV + "Get", {**SECRET, **past})]
@@ -326,7 +326,7 @@ async def test_only_the_watch_that_lost_its_right_ends(frontend, revocation, cod
         assert [(await next_of(each)).code for each in (lost, kept)] == ["OK", "OK"]
         await closed.apply(Put(b"app/k", b"1"))
         assert await events(lost, 1) == [b"1"]
-        resume = closed.node.machine.revision + 1
+        resume = closed.node.store.revision + 1
 
         await closed.apply(Put(b"app/k", b"2"), revocation, Put(b"app/k", b"3"))
 
@@ -398,7 +398,7 @@ async def test_an_open_watch_is_listed_by_a_dry_run_and_judged_when_access_is_sw
 @grpc_frontends
 async def test_a_pipeline_judges_its_token_at_each_call(frontend):
     async with closed_node() as closed:
-        channel, token_id = await closed.channel(frontend), closed.node.machine.access
+        channel, token_id = await closed.channel(frontend), closed.node.store.access
         token_id = token_id.users["editor"].tokens[0].credential_id
         stream = channel.stream_stream(
             PIPELINE, kv_pb2.PipelineRequest.SerializeToString, kv_pb2.PipelineResponse.FromString
@@ -438,9 +438,9 @@ async def test_the_node_releases_the_request_of_a_waiter_that_has_gone():
         reply = await closed.call("in-process", LOCK + "Acquire", request, "locker")
         assert reply.response.HasField("queued")
         for _ in range(50):  # half the time after which the request would expire
-            closed.node.environment.advance(closed.node.machine.limits.attach_ms / 100_000)
+            closed.node.environment.advance(closed.node.store.limits.attach_ms / 100_000)
             closed.node.environment.iterate()
-        assert closed.node.machine.acquisition(b"w" * 16).ending.name == "RELEASED"
+        assert closed.node.store.acquisition(b"w" * 16).ending.name == "RELEASED"
 
 
 @pytest.mark.parametrize("path", [CLUSTER + "Snapshot", "/etcdserverpb.Maintenance/Snapshot"])
@@ -490,7 +490,7 @@ async def test_a_node_in_trouble_serves_nothing_that_it_would_refuse(frontend, t
             assert "OK" not in found
             if trouble == "full":
                 assert set(found) == {DENIED if user else "UNAUTHENTICATED"}
-        assert node.machine.get(b"other/secret") is not None
+        assert node.store.keys.entry(b"other/secret") is not None
         assert (await closed.call(frontend, KV + "Get", local, "viewer")).code == "OK"
 
 
@@ -516,7 +516,7 @@ async def test_a_node_without_a_quorum_stops_serving_data_after_three_seconds(fr
                 await closed.call(frontend, CLUSTER + "Status", {}, it) for it in ("nobody", None)
             ]
             assert [each.code for each in found] == ["OK", "UNAUTHENTICATED"]
-        node.machine.access.mode = Mode.DRY_RUN
+        node.store.access.mode = Mode.DRY_RUN
         assert set(await codes(closed, frontend, "reader", calls)) == {"OK"}
 
 
@@ -554,5 +554,5 @@ async def test_the_node_retries_an_etcd_write_once_in_the_name_of_its_user():
         assert (await closed.call("nghttp2", ETCD + "Put", OWN, "writer")).code == "OK"
         assert (await closed.call("nghttp2", ETCD + "Put", SECRET, "stranger")).code == "OK"
         machine = closed.node.machine
-        assert [each.user for each in machine.history_after(1, 9)] == ["writer", "stranger"]
-        assert machine.session_count == 1
+        assert [each.user for each in machine.store.history.after(1, 9)] == ["writer", "stranger"]
+        assert len(machine.store.sessions) == 1

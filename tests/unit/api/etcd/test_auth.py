@@ -158,7 +158,7 @@ async def test_authentication_is_enabled_for_root_and_disabled_by_root(store):
     root = await store.login("root")
 
     assert (await store.do("auth/status"))["enabled"]
-    assert store.node.machine.access.users["root"].common_names == ("root",)
+    assert store.node.store.access.users["root"].common_names == ("root",)
     for path, fields in (
         ("user/delete", {"name": "root"}),
         ("user/revoke", {"name": "root", "role": "root"}),
@@ -267,13 +267,13 @@ async def test_a_built_in_role_has_another_name_while_an_ordinary_role_has_its_o
 
 async def test_before_cluster_version_6_names_keep_their_old_meaning(store, monkeypatch):
     await store.do("auth/user/add", name="new")
-    monkeypatch.setattr("kvraft.api.etcd.auth.LIFE_CYCLES_SINCE", store.node.machine.version + 1)
+    monkeypatch.setattr("kvraft.api.etcd.auth.LIFE_CYCLES_SINCE", store.node.store.version + 1)
     monkeypatch.setattr(store.node, "upgrades_soon", lambda: False)
     await store.do("auth/user/add", name="old")
 
     assert "built in" in (await store.call("auth/role/add", name="viewer"))[1]
     await store.do("auth/user/grant", user="old", role="viewer")
-    new, old = (store.node.machine.access.users[name] for name in ("new", "old"))
+    new, old = (store.node.store.access.users[name] for name in ("new", "old"))
     assert (new.certificates, new.common_names) == ((), ("new",))
     assert (old.certificates, old.common_names, old.roles) == (("old",), (), ("viewer",))
 
@@ -477,4 +477,4 @@ async def test_enabling_waits_for_the_first_reports_of_the_members(store, monkey
 
     monkeypatch.setattr(store.node, "submit", submit)
     await store.do("auth/enable")
-    assert (silent, store.node.machine.access.mode) == ([], Mode.ON)
+    assert (silent, store.node.store.access.mode) == ([], Mode.ON)

@@ -101,7 +101,7 @@ async def test_a_waiting_node_is_added_as_a_learner_and_gets_a_new_id_when_added
     removed = await call(http, "cluster/member/remove", ID=first["ID"])
     assert sorted(it["name"] for it in removed["members"]) == ["n1", "n2", "n3"]
 
-    before = http.node.machine.configuration
+    before = http.node.store.configuration
     again = replace(before.peers[0], name="n4", since=99, is_learner=True)
     http.node.apply(replace(before, generation=3, peers=(*before.peers, again)))
     repeated = await call(http, "cluster/member/remove", ID=first["ID"])
@@ -148,7 +148,7 @@ async def test_a_promotion_succeeds_only_for_a_voter(http, monkeypatch):
     early = await call(http, "cluster/member/promote", ID=added["ID"])
     assert (early["code"], early["message"]) == (9, cluster.NOT_IN_SYNC.message)
 
-    http.node.apply(promoted(http.node.machine.configuration, "n4"))
+    http.node.apply(promoted(http.node.store.configuration, "n4"))
     members = (await call(http, "cluster/member/promote", ID=added["ID"]))["members"]
     assert [it.get("isLearner") for it in members] == [None] * 4
 

@@ -45,7 +45,7 @@ async def test_a_write_whose_answer_was_lost_gets_its_whole_response(etcd):
     etcd.node.lose_answer()
     response = await kv.Put(kv_pb2.PutRequest(key=b"k", value=b"v", prev_kv=True))
     assert (response.header.revision, response.prev_kv.value) == (3, old)
-    assert etcd.node.machine.get(b"k").version == 2
+    assert etcd.node.store.keys.entry(b"k").version == 2
     assert etcd.node.counters()["commands"] == 4  # a session, two puts and an outcome query
 
 
@@ -63,7 +63,7 @@ async def test_calls_wait_for_the_next_leader(etcd, metadata):
     await eventually(lambda: len(retries.writes.waiting) + len(retries.others.waiting) == 3)
     set_quorum(etcd, is_reachable=True)
     await calls
-    assert etcd.node.machine.get(b"k").version == 1
+    assert etcd.node.store.keys.entry(b"k").version == 1
 
 
 async def test_a_credential_that_the_node_cannot_check_waits_for_the_next_leader(etcd):
@@ -107,7 +107,7 @@ async def test_a_write_that_its_client_has_cancelled_is_dropped(etcd):
     await eventually(lambda: not etcd.services.unary_calls.count)
     set_quorum(etcd, is_reachable=True)
     await kv.Put(PUT)
-    assert etcd.node.machine.get(b"k").version == 1
+    assert etcd.node.store.keys.entry(b"k").version == 1
 
 
 async def test_a_serializable_read_waits_for_the_writes_that_its_node_has_answered():
@@ -115,7 +115,7 @@ async def test_a_serializable_read_waits_for_the_writes_that_its_node_has_answer
     gateway = EtcdGateway(AccessController(node), ServiceLimits(), node.requests)
     context, options = gateway.context("", None, None), ReadOptions(serializable=True)
     gateway.read(context, options, lambda _: None)
-    node.script.append(Answer(LeaseResult(1, 1, 1), node.machine.revision + 1, 9))
+    node.script.append(Answer(LeaseResult(1, 1, 1), node.store.revision + 1, 9))
     gateway.submit(context, LeaseKeepAlive(1), lambda _: None)
     node.reachable = False
     gateway.read(context, options, lambda _: None)

@@ -49,7 +49,7 @@ async def do(node, command):
 
 async def lock(node, name: bytes) -> int:
     """Take a lock through kvraft's own API, and return its fencing token."""
-    key = str(node.machine.index).encode()
+    key = str(node.store.index).encode()
     return (await do(node, Acquire(key, (name,), ttl_ms=600_000))).fences[0].token
 
 
@@ -75,13 +75,13 @@ async def test_a_call_succeeds_only_while_all_its_fences_are_valid(etcd):
     await call(etcd, "Put", PUT, f"{first}, {second}")
     node.take_lock(b"c,d")
     await lock(node, b"c,d")
-    revision = node.machine.revision
+    revision = node.store.revision
     for method, request in WRITES + OTHERS:
         for fences in ((first, second), (second, first)):
             code, text, info = await failure(call(etcd, method, request, *fences))
             assert (code, info.reason) == (grpc.StatusCode.FAILED_PRECONDITION, "STALE_FENCE")
             assert "of lock 'c,d' is not valid" in text
-    assert node.machine.revision == revision
+    assert node.store.revision == revision
 
 
 @both_frontends
@@ -91,7 +91,7 @@ async def test_a_malformed_fence_is_refused(etcd):
         for method, request in (WRITES[0], OTHERS[0]):
             code, _, _ = await failure(call(etcd, method, request, valid, fence))
             assert code is grpc.StatusCode.INVALID_ARGUMENT, fence
-    assert etcd.node.machine.get(KEY) is None
+    assert etcd.node.store.keys.entry(KEY) is None
 
 
 @both_frontends
@@ -127,7 +127,7 @@ async def test_the_json_gateway_checks_fences(header):
             answer = await served.ask("POST", f"/v3/{path}", body, **{header: fence})
             assert json.loads(answer.body).get("code") == code, (path, answer.body)
     node.environment.stop()
-    assert node.machine.get(KEY).version == 1
+    assert node.store.keys.entry(KEY).version == 1
 
 
 async def test_a_guarded_prefix_is_open_only_to_the_holder_of_its_lock(etcd):
@@ -150,7 +150,9 @@ async def test_invariants_reject_writes(etcd):
         code, text, info = await failure(call(etcd, method, request))
         assert (code, text, info.reason) == (*DENIED, "INVARIANT")
         assert "invariant of" in info.metadata["message"]
-    assert etcd.node.machine.get(KEY).version == etcd.node.machine.get(b"stock").version == 1
+    assert (
+        etcd.node.store.keys.entry(KEY).version == etcd.node.store.keys.entry(b"stock").version == 1
+    )
 
 
 async def test_a_revoked_lease_deletes_protected_keys_as_in_the_own_api(etcd):
@@ -160,7 +162,7 @@ async def test_a_revoked_lease_deletes_protected_keys_as_in_the_own_api(etcd):
     lease = (await leases.LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=600))).ID
     await call(etcd, "Put", kv_pb2.PutRequest(key=KEY, lease=lease), f"a={await lock(node, b'a')}")
     await leases.LeaseRevoke(lease_pb2.LeaseRevokeRequest(ID=lease))
-    assert node.machine.get(KEY) is None
+    assert node.store.keys.entry(KEY) is None
 
 
 async def test_a_lease_is_no_way_to_delete_a_protected_key(etcd):
@@ -172,4 +174,4 @@ async def test_a_lease_is_no_way_to_delete_a_protected_key(etcd):
         await do(etcd.node, protection)
         assert (await failure(call(etcd, "Put", attach)))[:2] == DENIED
     await leases.LeaseRevoke(lease_pb2.LeaseRevokeRequest(ID=lease))
-    assert etcd.node.machine.get(KEY).value == b"new"
+    assert etcd.node.store.keys.entry(KEY).value == b"new"

@@ -192,7 +192,7 @@ async def test_a_page_on_another_origin_cannot_write(http, headers, status):
     answer = await post(http, "kv/put", KEY, **headers)
 
     assert (answer.status, answer.json.get("code")) == (status, None if status == 200 else 7)
-    assert http.node.machine.key_count == (status == 200)
+    assert len(http.node.store.keys) == (status == 200)
 
 
 # -- Large responses

@@ -154,14 +154,14 @@ async def test_a_transaction_without_reads_reports_its_inner_revisions(kv):
 
 async def test_a_transaction_without_writes_needs_no_log_entry(etcd, kv):
     await fill(kv)
-    index = etcd.node.machine.index
+    index = etcd.node.store.index
     all_newer = Compare(**ALL, target="MOD", result="GREATER", mod_revision=3)
     future, old = RangeRequest(key=b"a", revision=99), RangeRequest(key=b"b", revision=2)
     answer = await kv.Txn(then(future, compare=[all_newer], failure=operations(old)))
 
     assert (answer.succeeded, answer.header.revision) == (False, 5)
     assert pairs(answer.responses[0].response_range.kvs) == "b=0"
-    assert etcd.node.machine.index == index
+    assert etcd.node.store.index == index
 
 
 async def test_compaction_ends_reads_below_its_revision(kv):

@@ -55,7 +55,7 @@ async def test_only_the_deletion_of_a_lease_s_keys_takes_a_revision(etcd, chosen
     assert await leases.renew(lease.ID) == [(lease.ID, 600)]
     assert (await leases.revoke(lease.ID)).header.revision == 4
     assert (await leases.revoke((await leases.grant(5)).ID)).header.revision == 4
-    assert etcd.node.machine.key_count == 0
+    assert len(etcd.node.store.keys) == 0
 
 
 async def test_the_ttl_has_etcd_s_bounds(etcd):
@@ -96,7 +96,7 @@ async def test_the_remaining_time_falls_between_log_entries(etcd):
 async def test_etcd_clients_see_kvraft_s_leases_but_do_not_list_key_ttls(etcd):
     leases = Leases(etcd)
     await apply(etcd, Put(b"cached", b"", ttl_ms=90_900))
-    of_key = etcd.node.machine.get(b"cached").lease_id
+    of_key = etcd.node.store.keys.entry(b"cached").lease_id
     own = (await apply(etcd, LeaseGrant(400_500))).result.lease_id
     await leases.grant(500, 50)
     await leases.grant(300, 60)

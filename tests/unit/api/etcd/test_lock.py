@@ -50,7 +50,7 @@ class Queue:
         return self.elections.Leader(election_pb2.LeaderRequest(name=b"q"))
 
     def keys(self) -> list[bytes]:
-        page = self.etcd.node.machine.page(b"", None, limit=99, max_bytes=9999)
+        page = self.etcd.node.store.keys.page(b"", None, limit=99, max_bytes=9999)
         return [each.key for each in page.entries]
 
     async def waiting(self, count: int) -> None:
@@ -104,14 +104,14 @@ async def test_a_call_cancelled_during_its_write_removes_only_a_key_that_it_crea
     if is_held:
         await queue.lock(10)
     revision, handler = (
-        etcd.node.machine.revision,
+        etcd.node.store.revision,
         etcd.services.etcd.methods["/v3lockpb.Lock/Lock"],
     )
     context = etcd.services.gateway.context("test", None, None)
     call = asyncio.create_task(handler.handler(lock_pb2.LockRequest(name=b"q", lease=10), context))
     await asyncio.sleep(0)
     call.cancel()
-    await eventually(lambda: etcd.node.machine.revision > revision)
+    await eventually(lambda: etcd.node.store.revision > revision)
     await queue.settled()
     assert queue.keys() == [b"q/a"] * is_held
 
@@ -155,7 +155,7 @@ async def test_waiting_for_a_lock_is_not_a_slow_request(etcd):
 
 async def test_a_lock_without_a_lease_gets_one_of_a_minute(etcd):
     key = (await Queue(etcd).lock(0)).key
-    lease = etcd.node.machine.describe_lease(int(key.removeprefix(b"q/"), 16))
+    lease = etcd.node.store.describe_lease(int(key.removeprefix(b"q/"), 16))
     assert (lease.ttl_ms, lease.keys) == (60_000, (key,))
 
 

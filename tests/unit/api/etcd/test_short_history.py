@@ -10,6 +10,7 @@ from kvraft.v1 import kv_messages_pb2
 from kvraft.v1 import kv_pb2_grpc as own_kv
 from kvraft.v1 import watch_pb2 as own_watch
 from kvraft.v1 import watch_pb2_grpc as own_watches
+from tests.support.core.states import alter
 from tests.support.nodes.etcd_calls import apply, failure
 
 pytestmark = pytest.mark.asyncio
@@ -45,7 +46,7 @@ def warnings(etcd) -> list[tuple[str, str]]:
 
 async def overflow(etcd) -> None:
     machine = etcd.node.machine
-    machine.limits = replace(machine.limits, history_bytes=2_000)
+    alter(machine, limits=replace(machine.store.limits, history_bytes=2_000))
     for _ in range(20):
         await apply(etcd, EtcdPut(b"k", b"v"))
 

@@ -14,6 +14,7 @@ from kvraft.etcd.watch_pb2 import WatchCreateRequest, WatchRequest, WatchRespons
 from kvraft.frontends.grpc.nghttp2.stream import Stream as Http2Stream
 from kvraft.replica.streams.watches import Kind
 from tests.harness.waiting import eventually
+from tests.support.core.states import alter
 from tests.support.nodes.etcd_calls import apply, failure
 from tests.support.nodes.grpc_wire import FRONTENDS
 
@@ -212,7 +213,7 @@ async def test_a_watch_starts_at_the_compacted_revision_but_not_below(etcd):
 async def test_a_watch_ends_alone_if_its_events_leave_the_history(etcd):
     limit_hub(etcd, watch_total_bytes=1)
     machine, stream = etcd.node.machine, Stream(etcd)
-    machine.limits = replace(machine.limits, history_bytes=1_000)
+    alter(machine, limits=replace(machine.store.limits, history_bytes=1_000))
     await stream.create(key=b"a", start_revision=1)
     await stream.create(key=b"b")
     await put(etcd, b"a", value=bytes(2_000))

@@ -46,7 +46,7 @@ async def test_the_leader_warns_above_85_percent_of_a_limit_of_the_cluster(monke
 
 async def test_users_and_roles_are_limits_too():
     async with closed_node() as node:
-        access = node.node.machine.access
+        access = node.node.store.access
         users = [AddUser(f"u{n}") for n in range(USERS - len(access.users))]
         await node.apply(*users, *(SetRole(f"r{n}", ()) for n in range(ROLES - len(access.roles))))
 

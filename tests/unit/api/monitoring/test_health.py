@@ -13,6 +13,7 @@ from kvraft.api.services import SERVICES, Services
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.frontends.grpc.standard import LIVENESS, HealthService
 from kvraft.replica.outcomes import BarrierDone, RequestFailure
+from tests.support.core.states import alter
 from tests.support.nodes.grpc_wire import Wire, failure_of
 
 pytestmark = pytest.mark.asyncio
@@ -46,7 +47,7 @@ def lose_quorum(node) -> None:
 
 
 def lose_cluster(node) -> None:
-    node.machine.cluster_id = 0
+    alter(node.machine, cluster_id=0)
 
 
 @pytest.mark.parametrize("lose", [lose_leader, lose_quorum, lose_cluster])

@@ -11,6 +11,7 @@ from kvraft.core.format.commands import Acquire, Delete, Put, Release
 from kvraft.v1 import backlog_pb2, kv_pb2
 from kvraft_client._records.run_records import MARKER_PREFIX, RunRecord, marker_of
 from kvraft_client.recipes.queue_keys import Layout
+from tests.support.core.states import alter
 from tests.support.frameworks.scheduling import loop_scheduler
 from tests.support.nodes.http_node import serving
 
@@ -38,7 +39,7 @@ async def current(index):
 
 @pytest.fixture
 def index(node):
-    made = BacklogIndex(lambda: node.machine, node.scheduler)
+    made = BacklogIndex(node.store, node.scheduler)
     yield made
     made.stop()
 
@@ -83,7 +84,7 @@ async def test_each_step_is_bounded_and_a_current_index_reads_no_key(node, monke
     monkeypatch.setattr(backlog_index, "STEP_KEYS", 10)
     read, run_at = [], backlog_index.run_at
     monkeypatch.setattr(backlog_index, "run_at", lambda *given: read.append(1) or run_at(*given))
-    index = BacklogIndex(lambda: node.machine, loop_scheduler(lambda: len(read) * 0.0011))
+    index = BacklogIndex(node.store, loop_scheduler(lambda: len(read) * 0.0011))
     for number in range(95):
         record(node, b"%d" % number, "done" if number else "failed")
 
@@ -100,7 +101,7 @@ async def test_each_step_is_bounded_and_a_current_index_reads_no_key(node, monke
 async def test_the_index_is_rebuilt_if_it_missed_compacted_changes(node, index):
     record(node, b"a", "failed")
     assert await current(index) == (1, 0, 0)
-    node.machine.limits = type(node.machine.limits)(history_bytes=1)
+    alter(node.machine, limits=type(node.store.limits)(history_bytes=1))
     record(node, b"a", "done")
     bury(node, "mail", "a")
     assert await current(index) == (0, 0, 1)

@@ -10,7 +10,7 @@ from kvraft.core.format.versions import ACCESS_SINCE
 from kvraft.core.tables import history_search
 from kvraft.core.tables.history import Cause, Chunk, Event, History, Revision
 from kvraft.v1 import kv_pb2, watch_pb2
-from tests.support.core.states import apply_entry
+from tests.support.core.states import alter, apply_entry
 from tests.support.nodes.grpc_wire import failing
 from tests.support.nodes.http_node import serving
 from tests.support.nodes.scripted_node import ScriptedNode
@@ -107,9 +107,9 @@ async def test_large_values_shorten_a_page_or_are_omitted(node):
 
 async def test_the_response_says_where_the_history_ends(node: ScriptedNode):
     machine = node.machine
-    machine.limits = type(machine.limits)(history_revisions=2, history_ms=0)
+    alter(machine, limits=type(machine.store.limits)(history_revisions=2, history_ms=0))
     for number in range(1, 6):
-        machine.version = ACCESS_SINCE
+        alter(machine, version=ACCESS_SINCE)
         apply_entry(machine, Entry(number, (Put(b"a", b""),), 1000 * number))
 
     (page,) = await pages(node)

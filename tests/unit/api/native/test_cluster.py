@@ -20,6 +20,7 @@ from kvraft.replica.interface import StateHash
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2
 from tests.harness.waiting import eventually
+from tests.support.core.states import install
 from tests.support.nodes.grpc_wire import Frontend, Wire, failing, failure_of
 from tests.support.nodes.scripted_node import DISK_LOW, BytesBackup, ScriptedNode
 
@@ -40,13 +41,13 @@ async def test_status_shows_everything_and_needs_no_quorum(wire: Wire) -> None:
         role=cluster_pb2.ROLE_LEADER,
         leader="n1",
         leader_endpoint="127.0.0.1:4379",
-        commit_index=machine.index,
-        applied_index=machine.index,
-        last_index=machine.index + 2,
-        durable_index=machine.index + 1,
+        commit_index=machine.store.index,
+        applied_index=machine.store.index,
+        last_index=machine.store.index + 2,
+        durable_index=machine.store.index + 1,
         snapshot_index=3,
         keys=1,
-        state_bytes=machine.state_bytes,
+        state_bytes=machine.store.keys.size_bytes,
         version="9.9",
         disk_id="0000000000abcdef",
         peers=[
@@ -128,7 +129,7 @@ async def test_leadership_goes_to_members_only(wire: Wire, to) -> None:
 
 async def test_a_node_that_has_not_joined_refuses_no_member_name(wire: Wire) -> None:
     """Another node is asked then."""
-    wire.node.machine = StateMachine()
+    install(wire.node, StateMachine())
     request = cluster_pb2.TransferLeadershipRequest(to="n2")
     failed = await failing(wire.cluster.TransferLeadership(request))
     assert (failed.code, failed.info.reason) == (grpc.StatusCode.UNAVAILABLE, "NO_QUORUM")

@@ -65,17 +65,17 @@ async def test_every_mutation_takes_fences(wire: Wire, case) -> None:
     service, method, plain = FENCED[case]
     call = getattr(getattr(wire, service), method)
     prepare(wire)
-    before = wire.node.machine.revision
+    before = wire.node.store.revision
     request = type(plain).FromString(plain.SerializeToString())
     request.fences.extend([fence(), fence(lock=b"m")])
     failed = await failing(call(request))
     assert (failed.code, failed.info.reason) == (StatusCode.FAILED_PRECONDITION, "STALE_FENCE")
     assert failed.metadata["outcome"] == "NOT_APPLIED"
     assert "'m'" in failed.message
-    assert wire.node.machine.revision == before
+    assert wire.node.store.revision == before
     del request.fences[1]
     await call(request)
-    assert wire.node.machine.revision == before + 1
+    assert wire.node.store.revision == before + 1
 
 
 @pytest.mark.parametrize("case", [*FENCED, "acquire"])
@@ -166,7 +166,7 @@ async def guards(wire: Wire) -> list[cluster_pb2.Guard]:
 async def test_guards_are_set_listed_and_removed(wire: Wire) -> None:
     prepare(wire)
     set_at = (await guard(wire, prefix=b"p/", lock=b"l")).header.revision
-    assert set_at == wire.node.machine.revision
+    assert set_at == wire.node.store.revision
     await guard(wire, prefix=b"each/", per_key=True)
     assert await guards(wire) == [
         cluster_pb2.Guard(prefix=b"each/", per_key=True),

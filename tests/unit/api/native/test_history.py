@@ -7,7 +7,8 @@ from grpc import StatusCode
 from grpc.aio import AioRpcError
 
 from kvraft.core.format.commands import Outcome, Reason
-from kvraft.core.machine import StateMachine
+from kvraft.core.tables.keyspace import Keyspace
+from kvraft.core.view import StoreView
 from kvraft.replica.outcomes import RequestFailure
 from kvraft.v1 import kv_pb2
 from tests.support.nodes.grpc_wire import Wire, failing
@@ -103,7 +104,7 @@ async def test_a_linearizable_read_makes_the_state_known_to_be_fresh(wire: Wire)
 
 async def test_a_linearizable_read_has_no_maximum_age(wire: Wire) -> None:
     await fill(wire)
-    assert (await get(wire, max_age_ms=0)).header.revision == wire.node.machine.revision
+    assert (await get(wire, max_age_ms=0)).header.revision == wire.node.store.revision
 
 
 async def test_the_age_counts_from_when_the_barrier_was_asked_for(wire: Wire) -> None:
@@ -166,14 +167,14 @@ async def many(wire: Wire, monkeypatch) -> kv_pb2.ListRequest:
 
 async def test_a_listing_of_an_older_revision_takes_several_turns(wire: Wire, monkeypatch) -> None:
     request = await many(wire, monkeypatch)
-    turns, plain = [], type(wire.node.machine).read_past
+    turns, plain = [], StoreView.read_past
 
-    def counted(machine, page):
+    def counted(store, page):
         asyncio.get_running_loop().call_soon(turns.append, "another")
         turns.append(len(page.entries))
-        return plain(machine, page)
+        return plain(store, page)
 
-    monkeypatch.setattr(type(wire.node.machine), "read_past", counted)
+    monkeypatch.setattr(StoreView, "read_past", counted)
     page = await wire.kv.List(request)
     assert [(each.key, each.value) for each in page.entries] == [
         (b"a", b"1"), (b"b", b"1"), (b"c", b"1"),
@@ -184,14 +185,14 @@ async def test_a_listing_of_an_older_revision_takes_several_turns(wire: Wire, mo
 
 async def test_a_listing_that_is_overtaken_is_compacted(wire: Wire, monkeypatch) -> None:
     request = await many(wire, monkeypatch)
-    plain = type(wire.node.machine).read_past
+    plain = StoreView.read_past
 
-    def overtaken(machine, page):
-        is_complete = plain(machine, page)
-        machine._history.compacted_revision = 6
+    def overtaken(store, page):
+        is_complete = plain(store, page)
+        store.history.compacted_revision = 6
         return is_complete
 
-    monkeypatch.setattr(type(wire.node.machine), "read_past", overtaken)
+    monkeypatch.setattr(StoreView, "read_past", overtaken)
     failed = await failing(wire.kv.List(request))
     assert (failed.code, failed.info.reason) == (StatusCode.OUT_OF_RANGE, "COMPACTED")
 
@@ -220,14 +221,14 @@ async def test_a_listing_in_a_pipeline_lets_others_pass(wire: Wire, monkeypatch)
 
 async def test_a_listing_in_a_pipeline_that_is_overtaken(wire: Wire, monkeypatch) -> None:
     request = await many(wire, monkeypatch)
-    plain = type(wire.node.machine).read_past
+    plain = StoreView.read_past
 
-    def overtaken(machine, page):
-        is_complete = plain(machine, page)
-        machine._history.compacted_revision = 6
+    def overtaken(store, page):
+        is_complete = plain(store, page)
+        store.history.compacted_revision = 6
         return is_complete
 
-    monkeypatch.setattr(type(wire.node.machine), "read_past", overtaken)
+    monkeypatch.setattr(StoreView, "read_past", overtaken)
     stream = wire.kv.Pipeline()
     call = kv_pb2.PipelineCall(id=1, list=request)
     await stream.write(kv_pb2.PipelineRequest(calls=[call]))
@@ -240,7 +241,7 @@ async def test_a_bug_in_a_read_fails_the_call_but_not_the_node(wire: Wire, monke
     wire.node.hold = True
     answer = asyncio.ensure_future(get(wire))
     await wire.node.until_held(1)
-    monkeypatch.setattr(StateMachine, "get", lambda *_: 1 / 0)
+    monkeypatch.setattr(Keyspace, "entry", lambda *_: 1 / 0)
     wire.node.release()  # as the node does when the barrier is met
     with pytest.raises(AioRpcError) as failed:
         await answer

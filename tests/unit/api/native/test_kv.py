@@ -187,7 +187,7 @@ async def test_delete_one_prefix_and_range(wire: Wire) -> None:
 async def test_an_empty_range_is_no_error(wire: Wire) -> None:
     await fill(wire, b"a", b"b")
     nothing = kv_pb2.KeyRange(start=b"a", end=b"a")
-    revision = wire.node.machine.revision
+    revision = wire.node.store.revision
     assert keys(await wire.kv.List(kv_pb2.ListRequest(range=nothing))) == []
     assert (await wire.kv.Delete(kv_pb2.DeleteRequest(range=nothing))).deleted == 0
     done = await wire.kv.Txn(

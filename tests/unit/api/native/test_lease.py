@@ -118,7 +118,7 @@ async def test_renewing_an_ended_lease_returns_a_ttl_of_zero(wire: Wire) -> None
     answers = [answer async for answer in stream]
     assert [answer.lease_id for answer in answers] == [lease_id, 404, lease_id]
     assert [answer.ttl_ms for answer in answers] == [5_000, 0, 5_000]
-    assert all(answer.header.revision == wire.node.machine.revision for answer in answers)
+    assert all(answer.header.revision == wire.node.store.revision for answer in answers)
 
 
 async def ended_by(stream) -> list[lease_pb2.KeepAliveResponse]:

@@ -73,8 +73,8 @@ async def test_granted_at_once_with_a_lease_of_its_own(wire: Wire) -> None:
     granted = response.granted
     assert [(each.lock, each.token) for each in granted.fences] == [(b"a", 1), (b"b", 2)]
     assert granted.place == 1
-    assert wire.node.machine.describe_lease(granted.lease_id) is not None
-    assert granted.attach_ms == wire.node.machine.limits.attach_ms
+    assert wire.node.store.describe_lease(granted.lease_id) is not None
+    assert granted.attach_ms == wire.node.store.limits.attach_ms
     await stream.ends()
     assert len(wire.node.locks) == 0
 
@@ -85,12 +85,12 @@ async def test_a_waiter_is_queued_and_then_granted_the_lock(wire: Wire) -> None:
     queued = (await first.next()).queued
     second = Stream(wire, b"2")
     assert (queued.position, list(queued.holders), queued.place) == (0, [1], 2)
-    assert wire.node.machine.describe_lease(queued.lease_id) is not None
+    assert wire.node.store.describe_lease(queued.lease_id) is not None
     assert (await second.next()).queued.position == 1
     await wire.lock.Release(lock_pb2.ReleaseRequest(key=b"holder"))
     response = await first.next()
     assert [each.token for each in response.granted.fences] == [2]
-    assert response.header.revision == wire.node.machine.revision
+    assert response.header.revision == wire.node.store.revision
     await first.ends()
 
 
@@ -123,7 +123,7 @@ async def test_a_cancelled_stream_leaves_no_waiter(wire: Wire) -> None:
     await stream.next()
     stream.call.cancel()
     await eventually(lambda: not len(wire.node.locks))
-    await eventually(lambda: poll(wire.node, 0.05) or wire.node.machine.place_count == 1)
+    await eventually(lambda: poll(wire.node, 0.05) or len(wire.node.store.locks) == 1)
     released = [command for command, _ in wire.node.submitted if isinstance(command, Release)]
     assert released == [Release(key=b"a", end_lease=True, unless_confirmed=True)]
 
@@ -137,8 +137,8 @@ async def test_a_stream_cancelled_before_its_answer_leaves_no_waiter(wire: Wire)
     await eventually(lambda: waiter.is_closed)
     wire.node.hold = False
     wire.node.release()
-    assert wire.node.machine.place_count == 1
-    await eventually(lambda: poll(wire.node, 0.05) or wire.node.machine.place_count == 0)
+    assert len(wire.node.store.locks) == 1
+    await eventually(lambda: poll(wire.node, 0.05) or len(wire.node.store.locks) == 0)
 
 
 async def test_a_grant_that_was_sent_is_kept(wire: Wire) -> None:
@@ -146,7 +146,7 @@ async def test_a_grant_that_was_sent_is_kept(wire: Wire) -> None:
     await stream.next()
     await stream.ends()
     poll(wire.node, 5)
-    assert wire.node.machine.holds(b"l", 1)
+    assert wire.node.store.locks.holds(b"l", 1)
 
 
 @pytest.mark.parametrize(
@@ -180,7 +180,7 @@ async def test_without_a_leader_the_stream_ends_unknown(wire: Wire) -> None:
     failed = await stream.failed()
     assert (failed.code, failed.info.reason) == (StatusCode.UNAVAILABLE, "NO_QUORUM")
     assert failed.metadata["outcome"] == "UNKNOWN"
-    assert wire.node.machine.place_count == 2
+    assert len(wire.node.store.locks) == 2
 
 
 async def test_a_node_that_stops_says_where_to_go_and_keeps_the_place(wire: Wire) -> None:
@@ -194,7 +194,7 @@ async def test_a_node_that_stops_says_where_to_go_and_keeps_the_place(wire: Wire
     assert (failed.code, failed.info.reason) == (StatusCode.UNAVAILABLE, "SHUTTING_DOWN")
     assert failed.metadata["outcome"] == "UNKNOWN"
     assert failed.metadata["leader_endpoint"] == "127.0.0.1:4389"
-    assert wire.node.machine.place_count == 2
+    assert len(wire.node.store.locks) == 2
 
 
 REFUSALS: dict[str, tuple[dict, StatusCode, str]] = {
@@ -336,7 +336,7 @@ async def test_release_by_key_or_by_fence_once(wire: Wire) -> None:
     assert (await wire.lock.Release(by_fence)).released
     assert not (await wire.lock.Release(by_fence)).released
     assert not (await wire.lock.Release(lock_pb2.ReleaseRequest(key=b"a"))).released
-    assert wire.node.machine.lease_count == 0
+    assert wire.node.store.leases.granted_count == 0
 
 
 MALFORMED_RELEASES: dict[str, tuple[dict, str]] = {

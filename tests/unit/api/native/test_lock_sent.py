@@ -31,7 +31,7 @@ async def test_a_grant_that_may_have_reached_the_client_is_kept(node: ScriptedNo
         await acquire(request, services.gateway.context("test", None, None), send)
     assert [each.HasField("granted") for each in sent] == [True]
     assert not node.locks.is_busy  # with giving it back
-    assert node.machine.holds(b"l", 1)
+    assert node.store.locks.holds(b"l", 1)
 
 
 async def test_a_lagging_node_returns_the_revision_of_the_leader(wire: Wire) -> None:

@@ -88,14 +88,14 @@ async def test_a_repeated_request_is_answered_from_the_stored_outcome(wire: Wire
     first = await call(request)
     assert not first.header.replayed
     await wire.kv.Put(kv_pb2.PutRequest(key=b"later"))
-    after = wire.node.machine.revision
+    after = wire.node.store.revision
     second = await call(request)
     assert second.header.replayed
     assert not second.header.reply_omitted
     assert second.header.revision == first.header.revision
     second.header.CopyFrom(first.header)
     assert second == first
-    assert wire.node.machine.revision == after
+    assert wire.node.store.revision == after
     command, _ = wire.node.submitted[-1]
     assert isinstance(command, Request)
     assert command.identity == KeyRequestId(b"once")
@@ -115,7 +115,7 @@ async def test_a_resolved_reply_is_the_one_that_was_given(wire: Wire) -> None:
 
 async def test_a_session_is_opened_used_and_closed(wire: Wire) -> None:
     opened = await wire.session.Open(session_pb2.OpenRequest())
-    limits = wire.node.machine.limits
+    limits = wire.node.store.limits
     assert (opened.idle_ms, opened.window) == (limits.session_idle_ms, limits.session_window)
     identity = of_session(opened.session_id, 1)
     for replayed in (False, True):

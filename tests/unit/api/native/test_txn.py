@@ -104,7 +104,7 @@ async def test_a_refused_operation_refuses_all_and_names_its_place(wire: Wire) -
     failed = await failing(wire.kv.Txn(kv_pb2.TxnRequest(then=[put(b"a"), add(b"text", 1)])))
     assert (failed.code, failed.info.reason) == (StatusCode.FAILED_PRECONDITION, "WRONG_TYPE")
     assert "then[1]" in failed.message
-    assert wire.node.machine.get(b"a") is None
+    assert wire.node.store.keys.entry(b"a") is None
 
 
 def deep() -> kv_pb2.Operation:
@@ -166,7 +166,7 @@ async def test_a_malformed_transaction_names_the_place(wire: Wire, case) -> None
     assert (failed.code, failed.info.reason) == (StatusCode.INVALID_ARGUMENT, "INVALID")
     assert failed.metadata["outcome"] == "NOT_APPLIED"
     assert text in failed.message
-    assert wire.node.machine.revision == 1
+    assert wire.node.store.revision == 1
 
 
 async def test_a_transaction_is_bounded_in_bytes(wire: Wire) -> None:

@@ -194,7 +194,7 @@ async def test_the_enums_of_wire_and_core_are_the_same() -> None:
 
 async def test_every_mutation_can_return_a_false_condition(wire: Wire) -> None:
     await wire.kv.Put(kv_pb2.PutRequest(key=b"k", value=b"other"))
-    before = wire.node.machine.revision
+    before = wire.node.store.revision
     answers = [
         await wire.kv.Put(kv_pb2.PutRequest(key=b"k", condition=clause())),
         await wire.kv.Delete(kv_pb2.DeleteRequest(key=b"k", condition=clause())),
@@ -253,7 +253,7 @@ async def test_a_bad_condition_names_place_allowed_and_given(wire: Wire, case) -
     assert (failed.code, failed.info.reason) == (StatusCode.INVALID_ARGUMENT, "INVALID")
     assert failed.metadata["outcome"] == "NOT_APPLIED"
     assert text in failed.message
-    assert wire.node.machine.revision == 1
+    assert wire.node.store.revision == 1
 
 
 async def test_the_deepest_and_the_longest_condition_are_accepted(wire: Wire) -> None:
@@ -309,7 +309,7 @@ async def test_a_malformed_update_names_field_allowed_and_given(wire: Wire, case
     failed = await failing(wire.kv.Update(request))
     assert (failed.code, failed.info.reason) == (StatusCode.INVALID_ARGUMENT, "INVALID")
     assert text in failed.message
-    assert wire.node.machine.revision == 1
+    assert wire.node.store.revision == 1
 
 
 async def test_an_update_that_the_value_does_not_allow_is_refused(wire: Wire) -> None:

@@ -264,7 +264,7 @@ async def test_an_unreadable_watch_is_refused(wire: Wire) -> None:
 async def small(frontend: Frontend, node: ScriptedNode) -> AsyncIterator[Wire]:
     """A node with small buffers."""
     limits = replace(ReplicaLimits(), watch_buffer_revisions=16, watches=3)
-    node.watches = WatchHub(node, limits, lambda: node.machine)
+    node.watches = WatchHub(node, limits, node.store)
     server = frontend(Services(node), "127.0.0.1:0")
     await server.start()
     async with grpc.aio.insecure_channel(server.address) as channel:

@@ -257,7 +257,7 @@ async def test_an_unknown_field_is_refused_by_name(http, method, headers, body, 
     assert (told.status, named in told.json["detail"]) == (404 if method == "Gte" else 400, True), (
         told
     )
-    assert http.node.machine.revision == 1
+    assert http.node.store.revision == 1
 
 
 async def test_a_key_for_each_request_applies_changes_once(http):

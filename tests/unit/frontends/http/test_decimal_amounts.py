@@ -4,7 +4,7 @@ from base64 import b64encode
 
 import pytest
 
-from tests.support.core.states import upgraded
+from tests.support.core.states import install, upgraded
 from tests.support.nodes.http_node import serving
 from tests.support.nodes.scripted_node import ScriptedNode
 
@@ -24,7 +24,7 @@ async def test_three_withdrawals_empty_an_account():
         "actions": [{"jsonAdd": {"pointer": "/n", "number": -0.1}}],
     }
     node = ScriptedNode()
-    node.machine = upgraded(7)
+    install(node, upgraded(7))
     node.form()
     async with serving(node=node) as http:
         await http.ask("PUT", "/v1/kv/k", '{"n": 0.30}')

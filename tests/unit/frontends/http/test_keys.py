@@ -66,11 +66,11 @@ KEYS = [
 async def through_both_paths(http, key, value):
     path, query = f"/v1/kv/{quote(key, safe='/')}", f"/v1/kv?key={quote(key, safe='')}"
     assert (await http.ask("PUT", path, value)).status in (200, 201)
-    assert http.node.machine.get(key).value == value
+    assert http.node.store.keys.entry(key).value == value
     for target in (path, query):
         assert (await http.ask("GET", target)).body == value
     assert (await http.ask("DELETE", query)).status == 204
-    assert http.node.machine.get(key) is None
+    assert http.node.store.keys.entry(key) is None
 
 
 @pytest.mark.parametrize("key", KEYS)
@@ -138,7 +138,7 @@ async def test_a_write_is_conditional(http, header, tags, exists, method):
         assert told.status == (204 if exists else 404)
     else:
         assert told.status == (200 if exists else 201)
-    left = http.node.machine.get(b"a")
+    left = http.node.store.keys.entry(b"a")
     expected = {"PUT": b"new", "DELETE": None}[method] if passes else b"old" if exists else None
     assert (left and left.value) == expected
 
@@ -195,7 +195,7 @@ async def test_a_repeated_write_is_applied_once(http):
         assert ("kvraft-replayed" in told.headers) == (number > 0)
     other = await http.ask("PUT", "/v1/kv/a", "651", Idempotency_Key="import-17")
     assert (other.status, other.json["reason"]) == (422, "KEY_REUSED")
-    assert http.node.machine.revision == 2
+    assert http.node.store.revision == 2
 
 
 @pytest.mark.parametrize(
@@ -309,7 +309,7 @@ async def test_a_fence_is_checked(http):
 )
 async def test_a_mistake_is_refused_by_name(http, target, headers, named):
     told = await http.ask("PUT", target, "x", **headers)
-    assert (told.status, http.node.machine.revision) in {(400, 1), (415, 1)}
+    assert (told.status, http.node.store.revision) in {(400, 1), (415, 1)}
     assert named in told.json["detail"]
 
 
@@ -318,7 +318,7 @@ async def test_a_write_without_a_body_empties_no_key(http, rest):
     reader, writer = await http.open()
     writer.write(b"PUT /v1/kv/a " + rest)
     assert b" 411 Length Required" in await reader.readline()
-    assert http.node.machine.revision == 1
+    assert http.node.store.revision == 1
     await close(writer)
 
 

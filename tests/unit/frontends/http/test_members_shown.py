@@ -10,6 +10,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from kvraft.consensus.interface import PeerStatus
 from kvraft.frontends.http import metrics
 from kvraft.replica.interface import NodeStatus
+from tests.support.core.states import alter
 from tests.support.nodes.http_node import HttpNode, serving
 from tests.support.nodes.scripted_node import ScriptedNode
 
@@ -56,7 +57,8 @@ async def scraped(http: HttpNode) -> list[str]:
 async def test_a_learner_is_alive_and_not_ready(http, has_data):
     http.node.among("n2 n3 n4", "n1")
     if not has_data:
-        http.node.machine.cluster_id, http.node.reachable = 0, False
+        alter(http.node.machine, cluster_id=0)
+        http.node.reachable = False
     status, text = await readyz(http)
 
     assert (status, text.startswith("not ready: n1 is a learner")) == (503, True)
@@ -77,7 +79,7 @@ async def test_a_node_that_is_no_member_is_not_ready(http):
     http.node.among("n2 n3 n4")
     assert await readyz(http) == (503, "not ready: n1 is not among the members (n2, n3, n4)\n")
     http.node.among("")
-    http.node.machine.cluster_id = 0
+    alter(http.node.machine, cluster_id=0)
     status, text = await readyz(http)
     assert (status, "`kvraft member add`" in text) == (503, True)
 

@@ -376,7 +376,7 @@ def clock(http) -> Iterator[list[float]]:
 
 async def slow_put(http: HttpNode, clock: list[float], *, via: str = "http") -> None:
     """Make a put that waits 0.1 s in the queue, 0.2 s for the disk and 0.3 s for the peers."""
-    node, index = http.node, http.node.machine.index + 1
+    node, index = http.node, http.node.store.index + 1
     node.hold = True
     if via == "http":
         asked = asyncio.create_task(http.ask("PUT", "/v1/kv/secret", "1"))

@@ -28,7 +28,7 @@ async def test_a_host_name_that_points_here_by_dns_rebinding_is_refused(http, ho
     """DNS rebinding: a page's own name for this machine makes it the same origin."""
     assert (await http.ask("PUT", "/v1/kv/a", "1", Host=host)).status == status
     assert (await http.ask("GET", "/livez", Host=host)).status == 200
-    assert http.node.machine.revision == (2 if status == 201 else 1)
+    assert http.node.store.revision == (2 if status == 201 else 1)
 
 
 @pytest.mark.parametrize("origin", ["http://evil.example", "null", "http://127.0.0.1:1", "file://"])
@@ -92,7 +92,7 @@ async def test_requests_for_another_cluster_are_refused(http):
     """One that was set up anew counts from 1 again: old tags, fences and revisions would fit."""
     told = await http.ask("GET", "/v1/kv/a")
     known = told.headers["kvraft-cluster-id"]
-    assert int(known, 16) == http.node.machine.cluster_id
+    assert int(known, 16) == http.node.store.cluster_id
     for method, target in (
         ("PUT", "/v1/kv/a"),
         ("DELETE", "/v1/kv/a"),

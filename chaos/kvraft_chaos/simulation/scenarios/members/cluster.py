@@ -203,7 +203,7 @@ class Cluster:
 
         def submit() -> None:
             store = application(node)
-            present = store.machine.configuration
+            present = store.machine.store.configuration
             wanted = change(present)
             if isinstance(wanted, Refused):
                 outcomes.append(wanted)

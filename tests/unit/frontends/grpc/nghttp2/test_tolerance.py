@@ -128,7 +128,7 @@ async def test_grpcio_may_compress_and_name_any_authority():
         grpc.aio.insecure_channel(served.server.address, options, grpc.Compression.Gzip) as channel,
     ):
         await kv_pb2_grpc.KVServiceStub(channel).Put(request, metadata=[("note", " a ")])
-        assert served.node.machine.get(b"k").value == request.value
+        assert served.node.store.keys.entry(b"k").value == request.value
 
 
 def packed(content):
