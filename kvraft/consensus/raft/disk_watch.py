@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 from kvraft.consensus.shared import Shared
@@ -45,6 +46,8 @@ class DiskWatch:
         """Whether a read or a metadata write hangs."""
         self.noticed_at = 0.0
         """The time at which the disk last began to count as hung."""
+        self.recovered_at = -inf
+        """The time at which the last hang ended."""
 
     def poll(self, now: float) -> None:
         shared, journal, queue = self._shared, self._shared.journal, self._shared.disk.queue
@@ -63,6 +66,7 @@ class DiskWatch:
         self.has_hung_call = bool(call_s)
         if not self.hung_s:
             if was_hung_s:
+                self.recovered_at = now
                 shared.runtime.event(f"the disk responds again after {was_hung_s:.0f} s")
             return
         if shared.disk_stalled:

@@ -7,6 +7,9 @@ the most important criterion to the least:
 2. The node has more disk space.
 3. The node's disk is clearly faster.
 
+A disk that hangs repeatedly would rise and fall in this order with each hang, so it counts as a
+slow disk during and between its hangs, unless the leader's disk is delaying proposals.
+
 The leader judges latencies by acknowledgements, so its followers may run any release.
 """
 
@@ -161,13 +164,29 @@ class Succession:
         """Compare a follower that could commit with this node. `stall_s` is 0 without a stall."""
         shared, theirs = self._shared, survey.fitness[peer]
         is_faster = self._is_faster(leader.replication.followers[peer].latency, now, stall_s)
+        own, space = survey.fitness[shared.name].space, _space_to_lead(theirs)
         if leader.is_blocked or stall_s > self._hang_limit_s(shared.disk_latency):
-            return is_faster
+            return is_faster and (space >= own or not self._can_outlast_hang(leader, now, stall_s))
         if leader.stuck_since < inf:
             return self._has_waited_enough(leader, now)
-        own, space = survey.fitness[shared.name].space, _space_to_lead(theirs)
         has_more = min(space, self._space_of_majority(survey)) > own
+        is_faster = is_faster and not self._may_hang_again(leader, theirs, now)
         return (has_more and not theirs.is_hung) or (is_faster and space >= own)
+
+    def _can_outlast_hang(self, leader: LeaderState, now: float, stall_s: float) -> bool:
+        """Return whether this hang delays no write, and will probably end as the last one did.
+
+        A successor with less space would refuse puts, and hand back as soon as the hang ends.
+        """
+        timing, watch = self._shared.timing, self._watch
+        is_harmless = not (leader.is_blocked or leader.proposals.held or watch.has_hung_call)
+        is_repeat = now - watch.recovered_at < timing.disk_memory_ms / 1000
+        return is_harmless and is_repeat and stall_s < timing.disk_patience_ms / 1000
+
+    def _may_hang_again(self, leader: LeaderState, theirs: Fitness, now: float) -> bool:
+        """Return whether a follower has hung recently. Delayed proposals outweigh that risk."""
+        is_recent = now - theirs.hung_at < self._shared.timing.disk_memory_ms / 1000
+        return is_recent and not leader.proposals.held
 
     def _space_of_majority(self, survey: Survey) -> Space:
         """Return the most space that is of use to a leader, which needs a majority to store."""

@@ -1,5 +1,6 @@
 """Gathers what the members report about their fitness to lead, from which consensus chooses."""
 
+from math import inf
 from typing import Final
 
 from kvraft.consensus.interface import Fitness, Role, Space
@@ -68,4 +69,5 @@ class FitnessReports:
             self.has_room(name),
             Code.DISK_HUNG in self._reports.warnings_of(name),
             None if report is None or report.reach is None else dict(report.reach),
+            self._reports.hung_at.get(name, -inf),
         )

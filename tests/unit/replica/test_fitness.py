@@ -60,12 +60,24 @@ def test_the_margin_of_a_peer_counts_until_the_second_poll(rig):
 def test_the_warnings_of_a_peer_outlast_its_reach(rig):
     hear(rig, "n2", FULL, LOW, HUNG, reach=(("n1", True), ("n3", False)))
     hear(rig, "n3", LOW)
-    assert rig.replica.fitness("n2") == Fitness(Space.FULL, False, True, {"n1": True, "n3": False})
+    hung = Fitness(Space.FULL, False, True, hung_at=rig.runtime.time)
+    assert rig.replica.fitness("n2") == hung._replace(reach={"n1": True, "n3": False})
     assert rig.replica.fitness("n3") == Fitness(Space.LOW, False, False, None)
 
     rig.runtime.time += FRESH_S + 0.1
 
-    assert rig.replica.fitness("n2") == Fitness(Space.FULL, False, True, None)
+    assert rig.replica.fitness("n2") == hung
+
+
+def test_the_time_of_a_hang_outlasts_the_warning(rig):
+    hear(rig, "n2", HUNG)
+    hung_at = rig.runtime.time
+    rig.runtime.time += 1.0
+
+    hear(rig, "n2", LOW)
+
+    fitness = rig.replica.fitness("n2")
+    assert (fitness.is_hung, fitness.hung_at) == (False, hung_at)
 
 
 @pytest.mark.parametrize(

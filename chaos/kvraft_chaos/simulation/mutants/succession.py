@@ -33,6 +33,18 @@ def space_of_the_majority_is_ignored() -> Patch:
     return replaced(Succession, "_space_of_majority", lambda *_: Space.AMPLE)
 
 
+@mutant("leadership_settles_between_repeated_hangs_and_a_small_disk", "leadership-circles")
+def every_hang_is_taken_for_permanent() -> Patch:
+    """Bug: at each hang of its disk, a leader hands over to a follower that is low on space."""
+    return replaced(Succession, "_can_outlast_hang", lambda *_: False)
+
+
+@mutant("leadership_settles_between_repeated_hangs_and_slow_disks", "leadership-circles")
+def hangs_of_followers_are_forgotten() -> Patch:
+    """Bug: a slow leader hands over to a follower whose disk is fast only between its hangs."""
+    return replaced(Succession, "_may_hang_again", lambda *_: False)
+
+
 @mutant("a_leader_with_a_full_disk_hands_over", "healthy-majority-does-not-commit")
 def successor_is_chosen_without_disk_space() -> Patch:
     """Bug: a leader with a full disk never hands over."""

@@ -48,6 +48,41 @@ def leadership_settles_if_only_a_slow_minority_has_space(world: World) -> Findin
     return findings(leadership_circles=world["A"].term > term + 2)
 
 
+def hang_repeatedly(world: World, hang_s: float, rounds: int) -> None:
+    """Let the disk of A work for 8 s and then hang, in each round, while a client writes."""
+    for _ in range(rounds):
+        for is_frozen, seconds in ((False, 8.0), (True, hang_s)):
+            world["A"].speed.is_frozen, end = is_frozen, world.now + seconds
+            while world.now < end:
+                if leader := world.leader():
+                    world.write(leader)
+                world.run(1.0)
+
+
+def _settles_despite_hangs(world: World, hang_s: float) -> Findings:
+    """The first hang cannot be told from a permanent one, so it may cause elections."""
+    hang_repeatedly(world, hang_s, rounds=2)
+    term = world["B"].term
+    hang_repeatedly(world, hang_s, rounds=1)
+    return findings(leadership_circles=world["B"].term > term)
+
+
+@schedule(settings=REPLICA)
+def leadership_settles_between_repeated_hangs_and_a_small_disk(world: World) -> Findings:
+    """C has space and stores entries, but too slowly to be the successor of A."""
+    world.boot("A")
+    world["B"].disk.fill(left=100 << 20)
+    world["C"].speed.fsync = (1.5, 1.5)
+    return _settles_despite_hangs(world, hang_s=4.0)
+
+
+@schedule(settings=REPLICA)
+def leadership_settles_between_repeated_hangs_and_slow_disks(world: World) -> Findings:
+    world.boot("A")
+    world["B"].speed.fsync = world["C"].speed.fsync = SLOW_FSYNC_S
+    return _settles_despite_hangs(world, hang_s=14.0)
+
+
 @schedule(settings=REPLICA)
 def a_leader_with_a_full_disk_hands_over(world: World) -> Findings:
     return _endure(world, A=FULL, B=LOW, C=SLOW)
