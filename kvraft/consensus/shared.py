@@ -8,6 +8,7 @@ from typing import Concatenate, NoReturn, ParamSpec, Protocol, TypeVar
 
 from kvraft.consensus.interface import (
     Application,
+    MembersIn,
     ProtocolError,
     Runtime,
 )
@@ -57,9 +58,10 @@ class Shared:
     switches: Switches
     runtime: Runtime
     disk: NodeDisk
-    application: Application
+    members_in: MembersIn
     journal: Journal
     syncobj: SyncObjNode
+    application: Application = field(init=False)
     peers: tuple[str, ...] = field(init=False)
     """The names of the other members."""
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))

@@ -55,11 +55,12 @@ def log_event(text: str, *, warning: bool = False) -> None:
 
 
 T = TypeVar("T")
-BuildConsensus = Callable[[Application], Consensus]
 
 
 class Engine(Consensus, Protocol):
     """The consensus engine as a node runs it. `RaftEngine` documents the methods."""
+
+    def connect(self, application: Application) -> None: ...
 
     def start(self) -> None: ...
 
@@ -115,9 +116,9 @@ class Driver:
 
     def __init__(
         self,
-        build_replica: "Callable[[Driver, BuildConsensus], Replica]",
+        build_replica: "Callable[[Driver, Consensus], Replica]",
         *,
-        build_engine: "Callable[[Driver, Application], Engine]",
+        build_engine: "Callable[[Driver], Engine]",
         tick_ms: int,
         disk: OpenDisk,
         writer: LogWriter,
@@ -143,13 +144,9 @@ class Driver:
         self.send, self.flush, self.reset = transport.send, transport.flush, transport.reset
         self.dial_at, self.dial_now = transport.dial_at, transport.dial_now
         self.forget = transport.forget
-        self.engine: Engine
-
-        def build_consensus(application: Application) -> Engine:
-            self.engine = build_engine(self, application)
-            return self.engine
-
-        self.replica = build_replica(self, build_consensus)
+        self.engine = build_engine(self)
+        self.replica = build_replica(self, self.engine)
+        self.engine.connect(self.replica)
         self.measured_engine = MeasuredEngine(self.engine, self.scheduler, transport)
         self._housekeeping = Housekeeping(self.replica, self, memory_limit)
         self._work = LoopIteration(self.replica, self.engine, self.now, self._housekeep)

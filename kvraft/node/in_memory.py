@@ -281,11 +281,10 @@ class MemoryNode(Replica):
     def __init__(self, kind: type[InMemoryEnvironment] = InMemoryEnvironment) -> None:
         self.log = log = Log(self)
         self.environment = environment = kind(self, log)
-        consensus = cast("Consensus", log)
         super().__init__(
             NAME,
             environment,
-            lambda _: consensus,
+            cast("Consensus", log),
             election_ms=DAY_MS,
             limits=environment.limits,
             version="in memory",

@@ -73,8 +73,6 @@ class Node(Protocol):
     """The cluster time at which a client of this node last needed a revision that the history had
     dropped for lack of space. The API layer records it, for the warning HISTORY_SHORT.
     """
-    leader: str | None
-    """The name of the leader, or None if this node knows no leader."""
     leader_term: int
     """The newest term in which this node has known a leader since it started; otherwise 0."""
     scheduler: Scheduler
@@ -94,6 +92,10 @@ class Node(Protocol):
     def overload(self, connection: str) -> RequestFailure | None:
         """Return the error that a further command of a connection would get for overload."""
         ...
+
+    @property
+    def leader(self) -> str | None:
+        """The name of the leader, or None if this node knows no leader."""
 
     @property
     def term(self) -> int: ...

@@ -75,7 +75,7 @@ class LargeCommands:
         self._hold(applied.changes)
         applied.changes.clear()
         # A node that replays its log must free the records before later entries fill the store.
-        while self._watches.match_some() or self._free():
+        while self._watches.buffers.match_some() or self._free():
             yield None
         self.is_applying = False
         yield applied
@@ -106,7 +106,7 @@ class LargeCommands:
         when the keys were deleted, the records are still kept for the watches, as long as the store
         does not grow.
         """
-        oversized = self._watches.oversized_bytes
+        oversized = self._watches.buffers.oversized_bytes
         if not self._held and not oversized:
             self._least_spare = inf
             return
@@ -117,7 +117,7 @@ class LargeCommands:
         if self._least_spare == inf:
             self._least_spare = min(spare, 0) - self._watches.limits.watch_total_bytes
         if spare < self._least_spare:
-            self._watches.drop_large_revisions()
+            self._watches.buffers.drop_large_revisions()
             for held in self._held:
                 held.deleted.is_freed = True
         self._freeing.wake()

@@ -1,7 +1,6 @@
 """The replica's state that exists only while the node is the leader."""
 
 from dataclasses import dataclass
-from typing import Protocol
 
 from kvraft.core.view import StoreView
 from kvraft.replica.cluster.cluster_name import ClusterNameProposer
@@ -51,7 +50,8 @@ class LeaderState:
             batcher.tick(now, stamp_ms)
 
 
-class LeaderView(NodeView, Protocol):
-    """A view of the replica that includes the leader's components."""
+@dataclass(slots=True)
+class LeaderView(NodeView):
+    """A `NodeView` that includes the leader's components."""
 
-    leader_state: LeaderState | None
+    leader_state: LeaderState | None = None

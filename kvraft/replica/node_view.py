@@ -1,17 +1,18 @@
-"""The state of the replica that its parts read."""
+"""What the parts of the replica know about their node."""
 
-from typing import Protocol
+from collections.abc import Callable
+from dataclasses import dataclass
 
 from kvraft.consensus.interface import Consensus
 from kvraft.core.view import StoreView
 
 
-class NodeView(Protocol):
+@dataclass(slots=True)
+class NodeView:
     name: str
     store: StoreView
-    leader: str | None
     consensus: Consensus
-
-    def now(self) -> float: ...
-
-    def unix_ms(self) -> int: ...
+    now: Callable[[], float]
+    unix_ms: Callable[[], int]
+    leader: str | None = None
+    """The leader's name, if one is known. Only the replica changes it."""

@@ -160,11 +160,10 @@ class PlainEngine:
 
     round_trip_s = 0.0
 
-    def __init__(
-        self, config: ServerConfig, endpoint: str, runtime: Runtime, application: Application
-    ) -> None:
+    def __init__(self, config: ServerConfig, endpoint: str, runtime: Runtime) -> None:
         self._name, self._endpoint = config.name, endpoint
-        self._runtime, self._application = runtime, application
+        self._runtime = runtime
+        self._application: Application
         self._names = {str(address): name for name, address in config.peers.items()}
         self._nodes = {
             name: PlainPeer(str(address), str(config.dial.get(name, address)))
@@ -327,6 +326,9 @@ class PlainEngine:
         """Return a snapshot writer that discards its data."""
         return 0, _NoSnapshot()
 
+    def connect(self, application: Application) -> None:
+        self._application = application
+
     def start(self) -> None:
         """Do nothing, because PySyncObj replays its journal from the first entry by itself."""
 
@@ -438,8 +440,8 @@ class NoPeerPlane:
 class PlainServer(kvraft.node.server.Server):
     """kvraft's server, with its consensus engine and peer transport replaced."""
 
-    def _build_engine(self, _memory_limit: int, driver: Driver, application: Application) -> Engine:
-        return PlainEngine(self._config, self._config.advertise, driver, application)
+    def _build_engine(self, _memory_limit: int, driver: Driver) -> Engine:
+        return PlainEngine(self._config, self._config.advertise, driver)
 
     def _build_transport(self) -> Transport:
         return NoPeerPlane(self._config.peers[self._config.name])

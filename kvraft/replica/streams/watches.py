@@ -459,8 +459,8 @@ class Watcher:
 
     def take(self) -> Message | None:
         """Return the watch's next message, or None if no message is ready. Never blocks."""
-        self._hub.check_rights(self)
-        self._hub.match(self.topic)
+        self._hub.rights.check(self)
+        self._hub.buffers.match(self.topic)
         if self.ended is not None:
             return None
         if not self._greeted:
@@ -480,8 +480,8 @@ class Watcher:
         revisions to send.
         """
         hub, topic = self._hub, self.topic
-        hub.check_rights(self)
-        hub.match(topic)
+        hub.rights.check(self)
+        hub.buffers.match(topic)
         if self.next_chunk < 0 or self.ended or self._mark or self._part or not self.is_due:
             return None
         tail = topic.tail(self.next_chunk, most_bytes)
@@ -499,8 +499,8 @@ class Watcher:
 
         The hub must have been fed `revision`. Later events stay in the buffer for `take`.
         """
-        self._hub.check_rights(self)
-        self._hub.match(self.topic)
+        self._hub.rights.check(self)
+        self._hub.buffers.match(self.topic)
         if self.next_chunk < 0 or self.ended is not None:
             return None
         chunks = self.topic.chunks_from(self.next_chunk)
@@ -541,7 +541,7 @@ class Watcher:
         """Close the watch, and record the revision from which the client can resume."""
         if self.ended is None:
             self._hub.ends[counted_as or reason.value] += 1
-            self._hub.match(self.topic)
+            self._hub.buffers.match(self.topic)
             if self.is_idle:
                 self.position = max(self.position, self._hub.store.revision)
             self.ended = WatchEnd(reason, text, self.position + 1, oldest_revision)
@@ -673,7 +673,8 @@ class Watcher:
 # -- All watches of one node
 #
 # New events wake a watch, which sends them once its client is ready. Only a busy node batches
-# events. Work that concerns many watches runs as the scheduler allows.
+# events. Work that concerns many watches runs as the scheduler allows. `WatchHub` knows the
+# open watches, and leaves one job each to `Buffers`, `Deliveries`, `Progress` and `WatchRights`.
 
 
 class Alarm(Protocol):
@@ -755,35 +756,18 @@ class _Sweep:
         return self.is_running
 
 
-class WatchHub:
-    """Distributes events to the watches of a node, and wakes their streams."""
+class Buffers:
+    """Matches new events to the topics, and keeps the topics' buffers within their limits."""
 
-    def __init__(
-        self,
-        alarm: Alarm,
-        limits: ReplicaLimits,
-        store: StoreView,
-        unix_ms: UnixClock = no_clock,
-    ) -> None:
-        self.limits = limits
-        self.store = store
-        self.now = alarm.now
-        self.pages: Pages[Topic, Chunk] = Pages(limits.watch_total_bytes // PAGES_SHARE)
-        self.weight = 0
-        """The total weight of the open watches, which `limit` bounds."""
-        self._fitting = limits.watches
-        self._reserve = Reserve()
+    def __init__(self, alarm: Alarm, limits: ReplicaLimits, store: StoreView) -> None:
+        self._alarm, self._scheduler = alarm, alarm.scheduler
+        self.limits, self._store = limits, store
+        self.topics = Topics()
+        self.news: dict[Topic, None] = {}
+        """The topics with new events, whose watches have not been woken yet."""
+        self.known = 1
+        """The newest revision whose events were passed to the watches."""
         self._oversized: WeakSet[OversizedChunk] = WeakSet()
-        self._alarm = alarm
-        self._scheduler = scheduler = alarm.scheduler
-        self._topics = Topics()
-        self._watchers: dict[Watcher, None] = {}
-        self._behind: dict[Watcher, None] = {}
-        self._needing_leader: dict[Watcher, None] = {}
-        self._wanting_progress: dict[Watcher, None] = {}
-        self._permits: Permits[Watcher] = Permits(unix_ms, self._revoke)
-        self._marks: Deadlines[Watcher] = Deadlines()
-        self._news: dict[Topic, None] = {}
         self._unmatched: list[tuple[Revision, CommandEvents, OrderedDict[Topic, bool]]] = []
         """Very large revisions, oldest first, each with the watch groups not yet checked against
         it.
@@ -792,26 +776,284 @@ class WatchHub:
         """The watch groups that are not yet updated after a snapshot install, each with the last
         revision that it received.
         """
-        self._revoked: dict[Watcher, Refused] = {}
-        """The watches that `revoke_all` has yet to close."""
-        self._matching = Job(scheduler, Priority.HEAVY, self.match_some)
-        self._to_wake = _Sweep(scheduler, Priority.HEAVY, self._wake)
-        self._to_close = _Sweep(scheduler, Priority.BULK, Watcher.close)
-        self._to_stop = _Sweep(scheduler, Priority.HEAVY, self._end_at_shutdown)
-        self._to_check = _Sweep(scheduler, Priority.BULK, self.check_rights)
-        self._to_revoke = _Sweep(scheduler, Priority.BULK, self.check_rights)
-        self._leaderless = _Sweep(scheduler, Priority.BULK, self._end_without_leader)
-        self._due_progress = _Sweep(scheduler, Priority.BULK, self._check_progress)
-        self._near_compaction = _Sweep(scheduler, Priority.BULK, self._mark_before_compaction)
+        self._matching = Job(alarm.scheduler, Priority.HEAVY, self.match_some)
+
+    @property
+    def oversized_bytes(self) -> int:
+        """The memory of the oversized revisions that some watch has yet to send."""
+        return sum([chunk.held_bytes for chunk in self._oversized])
+
+    def add(self, revision: Revision) -> None:
+        if revision.events.__class__ is CommandEvents:
+            self._buffer_large(revision, revision.events)
+            return
+        found: dict[Topic, list[Change]] = {}
+        for event in revision.events:
+            topics = self.topics.matching(event)
+            if topics:
+                change = Change(revision.revision, event, revision.user, revision.unix_ms)
+                for topic in topics:
+                    found.setdefault(topic, []).append(change)
+        for topic, changes in found.items():
+            if self._unmatched or self._outdated:
+                self.match(topic)
+            if not topic.readers:  # they have fallen behind since the events were matched
+                continue
+            chunk = Chunk(revision.revision, changes, previous=topic.spec.previous)
+            if (
+                chunk.size > self.limits.watch_buffer_bytes
+                and chunk.revision <= self._store.history.compacted_revision
+            ):
+                self._oversized.add(chunk := OversizedChunk(revision, chunk))
+            self.topics.buffer(topic, chunk)
+            self.news[topic] = None
+            self._bound(topic)
+
+    def replaced(self) -> None:
+        """Make all watches continue from the store's history after a snapshot is installed."""
+        known, self.known = self.known, self._store.revision
+        known = min([known, *(each.revision - 1 for each, _, _ in self._unmatched)])
+        self._unmatched.clear()
+        self.news.clear()
+        outdated, self._outdated = self._outdated, OrderedDict.fromkeys(self.topics, known)
+        self._outdated.update(outdated)
+        for topic in list(islice(self._outdated, AT_ONCE)):
+            self.match(topic)
+        if self._outdated:
+            self._matching.wake()
+
+    def match(self, topic: Topic) -> None:
+        """Update a watch group for any snapshot install or large revision that it has not seen.
+
+        Call this before using the group's buffer.
+        """
+        if self._outdated and (known := self._outdated.pop(topic, None)) is not None:
+            self.topics.shrink(topic, 0)
+            for reader in topic.readers:
+                reader.fall_behind(known)
+            topic.readers.clear()
+        for revision, events, topics in self._unmatched:
+            if topics.pop(topic, False) and topic.readers:
+                _, start, end = topic.keys
+                found = events.between(start, end)
+                if found is not None and (wanted := topic.spec.wanted(found)):
+                    self.topics.buffer(topic, LargeChunk(revision, wanted))
+                    self.news[topic] = None
+
+    def match_some(self) -> bool:
+        """Call `match` on pending watch groups for one time slice; return whether any remain."""
+        while self._outdated:
+            self.match(next(iter(self._outdated)))
+            if self._scheduler.should_yield():
+                return True
+        while self._unmatched:
+            _, _, topics = self._unmatched[0]
+            if not topics:
+                del self._unmatched[0]
+                continue
+            self.match(next(iter(topics)))
+            if self._scheduler.should_yield():
+                break
+        if self.news:
+            self._alarm.wake()
+        return bool(self._unmatched)
+
+    def drop_large_revisions(self) -> None:
+        """Make the watches that have yet to send a large revision continue from the history."""
+        for topic in [each for each in self.topics.buffering if each.has_large]:
+            self.topics.shrink(topic, 0)
+        while self._oversized:
+            self._oversized.pop().events.clear()
+
+    def _buffer_large(self, revision: Revision, events: CommandEvents) -> None:
+        self._unmatched.append((revision, events, OrderedDict.fromkeys(self.topics, True)))
+        self._matching.wake()
+
+    def _bound(self, topic: Topic) -> None:
+        limits, topics = self.limits, self.topics
+        if (
+            len(topic) > limits.watch_buffer_revisions
+            or topic.size_bytes > limits.watch_buffer_bytes
+        ) and not topic.has_large:
+            topics.shrink(topic, len(topic) // 2)
+        while topics.size_bytes > limits.watch_total_bytes:
+            oldest = next(iter(topics.buffering))
+            topics.shrink(oldest)
+            if topics.size_bytes > limits.watch_total_bytes:
+                topics.shrink(oldest, 0)
+
+
+class Deliveries:
+    """Wakes the handlers of watches. On a busy node, it lets events gather between two rounds."""
+
+    def __init__(self, alarm: Alarm, limits: ReplicaLimits, buffers: Buffers) -> None:
+        self._alarm, self._scheduler, self.limits = alarm, alarm.scheduler, limits
+        self._topics, self._news = buffers.topics, buffers.news
+        self.to_wake = _Sweep(alarm.scheduler, Priority.HEAVY, self._wake)
         self._flushed_at = self._longest_pause_s = self._spent_s = 0.0
         """The time of the last round of deliveries, the longest pause after it, and the scheduler's
         total of work at that time.
         """
         self._alarm_at = 0.0
+
+    def flush_if_due(self, now: float) -> None:
+        """Begin a round of deliveries once the node has time, or the longest pause is over."""
+        spent_s = self._scheduler.spent_s
+        pause_s = min((spent_s - self._spent_s) / BUSY_SHARE, self._longest_pause_s)
+        if now < (due_at := self._flushed_at + pause_s):
+            if not now < self._alarm_at <= due_at:
+                self._alarm_at = due_at
+                self._alarm.wake_in(due_at - now)
+        elif self.to_wake.is_running:
+            self._alarm.wake()
+        else:
+            self._flushed_at, self._spent_s = now, spent_s
+            self._flush()
+
+    def _flush(self) -> None:
+        """Wake the watches that have new events, one connection after another, so that a stream
+        serves all of its watches in one step.
+        """
+        limits = self.limits
+        woken = 0
+        by_connection: defaultdict[str, list[Watcher]] = defaultdict(list)
+        for topic in self._news:
+            woken += len(topic.readers)
+            for reader in topic.readers:
+                by_connection[reader.connection].append(reader)
+            if len(topic) > 1:
+                self._topics.shrink(topic)
+        self._news.clear()
+        self.to_wake.extend(chain.from_iterable(by_connection.values()))
+        self._longest_pause_s = min(limits.watch_gather_ms, woken * limits.watch_pause_ms) / 1000
+
+    def _wake(self, watcher: Watcher) -> None:
+        watcher.is_due = True
+        if watcher.wake():
+            self._scheduler.reserve(WAKE_S)
+
+
+class Progress:
+    """Sends progress notifications to the idle watches that have asked for them."""
+
+    def __init__(self, alarm: Alarm, store: StoreView, deliveries: Deliveries) -> None:
+        self._now, self._store, self._to_wake = alarm.now, store, deliveries.to_wake
+        self._watchers: dict[Watcher, None] = {}
+        self._deadlines: Deadlines[Watcher] = Deadlines()
+        self._due = _Sweep(alarm.scheduler, Priority.BULK, self._check)
+        self._near_compaction = _Sweep(alarm.scheduler, Priority.BULK, self._notify_if_old)
+        self._old_revision = 1  # a client that knows only an older revision is notified
         self._is_led = True
-        self._led_at = alarm.now()
-        self._known = 1  # newest revision whose events were passed to the watches
-        self._marked_behind = 1
+
+    def add(self, watcher: Watcher) -> None:
+        self._watchers[watcher] = None
+        self._plan(watcher, watcher.sent_at)
+
+    def discard(self, watcher: Watcher) -> None:
+        self._watchers.pop(watcher, None)
+        self._deadlines.discard(watcher)
+
+    def on_applied(self) -> None:
+        history = self._store.history
+        if (compacted := max(history.compacted_revision, history.floor)) > self._old_revision:
+            self._old_revision = (compacted + self._store.revision) // 2
+            self._near_compaction.replace(self._watchers)
+
+    def tick(self, now: float, *, is_led: bool) -> None:
+        self._is_led = is_led
+        if due := self._deadlines.take_due(now):
+            self._due.extend(due)
+
+    def _notify_if_old(self, watcher: Watcher) -> None:
+        """Send an idle watch a progress notification before its last revision is compacted."""
+        if watcher.sent_revision < self._old_revision and watcher.is_idle:
+            self._notify(watcher)
+
+    def _check(self, watcher: Watcher) -> None:
+        """Send a due progress notification, but only while the node knows a leader."""
+        if watcher.ended is None:
+            now = self._now()
+            is_due = now >= watcher.sent_at + watcher.progress_s
+            if is_due and self._is_led and watcher.is_idle:
+                self._notify(watcher)
+            self._plan(watcher, now if is_due else watcher.sent_at)
+
+    def _plan(self, watcher: Watcher, since: float) -> None:
+        step = watcher.progress_s / PROGRESS_STEPS
+        watcher.deadline = ceil((since + watcher.progress_s) / step) * step
+        self._deadlines.add(watcher)
+
+    def _notify(self, watcher: Watcher) -> None:
+        watcher.mark()
+        self._to_wake.extend((watcher,))
+
+
+class WatchRights:
+    """Closes the watches whose clients may no longer read their keys."""
+
+    def __init__(self, scheduler: Scheduler, store: StoreView, unix_ms: UnixClock) -> None:
+        self._store = store
+        self.permits: Permits[Watcher] = Permits(unix_ms, self._revoke)
+        self._revoked: dict[Watcher, Refused] = {}
+        """The watches that `revoke_all` has yet to close."""
+        self._to_check = _Sweep(scheduler, Priority.BULK, self.check)
+        self._to_revoke = _Sweep(scheduler, Priority.BULK, self.check)
+
+    def discard(self, watcher: Watcher) -> None:
+        self._revoked.pop(watcher, None)
+        self.permits.discard(watcher)
+
+    def review(self) -> None:
+        if self.permits.review(self._store, AT_ONCE):
+            self._to_check.replace(self.permits.unchecked)
+
+    def revoke_all(self, watchers: Iterable[Watcher], refused: Refused) -> None:
+        """Close the watches, because no client may use this node any more."""
+        self._revoked = dict.fromkeys(watchers, refused)
+        for watcher in list(islice(self._revoked, AT_ONCE)):
+            self.check(watcher)
+        self._to_revoke.replace(self._revoked)
+
+    def check(self, watcher: Watcher) -> None:
+        """Run a watch's deferred access check, if any, and end the watch if it is denied."""
+        if watcher in self._revoked:
+            self._revoke(watcher, self._revoked[watcher])
+        elif watcher in self.permits.unchecked:
+            self.permits.check_now(watcher, self._store)
+
+    @staticmethod
+    def _revoke(watcher: Watcher, refused: Refused) -> None:
+        watcher.end(refused.reason, refused.message)
+
+
+class WatchHub:
+    """Opens and closes the watches of a node, and drives the four parts above."""
+
+    def __init__(
+        self,
+        alarm: Alarm,
+        limits: ReplicaLimits,
+        store: StoreView,
+        unix_ms: UnixClock = no_clock,
+    ) -> None:
+        self.limits, self.store, self.now = limits, store, alarm.now
+        self._alarm = alarm
+        self._scheduler = scheduler = alarm.scheduler
+        self.buffers = Buffers(alarm, limits, store)
+        self.rights = WatchRights(scheduler, store, unix_ms)
+        self._deliveries = Deliveries(alarm, limits, self.buffers)
+        self._progress = Progress(alarm, store, self._deliveries)
+        self.pages: Pages[Topic, Chunk] = Pages(limits.watch_total_bytes // PAGES_SHARE)
+        self.weight = 0
+        """The total weight of the open watches, which `limit` bounds."""
+        self._fitting, self._reserve = limits.watches, Reserve()
+        self._watchers: dict[Watcher, None] = {}
+        self._behind: dict[Watcher, None] = {}
+        self._needing_leader: dict[Watcher, None] = {}
+        self._to_close = _Sweep(scheduler, Priority.BULK, Watcher.close)
+        self._to_stop = _Sweep(scheduler, Priority.HEAVY, self._end_at_shutdown)
+        self._leaderless = _Sweep(scheduler, Priority.BULK, self._end_without_leader)
+        self._is_led, self._led_at = True, alarm.now()
         self._stopped: str | None = None
         self.fell_behind = 0
         self.ends = Counter(dict.fromkeys(WATCH_ENDS, 0))
@@ -825,15 +1067,10 @@ class WatchHub:
         """The total weight up to which new watches are admitted."""
         return min(self.limits.watches, self._fitting)
 
-    @property
-    def oversized_bytes(self) -> int:
-        """The memory of the oversized revisions that some watch has yet to send."""
-        return sum([chunk.held_bytes for chunk in self._oversized])
-
     def lag(self) -> int:
         """Return the number of revisions by which the slowest watch lags behind the store."""
         newest = self.store.revision
-        readers = (each for topic in self._topics.buffering for each in topic.readers)
+        readers = (each for topic in self.buffers.topics.buffering for each in topic.readers)
         lagging = [*self._behind, *(each for each in readers if not each.is_idle)]
         return max((newest - each.position for each in lagging), default=0)
 
@@ -861,8 +1098,8 @@ class WatchHub:
             oldest = store.history.compacted_revision + 1
             text = f"start_revision: {start} is compacted; the oldest revision is {oldest}"
             return WatchEnd(Reason.COMPACTED, text, position + 1, oldest)
-        self._known = store.revision
-        topic = self._topics.join(spec)
+        self.buffers.known = store.revision
+        topic = self.buffers.topics.join(spec)
         progress_s = inf if progress_ms is None else progress_ms / 1000
         watcher = Watcher(self, topic, position, progress_s, on_news)
         self._watchers[watcher] = self._behind[watcher] = None
@@ -874,67 +1111,28 @@ class WatchHub:
         if spec.needs_leader:
             self._needing_leader[watcher] = None
         if progress_ms is not None:
-            self._wanting_progress[watcher] = None
-            self._plan_progress(watcher, watcher.sent_at)
-        self._permits.add(watcher, permit, topic.keys, store)
+            self._progress.add(watcher)
+        self.rights.permits.add(watcher, permit, topic.keys, store)
         return watcher.ended or watcher
 
     def feed(self, revisions: Sequence[Revision]) -> None:
         """Buffer new events for the watches. Call this right after applying each log entry."""
         if not self._watchers:
             return
-        store = self.store
-        self._known = store.revision
+        buffers = self.buffers
+        buffers.known = self.store.revision
         for revision in revisions:
-            self._buffer(revision)
+            buffers.add(revision)
         # A watch that ends now must know of the buffered events, or it would resume after them.
-        self._review_rights(store)
-        if (
-            compacted := max(store.history.compacted_revision, store.history.floor)
-        ) > self._marked_behind:
-            self._marked_behind = (compacted + store.revision) // 2
-            self._near_compaction.replace(self._wanting_progress)
-        if self._news:
+        self.rights.review()
+        self._progress.on_applied()
+        if buffers.news:
             self._alarm.wake()
 
     def replaced(self) -> None:
-        """Make all watches continue from the store's history after a snapshot is installed."""
-        known, self._known = self._known, self.store.revision
-        known = min([known, *(each.revision - 1 for each, _, _ in self._unmatched)])
-        self._unmatched.clear()
-        self._news.clear()
-        outdated, self._outdated = self._outdated, OrderedDict.fromkeys(self._topics, known)
-        self._outdated.update(outdated)
-        for topic in list(islice(self._outdated, AT_ONCE)):
-            self.match(topic)
-        if self._outdated:
-            self._matching.wake()
-        self._review_rights(self.store)
-
-    def match_some(self) -> bool:
-        """Call `match` on pending watch groups for one time slice; return whether any remain."""
-        while self._outdated:
-            self.match(next(iter(self._outdated)))
-            if self._scheduler.should_yield():
-                return True
-        while self._unmatched:
-            _, _, topics = self._unmatched[0]
-            if not topics:
-                del self._unmatched[0]
-                continue
-            self.match(next(iter(topics)))
-            if self._scheduler.should_yield():
-                break
-        if self._news:
-            self._alarm.wake()
-        return bool(self._unmatched)
-
-    def drop_large_revisions(self) -> None:
-        """Make the watches that have yet to send a large revision continue from the history."""
-        for topic in [each for each in self._topics.buffering if each.has_large]:
-            self._topics.shrink(topic, 0)
-        while self._oversized:
-            self._oversized.pop().events.clear()
+        """Bring the watches up to date after a snapshot is installed."""
+        self.buffers.replaced()
+        self.rights.review()
 
     def tick(self, now: float, *, is_led: bool) -> None:
         """Send pending events and progress notifications. `is_led` is True if a leader is known."""
@@ -943,25 +1141,20 @@ class WatchHub:
             self._led_at = now
         if not self._watchers:
             return
-        if self._permits.expires_unix_ms:
-            self._review_rights(self.store)
+        if self.rights.permits.expires_unix_ms:
+            self.rights.review()
         if not is_led and not self._leaderless.is_running and self._is_leaderless(now):
             self._leaderless.extend(self._needing_leader)
-        if due := self._marks.take_due(now):
-            self._due_progress.extend(due)
-        if self._news:
-            self._flush_if_due(now)
+        self._progress.tick(now, is_led=is_led)
+        if self.buffers.news:
+            self._deliveries.flush_if_due(now)
 
     def fit_into(self, free_bytes: int) -> None:
         """Admit only as many watches as fit into the memory that the store does not need."""
         self._fitting = max(free_bytes // WATCH_BYTES, LEAST_WATCHES)
 
     def revoke_all(self, refused: Refused) -> None:
-        """Close all watches, because no client may use this node any more."""
-        self._revoked = dict.fromkeys(self._watchers, refused)
-        for watcher in list(islice(self._revoked, AT_ONCE)):
-            self.check_rights(watcher)
-        self._to_revoke.replace(self._revoked)
+        self.rights.revoke_all(self._watchers, refused)
 
     def stop(self, message: str) -> None:
         """Close all watches and reject new ones, because the node is shutting down."""
@@ -972,31 +1165,6 @@ class WatchHub:
 
     # -- called by the watches
 
-    def check_rights(self, watcher: Watcher) -> None:
-        """Run a watch's deferred access check, if any, and end the watch if it is denied."""
-        if watcher in self._revoked:
-            self._revoke(watcher, self._revoked[watcher])
-        elif watcher in self._permits.unchecked:
-            self._permits.check_now(watcher, self.store)
-
-    def match(self, topic: Topic) -> None:
-        """Update a watch group for any snapshot install or large revision that it has not seen.
-
-        Call this before using the group's buffer.
-        """
-        if self._outdated and (known := self._outdated.pop(topic, None)) is not None:
-            self._topics.shrink(topic, 0)
-            for reader in topic.readers:
-                reader.fall_behind(known)
-            topic.readers.clear()
-        for revision, events, topics in self._unmatched:
-            if topics.pop(topic, False) and topic.readers:
-                _, start, end = topic.keys
-                found = events.between(start, end)
-                if found is not None and (wanted := topic.spec.wanted(found)):
-                    self._topics.buffer(topic, LargeChunk(revision, wanted))
-                    self._news[topic] = None
-
     def on_abandoned(self, watcher: Watcher) -> None:
         self._to_close.extend((watcher,))
 
@@ -1005,28 +1173,27 @@ class WatchHub:
         del self._watchers[watcher]
         self.weight -= topic.spec.weight()
         self._reserve.add(watcher.connection, -1)
-        for group in (self._behind, self._needing_leader, self._wanting_progress, topic.readers):
+        for group in (self._behind, self._needing_leader, topic.readers):
             group.pop(watcher, None)
-        self._revoked.pop(watcher, None)
-        self._marks.discard(watcher)
-        self._permits.discard(watcher)
+        self._progress.discard(watcher)
+        self.rights.discard(watcher)
         if watcher.next_chunk >= 0 and not watcher.is_idle:
             self.on_buffer_read(topic)
-        self._topics.leave(topic)
+        self.buffers.topics.leave(topic)
         if not topic.members:
-            self._news.pop(topic, None)
+            self.buffers.news.pop(topic, None)
             self.pages.discard(topic)
 
     def on_buffer_read(self, topic: Topic) -> None:
         """Note that a reader needs nothing more from its group's buffer."""
         topic.unread -= 1
         if not topic.unread:
-            self._topics.shrink(topic)
+            self.buffers.topics.shrink(topic)
 
     def on_fallen_behind(self, watcher: Watcher) -> None:
         self.fell_behind += 1
         self._behind[watcher] = None
-        self._to_wake.extend((watcher,))
+        self._deliveries.to_wake.extend((watcher,))
 
     def on_caught_up(self, watcher: Watcher) -> None:
         del self._behind[watcher]
@@ -1053,14 +1220,6 @@ class WatchHub:
             )
         return None
 
-    @staticmethod
-    def _revoke(watcher: Watcher, refused: Refused) -> None:
-        watcher.end(refused.reason, refused.message)
-
-    def _review_rights(self, store: StoreView) -> None:
-        if self._permits.review(store, AT_ONCE):
-            self._to_check.replace(self._permits.unchecked)
-
     def _is_leaderless(self, now: float) -> bool:
         return (now - self._led_at) * 1000 >= self.limits.watch_leaderless_ms
 
@@ -1072,105 +1231,3 @@ class WatchHub:
     def _end_at_shutdown(self, watcher: Watcher) -> None:
         assert self._stopped is not None
         watcher.end(Reason.SHUTTING_DOWN, self._stopped)
-
-    def _buffer(self, revision: Revision) -> None:
-        if revision.events.__class__ is CommandEvents:
-            self._buffer_large(revision, revision.events)
-            return
-        found: dict[Topic, list[Change]] = {}
-        for event in revision.events:
-            topics = self._topics.matching(event)
-            if topics:
-                change = Change(revision.revision, event, revision.user, revision.unix_ms)
-                for topic in topics:
-                    found.setdefault(topic, []).append(change)
-        for topic, changes in found.items():
-            if self._unmatched or self._outdated:
-                self.match(topic)
-            if not topic.readers:  # they have fallen behind since the events were matched
-                continue
-            chunk = Chunk(revision.revision, changes, previous=topic.spec.previous)
-            if (
-                chunk.size > self.limits.watch_buffer_bytes
-                and chunk.revision <= self.store.history.compacted_revision
-            ):
-                self._oversized.add(chunk := OversizedChunk(revision, chunk))
-            self._topics.buffer(topic, chunk)
-            self._news[topic] = None
-            self._bound(topic)
-
-    def _buffer_large(self, revision: Revision, events: CommandEvents) -> None:
-        self._unmatched.append((revision, events, OrderedDict.fromkeys(self._topics, True)))
-        self._matching.wake()
-
-    def _bound(self, topic: Topic) -> None:
-        limits, topics = self.limits, self._topics
-        if (
-            len(topic) > limits.watch_buffer_revisions
-            or topic.size_bytes > limits.watch_buffer_bytes
-        ) and not topic.has_large:
-            topics.shrink(topic, len(topic) // 2)
-        while topics.size_bytes > limits.watch_total_bytes:
-            oldest = next(iter(topics.buffering))
-            topics.shrink(oldest)
-            if topics.size_bytes > limits.watch_total_bytes:
-                topics.shrink(oldest, 0)
-
-    def _mark_before_compaction(self, watcher: Watcher) -> None:
-        """Send an idle watch a progress notification before its last revision is compacted."""
-        if watcher.sent_revision < self._marked_behind and watcher.is_idle:
-            self._mark(watcher)
-
-    def _check_progress(self, watcher: Watcher) -> None:
-        """Send a due progress notification, but only while the node knows a leader."""
-        if watcher.ended is None:
-            now = self.now()
-            is_due = now >= watcher.sent_at + watcher.progress_s
-            if is_due and self._is_led and watcher.is_idle:
-                self._mark(watcher)
-            self._plan_progress(watcher, now if is_due else watcher.sent_at)
-
-    def _plan_progress(self, watcher: Watcher, since: float) -> None:
-        step = watcher.progress_s / PROGRESS_STEPS
-        watcher.deadline = ceil((since + watcher.progress_s) / step) * step
-        self._marks.add(watcher)
-
-    def _mark(self, watcher: Watcher) -> None:
-        watcher.mark()
-        self._to_wake.extend((watcher,))
-
-    def _flush_if_due(self, now: float) -> None:
-        """Begin a round of deliveries once the node has time, or the longest pause is over."""
-        spent_s = self._scheduler.spent_s
-        pause_s = min((spent_s - self._spent_s) / BUSY_SHARE, self._longest_pause_s)
-        if now < (due_at := self._flushed_at + pause_s):
-            if not now < self._alarm_at <= due_at:
-                self._alarm_at = due_at
-                self._alarm.wake_in(due_at - now)
-        elif self._to_wake.is_running:
-            self._alarm.wake()
-        else:
-            self._flushed_at, self._spent_s = now, spent_s
-            self._flush()
-
-    def _flush(self) -> None:
-        """Wake the watches that have new events, one connection after another, so that a stream
-        serves all of its watches in one step.
-        """
-        limits = self.limits
-        woken = 0
-        by_connection: defaultdict[str, list[Watcher]] = defaultdict(list)
-        for topic in self._news:
-            woken += len(topic.readers)
-            for reader in topic.readers:
-                by_connection[reader.connection].append(reader)
-            if len(topic) > 1:
-                self._topics.shrink(topic)
-        self._news.clear()
-        self._to_wake.extend(chain.from_iterable(by_connection.values()))
-        self._longest_pause_s = min(limits.watch_gather_ms, woken * limits.watch_pause_ms) / 1000
-
-    def _wake(self, watcher: Watcher) -> None:
-        watcher.is_due = True
-        if watcher.wake():
-            self._scheduler.reserve(WAKE_S)

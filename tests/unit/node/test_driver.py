@@ -15,7 +15,7 @@ from kvraft.scheduling.scheduler import Priority
 def driver_on(loop):
     with patch("asyncio.get_running_loop", return_value=loop):
         return Driver(
-            lambda _driver, build_consensus: Mock(consensus=build_consensus(Mock())),
+            lambda _driver, consensus: Mock(consensus=consensus),
             build_engine=Mock(),
             tick_ms=10,
             disk=Mock(),

@@ -95,7 +95,7 @@ def test_other_keys_are_not_looked_at(harness: WatchHubHarness) -> None:
 def test_a_closed_watch_leaves_nothing_behind(harness: WatchHubHarness) -> None:
     for spec in (WatchSpec(Kind.KEY, b"k"), ALL, WatchSpec(Kind.RANGE, b"a", b"z")):
         harness.open(spec).close()
-    topics = harness.hub._topics
+    topics = harness.hub.buffers.topics
     assert (len(harness.hub), len(topics)) == (0, 0)
     assert (topics._keys, bool(topics._ranges), harness.hub.weight) == ({}, False, 0)
 
@@ -429,7 +429,7 @@ def test_watches_that_keep_up_share_the_tail_of_their_buffer(harness: WatchHubHa
     assert second.take_tail(1_000) is tail
     assert [chunk.revision for chunk in tail.chunks] == [2, 3]
     assert (keys(drain(slow)), keys(drain(later))) == ([b"a", b"b"], [b"b"])
-    assert harness.hub._topics.size_bytes == 0
+    assert harness.hub.buffers.topics.size_bytes == 0
 
     harness.write(put(b"c"))
     harness.settle()
@@ -457,7 +457,7 @@ def test_delivered_events_are_freed(harness: WatchHubHarness) -> None:
         harness.write(put(b"%d" % number, b"x" * 100))
         harness.settle()
         drain(watcher)
-    assert harness.hub._topics.size_bytes == 0
+    assert harness.hub.buffers.topics.size_bytes == 0
 
 
 def test_all_buffers_together_are_bounded() -> None:
@@ -469,7 +469,7 @@ def test_all_buffers_together_are_bounded() -> None:
     for _ in range(7):
         for spec in specs:
             harness.write(put(spec.start))
-            assert harness.hub._topics.size_bytes <= 2_000
+            assert harness.hub.buffers.topics.size_bytes <= 2_000
     harness.settle()
     for spec, watcher in zip(specs, watchers, strict=True):
         assert keys(drain(watcher)) == [spec.start] * 7
@@ -599,7 +599,7 @@ def test_a_snapshot_reaches_many_watches_in_steps_and_none_misses_an_event() -> 
     harness.settle()
     assert harness.called[idle] == 1
     assert [len(keys(drain(each))) for each in (written, idle)] == [2, 1]
-    assert harness.hub._topics.size_bytes == 0
+    assert harness.hub.buffers.topics.size_bytes == 0
 
 
 def test_all_rights_are_revoked_in_steps_but_no_watch_sends_another_event() -> None:
@@ -633,14 +633,14 @@ def test_a_watch_gets_a_revision_that_neither_buffer_nor_history_holds(is_memory
     harness.write(*map(delete, names))
     harness.write(put(b"next"))
     harness.settle()
-    assert harness.hub.oversized_bytes > 1_000
+    assert harness.hub.buffers.oversized_bytes > 1_000
 
     if is_memory_short:
-        harness.hub.drop_large_revisions()
+        harness.hub.buffers.drop_large_revisions()
         assert (drain(watcher), watcher.ended.reason) == ([], Reason.COMPACTED)
     else:
         assert keys(drain(watcher)) == [*names, b"next"]
-    assert harness.hub.oversized_bytes == 0
+    assert harness.hub.buffers.oversized_bytes == 0
 
 
 def test_a_connection_that_leaks_watches_leaves_a_reserve_to_the_others() -> None:

@@ -93,4 +93,4 @@ def test_no_watch_misses_repeats_or_reorders_events(seed) -> None:
             wanted = [each for each in wanted if each[0] < end.resume_revision]
             owner.got = [each for each in owner.got if each[0] < end.resume_revision]
         assert owner.got == wanted
-    assert (harness.hub._topics.size_bytes, harness.hub.lag()) == (0, 0)
+    assert (harness.hub.buffers.topics.size_bytes, harness.hub.lag()) == (0, 0)

@@ -9,7 +9,7 @@ from typing import NoReturn
 
 from kvraft.consensus import messages as wire
 from kvraft.consensus.engine import RaftEngine
-from kvraft.consensus.interface import Application, Consensus, Hello, Role
+from kvraft.consensus.interface import Consensus, Hello, MembersIn, Role
 from kvraft.consensus.log.journal import JournalError, NodeDisk, QueuedSnapshot, payload_of
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.membership.identity import NodeConfig
@@ -180,6 +180,7 @@ class Process:
         self.directory.detect_copy()
         self.writer = self._build_writer()
         self.ledger = self._build_application()
+        self.engine.connect(self.ledger)
         self._inside = self.engine._shared  # noqa: SLF001 - the checks look inside on every step
         self._journal = self._inside.journal
         self.log = LiveLog(self._journal, self._stored_index)
@@ -224,7 +225,7 @@ class Process:
             return Store(
                 node.name,
                 self,
-                self._build_engine,
+                self._build_engine(members_in),
                 make_room=lambda: self._keeper.make_room(),  # noqa: PLW0108 - built later
                 command_version=node.command_version,
                 applied_log=node.shared.applied_log,
@@ -237,10 +238,10 @@ class Process:
         ledger = Ledger(node.name, self._after, self.wake)
         ledger.snapshot_every = settings.snapshot_every
         ledger.new_cluster_id = node.chance.below(_ID_BITS) | 1
-        ledger.connect(self._build_engine(ledger))
+        ledger.connect(self._build_engine(ledger.members_in))
         return ledger
 
-    def _build_engine(self, application: Application) -> RaftEngine:
+    def _build_engine(self, read_members: MembersIn) -> RaftEngine:
         node, settings = self._node, self._settings
         config = NodeConfig(
             name=node.name,
@@ -258,7 +259,7 @@ class Process:
             config,
             _WatchedDisk(self, self._store, self._snapshot_begun),
             self,
-            application,
+            read_members,
             timing=node.timing,
             flow=settings.flow,
             switches=node.switches,

@@ -20,7 +20,7 @@ from kvraft.core.tables.quotas import Quotas
 from kvraft.core.tables.state import State
 from kvraft.core.view import StoreView
 from kvraft.replica.access.credentials import Credential, Permits
-from kvraft.replica.streams.watches import WatchHub
+from kvraft.replica.streams.watches import WatchRights
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
 
 COMMANDS = "commands_get_the_rights_of_their_caller"
@@ -182,7 +182,7 @@ def new_token_refused_by_a_lagging_node() -> Patch:
 @mutant(WATCHES, "forbidden-event")
 def revoked_watch_stays_open() -> Patch:
     """Bug: a watch is checked only when it is opened."""
-    return replaced(WatchHub, "_revoke", staticmethod(lambda *_: None))
+    return replaced(WatchRights, "_revoke", staticmethod(lambda *_: None))
 
 
 @mutant(WATCHES, "wrongly-refused")

@@ -1,7 +1,7 @@
 """Injected bugs in the commands that are applied in steps."""
 
 from kvraft.core.apply.removal import EarlierKeys
-from kvraft.replica.streams.watches import WatchHub
+from kvraft.replica.streams.watches import Buffers
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 DELETE = "a_large_delete_is_seen_whole_or_not_at_all"
@@ -16,4 +16,4 @@ def reads_see_half_of_a_large_delete() -> Patch:
 @mutant(DELETE, "watch-gap")
 def watches_miss_a_large_delete() -> Patch:
     """Bug: watches do not get the events of a command that was applied in steps."""
-    return replaced(WatchHub, "_buffer_large", lambda *_: None)
+    return replaced(Buffers, "_buffer_large", lambda *_: None)

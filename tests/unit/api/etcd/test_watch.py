@@ -65,7 +65,8 @@ async def put(etcd, *keys: bytes, value=b"v") -> int:
 
 
 def limit_hub(etcd, **limits) -> None:
-    etcd.node.watches.limits = replace(etcd.node.watches.limits, **limits)
+    hub = etcd.node.watches
+    hub.limits = hub.buffers.limits = hub._deliveries.limits = replace(hub.limits, **limits)
 
 
 @pytest.mark.parametrize("frontend", FRONTENDS)
