@@ -36,8 +36,8 @@ def _bytes_without_history(amounts: Amounts) -> int:
         amounts.state_bytes
         + STORED_KEY_BYTES * amounts.keys
         + STORED_LEASE_BYTES * amounts.leases
-        + STORED_LOCK_BYTES * amounts.places
-        + STORED_ENDING_BYTES * amounts.endings
+        + STORED_LOCK_BYTES * amounts.lock_requests
+        + STORED_ENDING_BYTES * amounts.ended_lock_requests
         + amounts.outcome_bytes
     )
 

@@ -61,7 +61,7 @@ class Housekeeping:
         elif worst is None and self._disk_code is not None:
             self._host.event("there is enough disk space again")
         self._disk_code = None if worst is None else worst.code
-        replica.fitness_reports.tell_room()
+        replica.fitness_reports.report_room()
 
     def _watch_access(self) -> None:
         problem = self._replica.enforcement.own_problem()
@@ -76,7 +76,7 @@ class Housekeeping:
             self._host.event(text)
             self.memory_limit = limit
         replica = self._replica
-        replica.tell_peers(self.memory_limit)
+        replica.send_report(self.memory_limit)
         replica.resources.fit_watches(self.memory_limit)
         leads = replica.leader == replica.name
         shortage = replica.space.memory.shortage(replica.store) if leads else None

@@ -173,7 +173,7 @@ class Node(Protocol):
     def confirm_move(self) -> str | None:
         """Let this node vote although it runs on a copied directory; return an error or None."""
 
-    def begin(self, without: Collection[str]) -> str | None:
+    def bootstrap(self, without: Collection[str]) -> str | None:
         """Bootstrap the cluster without the given members; return an error message or None."""
         ...
 

@@ -370,13 +370,13 @@ class Hashes:
         found = StateHash(node, report.index, report.revision, report.digest)
         request.heard[node] = found if report.digest else None
         if len(request.heard) == 1 + len(self._consensus.status().peers):
-            self._finish(request, _told(request))
+            self._finish(request, _hashes_of(request))
 
     def expire(self, now: float) -> None:
         """Finish the requests whose deadline has passed, with the hashes collected so far."""
         for request in self.deadlines.take_due(now):
             if request.marked or request.heard:
-                self._finish(request, _told(request))
+                self._finish(request, _hashes_of(request))
             else:
                 text = "the deadline passed before the hash request was applied"
                 self._finish(request, RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, text))
@@ -397,7 +397,7 @@ class Hashes:
         request.finish(outcome)
 
 
-def _told(request: _Request) -> list[StateHash]:
+def _hashes_of(request: _Request) -> list[StateHash]:
     return [found for _, found in sorted(request.heard.items()) if found is not None]
 
 

@@ -144,7 +144,10 @@ class Capacity:
         store = self._node.store
         limits, amounts, access = store.limits, store.amounts(), store.access
         return {name: (used, getattr(limits, name)) for name, used in store.totals().items()} | {
-            "ended_places": (amounts.places + amounts.endings, limits.ended_places),
+            "ended_places": (
+                amounts.lock_requests + amounts.ended_lock_requests,
+                limits.ended_places,
+            ),
             "users": (len(access.users), USERS),
             "roles": (len(access.roles), ROLES),
             "quotas": (len(store.quotas.rows()), QUOTAS),

@@ -349,7 +349,7 @@ class ClusterService:
     ) -> cluster_pb2.BeginResponse:
         """Bootstrap the cluster without waiting for the missing members."""
         with self._audited(context, "Bootstrap", without=list(request.without) or None):
-            if (refusal := self._node.begin(request.without)) is not None:
+            if (refusal := self._node.bootstrap(request.without)) is not None:
                 text = f"cannot bootstrap the cluster: {refusal}"
                 raise CallError(Reason.INVALID, Outcome.NOT_APPLIED, text)
         return self._with_header(cluster_pb2.BeginResponse())

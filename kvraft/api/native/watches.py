@@ -162,7 +162,7 @@ class WatchService:
 
     def _response(self, message: Message, *, previous: bool) -> bytes:
         end = watch_pb2.WatchResponse(revision=message.revision)
-        if message.is_mark:
+        if message.needs_header:
             self._gateway.fill_header(end.header, self._gateway.revision)
         events = [encoded(change, previous=previous) for change in message.changes]
         return b"".join((*events, end.SerializeToString()))

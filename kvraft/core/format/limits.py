@@ -388,8 +388,8 @@ class Amounts(NamedTuple):
     """Number of leases, including those created by writes with a TTL."""
     outcome_bytes: int
     """Estimated memory of the mutation results that are stored to deduplicate retries."""
-    places: int
-    endings: int
+    lock_requests: int
+    ended_lock_requests: int
     events: int
     history_bytes: int
     """Estimated memory of the change history, as the limit `history_bytes` counts it."""

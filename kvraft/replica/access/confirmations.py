@@ -26,7 +26,7 @@ class Confirmations:
         self.saw_switch = False
         """Whether this process was up to date when access control was last switched on."""
 
-    def tell(self, store: StoreView) -> None:
+    def send(self, store: StoreView) -> None:
         """Tell the peers that this node enforces access control, if it is on.
 
         The mode must first be saved on disk (in the serving floor), so that it survives a crash.
@@ -38,7 +38,7 @@ class Confirmations:
             if peer != self._name and _confirms(hello):
                 self._consensus.send_to_peer(peer, message)
 
-    def take(self, peer: str, message: Enforcing) -> None:
+    def receive(self, peer: str, message: Enforcing) -> None:
         self._newest[peer] = message
 
     def unconfirmed(self, store: StoreView, mode_index: int) -> list[str]:

@@ -51,7 +51,7 @@ class Enforcement:
             return self._serving.requires_access
         self._serving.on_closed()
         self.confirmations.saw_switch = self._serving.is_current
-        self.confirmations.tell(store)
+        self.confirmations.send(store)
         return False
 
     def switch_refusal(self, mode: Mode) -> RequestFailure | None:

@@ -33,7 +33,7 @@ class FitnessReports:
         """Peers that have reported enough free disk space to lead, within the last second."""
         self._had_room: set[str] = set()
 
-    def tell_room(self) -> None:
+    def report_room(self) -> None:
         """Tell the leader if this node has enough disk space to lead. Call this once per second."""
         self._had_room, self._have_room = self._have_room, set()
         consensus, leader = self._node.consensus, self._node.leader

@@ -367,7 +367,7 @@ class Message(NamedTuple):
     """
     revision: int
     """Revision up to which all events have been sent."""
-    is_mark: bool
+    needs_header: bool
     """Whether the message needs a response header: true for first and progress messages."""
     rest: Iterator[Change] | None = None
     """The further events of a large revision, for a watch with `whole_revisions`. `changes` then
@@ -394,7 +394,7 @@ class Watcher:
     __slots__ = (
         "_greeted",
         "_hub",
-        "_mark",
+        "_is_progress_due",
         "_on_news",
         "_part",
         "_rest",
@@ -444,7 +444,7 @@ class Watcher:
         self._size = 0  # of the message that is being packed
         self.connection = ""
         self._greeted = False  # whether the watch's initial, empty message has been sent
-        self._mark = False  # whether the next message is a progress notification
+        self._is_progress_due = False  # whether the next message is a progress notification
         self._waiting = False  # whether the stream's handler is waiting for new events
 
     @property
@@ -464,12 +464,12 @@ class Watcher:
         if self.ended is not None:
             return None
         if not self._greeted:
-            self._greeted = self._mark = True
+            self._greeted = self._is_progress_due = True
             return self._message([])
         changes: list[Change] = []
-        if self.is_due or self._mark:
+        if self.is_due or self._is_progress_due:
             changes = self._from_history() if self.next_chunk < 0 else self._from_buffer()
-        if changes or (self._mark and self.next_chunk >= 0):
+        if changes or (self._is_progress_due and self.next_chunk >= 0):
             return self._message(changes)
         self._waiting = not self.is_behind
         return None
@@ -482,7 +482,13 @@ class Watcher:
         hub, topic = self._hub, self.topic
         hub.rights.check(self)
         hub.buffers.match(topic)
-        if self.next_chunk < 0 or self.ended or self._mark or self._part or not self.is_due:
+        if (
+            self.next_chunk < 0
+            or self.ended
+            or self._is_progress_due
+            or self._part
+            or not self.is_due
+        ):
             return None
         tail = topic.tail(self.next_chunk, most_bytes)
         if tail is None or tail.chunks[0].revision <= self.position:
@@ -506,11 +512,11 @@ class Watcher:
         chunks = self.topic.chunks_from(self.next_chunk)
         changes, _ = self._pack(takewhile(lambda chunk: chunk.revision <= revision, chunks))
         self._skip_sent()
-        return self._packed(changes, is_mark=False) if changes else None
+        return self._packed(changes, needs_header=False) if changes else None
 
     def wait_if_idle(self) -> bool:
         """Return whether `take` would return None. If so, `on_news` is called as after `take`."""
-        self._waiting = self.is_idle and not self._mark and self.ended is None
+        self._waiting = self.is_idle and not self._is_progress_due and self.ended is None
         return self._waiting
 
     def wake(self) -> bool:
@@ -520,9 +526,9 @@ class Watcher:
         self._waiting = False
         return not self._on_news()
 
-    def mark(self) -> None:
+    def request_progress(self) -> None:
         """Send a progress notification as the watch's next message."""
-        self._mark = True
+        self._is_progress_due = True
 
     def fall_behind(self, revision: int) -> None:
         """Make a slow watch read from the store's history, starting after `revision`."""
@@ -556,13 +562,13 @@ class Watcher:
         self._hub.on_abandoned(self)
 
     def _message(self, changes: list[Change]) -> Message:
-        is_mark, self._mark = self._mark, False
+        needs_header, self._is_progress_due = self._is_progress_due, False
         self.sent_revision, self.sent_at = self.position, self._hub.now()
-        return self._packed(changes, is_mark=is_mark)
+        return self._packed(changes, needs_header=needs_header)
 
-    def _packed(self, changes: list[Change], *, is_mark: bool) -> Message:
+    def _packed(self, changes: list[Change], *, needs_header: bool) -> Message:
         rest, self._rest = self._rest, None
-        return Message(changes, self.position, is_mark, rest, self._size if changes else 0)
+        return Message(changes, self.position, needs_header, rest, self._size if changes else 0)
 
     def _from_buffer(self) -> list[Change]:
         changes, is_all = self._pack(self.topic.chunks_from(self.next_chunk))
@@ -984,7 +990,7 @@ class Progress:
         self._deadlines.add(watcher)
 
     def _notify(self, watcher: Watcher) -> None:
-        watcher.mark()
+        watcher.request_progress()
         self._to_wake.extend((watcher,))
 
 

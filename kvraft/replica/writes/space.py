@@ -255,8 +255,8 @@ def contents_bytes(amounts: Amounts) -> int:
         + KEY_BYTES * amounts.keys
         + LEASE_BYTES * amounts.leases
         + GRANTED_LEASE_BYTES * amounts.granted_leases
-        + PLACE_BYTES * amounts.places
-        + ENDING_BYTES * amounts.endings
+        + PLACE_BYTES * amounts.lock_requests
+        + ENDING_BYTES * amounts.ended_lock_requests
         + amounts.outcome_bytes
     )
 

@@ -243,7 +243,7 @@ class ScriptedNode:
     def endpoints(self) -> Mapping[str, str]:
         return {"n1": "127.0.0.1:4379", "n2": "127.0.0.1:4389"}
 
-    def begin(self, without: Collection[str]) -> str | None:
+    def bootstrap(self, without: Collection[str]) -> str | None:
         return f"{self.name} belongs to a cluster that is already bootstrapped"
 
     def state_hash(

@@ -126,7 +126,11 @@ def test_an_omitted_token_does_not_expire_again():
 @pytest.mark.parametrize("outcomes", [False, True])
 def test_stored_outcomes_are_omitted_only_on_request(outcomes):
     amounts = rescued(with_locks(), outcomes=outcomes).store.amounts()
-    assert (not amounts.outcome_bytes, not amounts.endings, amounts.keys) == (outcomes, outcomes, 3)
+    assert (not amounts.outcome_bytes, not amounts.ended_lock_requests, amounts.keys) == (
+        outcomes,
+        outcomes,
+        3,
+    )
 
 
 @pytest.mark.parametrize("item", [{"leases": {1}}, {"tokens": {99}}, {"tokens": {BOB.credential}}])

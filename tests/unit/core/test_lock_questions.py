@@ -33,7 +33,12 @@ def test_the_cost_of_ending_a_lease_with_its_locks_is_known(machine):
 def test_keys_bytes_leases_and_places_are_counted(machine):
     apply(machine, acquire("a", "x"), acquire("b", "x"), Put(b"k", b"value", lease_id=LEASE))
     amounts = machine.store.amounts()
-    assert (amounts.keys, amounts.state_bytes, amounts.leases, amounts.places) == (1, 6, 1, 2)
+    assert (amounts.keys, amounts.state_bytes, amounts.leases, amounts.lock_requests) == (
+        1,
+        6,
+        1,
+        2,
+    )
 
 
 def test_a_confirmed_grant_does_not_end_with_its_stream(machine):

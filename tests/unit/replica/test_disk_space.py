@@ -184,7 +184,7 @@ def test_the_last_report_of_a_peer_that_can_no_longer_report_is_dropped(rig):
     rig.replica.resources.check_disk()
     assert refusal(rig, PUT) is Reason.NO_SPACE
 
-    rig.replica.tell_peers(0)
+    rig.replica.send_report(0)
     rig.replica.resources.check_disk()
     assert refusal(rig, PUT) is None
 
@@ -192,7 +192,7 @@ def test_the_last_report_of_a_peer_that_can_no_longer_report_is_dropped(rig):
 def test_a_follower_reports_low_space_at_the_next_tick(follower):
     consensus = follower.consensus
     consensus.known = {it: replace(consensus.hello(it), command_version=6) for it in ("n1", "n2")}
-    follower.replica.tell_peers(0)
+    follower.replica.send_report(0)
     consensus.usage = DiskUsage(20 * MIB)
     follower.tick()
 

@@ -35,7 +35,7 @@ def reach_told(rig):
 @pytest.mark.parametrize(("free", "sent"), [(LEAST + 32, 1), (LEAST + 31, 0)])
 def test_a_follower_with_room_says_so_to_the_leader(follower, free, sent):
     follower.set_disk(free)
-    follower.replica.fitness_reports.tell_room()
+    follower.replica.fitness_reports.report_room()
     assert follower.consensus.sent == [("n2", encode(HasRoom()))] * sent
 
 
@@ -53,7 +53,7 @@ def test_the_margin_of_a_peer_counts_until_the_second_poll(rig):
     margins = []
     for _ in range(3):
         margins.append([rig.replica.fitness(peer).has_margin for peer in ("n2", "n3")])
-        rig.replica.fitness_reports.tell_room()
+        rig.replica.fitness_reports.report_room()
     assert margins == [[False, True], [False, True], [False, False]]
 
 
@@ -108,7 +108,7 @@ def test_only_peers_that_can_parse_the_reach_get_it(rig):
     hear(rig, "n3")
     expected = {"n2": (("n3", True),), "n3": None}
 
-    rig.replica.tell_peers(0)
+    rig.replica.send_report(0)
     assert reach_told(rig) == expected
 
     rig.set_disk(LEAST - 1)  # repeats the report ahead of time

@@ -55,7 +55,7 @@ def test_a_limit_of_memory_that_changes_while_the_node_runs_is_told_to_all():
         host.limit = mebibytes * MIB
         housekeeping.check()
 
-    told = [call.args[0] // MIB for call in replica.tell_peers.call_args_list]
+    told = [call.args[0] // MIB for call in replica.send_report.call_args_list]
     assert told == [1_024, 1_024, 2_048, 500]
     assert host.lines[-1] == "the memory limit changed from 2048 MiB to 500 MiB"
 

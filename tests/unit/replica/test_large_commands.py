@@ -133,7 +133,7 @@ def test_no_watch_passes_a_large_revision_that_it_was_not_yet_matched_to(node):
 
     published(node, DELETE, Put(KEYS[-2], b""))
 
-    marked.mark()
+    marked.request_progress()
     assert keys([marked.take()]) == [KEYS[-5]]
     assert keys([reporting.take_through(revision)]) == [KEYS[-4]]
     closed.close()

@@ -140,7 +140,7 @@ def test_a_follower_with_a_hung_disk_ends_its_streams(follower) -> None:
     follower.replica.on_peer_message("n2", encode(ForwardReply(forward.request_id, queued)))
     hung = Code.DISK_HUNG.of(node="n1", operation="log write", seconds=2)
     follower.replica.problems = lambda: (hung,)
-    follower.replica.tell_peers(0)
+    follower.replica.send_report(0)
     follower.tick(3.1)
     assert stream.ended.reason is Reason.NO_QUORUM
 

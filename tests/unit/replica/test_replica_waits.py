@@ -186,7 +186,7 @@ def test_the_wait_for_hashes_lasts_while_a_node_is_hashing(rig, slow, timeout_s,
     while not outcomes:
         rig.runtime.time += 1.0
         if rig.runtime.time - began < 30.5 and slow == "n1":
-            rig.replica.tell_peers(0)
+            rig.replica.send_report(0)
         elif rig.runtime.time - began < 30.5:
             rig.replica.on_peer_message("n2", encode(StillHashing()))
         rig.replica.expire()

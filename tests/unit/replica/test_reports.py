@@ -26,7 +26,7 @@ def hear(rig, **mebibytes: int) -> None:
     """Take what peers say of their settings, and then look at the limit."""
     for peer, limit in mebibytes.items():
         rig.replica.on_peer_message(peer, encode(Report(state_limit=limit * MIB)))
-    rig.replica.tell_peers(0)
+    rig.replica.send_report(0)
 
 
 def settle(rig, seconds: float = 0.0) -> None:
@@ -55,11 +55,11 @@ def test_the_limit_of_the_state_is_what_most_members_say(make_rig, own, others, 
 def test_a_leader_that_has_heard_nobody_yet_refuses_nothing_for_its_own_setting(make_rig):
     rig = make_rig(state_mib=1)
     know(rig, SINCE_VERSION, "n2", "n3")
-    rig.replica.tell_peers(0)
+    rig.replica.send_report(0)
     assert rig.replica.status().state_limit_bytes == USUAL
 
     know(rig, SINCE_VERSION - 1, "n2", "n3")  # they will never say anything
-    rig.replica.tell_peers(0)
+    rig.replica.send_report(0)
     assert rig.replica.status().state_limit_bytes == MIB
 
 
@@ -86,14 +86,14 @@ def test_only_peers_that_know_reports_get_them(rig):
     know(rig, SINCE_VERSION, "n2")
     know(rig, SINCE_VERSION - 1, "n3")
     rig.consensus.sent.clear()
-    rig.replica.tell_peers(7 * MIB)
+    rig.replica.send_report(7 * MIB)
 
     assert [peer for peer, _ in rig.consensus.sent] == ["n2"]
 
 
 def test_a_limit_of_memory_that_changes_counts_at_once(rig):
     rig.replica.on_peer_message("n2", encode(Report(memory_limit=100 * MIB)))
-    rig.replica.tell_peers(4000 * MIB)
+    rig.replica.send_report(4000 * MIB)
     assert rig.submit(Put(b"k", b"v"))[0].reason is Reason.NO_SPACE
     (problem,) = rig.replica.problems()
     assert "the store cannot grow" in problem.fact
@@ -101,7 +101,7 @@ def test_a_limit_of_memory_that_changes_counts_at_once(rig):
     assert (problem.fields["member"], problem.fields["limit_mib"]) == ("n2", "100")
 
     rig.replica.on_peer_message("n2", encode(Report(memory_limit=4000 * MIB)))
-    rig.replica.tell_peers(4000 * MIB)
+    rig.replica.send_report(4000 * MIB)
     assert rig.submit(Put(b"k", b"v")) == []
     assert rig.replica.problems() == ()
 
@@ -116,9 +116,9 @@ def test_what_a_peer_said_has_an_age(rig):
 
 def test_a_peer_that_hangs_before_its_first_report_has_an_age_too(rig):
     know(rig, SINCE_VERSION, "n2")
-    rig.replica.tell_peers(0)
+    rig.replica.send_report(0)
     rig.runtime.time += 2.5
-    rig.replica.tell_peers(0)
+    rig.replica.send_report(0)
 
     assert rig.replica.status().heard == {"n2": (2500, Report())}
 
@@ -134,7 +134,7 @@ def test_a_warning_that_names_a_file_in_another_encoding_is_told(rig):
     know(rig, SINCE_VERSION, "n2")
     rig.host_problems = [Code.DATA_SET_ASIDE.of(path="caf\udce9")]
     rig.consensus.sent.clear()
-    rig.replica.tell_peers(0)
+    rig.replica.send_report(0)
 
     (told,) = rig.replica.status().problems
     assert told.fields == {"path": r"caf\udce9"}
@@ -146,7 +146,7 @@ def test_only_peers_that_read_codes_get_them(rig):
     rig.consensus.known["n2"] = replace(rig.consensus.known["n2"], reads_codes=True)
     rig.host_problems = [DISK_LOW]
     rig.consensus.sent.clear()
-    rig.replica.tell_peers(0)
+    rig.replica.send_report(0)
 
     sent = dict(rig.consensus.sent)
     assert decode(sent["n2"]).problems == (DISK_LOW,)
@@ -157,7 +157,7 @@ def test_what_a_node_said_before_it_went_back_to_an_older_version_does_not_stay(
     know(rig, SINCE_VERSION, "n2")
     rig.replica.on_peer_message("n2", encode(Report(problems=(DISK_LOW,))))
     know(rig, SINCE_VERSION - 1, "n2")
-    rig.replica.tell_peers(0)
+    rig.replica.send_report(0)
 
     assert not rig.replica.status().heard
 
@@ -172,7 +172,7 @@ def activity(rig):
     made = rig.replica.reports.activity = ClusterActivity("n1", lambda: next(totals))
     know(rig, 6, "n2")
     know(rig, 5, "n3")
-    rig.replica.tell_peers(0)
+    rig.replica.send_report(0)
     assert not made.history  # a rate needs two readings
     return made
 
@@ -181,7 +181,7 @@ def sample_after(rig, activity, *reported: Activity):
     for each in reported:
         rig.replica.on_peer_message("n2", encode(Report(free_disk_bytes=1, activity=each)))
     rig.tick(1.0)
-    rig.replica.tell_peers(0)
+    rig.replica.send_report(0)
     return activity.history[-1][1:]
 
 

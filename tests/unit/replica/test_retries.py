@@ -376,7 +376,7 @@ def test_a_write_waits_for_an_upgrade_only_if_nothing_prevents_it(warm):
 
 
 def test_a_node_is_leaderless_only_after_more_than_an_ordinary_failover(warm):
-    warm.replica.tell_peers(0)
+    warm.replica.send_report(0)
     start(warm, PUT)
     depose(warm)
     run(warm, 2)

@@ -38,7 +38,7 @@ class Nodes:
             for rig in self.rigs.values():
                 rig.tick(0.1)
                 if step % 10 == 9:
-                    rig.replica.tell_peers(0)
+                    rig.replica.send_report(0)
             for name, rig in self.rigs.items():
                 sent, rig.consensus.sent = rig.consensus.sent, []
                 for peer, message in sent:

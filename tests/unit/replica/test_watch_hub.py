@@ -39,7 +39,7 @@ def test_the_first_message_says_from_which_revision(harness: WatchHubHarness) ->
     harness.write(put(b"b"))
     harness.settle()
     (message,) = drain(watcher)
-    assert (keys([message]), message.revision, message.is_mark) == ([b"b"], 3, False)
+    assert (keys([message]), message.revision, message.needs_header) == ([b"b"], 3, False)
 
 
 def test_a_watch_is_called_once_and_only_when_it_waits(harness: WatchHubHarness) -> None:
