@@ -62,7 +62,7 @@ def test_a_limit_of_memory_that_changes_while_the_node_runs_is_told_to_all():
 
 def test_a_leader_says_once_that_it_accepts_only_what_frees_memory():
     host, replica = Host(), fake_replica()
-    replica._node.leader = replica.name
+    replica.leader = replica.name
     replica.space.memory.shortage.side_effect = ["too much", "too much", None, "too much"]
     housekeeping = Housekeeping(replica, host, host.limit)
     counts = []

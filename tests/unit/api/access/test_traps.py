@@ -525,7 +525,7 @@ async def test_a_follower_with_a_hung_disk_serves_no_local_data(frontend):
     async with closed_node() as closed:
         await closed.apply(Put(b"app/k", b"v"))
         calls = [(KV + "Get", {**OWN, "consistency": "CONSISTENCY_SERIALIZABLE"})]
-        closed.node.leader = "another"
+        closed.node._node.leader = "another"
         assert set(await codes(closed, frontend, "reader", calls)) == {"OK"}
         closed.node.hung_disk = lambda: "the disk hangs"
         assert set(await codes(closed, frontend, "reader", calls)) <= {"UNAVAILABLE", "NO_QUORUM"}

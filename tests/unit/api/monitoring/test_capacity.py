@@ -40,7 +40,7 @@ async def test_the_leader_warns_above_85_percent_of_a_limit_of_the_cluster(monke
         assert 'kvraft_resource_used{resource="leases",scope="cluster"} 18.0' in scraped
         assert 'kvraft_resource_limit{resource="leases",scope="cluster"} 20.0' in scraped
 
-        monkeypatch.setattr(node.node, "leader", "other")
+        monkeypatch.setattr(node.node._node, "leader", "other")
         assert warnings(node) == []
 
 

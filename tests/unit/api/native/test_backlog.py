@@ -131,7 +131,9 @@ async def test_the_metrics_and_the_console_get_the_counts():
     async with serving() as http:
         record(http.node, b"a", "running", 5)
         bury(http.node, "mail", "a")
-        lines = (await http.ask("GET", "/metrics")).body.decode().splitlines()
+        lines = []
+        while "kvraft_dead_letters 1.0" not in lines:  # a scrape indexes for one time slice
+            lines = (await http.ask("GET", "/metrics")).body.decode().splitlines()
         (run,) = (await http.json("BacklogService/ListRuns", {"ranges": [{}]})).json["runs"]
         await http.json("KVService/Get", {})
         await http.json("ClusterService/Status")
