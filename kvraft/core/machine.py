@@ -288,9 +288,8 @@ class StateMachine:
             error.add_note("in the expiry of stored outcomes")
             raise
         self._locks.grants_left = limits.grants_per_entry
-        if (
-            deadline_ms := self._lifetimes.next_deadline_ms()
-        ) is not None and deadline_ms <= now_ms:
+        deadline_ms = self._lifetimes.next_deadline_ms()
+        if deadline_ms is not None and deadline_ms <= now_ms:
             try:
                 if self._access.token_deadlines.next_removal_ms is not None:
                     remove_expired_tokens(self._access, self._context)
@@ -381,11 +380,10 @@ class StateMachine:
 
     def _as(self, wrapper: As) -> Result | Unfinished:
         command, check, context = wrapper.command, self._control.authorizer, self._context
-        if (rights := check.plain_write(wrapper)) is not None:  # the hot path
+        if (rights := check.plain_write(wrapper)) is not None:  # the hot path; never large
             context.user, context.user_id = rights.user, rights.user_id
             result = self._request(command)  # type: ignore[arg-type]  # a Request
-            if not isinstance(result, Unfinished):
-                context.user, context.user_id = "", 0
+            context.user, context.user_id = "", 0
             return result
         denial = check.denial(wrapper)
         rights = check.rights if check.session_owner else None
@@ -488,8 +486,7 @@ class StateMachine:
         return MemberResult(context.cluster_id, "", 0)
 
     def _member_disk(self, command: MemberDisk) -> MemberResult | Refused:
-        context = self._context
-        member = command.member
+        context, member = self._context, command.member
         if member.name not in context.members:
             known = ", ".join(sorted(context.members)) or "none"
             message = f"{member.name!a} is no member; the members are: {known}"

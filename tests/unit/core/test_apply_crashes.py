@@ -1,5 +1,7 @@
 """A crash in `apply` names its cause, and a rescue backup can leave that cause out."""
 
+from dataclasses import replace
+
 import pytest
 
 from kvraft.core.apply.crash_notes import NAMED_COMMANDS
@@ -24,7 +26,15 @@ from kvraft.core.tables.history import History
 from kvraft.core.tables.leases import Leases
 from kvraft.core.tables.locks import EndedLockRequests
 from tests.support.core.access import ADA, ALICE, BOB, by, with_users
-from tests.support.core.states import apply, apply_entry, encoding, loaded, upgraded, with_locks
+from tests.support.core.states import (
+    alter,
+    apply,
+    apply_entry,
+    encoding,
+    loaded,
+    upgraded,
+    with_locks,
+)
 
 LATE_MS = 1 << 41
 EXPIRY = Entry(LATE_MS, (), LATE_MS)
@@ -41,6 +51,14 @@ def with_waiter():
     """Return a machine in which the lock request 2 waits, with its own lease 2."""
     machine = upgraded(6)
     apply(machine, *(Acquire(key, (b"x",), ttl_ms=9_000, wait_ms=100) for key in (b"a", b"b")))
+    return machine
+
+
+def with_large_waiter():
+    """Like `with_waiter`, with more keys on the lease 2 than one step deletes."""
+    machine = with_waiter()
+    apply(machine, *(EtcdPut(b"k%d" % n, b"", 2) for n in range(6)))
+    alter(machine, limits=replace(machine.store.limits, touched_entries=4))
     return machine
 
 
@@ -65,6 +83,7 @@ def entry(*commands, at=None):
         (with_large_lease, (Removal, "remove"), EXPIRY, ["lease 9"]),
         (with_large_lease, (Removal, "remove"), entry(LeaseRevoke(9)), ["lease 9", "LeaseRevoke"]),
         (with_large_lease, (Removal, "remove"), entry(EtcdDelete(b"k", b"l")), ["EtcdDelete"]),
+        (with_large_waiter, (Removal, "remove"), entry(at=100), ["lease 2", "lock request 2"]),
         (with_token, (Access, "put_user"), EXPIRY, [f"token {TOKEN}"]),
         (with_locks, (Outcomes, "age_out"), EXPIRY, ["stored outcomes"]),
         (with_locks, (EndedLockRequests, "age_out"), EXPIRY, ["stored outcomes"]),

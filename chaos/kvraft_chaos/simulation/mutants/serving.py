@@ -30,8 +30,8 @@ RESTORED = "an_open_backup_is_restored_without_an_open_moment"
 def node_serves_before_its_first_catch_up() -> Patch:
     """Bug: a node serves its local state as soon as it has applied the cluster's ID."""
 
-    def has_joined(self: Any) -> bool:
-        return bool(self._machine().cluster_id)
+    def has_joined(self: Serving) -> bool:
+        return bool(self._store.cluster_id)
 
     return replaced(Serving, "has_caught_up", property(has_joined))
 
@@ -102,8 +102,8 @@ def crash_reverts_the_access_mode() -> Patch:
 def lost_entry_reverts_the_access_mode() -> Patch:
     """Bug: a node stops enforcing access control if its log loses the `access on` entry."""
 
-    def of_state(self: Any) -> Mode:
-        return Mode.ON if self.requires_access else self._machine().access.mode
+    def of_state(self: Serving) -> Mode:
+        return Mode.ON if self.requires_access else self._store.access.mode
 
     return replaced(Serving, "mode", property(of_state))
 
