@@ -7,7 +7,7 @@ applies the mutation and stores the result. It returns all that has happened as 
 A user error is a result, `Refused`; an exception is a bug and stops the node.
 
 The machine answers no queries. It publishes its state to a `StoreView` (`view.py`) at the end of
-each entry, and all readers use that view.
+each entry and before the steps of a large command, and all readers use that view.
 
 A command that deletes many keys would stall the node, so `apply` returns `InProgress` when it
 reaches one, and the caller takes the remaining steps between other work. Until the command's last
@@ -191,15 +191,15 @@ class StateMachine:
         if stamp_ms is not None and stamp_ms > context.cluster_time_ms:
             context.cluster_time_ms = stamp_ms
         context.unix_ms = entry.unix_ms if context.version >= ACCESS_SINCE else 0
-        begun = context.revision, access.revision + access.logins.removals
+        before = context.revision, access.revision + access.logins.removals
         applied = EntryResult(entry.commands, [], [], [], [], [])  # type: ignore[arg-type]  # `_run` removes `As`
         self._keys.changes, self._locks.changes = applied.changes, applied.lock_changes
         control.audit, control.results = applied.audit, applied.results
-        large = self._expire(len(entry.commands)) or self._run(entry, applied, begun)
+        large = self._expire(len(entry.commands)) or self._run(entry, applied, before)
         if large is None:
             return applied
         self.store.publish(large.removal)
-        return InProgress(applied, self._steps(large, entry, applied, begun))
+        return InProgress(applied, self._steps(large, entry, applied, before))
 
     def apply_whole(self, index: int, entry: Entry) -> EntryResult:
         """Like `apply`, but take all steps at once. A serving node would stall."""
@@ -211,7 +211,7 @@ class StateMachine:
         return outcome.applied
 
     def _steps(
-        self, large: Unfinished, entry: Entry, applied: EntryResult, begun: tuple[int, int]
+        self, large: Unfinished, entry: Entry, applied: EntryResult, before: tuple[int, int]
     ) -> Iterator[None]:
         """Apply a large command in steps, and then the rest of its entry."""
         while True:
@@ -224,23 +224,25 @@ class StateMachine:
             if result is not None:  # an expiry has no result
                 applied.results.append(result)
                 applied.revisions.append(self._context.revision)
-            if (following := self._run(entry, applied, begun)) is None:
+            if (following := self._run(entry, applied, before)) is None:
                 return
             large = following
             self.store.publish(large.removal)
             yield
 
-    def _run(self, entry: Entry, applied: EntryResult, begun: tuple[int, int]) -> Unfinished | None:
+    def _run(
+        self, entry: Entry, applied: EntryResult, before: tuple[int, int]
+    ) -> Unfinished | None:
         """Execute the commands that have no result yet, up to a large one, or end the entry."""
         context, access = self._context, self._access
         results, revisions = applied.results, applied.revisions
-        has_callers = bool(results)
+        may_have_callers = bool(results)  # after a large command, any earlier one may have an `As`
         try:
             for command in entry.commands[len(results) :]:
                 if access.mode is _OFF and isinstance(command, Request):  # the hot path
                     result = self._request(command)
                 elif isinstance(command, As):
-                    result, has_callers = self._as(command), True
+                    result, may_have_callers = self._as(command), True
                 elif access.mode is not _OFF:
                     result = self._without_caller(command)
                 else:
@@ -252,18 +254,15 @@ class StateMachine:
         except Exception as error:
             error.add_note(f"in {described(command)}")
             raise
-        if has_callers:
+        if may_have_callers:
             applied.commands = [it.command if it.__class__ is As else it for it in entry.commands]  # type: ignore[misc]
-        self._end_entry(applied, *begun)
+        self._end_entry(applied, *before)
         return None
 
-    def _end_entry(self, applied: EntryResult, begun_at: int, rights: int) -> None:
-        """Do the work that follows an entry's commands.
-
-        `begun_at` is the revision, and `rights` counts the changes of rights, before the entry.
-        """
+    def _end_entry(self, applied: EntryResult, old_revision: int, old_rights_changes: int) -> None:
+        """Do the work that follows an entry's commands. The counts are from before the entry."""
         context, keys, locks, access = self._context, self._keys, self._locks, self._access
-        applied.rights_changed = rights != access.revision + access.logins.removals
+        applied.rights_changed = old_rights_changes != access.revision + access.logins.removals
         try:
             if keys.quotas.counting:
                 keys.quotas.count_some(self._keyspace)
@@ -272,7 +271,7 @@ class StateMachine:
             if context.version != self._next_version:
                 self._enter_version(self._next_version)
             self._history.trim(context.cluster_time_ms, context.limits, context.version)
-            self._discard(2 * (context.revision - begun_at) + DISCARDED_PER_APPLY)
+            self._discard(2 * (context.revision - old_revision) + DISCARDED_PER_APPLY)
         except Exception as error:
             error.add_note(at_the_end(applied.commands))
             raise

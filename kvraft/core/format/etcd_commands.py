@@ -91,7 +91,7 @@ class EtcdRange:
     """A read inside a transaction. The state machine only checks the revision, and reads nothing.
 
     The error is FUTURE for a revision above the store's revision before the transaction. It is
-    COMPACTED for a nonzero revision below `etcd_floor`, and for a positive revision below
+    COMPACTED for a nonzero revision below `History.floor`, and for a positive revision below
     `compacted_revision`.
     """
 
@@ -221,7 +221,7 @@ class EtcdLeaseGrant:
 
 @declare(35, since=5, right=Right.OPERATE, audited=True)
 class Compact:
-    """Raise `etcd_floor`, below which etcd's API refuses to read. No history is freed.
+    """Raise `History.floor`, below which etcd's API refuses to read. No history is freed.
 
     The error is COMPACTED unless `revision` is above the floor, and FUTURE if it is above the
     store's revision. The command creates no revision. It also succeeds for a revision that the

@@ -243,8 +243,6 @@ class LockRequests:
         first: int | None = self._due[0] if self._by_key and self._due else None
         return None if first is None else first >> _ID_BITS
 
-    # -- changing
-
     def items(self) -> Iterator[tuple[int, LockRequest]]:
         """Yield every active lock request with its ID, oldest first."""
         return ((request_id, self.live(request_id)) for request_id in self.table.between(0, None))
@@ -282,6 +280,8 @@ class LockRequests:
             found.append(_owner_name(self, obstacle))
             waiting = _waiting_of(self, obstacle)
         return found
+
+    # -- changing
 
     def choose_id(self) -> int:
         chosen = self.next_id

@@ -144,14 +144,14 @@ class Store:
         return self._leases[1]
 
     def _list_leases(self) -> dict[int, Lease]:
-        machine = self._node.machine
-        found, _ = machine.store.list_leases(0, maxsize - 1)
-        of_locks = {each.lease_id for _, each in machine.store.locks.items() if each.own_lease}
+        store = self._node.store
+        found, _ = store.list_leases(0, maxsize - 1)
+        of_locks = {each.lease_id for _, each in store.locks.items() if each.own_lease}
         return {
             each.lease_id: Lease(
                 each.ttl_ms / 1_000,
-                machine.store.leases.first_expiry_ms([each.lease_id]) / 1_000,
-                machine.store.leases.is_implicit(each.lease_id) and each.lease_id not in of_locks,
+                store.leases.first_expiry_ms([each.lease_id]) / 1_000,
+                store.leases.is_implicit(each.lease_id) and each.lease_id not in of_locks,
                 each.lease_id in of_locks,
             )
             for each in found
