@@ -73,19 +73,19 @@ class KeyQueue:
         self.rate += WEIGHT * (conflict - self.rate)
         self.queueing = self.queueing or self.rate > QUEUE_RATE
 
-    def enter(self, place: Waiter) -> None:
+    def enter(self, waiter: Waiter) -> None:
         """Add a caller to the queue, and wake the caller immediately if it may proceed."""
         if self._holder is None and not self._under_way:
             self.tail_known = False  # Other clients may have written while this one was idle.
-        self._queue.append(place)
+        self._queue.append(waiter)
         self._advance()
 
-    def leave(self, place: Waiter) -> None:
+    def leave(self, waiter: Waiter) -> None:
         """Remove a caller from the queue, and wake the next caller."""
-        if self._holder is place:
+        if self._holder is waiter:
             self._holder = self._on_drained = None
-        elif place in self._queue:
-            self._queue.remove(place)
+        elif waiter in self._queue:
+            self._queue.remove(waiter)
         self._advance()
 
     def when_drained(self, wake: Callable[[], None]) -> None:

@@ -23,14 +23,22 @@ class Replayable:
         """
         return getattr(self, "_replayed", False)
 
-    def given(self, *, before: bool) -> Self:
+    def marked(self, *, replayed: bool) -> Self:
         """Internal: set the `replayed` flag.
+
+        Args:
+            replayed: Whether the store replayed the result.
+        """
+        object.__setattr__(self, "_replayed", replayed)
+        return self
+
+    def given(self, *, before: bool) -> Self:
+        """Internal: the released name of `marked`.
 
         Args:
             before: Whether the store replayed the result.
         """
-        object.__setattr__(self, "_replayed", before)
-        return self
+        return self.marked(replayed=before)
 
 
 class FromCluster(Replayable):
@@ -75,7 +83,7 @@ def keep_state(*kinds: type[Any]) -> None:
     def take(value: Any, state: Sequence[object]) -> None:
         if isinstance(value, Replayable) and isinstance(state[-1], str):
             state = state[:-1]
-            value.given(before=True)
+            value.marked(replayed=True)
         known = fields(value)
         for each, given in zip(known, state, strict=False):
             object.__setattr__(value, each.name, given)

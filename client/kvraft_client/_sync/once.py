@@ -92,7 +92,7 @@ class Once(ProcessLocal):
     ) -> None:
         self._caller, self._new_lock = caller, new_lock
         self.lock, self.marker = new_lock(), marker
-        self.lock.is_looked_after = True
+        self.lock.is_warning_suppressed = True
         self._block = BlockGuard()
         """Stays entered once the job has started, so that `fence=job` never means another run."""
         self._patience_s = OUTAGE_MAX_S
@@ -147,7 +147,7 @@ class Once(ProcessLocal):
         """Forget an earlier block, so that only the run record decides whether the job is due."""
         if self._is_entered:
             self.lock = self._new_lock()
-            self.lock.is_looked_after = True
+            self.lock.is_warning_suppressed = True
             self._asked = False
             self.state = None
         self._is_entered = True

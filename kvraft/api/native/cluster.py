@@ -13,7 +13,7 @@ from kvraft.api.common.errors import CallError, invalid
 from kvraft.api.common.requests import identified, page_limit, require_understood
 from kvraft.api.common.requirements import Visibility
 from kvraft.api.execution.calls import Calls, granted
-from kvraft.api.native.locks import fill_place
+from kvraft.api.native.locks import fill_lock_request
 from kvraft.api.native.member_watches import MemberWatches
 from kvraft.api.native.members import peer_addresses, reconfigure
 from kvraft.consensus.interface import Role
@@ -139,7 +139,7 @@ def _fill_lock(
     if found is not None:
         into.queue_length = found.waiter_count
         for each in found.holders:
-            fill_place(into.holders.add(), each, store.cluster_time_ms)
+            fill_lock_request(into.holders.add(), each, store.cluster_time_ms)
 
 
 def _fill_histogram(into: cluster_pb2.Histogram, counted: Counted) -> None:

@@ -109,10 +109,10 @@ def fill_lock(into: lock_pb2.LockDescription, lock: LockDescription, now_ms: int
     into.holder_count, into.waiter_count = lock.holder_count, lock.waiter_count
     for places, described in ((into.holders, lock.holders), (into.waiters, lock.waiters)):
         for each in described:
-            fill_place(places.add(), each, now_ms)
+            fill_lock_request(places.add(), each, now_ms)
 
 
-def fill_place(into: lock_pb2.Place, place: LockRequestDescription, now_ms: int) -> None:
+def fill_lock_request(into: lock_pb2.Place, place: LockRequestDescription, now_ms: int) -> None:
     into.place, into.owner, into.lease_id = place.place, place.owner, place.lease_id
     into.mode = cast("lock_pb2.LockMode", place.mode)  # both enums use the same numbers
     into.token = place.token

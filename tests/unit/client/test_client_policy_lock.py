@@ -17,8 +17,8 @@ from kvraft_client._policy.locks import (
     Step,
 )
 
-QUEUED = Queued(place=7, position=2, holders=(41,), lease_id=9)
-GRANTED = Granted(place=7, fences=((b"a", 42),), lease_id=9)
+QUEUED = Queued(sequence=7, position=2, holders=(41,), lease_id=9)
+GRANTED = Granted(sequence=7, fences=((b"a", 42),), lease_id=9)
 
 
 def acquisition(wait_s=None, *, own_ttl_s=10.0):
