@@ -17,6 +17,7 @@ Each line of a log has an entry, and the hash of the state after that entry. A s
 | `*_7` | the same sums and comparisons | `number_log.py 7` of release 0.6.0 |
 | `*_7_import` | imported keys | `import_log()` |
 | `*_8` | operands near a float, at versions 7 and 8 | `number_log.py 7 8` |
+| `*_9` | writes that release their locks | `release_log()` |
 """
 
 from base64 import b64decode
@@ -119,6 +120,10 @@ def test_numbers_equal_their_floats_only_after_the_upgrade_to_version_8():
 
 def test_imported_keys_of_version_7_stay_the_same():
     assert first_difference(LOG.with_stem("stored_log_7_import").read_text().splitlines()) is None
+
+
+def test_writes_that_release_their_locks_stay_the_same():
+    assert first_difference(LOG.with_stem("stored_log_9").read_text().splitlines()) is None
 
 
 def test_a_log_and_a_state_of_version_6_stay_the_same():

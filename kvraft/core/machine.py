@@ -401,7 +401,10 @@ class StateMachine:
             self._request(command) if isinstance(command, Request) else self._bare(command, rights)
         )
         if isinstance(result, Unfinished):
-            return result  # a large command keeps its caller until its last step
+            blind = context.blind  # a large command keeps its caller until its last step
+            return (
+                result.then(lambda it: concealment.of_blind_write(it, blind)) if blind else result
+            )
         if context.blind is not None:
             result = concealment.of_blind_write(result, context.blind)
         self._forget_caller()
@@ -425,17 +428,23 @@ class StateMachine:
     def _request(self, command: Request) -> Result | Unfinished:
         identity = command.identity
         if identity is None:
-            return self._decide(command)
-        digest = command.digest or request_hash(command.mutation, command.condition, command.fences)
-        context = self._context
-        now_ms, limits, user_id = context.cluster_time_ms, context.limits, context.user_id
-        known = self._deduplication.find(identity, digest, now_ms, limits, user_id)
-        if known is not None:
-            return known
-        result = self._decide(command)
-        if isinstance(result, Unfinished):
-            return result.then(partial(self._record, identity, digest))
-        return self._record(identity, digest, result)
+            result = self._decide(command)
+        else:
+            digest = command.digest or request_hash(
+                command.mutation, command.condition, command.fences
+            )
+            context = self._context
+            now_ms, limits, user_id = context.cluster_time_ms, context.limits, context.user_id
+            known = self._deduplication.find(identity, digest, now_ms, limits, user_id)
+            if known is not None:
+                return known
+            result = self._decide(command)
+            if isinstance(result, Unfinished):
+                return result.then(partial(self._record, identity, digest))
+            self._record(identity, digest, result)
+        if command.release is None or isinstance(result, Unfinished):
+            return result
+        return self._lifetimes.release_after(result, command.release)
 
     def _record(self, identity: RequestId, digest: bytes, result: Result) -> Result:
         if isinstance(result, Refused) and result.reason is Reason.OVERLOAD:

@@ -174,6 +174,14 @@ class Fence(_message.Message):
     token: int
     def __init__(self, lock: _Optional[bytes] = ..., token: _Optional[int] = ...) -> None: ...
 
+class ReleaseAfter(_message.Message):
+    __slots__ = ("lock", "end_lease")
+    LOCK_FIELD_NUMBER: _ClassVar[int]
+    END_LEASE_FIELD_NUMBER: _ClassVar[int]
+    lock: bytes
+    end_lease: bool
+    def __init__(self, lock: _Optional[bytes] = ..., end_lease: bool = ...) -> None: ...
+
 class SessionIdentity(_message.Message):
     __slots__ = ("session_id", "sequence", "first_unacked")
     SESSION_ID_FIELD_NUMBER: _ClassVar[int]
@@ -329,13 +337,14 @@ class Expect(_message.Message):
     def __init__(self, absent: bool = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., mod_revision: _Optional[int] = ..., create_revision: _Optional[int] = ...) -> None: ...
 
 class CompareAndSetRequest(_message.Message):
-    __slots__ = ("key", "value", "expect", "lease_id", "ttl_ms", "keep_lease", "condition", "must_understand", "fences", "identity")
+    __slots__ = ("key", "value", "expect", "lease_id", "ttl_ms", "keep_lease", "release", "condition", "must_understand", "fences", "identity")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     EXPECT_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     KEEP_LEASE_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     MUST_UNDERSTAND_FIELD_NUMBER: _ClassVar[int]
     FENCES_FIELD_NUMBER: _ClassVar[int]
@@ -346,23 +355,26 @@ class CompareAndSetRequest(_message.Message):
     lease_id: int
     ttl_ms: int
     keep_lease: bool
+    release: ReleaseAfter
     condition: Condition
     must_understand: _containers.RepeatedScalarFieldContainer[str]
     fences: _containers.RepeatedCompositeFieldContainer[Fence]
     identity: Identity
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., release: _Optional[_Union[ReleaseAfter, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
 
 class CompareAndSetResponse(_message.Message):
-    __slots__ = ("header", "succeeded", "entry", "unmet")
+    __slots__ = ("header", "succeeded", "entry", "released", "unmet")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     ENTRY_FIELD_NUMBER: _ClassVar[int]
+    RELEASED_FIELD_NUMBER: _ClassVar[int]
     UNMET_FIELD_NUMBER: _ClassVar[int]
     header: ResponseHeader
     succeeded: bool
     entry: Entry
+    released: bool
     unmet: Unmet
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: bool = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: bool = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., released: bool = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
 
 class UpdateRequest(_message.Message):
     __slots__ = ("key", "actions", "lease_id", "ttl_ms", "detach", "condition", "must_understand", "fences", "identity")
@@ -451,20 +463,22 @@ class UpdateResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., previous: _Optional[_Union[Entry, _Mapping]] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
 
 class TxnRequest(_message.Message):
-    __slots__ = ("condition", "then", "otherwise", "must_understand", "fences", "identity")
+    __slots__ = ("condition", "then", "otherwise", "release", "must_understand", "fences", "identity")
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     THEN_FIELD_NUMBER: _ClassVar[int]
     OTHERWISE_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     MUST_UNDERSTAND_FIELD_NUMBER: _ClassVar[int]
     FENCES_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     condition: Condition
     then: _containers.RepeatedCompositeFieldContainer[Operation]
     otherwise: _containers.RepeatedCompositeFieldContainer[Operation]
+    release: ReleaseAfter
     must_understand: _containers.RepeatedScalarFieldContainer[str]
     fences: _containers.RepeatedCompositeFieldContainer[Fence]
     identity: Identity
-    def __init__(self, condition: _Optional[_Union[Condition, _Mapping]] = ..., then: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., otherwise: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, condition: _Optional[_Union[Condition, _Mapping]] = ..., then: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., otherwise: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., release: _Optional[_Union[ReleaseAfter, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
 
 class Operation(_message.Message):
     __slots__ = ("get", "list", "put", "delete", "update", "txn")
@@ -553,16 +567,18 @@ class OperationTxn(_message.Message):
     def __init__(self, condition: _Optional[_Union[Condition, _Mapping]] = ..., then: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., otherwise: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ...) -> None: ...
 
 class TxnResponse(_message.Message):
-    __slots__ = ("header", "succeeded", "results", "unmet")
+    __slots__ = ("header", "succeeded", "results", "released", "unmet")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
+    RELEASED_FIELD_NUMBER: _ClassVar[int]
     UNMET_FIELD_NUMBER: _ClassVar[int]
     header: ResponseHeader
     succeeded: bool
     results: _containers.RepeatedCompositeFieldContainer[OperationResult]
+    released: bool
     unmet: Unmet
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: bool = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: bool = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., released: bool = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
 
 class OperationResult(_message.Message):
     __slots__ = ("get", "list", "put", "delete", "update", "txn")

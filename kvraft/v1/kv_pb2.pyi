@@ -16,6 +16,7 @@ from kvraft.v1.kv_messages_pb2 import ConditionList as ConditionList
 from kvraft.v1.kv_messages_pb2 import Unmet as Unmet
 from kvraft.v1.kv_messages_pb2 import Identity as Identity
 from kvraft.v1.kv_messages_pb2 import Fence as Fence
+from kvraft.v1.kv_messages_pb2 import ReleaseAfter as ReleaseAfter
 from kvraft.v1.kv_messages_pb2 import SessionIdentity as SessionIdentity
 from kvraft.v1.kv_messages_pb2 import KeyRange as KeyRange
 from kvraft.v1.kv_messages_pb2 import GetRequest as GetRequest

@@ -139,6 +139,12 @@ def test_lock_waits_have_their_own_histogram(recorder, kv):
     assert not [each for each in points if "till" in each.attributes.values()]
 
 
+def test_a_change_under_a_lock_has_a_span_for_the_wait_and_one_for_the_commit(recorder, kv):
+    with recorder.request() as request:
+        kv.modify("balance", lambda _: "1", lock="account")
+    assert recorder.children(request) == ["lock.acquire", "compare_and_set"]
+
+
 def test_concurrent_tasks_keep_their_parents_and_renewals_have_no_spans(recorder, kvraft_store):
     async def handle(kv, name):
         with recorder.request() as request:

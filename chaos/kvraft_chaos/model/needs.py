@@ -20,7 +20,7 @@ def parts_of(command: object) -> Iterator[object]:
     inner: tuple[object, ...] = ()
     match command:
         case c.Request(mutation, condition, identity, fences):
-            inner = mutation, *_clauses(condition), identity, *fences
+            inner = mutation, *_clauses(condition), identity, *fences, command.release
         case c.Txn(condition, then, orelse):
             inner = *_clauses(condition), *then, *orelse
         case etcd.EtcdTxn(compares, success, failure):

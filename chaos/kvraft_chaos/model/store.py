@@ -16,6 +16,7 @@ from kvraft.core.format.conditions import Condition
 from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import LEASES_MAX, REVISION_LEAP
 from kvraft.core.format.results import (
+    CasResult,
     LimitsResult,
     MarkerResult,
     MemberResult,
@@ -26,6 +27,7 @@ from kvraft.core.format.results import (
     Resolved,
     Result,
     RevisionResult,
+    TxnResult,
     UpgradeResult,
 )
 from kvraft.core.format.versions import ACCESS_SINCE, HELD, LIFE_CYCLES_SINCE
@@ -140,13 +142,20 @@ class Model(Accounts):
         content = request.mutation, request.condition, request.fences
         identity, known = request.identity, self.identities
         if identity is None:
-            return self.attempt(*content)
+            return self.release_after(self.attempt(*content), request.release)
         told = known.find(identity, content, self.now_ms, self.limits)
         if told is not None:
             return told
         result = self.attempt(*content)
         if result != refused(Reason.OVERLOAD):
             known.record(identity, Outcome(content, result, self.revision, self.now_ms))
+        return self.release_after(result, request.release)
+
+    def release_after(self, result: Result, release: c.Release | None) -> Result:
+        """Execute a request's release like a command of its own, if the write went through."""
+        match result:
+            case CasResult(succeeded=True) | TxnResult(unmet=None) if release is not None:
+                self.attempt(release, None, ())
         return result
 
     def attempt(

@@ -279,7 +279,7 @@ class ModifyResult(Replayable):
         entry: The key's resulting entry, or None if the key is still absent.
         attempts: The number of times that `fn` was called.
         conflicts: The number of attempts that failed because of a concurrent write.
-        waited_s: Seconds spent queueing and backing off.
+        waited_s: Seconds spent queueing, waiting for `lock`, and backing off.
         applied: Whether the key was written. False if `fn` returned None.
     """
 

@@ -5,14 +5,18 @@
 from collections.abc import Callable
 from typing import Any
 
+from kvraft.v1 import kv_pb2
 from kvraft_client._sync.caller import Caller
-from kvraft_client._sync.keys import KeyMethods
+from kvraft_client._sync.commit_lock import RESPONSE_S, CommitLock, LockLike
+from kvraft_client._sync.keys import KeyMethods, cas_result
+from kvraft_client._sync.locks import LockMethods
 from kvraft_client._backends import threads as backend
 from kvraft_client._policy.contention import KeyQueue, KeyQueues, Waiter, conflict_pause
-from kvraft_client._results.keys import Entry, ModifyResult
+from kvraft_client._results.keys import CasResult, Entry, ModifyResult
 from kvraft_client._wire.fences import FenceLike
 from kvraft_client._wire.requests import Data, as_bytes, as_key
 from kvraft_client._wire.responses import standing
+from kvraft_client._wire.rpc import COMPARE_AND_SET
 from kvraft_client.errors import Conflict, DeadlineExceeded, InvalidRequest, Unreachable
 
 Change = Callable[[bytes | None], Data | None]
@@ -28,13 +32,9 @@ GUESSED_BYTES = 1 << 16
 Larger values are compared by revision. The next revision cannot be predicted, so each write of a
 large value must wait for the previous write to finish.
 """
-RESPONSE_S = 1.0
-"""Seconds within which a healthy cluster responds. A write of `modify` gets this timeout even if
-the call has less time left, because its outcome would otherwise be unknown.
-"""
 
 
-class ModifyMethods(KeyMethods):
+class ModifyMethods(LockMethods, KeyMethods):
     """Read-modify-write of one key."""
 
     _lines: KeyQueues
@@ -44,6 +44,7 @@ class ModifyMethods(KeyMethods):
         key: Data,
         fn: Change,
         *,
+        lock: LockLike | None = None,
         max_attempts: int = ATTEMPTS_MAX,
         fence: FenceLike | None = None,
         timeout: float | None = None,
@@ -54,8 +55,8 @@ class ModifyMethods(KeyMethods):
         are all based on a value that the key held during the call.
 
         The key keeps its lease. Under contention, concurrent callers in this client queue up
-        instead of racing. For counters and similar changes, prefer `update`, which needs no
-        retries.
+        instead of racing. With `lock`, the callers of all processes do. For counters and similar
+        changes, prefer `update`, which needs no retries.
 
         Args:
             key: The key to change.
@@ -63,6 +64,10 @@ class ModifyMethods(KeyMethods):
                 absent. It returns the new value, or None to write nothing. The function may run
                 several times, also with a predicted value that turns out to be wrong, so it must
                 have no side effects.
+            lock: The name of an exclusive lock, several names, or a lock from `lock()` that is not
+                acquired yet. The call acquires the lock, keeps it across all attempts, fences the
+                write by it, and always releases it. `timeout` includes the wait for the lock. If a
+                lock object has its own `wait`, that applies, and `timeout` starts at the grant.
             max_attempts: Maximum number of times to call `fn`.
             fence: A lock that you hold, a `(name, token)` pair, or a list of these. Unless all of
                 these locks are still held, the write raises `LockLost` and changes nothing.
@@ -76,6 +81,8 @@ class ModifyMethods(KeyMethods):
         Raises:
             Conflict: All `max_attempts` attempts had a conflict. Nothing changed.
             DeadlineExceeded: The timeout expired before an attempt succeeded. Nothing changed.
+            LockTimeout: `lock` was not acquired in time. Nothing changed.
+            LockLost: A lock was lost before the write. Nothing changed.
             NotApplied: The request was rejected, or no node could serve it in time. Nothing
                 changed.
             OutcomeUnknown: The request may have been applied. Call `outcome(error.identity)` to
@@ -90,24 +97,25 @@ class ModifyMethods(KeyMethods):
         if max_attempts < 1:
             raise InvalidRequest(f"max_attempts must be at least 1, not {max_attempts}")
         caller = self._caller
-        deadline = caller.now() + caller.limit_s(timeout)
-        with caller.lock:
-            queue = self._lines.enter(encoded)
-            call = Modification(
-                self,
-                caller,
-                queue,
-                key=encoded,
-                change=fn,
-                deadline=deadline,
-                max_attempts=max_attempts,
-                fence=fence,
-            )
+        options: dict[str, Any] = {
+            "key": encoded,
+            "change": fn,
+            "limit_s": caller.limit_s(timeout),
+            "max_attempts": max_attempts,
+            "fence": fence,
+        }
+        call: Modification
+        if lock is None:
+            with caller.lock:
+                call = Modification(self, caller, self._lines.enter(encoded), **options)
+        else:
+            call = LockedModification(self, caller, CommitLock(self, lock, encoded), **options)
         try:
             return call.run()
         finally:
             with caller.lock:
-                self._lines.leave(encoded)
+                if lock is None:
+                    self._lines.leave(encoded)
                 caller.metrics.conflicts += call.conflicts
                 caller.metrics.waited_s += call.waited_s
 
@@ -127,13 +135,14 @@ class Modification:
         *,
         key: bytes,
         change: Change,
-        deadline: float,
+        limit_s: float,
         max_attempts: int,
         fence: FenceLike | None,
     ) -> None:
         self._client, self._caller, self._queue = client, caller, queue
         self._key, self._change, self._fence = key, change, fence
-        self._deadline, self._max_attempts = deadline, max_attempts
+        self._limit_s, self._max_attempts = limit_s, max_attempts
+        self._deadline = caller.now() + limit_s
         self._number = queue.calls
         self._attempts = self.conflicts = 0
         self.waited_s = 0.0
@@ -249,16 +258,19 @@ class Modification:
         return self._is_applied
 
     def _swap(self, value: bytes, **expectation: Any) -> bool:
-        limit_s = max(self._left_s(), RESPONSE_S)
+        swap = self._send(value, max(self._left_s(), RESPONSE_S), **expectation)
+        self.conflicts += not swap.swapped
+        self._entry, self._is_applied = swap.entry, swap.swapped
+        self._is_fresh = swap.entry is None or not swap.entry.value_omitted
+        return swap.swapped
+
+    def _send(self, value: bytes, limit_s: float, **expectation: Any) -> CasResult:
         swap = self._client.try_cas(
             self._key, value, keep_lease=True, fence=self._fence, timeout=limit_s, **expectation
         )
         with self._caller.lock:
             self._queue.attempted(conflict=not swap.swapped)
-        self.conflicts += not swap.swapped
-        self._entry, self._is_applied = swap.entry, swap.swapped
-        self._is_fresh = swap.entry is None or not swap.entry.value_omitted
-        return swap.swapped
+        return swap
 
     def _read(self) -> None:
         left_s = self._left_s()
@@ -308,3 +320,37 @@ class Modification:
             f"could not modify the contended key {self._key!r}: timed out before an attempt "
             "succeeded"
         )
+
+
+class LockedModification(Modification):
+    """One call of `modify` with `lock=`. The lock's queue takes the place of the key's queue, so
+    the function never receives a predicted value.
+    """
+
+    def __init__(
+        self, client: KeyMethods, caller: Caller, lock: CommitLock, **options: Any
+    ) -> None:
+        super().__init__(client, caller, KeyQueue(window_max=1), **options)
+        self._lock = lock
+
+    def run(self) -> ModifyResult:
+        """Acquire the lock, make the attempts, and release the lock."""
+        now = self._caller.now
+        begun, includes_wait = now(), self._lock.limit_wait(self._limit_s)
+        with self._lock:
+            self.waited_s += now() - begun
+            if not includes_wait:
+                self._deadline = now() + self._limit_s
+            if granted := self._lock.take_entries():
+                self._entry, self._is_fresh = granted.entries[self._key], True
+            return super().run()
+
+    def _send(self, value: bytes, limit_s: float, **expectation: Any) -> CasResult:
+        request = kv_pb2.CompareAndSetRequest(key=self._key, value=value, keep_lease=True)
+        if (entry := expectation["expect"]) is None:
+            request.expect.absent = True
+        else:  # The fence also ensures that the revision is from the present cluster.
+            request.expect.mod_revision = entry.mod_revision
+        send = self._lock.commit
+        answer = send(COMPARE_AND_SET, request, fence=self._fence, timeout=limit_s)
+        return cas_result(answer.result, self._key, value)

@@ -121,6 +121,18 @@ def tell_stale(fence: FenceLike | None, token: int | None = None) -> None:
         parts[0].stale()
 
 
+def is_fence(given: object) -> bool:
+    """Return whether an argument is a lock, an election, a job or a `(name, token)` pair."""
+    if isinstance(given, tuple) and _is_pair(given):
+        return plain_int(given[1]) is not None
+    return hasattr(type(given), "fences")
+
+
+def with_fence(lock: Fencing, others: FenceLike | None) -> FenceLike:
+    """Return a `fence=` argument that requires a lock in addition to `others`."""
+    return [lock, *_parts(others)]
+
+
 def fence_protos(fences: Iterable[Fence]) -> list[kv_pb2.Fence]:
     """Convert fences to protobuf messages."""
     return [kv_pb2.Fence(lock=each.lock, token=each.token) for each in fences]

@@ -46,7 +46,16 @@ from kvraft.core.format.declarations import DECLARATIONS
 from kvraft.core.format.etcd_commands import Compact
 from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import GRANTS_PER_ROLE
-from kvraft.core.format.results import AccessResult, Refused, Replayed, TokenResult
+from kvraft.core.format.results import (
+    AccessResult,
+    CasResult,
+    Refused,
+    Replayed,
+    TokenResult,
+    TxnResult,
+    Unmet,
+    has_succeeded,
+)
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 
 Fields = Mapping[str, str | int | Sequence[str]]
@@ -54,6 +63,8 @@ Value = str | bytes | int | Sequence[str] | None
 OK: Final = "OK"
 Revocation = LeaseRevoke | Release
 """The commands that are recorded only if they end another user's lease or lock."""
+Conditional = CasResult | TxnResult | Unmet
+"""The results of a write that carries a `Release`, which depends on the write's success."""
 AUDITED: Final = frozenset(kind for kind, each in DECLARATIONS.items() if each.audited)
 """The types of the commands that are recorded as changes."""
 _NAMED_AS: Final[Mapping[type, type]] = {
@@ -205,7 +216,10 @@ class Audit:
                     details["token_id"] = result.token_id
                 if isinstance(result, TokenResult):
                     details["expires_unix_ms"] = result.expires_unix_ms or None
-                record(result.reason.value if isinstance(result, Refused) else OK, details)
+                if isinstance(result, Refused):
+                    record(result.reason.value, details)
+                elif not isinstance(result, Conditional) or has_succeeded(outcome.result):
+                    record(OK, details)
             else:
                 is_unknown = outcome.outcome is Outcome.UNKNOWN
                 record(Outcome.UNKNOWN.value if is_unknown else outcome.reason.value, details)

@@ -91,6 +91,18 @@ class AccessController:
         """Return whether this node's present state refuses a request. Nothing is recorded."""
         return self.mode is Mode.ON and self._denial(context, requirement) is not None
 
+    def allows_local(self, context: RequestContext, requirement: Requirement) -> bool:
+        """Return whether `check_local` would find nothing to refuse, even in a dry run."""
+        if self.mode is Mode.OFF:
+            return True
+        if self._denial(context, requirement) is not None:
+            return False
+        try:
+            self.check_local(context, requirement)
+        except CallError:
+            return False
+        return True
+
     def check(self, context: RequestContext, requirement: Requirement) -> None:
         """Raise CallError if, in this node's current state, the caller does not meet `requirement`.
 

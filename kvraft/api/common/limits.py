@@ -54,6 +54,10 @@ class ServiceLimits:
     """Maximum number of holders, and of waiters, that `LockService.Describe` lists (about 0.2
     MB).
     """
+    grant_keys: int = 64
+    """Maximum number of keys whose entries a lock request can ask for."""
+    grant_bytes: int = 64 << 10
+    """Maximum size of the keys and values in a lock's grant. Larger entries are left out."""
     contended: int = 1_000
     """Maximum number of keys, and of locks, that a contention report can list."""
     contended_shown: int = 20

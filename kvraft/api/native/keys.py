@@ -1,6 +1,7 @@
 """KVService: reads, writes and transactions of keys."""
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import count
 from typing import Any, Final, NamedTuple
@@ -39,8 +40,11 @@ from kvraft.core.format.commands import (
     Expect,
     Get,
     GetRange,
+    Mutation,
     Operation,
     Put,
+    Release,
+    Request,
     Txn,
     Update,
 )
@@ -58,6 +62,7 @@ from kvraft.core.format.results import (
     Unmet,
     UpdateResult,
     bounded,
+    has_succeeded,
 )
 from kvraft.core.tables.etcd_reads import PageRead
 from kvraft.core.tables.keyspace import prefix_end
@@ -456,8 +461,10 @@ class KeyValueService:
         self, request: kv_pb2.CompareAndSetRequest
     ) -> CommandCall[kv_pb2.CompareAndSetResponse]:
         """Write a key if it is in the expected state. A mismatch is not reported as an error."""
-        command = cas_command(request)
-        return CommandCall(conditional(command, request, self._limits), self._write_cas)
+        command = conditional(cas_command(request), request, self._limits)
+        if request.HasField("release"):
+            return self._releasing(command, request.release, self._write_cas)
+        return CommandCall(command, self._write_cas)
 
     def update(self, request: kv_pb2.UpdateRequest) -> CommandCall[kv_pb2.UpdateResponse]:
         """Apply a list of actions to one key, in order and atomically."""
@@ -466,8 +473,33 @@ class KeyValueService:
 
     def txn(self, request: kv_pb2.TxnRequest) -> CommandCall[kv_pb2.TxnResponse]:
         """Evaluate a condition, then run the operations of one branch atomically."""
-        command = txn_command(request, self._limits)
-        return CommandCall(identified(command, request, self._limits), self._write_txn)
+        command = identified(txn_command(request, self._limits), request, self._limits)
+        if request.HasField("release"):
+            return self._releasing(command, request.release, self._write_txn)
+        return CommandCall(command, self._write_txn)
+
+    def _releasing(
+        self,
+        command: Mutation | Request,
+        release: kv_pb2.ReleaseAfter,
+        write: Callable[[Any, Answer | RequestFailure], None],
+    ) -> CommandCall[Any]:
+        """Let a write release its lock. In an older cluster, the client must release it itself."""
+        fences = command.fences if isinstance(command, Request) else ()
+        fence = next((each for each in fences if each.lock == release.lock), None)
+        if fence is None or not isinstance(command, Request):
+            raise invalid("release: must name a lock whose fencing token is in `fences`")
+        if not self._gateway.releases_with_writes:
+            return CommandCall(command, write)
+
+        def write_released(response: Any, answer: Answer | RequestFailure) -> None:
+            write(response, answer)
+            if isinstance(answer, Answer) and has_succeeded(answer.result):
+                response.released = True
+                response.header.revision -= 1  # the write's revision, as in its stored result
+
+        after = Release(fence=fence, end_lease=release.end_lease)
+        return CommandCall(replace(command, release=after), write_released)
 
     def _writer(
         self, kind: type[Result], fill: Callable[[Any, Any], None]

@@ -17,7 +17,8 @@ from kvraft.api.common.requests import (
 from kvraft.api.common.requirements import Visibility
 from kvraft.api.execution.calls import Calls, Send
 from kvraft.api.execution.executor import AcquireCall, CommandCall, ReadCall
-from kvraft.core.checks.field_checks import name_refusal, not_within, too_large
+from kvraft.api.native.keys import fill_entry
+from kvraft.core.checks.field_checks import name_refusal, not_within, too_large, too_many
 from kvraft.core.checks.rights import AccessDenial, Rights, lacks
 from kvraft.core.checks.validation import fence_refusal
 from kvraft.core.format.access_commands import Grant, Verb
@@ -32,6 +33,7 @@ from kvraft.core.format.results import (
     ReleaseResult,
 )
 from kvraft.core.view import StoreView
+from kvraft.replica.access.credentials import all_of
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.streams.locks import Waiter
 from kvraft.v1 import lock_pb2
@@ -166,7 +168,13 @@ class LockService:
         self._limits = calls.requests
 
     def acquire(self, request: lock_pb2.AcquireRequest) -> AcquireCall[lock_pb2.AcquireResponse]:
-        return AcquireCall(acquire_command(request, self._limits), self._write_state)
+        command = acquire_command(request, self._limits)
+        if not request.reads:
+            return AcquireCall(command, self._write_state)
+        require(too_many("reads", len(request.reads), self.calls.limits.grant_keys))
+        for key in (keys := tuple(request.reads)):
+            require(name_refusal("reads", key, self._limits.key_bytes))
+        return AcquireCall(command, partial(self._write_state_and_entries, keys))
 
     def confirm(self, request: lock_pb2.ConfirmRequest) -> CommandCall[lock_pb2.ConfirmResponse]:
         """Record that the client knows that its lock request was granted."""
@@ -228,7 +236,9 @@ class LockService:
 
         return ReadCall(write, LINEARIZABLE, visible)
 
-    def _write_state(self, response: lock_pb2.AcquireResponse, waiter: Waiter) -> bool:
+    def _write_state(
+        self, response: lock_pb2.AcquireResponse, waiter: Waiter, _context: RequestContext
+    ) -> bool:
         if waiter.ended is not None:
             self.calls.result_of(response.header, waiter.ended, AcquireResult)  # raises CallError
         standing = waiter.take()
@@ -241,6 +251,43 @@ class LockService:
             # Mark the result as delivered now: the client may get it even if the send fails.
             waiter.finish()
         return is_last
+
+    def _write_state_and_entries(
+        self,
+        keys: tuple[bytes, ...],
+        response: lock_pb2.AcquireResponse,
+        waiter: Waiter,
+        context: RequestContext,
+    ) -> bool:
+        is_last = self._write_state(response, waiter, context)
+        if response.HasField("granted"):
+            self._add_entries(response.granted, keys, waiter, context)
+        return is_last
+
+    def _add_entries(
+        self,
+        into: lock_pb2.Granted,
+        keys: tuple[bytes, ...],
+        waiter: Waiter,
+        context: RequestContext,
+    ) -> None:
+        """Add the entries of `keys` to a grant, unless the holder must read them itself.
+
+        A node learns of a grant either by applying it, or from the result of the stream's own
+        `Acquire`, which a follower can receive early. So once the node has applied that command,
+        its state includes the grant, and is as fresh as a read barrier at the grant would make it.
+        """
+        requirement = all_of([Grant.of_key(Verb.READ, key) for key in keys])
+        store = self._gateway.peek(context, requirement, waiter.index)
+        if store is None:
+            return
+        entries = [store.keys.entry(key) for key in keys]
+        size = sum([len(each.key) + len(each.value) for each in entries if each is not None])
+        if size <= self.calls.limits.grant_bytes:
+            for each in entries:
+                result = into.results.add()
+                if each is not None:
+                    fill_entry(result.entry, each)
 
     def _write_confirm(
         self, response: lock_pb2.ConfirmResponse, answer: Answer | RequestFailure

@@ -355,6 +355,8 @@ def _request(check: Authorizer, request: Request) -> None:
         check.condition(request.condition)
     for fence in request.fences:
         check.key(LOCK, fence.lock)
+    if request.release is not None:
+        check.release(request.release)
     if isinstance(identity, SessionRequestId):
         check.session(identity.session_id)
 

@@ -22,7 +22,9 @@ from kvraft.core.format.results import (
     Refused,
     ReleaseResult,
     RenewalResult,
+    Result,
     RevokeResult,
+    has_succeeded,
 )
 from kvraft.core.format.versions import LARGE_COMMANDS_SINCE
 from kvraft.core.tables.history import Cause, Event
@@ -87,6 +89,12 @@ class Lifetimes:
             if each is not None and (first is None or each < first):
                 first = each
         return first
+
+    def release_after(self, result: Result, release: Release) -> Result | Unfinished:
+        """Release the lock that has fenced a write, if the write has succeeded. Return `result`."""
+        if has_succeeded(result) and isinstance(large := self.release(release), Unfinished):
+            return large.then(lambda _: result)
+        return result
 
     def expire(self) -> Unfinished | None:
         """Expire overdue leases and lock requests in deadline order, each in its own revision.

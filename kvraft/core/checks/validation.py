@@ -800,8 +800,18 @@ def _request(request: Request, limits: RequestLimits) -> Refused | None:
         if refused is not None:
             return refused
         others += fences_bytes(fences)
+    if request.release is not None and (refused := _release_after(request, request.release)):
+        return refused
     refused = None if identity is None else _identity(identity, limits)
     return refused or _mutation(mutation, limits, others)
+
+
+def _release_after(request: Request, release: Release) -> Refused | None:
+    if not isinstance(request.mutation, Txn | CompareAndSet):
+        return invalid(f"{type(request.mutation).__name__} cannot be combined with a release")
+    if release.fence not in request.fences or release.key is not None or release.unless_confirmed:
+        return invalid("release: must name a lock whose fencing token is in `fences`")
+    return None
 
 
 def _identity(identity: RequestId, limits: RequestLimits) -> Refused | None:

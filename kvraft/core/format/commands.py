@@ -12,7 +12,7 @@ The commands of etcd's API are in `etcd_commands`, and those for users, roles an
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import field
+from dataclasses import field, replace
 from enum import IntEnum
 from functools import lru_cache, partial
 from hashlib import blake2b
@@ -69,7 +69,12 @@ from kvraft.core.format.layouts import (
 from kvraft.core.format.limits import LIMITS_SINCE, OF_ALL_VERSIONS, ApplyLimits
 from kvraft.core.format.reasons import Outcome as Outcome  # noqa: PLC0414 - exported
 from kvraft.core.format.reasons import Reason as Reason  # noqa: PLC0414 - exported
-from kvraft.core.format.versions import FIRST_VERSION, LIFE_CYCLES_SINCE, NEWEST_VERSION
+from kvraft.core.format.versions import (
+    FIRST_VERSION,
+    LIFE_CYCLES_SINCE,
+    NEWEST_VERSION,
+    RELEASING_WRITES_SINCE,
+)
 
 # -- The actions of an `Update`, applied atomically and in order
 # Each action is a pure function from a key's old value (None if absent) to its new value. An
@@ -754,6 +759,13 @@ class Request:
     """The mutation is rejected unless all these fencing tokens are valid when it is applied."""
     digest: bytes | None = field(default=None, compare=False, repr=False)
     """Cached hash of the request's content; None until encoding or decoding computes it."""
+    release: Release | None = None
+    """Releases the lock of one of `fences`, if the mutation succeeds. Needs cluster version 9.
+
+    The mutation is a transaction or a compare-and-set. The release takes the next revision, and is
+    not part of the stored result or of the hash. A retry therefore finds its result with or without
+    this field, also across an upgrade, and releases nothing.
+    """
 
 
 BareCommand = (
@@ -799,9 +811,12 @@ class As:
 
 Command = BareCommand | Request | As
 
-_REQUEST, _EXTENDED_CONFIGURE, _AS = 17, 30, 37
-"""The type bytes that have no declaration: the two wrappers, and a second form of `Configure`."""
+_REQUEST, _EXTENDED_CONFIGURE, _AS, _RELEASING_REQUEST = 17, 30, 37, 59
+"""The type bytes that have no declaration: the two wrappers, and the second forms of `Configure`
+and `Request`.
+"""
 _SINCE = {_REQUEST: FIRST_VERSION, _EXTENDED_CONFIGURE: 5, _AS: 5}
+_SINCE[_RELEASING_REQUEST] = RELEASING_WRITES_SINCE
 _SINCE |= {each.number: each.since for each in DECLARATIONS.values()}
 
 
@@ -823,6 +838,7 @@ class Entry:
 
 
 # -- Request encoding: the request ID, then {condition, fences, type u8, body}
+# A request with a release has a type byte of its own, and begins with that release.
 
 
 REQUEST_HASH_BYTES = 16
@@ -833,6 +849,7 @@ _hash = partial(blake2b, digest_size=REQUEST_HASH_BYTES)
 _PLAIN = b"\0\0"  # the encoding of a request without a condition or fencing tokens
 _SESSION_HEADER = Struct("<B3q2sB")  # fast-path header: a session request with no condition
 _BY_SESSION, _SESSION_BYTES = 1, 25
+_RELEASE: Form[Release] = DECLARATIONS[Release].form
 _MUTATIONS = forms_by_number(Mutation)
 _MUTATION: Form[Mutation] = tagged("is not a mutation", _MUTATIONS)
 
@@ -870,6 +887,11 @@ def _read_request(reader: Reader) -> Request:
     digest = None if identity is None else _hash(reader.ahead()).digest()
     condition, fences = read_condition(reader), FENCES.read(reader)
     return Request(_MUTATION.read(reader), condition, identity, fences, digest)
+
+
+def _read_releasing(reader: Reader) -> Request:
+    release = _RELEASE.read(reader)
+    return replace(_read_request(reader), release=release)
 
 
 # -- Command encoding: {type u8, version u8, flags u8, body length u32}, then the body
@@ -921,13 +943,14 @@ _READERS = {
     for number, form in _BARE_COMMANDS.items()
 } | {_REQUEST: (_read_request, "request"), _EXTENDED_CONFIGURE: (_read_extended, "configure")}
 """The decoder of each command type, and the command's name for error messages."""
-_READERS[_AS] = (_read_as, "caller")
+_READERS |= {_AS: (_read_as, "caller"), _RELEASING_REQUEST: (_read_releasing, "request")}
 
 
 def version_of(command: Command | Operation) -> int:
     """Return the minimum cluster version needed by a command and its nested operations."""
     if isinstance(command, Request):
-        return version_of(command.mutation)
+        since = version_of(command.mutation)
+        return since if command.release is None else max(since, RELEASING_WRITES_SINCE)
     if isinstance(command, As):
         return max(_SINCE[_AS], version_of(command.command))
     since = DECLARATIONS[command.__class__].since
@@ -965,7 +988,10 @@ def encode_known(command: Command) -> tuple[bytes, Command]:
             asked, identity = _encode_content(mutation, condition, fences), command.identity
             kind, head, body = _REQUEST, _MAYBE_REQUEST_ID.encode(identity), asked
             if identity is not None and command.digest is None:
-                command = Request(mutation, condition, identity, fences, _hash(asked).digest())
+                digest = _hash(asked).digest()
+                command = Request(mutation, condition, identity, fences, digest, command.release)
+            if command.release is not None:
+                kind, head = _RELEASING_REQUEST, _RELEASE.encode(command.release) + head
         elif isinstance(command, Configure) and command.is_extended:
             kind, head, body = _EXTENDED_CONFIGURE, b"", EXTENDED_CONFIGURATION.encode(command)
         else:

@@ -115,6 +115,13 @@ class TxnResult:
     results: tuple["OperationResult", ...]
 
 
+def has_succeeded(result: object) -> bool:
+    """Return whether a compare-and-set has just written, or a transaction has just run `then`."""
+    if isinstance(result, TxnResult):
+        return result.unmet is None
+    return isinstance(result, CasResult) and result.succeeded
+
+
 @value
 class EtcdResult:
     """The result of an `EtcdWrite`, `ImportKeys` or `Compact`. It is never truncated."""

@@ -95,6 +95,8 @@ class EntryCosts:
         if isinstance(command, Request):
             if command.condition is not None:
                 condition = self._condition(command.condition)
+            if command.release is not None:
+                condition += self.end_lease(command.release)
             command = command.mutation
         if self._caller is not None and (lease_id := getattr(command, "lease_id", None)):
             attaches = not isinstance(command, LeaseKeepAlive | LeaseRevoke)

@@ -197,6 +197,27 @@ def watch_timeout(race):
     return {"a": wait, "b": lambda: bool(race.kv.get("ready") and race.kv.put("key", ""))}
 
 
+def granted_entry(race):
+    """The turn that releases the lock reads the key for the waiter."""
+
+    def hand_over():
+        with race.kv.lock("l"):
+            race.kv.put("held", "")
+
+    def wait():
+        with race.kv.transaction(lock="l", read="key") as t:
+            return bool(t.get("key")), bool(t.get("held"))
+
+    return {"a": hand_over, "b": wait, "c": lambda: bool(race.kv.put("key", ""))}
+
+
+def releasing_commit(race):
+    def commit():
+        return race.kv.modify("key", lambda _: "", lock=("l", "m")).applied
+
+    return {"a": commit, "b": lambda: (race.kv.check_fence("m", 2), race.kv.check_fence("m", 2))}
+
+
 def deadlock(race):
     def take(first, second):
         with suppress(Deadlock), race.kv.lock(first), race.kv.lock(second):
@@ -216,6 +237,8 @@ def deadlock(race):
         (counted_prefix, 2),
         (unchosen_branch, 2),
         (watch_timeout, 3),
+        (granted_entry, 4),
+        (releasing_commit, 4),
         (deadlock, 3),
     ],
 )

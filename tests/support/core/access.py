@@ -30,19 +30,24 @@ from kvraft.core.format.access_commands import (
     token_digest,
 )
 from kvraft.core.format.commands import (
+    ABSENT,
     Acquire,
     As,
     Bootstrap,
+    CompareAndSet,
     Entry,
+    Fence,
     KeyRequestId,
     LeaseGrant,
     LeaseKeepAlive,
     Put,
     RaiseRevision,
+    Release,
     RenewLeases,
     Request,
     SessionOpen,
     SessionRequestId,
+    Txn,
     Upgrade,
     encode_entry,
 )
@@ -124,6 +129,27 @@ def import_log():
         (As(ALICE, first), As(ADA, Request(first, None, KeyRequestId(b"i"))), As(ADA, first)),
         (As(ADA, ImportKeys(8, (ImportedKey(b"a/1", b"new", 0, 3, 12, 4, 6),))),),
         (As(ADA, ImportKeys(8, (ImportedKey(b"a/3", b"3", 9, 4, 4, 1),))),),
+    )
+
+
+def release_log():
+    """Yield a log with writes that release their locks, in the form of `random_log`."""
+
+    def releasing(caller, mutation, token, key, *, end_lease=True):
+        fence = Fence(b"s/l", token)
+        release = Release(fence=fence, end_lease=end_lease)
+        return As(caller, Request(mutation, None, KeyRequestId(key), (fence,), release=release))
+
+    create, write = CompareAndSet(b"s/1", b"1", ABSENT), Txn(None, (Put(b"s/2", b"2"),))
+    waiters = (b"first", ALICE), (b"second", BOB), (b"third", ALICE)
+    yield from _lines(
+        (Bootstrap(7, MEMBERS, ApplyLimits()), *knowing(9), Upgrade(9)),
+        (*SETUP, As(ADA, SetAccess(Mode.ON))),
+        tuple(As(user, Acquire(key, (b"s/l",), ttl_ms=60_000)) for key, user in waiters),
+        (releasing(BOB, create, 1, b"not the owner"), releasing(ALICE, create, 1, b"created")),
+        (releasing(ALICE, create, 1, b"created"), releasing(ALICE, write, 1, b"stale")),
+        (releasing(BOB, create, 2, b"conflict"),),
+        (releasing(BOB, write, 2, b"written", end_lease=False),),
     )
 
 

@@ -184,7 +184,8 @@ class Traffic(LockTraffic):
         fences = self.fences()
         if condition is None and identity is None and not fences:
             return mutation
-        request = c.Request(mutation, condition, identity, fences)
+        release = self.release_after(mutation, fences)
+        request = c.Request(mutation, condition, identity, fences, release=release)
         if identity is not None:
             self.sent.append(request)
         return request

@@ -1,6 +1,7 @@
 """Random commands about locks, fences and guards, for the core's runs against its model."""
 
 from kvraft.core.format import commands as c
+from kvraft.core.format.versions import RELEASING_WRITES_SINCE
 
 LOCKS = [b"a", b"ba", b"x", b"y", b"z"]
 """Some are also keys, for guards with a lock per key."""
@@ -88,6 +89,14 @@ class LockTraffic:
                 key=self.acquisition_key(), end_lease=end_lease, unless_confirmed=of_a_node
             )
         return c.Release(fence=self.fence(), end_lease=end_lease)
+
+    def release_after(self, mutation, fences):
+        """Return a release for a write that can carry one, or None."""
+        is_new = self.model is None or self.model.version >= RELEASING_WRITES_SINCE
+        if not (is_new and fences and isinstance(mutation, c.Txn | c.CompareAndSet)):
+            return None
+        release = c.Release(fence=self.random.choice(fences), end_lease=self.random.random() < 0.3)
+        return self.random.choice([release, release, None])
 
     def guard_prefix(self):
         prefix, roll = self.random.choice(GUARDED), self.random.random()

@@ -127,7 +127,7 @@ def test_changes_of_members_can_be_read_from_an_entry():
     ("offset", "byte", "needed"),
     [
         (0, 99, f"type 99, version 2, flags 0x00.: it needs version {NEWEST_VERSION + 1}"),
-        (1, 9, "version 9, flags 0x00.: it needs version 9"),
+        (1, 99, "version 99, flags 0x00.: it needs version 99"),
         (2, 4, f"flags 0x04.: it needs version {NEWEST_VERSION + 1}"),
     ],
 )

@@ -43,6 +43,7 @@ from kvraft.core.format.commands import (
     SessionOpen,
     SessionRequestId,
     SetInvariant,
+    Txn,
     Upgrade,
     decode_command,
     encode_command,
@@ -130,6 +131,14 @@ VARIANTS = [
         17,
         2,
         "01" + Q(5) + Q(6) + Q(4) + CLAUSE_HEX + "00" + "03" + "006b",
+    ),
+    (
+        Request(
+            Txn(None, ()), fences=(Fence(b"x", 7),), release=Release(None, Fence(b"x", 7), True)
+        ),
+        59,
+        9,
+        "06" + "010078" + Q(7) + "00" + "00" + "01" + "010078" + Q(7) + "0c" + "00" + "0000" * 2,
     ),
     (
         Request(Delete(b"k"), fences=(Fence(b"x", 7), Fence(b"yy", 8))),

@@ -112,11 +112,17 @@ def response_text(response: Any) -> str:  # noqa: C901, PLR0911 - one case for e
         case watch_pb2.WatchResponse():
             return _text(response.events)
         case lock_pb2.AcquireResponse():
-            ended = lock_pb2.AcquisitionEnd.Name(response.ended).removeprefix("ACQUISITION_END_")
-            return f"not granted: {ended}" if response.ended else response.WhichOneof("standing")
+            return _lock_state(response)
         case lock_pb2.ReleaseResponse(released=held) | lock_pb2.CheckFenceResponse(held=held):
             return "" if held else "not held"
     return _text(response)
+
+
+def _lock_state(response: lock_pb2.AcquireResponse) -> str:
+    if results := response.granted.results[:ITEMS_MAX]:
+        return f"granted: {', '.join(map(_value_in, results))}"
+    ended = lock_pb2.AcquisitionEnd.Name(response.ended).removeprefix("ACQUISITION_END_")
+    return f"not granted: {ended}" if response.ended else response.WhichOneof("standing") or ""
 
 
 def _value_in(response: Any) -> str:
@@ -140,6 +146,8 @@ def _text(value: Any) -> str:  # noqa: PLR0911 - one case for each kind
             return _text(value.names)
         case lock_pb2.ReleaseRequest():
             return _text(value.fence)
+        case kv_pb2.ReleaseAfter():
+            return shown(value.lock)
         case Message():
             fields = [(field.name, each) for field, each in value.ListFields()]
             return " ".join(_field(name, each) for name, each in fields if name not in _HIDDEN)

@@ -390,6 +390,7 @@ class Steps:
         self._pass_gates()
 
     def _on_later_response(self, racer: Racer, call: Call, text: str, response: Any) -> None:
+        self.footprints.add_grant(call, response)
         if response is not None and (result := response_text(response)):
             self.note(racer.name, f"{text} -> {result}")
             self.gate_response(call)

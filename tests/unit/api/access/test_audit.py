@@ -153,6 +153,20 @@ async def test_only_the_release_of_another_users_lock_is_recorded():
         assert lines == [line("Release", lock="app/l", fencing_token=token, owner="locker")]
 
 
+async def test_a_write_that_releases_another_users_lock_is_recorded():
+    async with closed_node() as closed:
+        lines = Lines(closed)
+        for user in ("admin", "locker"):
+            asked = {"names": [b"app/l"], "key": user.encode(), "ttl_ms": 60_000}
+            (fence,) = (await closed.call("pipeline", ACQUIRE, asked, user)).response.granted.fences
+            last = {"key": user.encode(), "fences": [fence], "release": {"lock": b"app/l"}}
+            for expect in ({"version": 7}, {"absent": True}):
+                path = "/kvraft.v1.KVService/CompareAndSet"
+                reply = await closed.call("http", path, last | {"expect": expect}, "admin")
+                assert reply.response.released == ("absent" in expect)
+        assert lines == [line("Release", lock="app/l", fencing_token=fence.token, owner="locker")]
+
+
 async def test_a_change_whose_client_goes_away_is_recorded_as_unknown():
     async with closed_node() as closed:
         lines, started = Lines(closed), asyncio.Event()
