@@ -223,6 +223,7 @@ def _out_of_order(group: Group) -> Wrong | None:
 
 
 COUNTERS = "counters"
+CONFLICTS = frozenset({"Conflict", "TransactionConflict"})
 
 
 def check_counters(events: Iterable[Event], prefix: str) -> Finding:
@@ -244,6 +245,7 @@ def check_counters(events: Iterable[Event], prefix: str) -> Finding:
         _broken_chain(log, by_value)
         or _wrong_read(calls, log)
         or _stale_read(calls)
+        or _conflict_under_lock(calls)
         or _counted(increments, log, by_value)
     )
 
@@ -273,8 +275,8 @@ def _broken_chain(
         where = f"revision {change.revision} of {change.key}"
         if call is None or change.value is None:
             return _invalid(f"{where} is {change.value!r}, which no client wrote", change.key)
-        if change.value in seen:
-            first = seen[change.value].revision
+        if (name := change.value.partition(" ")[2] or change.value) in seen:
+            first = seen[name].revision
             sentence = f"{where} repeats {change.value!r} of revision {first}: applied twice"
             return _invalid(sentence, change.key, call)
         expected = 1 if before is None else _number(before) + 1
@@ -283,7 +285,7 @@ def _broken_chain(
             sentence = f"{where} writes {change.value!r} over {over}: an increment is lost"
             pair = [call] if before is None else [by_value[before.key, before.value or ""], call]
             return _invalid(sentence, change.key, *pair)
-        last[change.key] = seen[change.value] = change
+        last[change.key] = seen[name] = change
     return None
 
 
@@ -303,7 +305,7 @@ def _stale_read(calls: Iterable[TimedCall]) -> Finding | None:
     """Check that each read sees all writes that were acknowledged or read before it started."""
     ends: list[tuple[int, TimedCall]] = []
     for call in calls:
-        if call.is_ok and call.f in ("get", "fenced_put"):
+        if call.is_ok and call.f in ("get", "fenced_put", "locked_add"):
             ends += [(index, call) for index in call.indexes]
     newest: dict[str, TimedCall] = {}
     floor: dict[int, TimedCall] = {}
@@ -323,6 +325,17 @@ def _stale_read(calls: Iterable[TimedCall]) -> Finding | None:
             return _invalid(sentence, call.key, before, call)
         if known is None or shown > _shown(known):
             newest[call.key] = call
+    return None
+
+
+def _conflict_under_lock(calls: Iterable[TimedCall]) -> Finding | None:
+    """Check that no locked change had a conflict. All writers of a counter hold its lock."""
+    for call in calls:
+        if call.f == "locked_add" and call.end is not None and call.end.error_type in CONFLICTS:
+            sentence = (
+                f"{call.key} had a conflict under its lock: the holder has read a stale value"
+            )
+            return _invalid(sentence, call.key, call)
     return None
 
 

@@ -4,7 +4,8 @@ The change log lists every write in revision order, so it shows whether a call w
 outcome took effect.
 """
 
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
@@ -143,15 +144,23 @@ class Write:
     revision: int | None
 
 
-def writes(calls: Iterable[TimedCall]) -> list[Write]:
+def writes(calls: Sequence[TimedCall]) -> list[Write]:
     """Return the writes that the calls requested. Transactions with a false condition are
     skipped.
     """
     found: list[Write] = []
+    by_name: dict[str, list[str]] = defaultdict(list)
+    if any(each.f == "locked_add" for each in calls):
+        for _, value in revisions_of_values(calls):
+            by_name[value.partition(" ")[2]].append(value)
     for call in calls:
         if call.f in ("put", "put_leased", "fenced_put"):
             revision = call.result.get("mod_revision")
             found.append(Write(call, call.key, call.argument["value"], revision))
+        elif call.f == "locked_add":  # the call chooses its count, but every run writes its name
+            name, revision = call.argument["name"], call.result.get("mod_revision")
+            values = by_name[name] or [call.result.get("value", name)]
+            found += [Write(call, call.key, value, revision) for value in values]
         elif call.f == "txn" and call.result.get("succeeded", True):
             puts = [step for step in call.argument["then"] if step[0] == "put"]
             revision = call.result.get("revision")

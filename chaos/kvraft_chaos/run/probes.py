@@ -36,6 +36,7 @@ LOCKS = 3
 """Number of lock names. With several names, a partition usually begins while a lock is free."""
 WRITES_PER_KEY = 1_000
 """Number of writes after which the probes use a new key, which keeps each key's history short."""
+NOT_GRANTED = Answer("fail", error="NOT_GRANTED: the lock is not free")
 
 
 class ProbeScripts:
@@ -53,7 +54,7 @@ class ProbeScripts:
             "KV.Get": self._read(node),
             "KV.CompareAndSet": self._write(node),
             "Lease.Grant": self._grant(),
-            "Lock.Acquire": self._lock(chance),
+            "Lock.Acquire": self._lock(node, chance, writes="KV.CompareAndSet" not in skipped),
         }
         yield from (script for method, script in scripts.items() if method not in skipped)
 
@@ -68,8 +69,7 @@ class ProbeScripts:
         for number in self._writes:
             key = self._key = f"{PREFIX}key-{number // WRITES_PER_KEY}"
             revision = self._revisions.get((node, key))
-            expect = {"absent": True} if revision is None else {"mod_revision": revision}
-            answer = yield Call("cas", key, {"value": f"{node}-{number}", "expect": expect})
+            answer = yield Call("cas", key, _swap(f"{node}-{number}", revision))
             if answer.ok:
                 entry = answer.result.get("current") or answer.result
                 self._revisions[node, key] = entry.get("mod_revision")
@@ -78,18 +78,43 @@ class ProbeScripts:
         while True:
             yield Call("grant", f"{PREFIX}lease", {"ttl_ms": TTL_MS})
 
-    def _lock(self, chance: Random) -> Script:
-        while True:
+    def _lock(self, node: str, chance: Random, *, writes: bool) -> Script:
+        for number in count():
+            if writes and number % 2:
+                yield from self._locked_change(node, f"{self._key}/{chance.randrange(LOCKS)}")
+                continue
             name = f"{PREFIX}lock-{chance.randrange(LOCKS)}"
             answer = yield Call("acquire", name, {"wait_ms": 0, "ttl_ms": TTL_MS})
             if answer.ok:
                 yield Call("release", name, {"token": answer.result["token"]})
+
+    def _locked_change(self, node: str, key: str) -> Script:
+        """Read a key through its lock's grant, and release the lock with a compare-and-set. The
+        history shows a `get` and a `cas`, so the grant's entry must be linearizable.
+        """
+        found = yield Call("get", key, {"lock": key})
+        if not found.ok:
+            return
+        fence = {"lock": key, "token": found.result["token"]}
+        write = _swap(f"{node}-{next(self._writes)}", found.result.get("mod_revision"))
+        answer = yield Call("cas", key, write | fence)
+        if not (answer.ok and answer.result["released"]):
+            yield Call("release", key, {"token": fence["token"]})
+
+
+def _swap(value: str, revision: int | None) -> dict[str, Any]:
+    expect = {"absent": True} if revision is None else {"mod_revision": revision}
+    return {"value": value, "expect": expect}
 
 
 def failed(error: NodeError) -> Answer:
     """Return a failed call's outcome. Its text starts with the node's reason, or `NO_RESPONSE`."""
     text = f"{error.failure.reason or NO_RESPONSE}: {error.failure.message}"
     return Answer("fail" if error.outcome is Outcome.NOT_APPLIED else "info", error=text)
+
+
+def _found(result: kv_pb2.GetResponse | kv_pb2.GetResult) -> dict[str, Any]:
+    return entry_json(result.entry if result.HasField("entry") else None)
 
 
 class Probe:
@@ -126,27 +151,41 @@ class Probe:
     def _set_timeout(self, seconds: float) -> None:
         self._timeout_s = min(max(seconds, SHORTEST_TIMEOUT_SECONDS), CALL_SECONDS)
 
-    async def _get(self, key: bytes, _argument: None) -> Answer:
-        response = await self._send(rpc.GET, kv_pb2.GetRequest(key=key))
-        return Answer("ok", entry_json(response.entry if response.HasField("entry") else None))
+    async def _get(self, key: bytes, argument: Any) -> Answer:
+        if argument is None:
+            return Answer("ok", _found(await self._send(rpc.GET, kv_pb2.GetRequest(key=key))))
+        granted = await self._grant_of(
+            argument["lock"].encode(), wait_ms=0, ttl_ms=TTL_MS, reads=[key]
+        )
+        if granted is None:
+            return NOT_GRANTED
+        results = granted.results or [await self._send(rpc.GET, kv_pb2.GetRequest(key=key))]
+        return Answer("ok", _found(results[0]) | {"token": granted.fences[0].token})
 
     async def _cas(self, key: bytes, argument: Any) -> Answer:
         request = kv_pb2.CompareAndSetRequest(
             key=key, value=argument["value"].encode(), expect=argument["expect"]
         )
-        return Answer("ok", cas_json(await self._send(rpc.COMPARE_AND_SET, request)))
+        if "lock" not in argument:
+            return Answer("ok", cas_json(await self._send(rpc.COMPARE_AND_SET, request)))
+        fence = request.fences.add(lock=argument["lock"].encode(), token=argument["token"])
+        request.release.lock, request.release.end_lease = fence.lock, True
+        response = await self._send(rpc.COMPARE_AND_SET, request)
+        return Answer("ok", cas_json(response) | {"released": response.released})
 
     async def _grant(self, _key: bytes, argument: Any) -> Answer:
         response = await self._send(rpc.GRANT, lease_pb2.GrantRequest(**argument))
         return Answer("ok", {"lease_id": response.lease_id})
 
     async def _acquire(self, name: bytes, argument: Any) -> Answer:
+        granted = await self._grant_of(name, **argument)
+        return NOT_GRANTED if granted is None else Answer("ok", {"token": granted.fences[0].token})
+
+    async def _grant_of(self, name: bytes, **fields: Any) -> lock_pb2.Granted | None:
         key = secrets.token_bytes(16)
-        request = lock_pb2.AcquireRequest(key=key, owner=key, names=[name], **argument)
-        response = await self._send(rpc.ACQUIRE, request)
-        if not response.HasField("granted"):
-            return Answer("fail", error="NOT_GRANTED: the lock is not free")
-        return Answer("ok", {"token": response.granted.fences[0].token})
+        request = lock_pb2.AcquireRequest(key=key, owner=key, names=[name], **fields)
+        response: lock_pb2.AcquireResponse = await self._send(rpc.ACQUIRE, request)
+        return response.granted if response.HasField("granted") else None
 
     async def _release(self, name: bytes, argument: Any) -> Answer:
         request = lock_pb2.ReleaseRequest(fence={"lock": name, **argument}, end_lease=True)

@@ -142,7 +142,7 @@ def _of_keys(fixture: Fixture) -> Iterator[QuorumCall]:
     read, write, watch = _service(kv_pb2, READ), _service(kv_pb2, WRITE), _service(watch_pb2, READ)
     key = {"key": fixture.key}
     leased = {**key, "lease_id": fixture.lease_id}
-    put = {**leased, "value": VALUE}
+    put, fence = {**leased, "value": VALUE}, {"lock": fixture.key, "token": fixture.token}
     yield read("Get", key)
     yield read("List", {"prefix": fixture.prefix})
     yield read("Txn:read", {"then": [{"get": key}]})
@@ -150,12 +150,17 @@ def _of_keys(fixture: Fixture) -> Iterator[QuorumCall]:
     yield watch("Watch", key)
     yield watch("History", {"ranges": [{"start": fixture.key, "end": fixture.key + b"\0"}]})
     yield write("Put", put)
-    yield write("Put:fenced", {**put, "fences": [{"lock": fixture.key, "token": fixture.token}]})
+    yield write("Put:fenced", {**put, "fences": [fence]})
     yield write("CompareAndSet", {**put, "expect": {"value": VALUE}})
     yield _pipelined(WRITE, "compare_and_set", {**put, "expect": {"value": VALUE}})
     yield write("Update", {**leased, "actions": [{"set": VALUE}]})
     yield write("Txn", {"then": [{"put": put}]})
     yield write("Delete", key, consumes=True)
+    last = {"fences": [fence], "release": {"lock": fixture.key}}
+    yield write("Txn:releasing", {"then": [{"put": put}], **last}, consumes=True)
+    yield write(
+        "CompareAndSet:releasing", {**put, "expect": {"value": VALUE}, **last}, consumes=True
+    )
     # A response that nothing was written is as stale as a local read.
     yield write("CompareAndSet:mismatch", {**put, "expect": {"value": b"other"}})
     yield write("Delete:absent", {"key": fixture.prefix + b"absent"})
@@ -184,6 +189,7 @@ def _of_locks(fixture: Fixture) -> Iterator[QuorumCall]:
     call, fence = _service(lock_pb2, LOCK), {"lock": fixture.key, "token": fixture.token}
     yield call("Acquire", free_lock())
     yield _pipelined(LOCK, "acquire", free_lock())
+    yield call("Acquire:reading", {**free_lock(), "reads": [fixture.key]})
     yield call("Confirm", {"key": fixture.request_id})
     yield call("CheckFence", {"fence": fence}, reads=True)
     yield call("Describe", {"name": fixture.key}, reads=True)

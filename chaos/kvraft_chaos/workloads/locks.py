@@ -165,14 +165,20 @@ def acquired(
 
     If `renewed` is false, the lock is attached to a separate lease that the client never renews.
     """
-    argument = {"wait_ms": wait_ms, "ttl_ms": ttl_ms}
-    if not renewed:
-        granted = yield Call("grant", None, {"ttl_ms": ttl_ms})
-        if not granted.ok:
-            return None
-        argument = {"wait_ms": wait_ms, "lease_id": granted.result["lease_id"]}
+    argument = yield from _lock_options(wait_ms, ttl_ms, renewed=renewed)
+    if argument is None:
+        return None
     answer = yield Call("acquire", name, argument)
     return answer.result["token"] if answer.ok else None
+
+
+def _lock_options(
+    wait_ms: int, ttl_ms: int, *, renewed: bool
+) -> Generator[Call, Answer, dict[str, int] | None]:
+    if renewed:
+        return {"wait_ms": wait_ms, "ttl_ms": ttl_ms}
+    granted = yield Call("grant", None, {"ttl_ms": ttl_ms})
+    return {"wait_ms": wait_ms, "lease_id": granted.result["lease_id"]} if granted.ok else None
 
 
 def _use(chance: Random, name: str, token: int, value: str) -> Call:
@@ -202,6 +208,8 @@ faults.
 """
 COUNTER_WAIT_MS = 1_500
 MOST_OF_A_HOLD = 12
+LOCKED_ADD_SHARE = 0.6
+"""Share of the holds in which one call with `lock=` acquires, increments and releases."""
 STALLED_SHARE = 0.05
 STALL_MS = (1_100, 1_600)
 """The minimum and maximum time for which a lock holder deliberately stalls before a write. Both
@@ -227,6 +235,9 @@ class FencedCounter(Workload):
             counter = f"{COUNTER}{number if must_stall else chance.randrange(COUNTERS)}"
             # A client that is going to stall disables automatic renewal, so that its lock expires.
             stalls = must_stall or chance.random() < STALLED_SHARE
+            if not must_stall and chance.random() < LOCKED_ADD_SHARE:
+                yield from _locked_add(counter, next(names), chance, stalls=stalls)
+                continue
             token = yield from acquired(
                 counter, COUNTER_WAIT_MS, COUNTER_TTL_MS, renewed=not stalls
             )
@@ -250,6 +261,14 @@ class FencedCounter(Workload):
             check_tokens(events),
             check_fences(events),
         ]
+
+
+def _locked_add(counter: str, name: str, chance: Random, *, stalls: bool) -> Script:
+    options = yield from _lock_options(COUNTER_WAIT_MS, COUNTER_TTL_MS, renewed=not stalls)
+    if options is not None:
+        by = "transaction" if stalls else chance.choice(("modify", "transaction"))
+        stall_ms = chance.randint(*STALL_MS) if stalls else 0
+        yield Call("locked_add", counter, {"name": name, "by": by, "stall_ms": stall_ms, **options})
 
 
 def _increment(

@@ -490,8 +490,11 @@ def watch_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
 #     release     {"token": n}                           -> {"held": ..., "released": ... | null}
 #     check_fence {"token": n}                           -> {"held": true | false}
 #     fenced_put  {"value": text, "lock": name, "token": n} -> {"mod_revision": r}
+#     locked_add  {"name": text, "by": "modify" | "transaction", "stall_ms": n, and as for acquire}
+#                                                        -> {"value": text, "mod_revision": r}
 #     pause       {"ms": n}                              -> {}
 #
+# `locked_add` increments a counter with `lock=`, and writes the new count followed by `name`.
 # `held` is the client's local view of the lock, at the end of `hold` or at the start of `release`.
 # It is null if the script granted the lease, because the client then does not track the expiry.
 # `released` is null if no response arrived in time; the client then retries in the background.
@@ -513,6 +516,7 @@ def lock_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
         "release": CallHandler(locks.release, lambda said: said),
         "check_fence": CallHandler(locks.check_fence, lambda held: {"held": held}, reads=True),
         "fenced_put": CallHandler(locks.put, _written_json),
+        "locked_add": CallHandler(locks.add, lambda written: written),
         "pause": CallHandler(_pause, lambda _nothing: {}, reads=True),
     }
 
@@ -544,22 +548,24 @@ class _Locks:
     def __init__(self, resources: OpenResources) -> None:
         self._client, self._held = resources.client, resources.locks
 
-    async def acquire(self, call: Call) -> int:
-        argument, name = call.argument, key_of(call)
-        lock = self._client.lock(
-            name,
+    def _new_lock(self, call: Call) -> AsyncLock:
+        argument = call.argument
+        return self._client.lock(
+            key_of(call),
             wait=argument["wait_ms"] / 1_000,
             ttl=argument.get("ttl_ms", 1_000) / 1_000,  # ignored if a lease ID is given
             lease=argument.get("lease_id"),
             timeout=CALL_SECONDS,
         )
-        await lock.acquire()
+
+    async def acquire(self, call: Call) -> int:
+        lock = await self._new_lock(call).acquire()
         try:
             token = lock.token
         except LockLost:  # the lock expired before the client received the grant
             await lock.release()
             raise
-        self._held[name, token] = lock
+        self._held[key_of(call), token] = lock
         return token
 
     async def hold(self, call: Call) -> bool | None:
@@ -587,6 +593,28 @@ class _Locks:
         return await self._client.put(
             key_of(call), argument["value"], fence=fence, timeout=CALL_SECONDS
         )
+
+    async def add(self, call: Call) -> dict[str, Any]:
+        """Make one attempt. All writers hold the lock, so a conflict would reveal a bug."""
+        key, lock, value = key_of(call), self._new_lock(call), ""
+
+        def incremented(old: bytes | None) -> str:
+            nonlocal value
+            value = f"{int((old or b'0').split()[0]) + 1} {call.argument['name']}"
+            return value
+
+        if call.argument["by"] == "modify":
+            result = await self._client.modify(
+                key, incremented, lock=lock, max_attempts=1, timeout=CALL_SECONDS
+            )
+            assert result.entry is not None, "the function always writes"
+            return {"value": value, "mod_revision": result.entry.mod_revision}
+        async with self._client.transaction(lock=lock, read=key, timeout=CALL_SECONDS) as t:
+            found = await t.get(key)
+            await asyncio.sleep(call.argument["stall_ms"] / 1_000)
+            t.put(key, incremented(None if found is None else found.value))
+        assert t.result is not None, "the block has written"
+        return {"value": value, "mod_revision": t.result.revision}
 
 
 async def _pause(call: Call) -> None:

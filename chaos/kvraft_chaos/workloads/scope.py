@@ -52,7 +52,7 @@ class Scoped:
             return {part: [self._step(step) for step in steps] for part, steps in argument.items()}
         if call.f == "log":
             return {"within": self._prefix, "since": self._scope.since}
-        if call.f == "fenced_put":
+        if isinstance(argument, dict) and "lock" in argument:
             return {**argument, "lock": self._prefix + argument["lock"]}
         return argument
 

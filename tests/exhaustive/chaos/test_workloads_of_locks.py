@@ -51,6 +51,26 @@ class ForgetfulFence(Wrong):
         return STALE if self.errs() else super().fenced_put(key, argument, waited_ms)
 
 
+class StaleGrant(Wrong):
+    def locked_add(self, key, argument, waited_ms):
+        conflict = Answer("fail", error="Conflict: the key is not as expected")
+        return conflict if self.errs() else super().locked_add(key, argument, waited_ms)
+
+
+class LostAfterCommit(Wrong):
+    """A locked change is applied, and reported as a lost lock."""
+
+    def locked_add(self, key, argument, waited_ms):
+        answer = super().locked_add(key, argument, waited_ms)
+        return STALE if answer and self.errs() else answer
+
+
+class LockedAddRunsAgain(Wrong):
+    def locked_add(self, key, argument, waited_ms):
+        answer = super().locked_add(key, argument, waited_ms)
+        return super().locked_add(key, argument, waited_ms) if answer and self.errs() else answer
+
+
 class LossyPut(Wrong):
     def write(self, rows):
         if rows and rows[0][1] is not None and self.errs():
@@ -122,6 +142,9 @@ def test_each_workload_is_valid_on_a_correct_store(workload, loses):
         (FencedCounter, NoFence, "fences"),
         (Lock, ForgetfulFence, "fences"),
         (FencedCounter, ForgetfulFence, "fences"),
+        (FencedCounter, StaleGrant, "counters"),
+        (FencedCounter, LostAfterCommit, "counters"),
+        (FencedCounter, LockedAddRunsAgain, "counters"),
         (FencedCounter, LossyPut, "counters"),
         (FencedCounter, DoublePut, "counters"),
         (Lease, EarlyLease, "lease times"),

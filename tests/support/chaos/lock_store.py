@@ -114,6 +114,17 @@ class LockStore:
             return STALE
         return self.write([(key, argument["value"])])
 
+    def locked_add(self, key, argument, waited_ms):
+        granted = self.acquire(key, argument, waited_ms)
+        if granted is WAITING or not granted.ok:
+            return granted
+        del self.holders[key]
+        if argument["stall_ms"]:
+            return STALE
+        old, _ = self.values.get(key, ("0", None))
+        value = f"{int(old.split()[0]) + 1} {argument['name']}"
+        return Answer("ok", {"value": value, **self.write([(key, value)]).result})
+
     # -- the rest
 
     def get(self, key, _argument, _waited_ms):
@@ -130,7 +141,7 @@ class LockStore:
 TRAVEL_MS = 3
 LOST_SHARE = 0.02
 """Answers that never arrive, where answers may be lost."""
-LOSABLE = {"fenced_put", "put_leased", "keep_alive", "revoke", "release"}
+LOSABLE = {"fenced_put", "locked_add", "put_leased", "keep_alive", "revoke", "release"}
 
 
 def history(run, store, *, seconds, seed=7, loses=False):

@@ -123,3 +123,13 @@ def test_without_the_log_only_a_number_written_twice_is_invalid():
     found, sentence = verdict(increments([*HONEST, (6, KEY, "3 d")]))
     assert found is Verdict.INVALID
     assert "set to 3 twice" in sentence
+
+
+@pytest.mark.parametrize(
+    ("runs", "verdict"), [(0, Verdict.VALID), (1, Verdict.VALID), (2, Verdict.INVALID)]
+)
+def test_a_locked_change_without_a_response_may_count_once(runs, verdict):
+    history = HistoryBuilder()
+    history.info("locked_add", KEY, name="a", by="modify", stall_ms=0)
+    history.log("counter/", *([2 + run, KEY, f"{1 + run} a"] for run in range(runs)))
+    assert check_counters(history.events, "counter/").verdict == verdict

@@ -8,8 +8,10 @@ import pytest
 
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.execution.methods import path_of
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft_chaos.run.quorum_calls import Fixture, quorum_calls
 from kvraft_chaos.run.sweeps import Sweep
+from tests.support.core.access import upgrade
 from tests.support.nodes.http_node import serving
 
 pytestmark = pytest.mark.asyncio
@@ -50,13 +52,16 @@ async def test_every_method_has_a_probe_or_an_exemption():
 
 
 async def test_every_request_succeeds_on_its_fixture():
-    async with swept() as (_, sweep):
+    async with swept() as (served, sweep):
+        upgrade(served.node.machine, NEWEST_VERSION)
         await sweep.prepare()
         for name, call in CALLS.items():
             response = await sweep.send(sweep.calls[name])
             is_positive = call.variant not in ("mismatch", "absent")
-            for field in ("succeeded", "deleted", "held", "released", "ttl_ms", "TTL", "kvs"):
+            for field in ("succeeded", "deleted", "held", "ttl_ms", "TTL", "kvs"):
                 assert bool(getattr(response, field, is_positive)) == is_positive, (name, field)
+            releases = name == "Lock.Release" or call.variant == "releasing"
+            assert getattr(response, "released", False) == releases, name
             if call.consumes:
                 await sweep.prepare()
 

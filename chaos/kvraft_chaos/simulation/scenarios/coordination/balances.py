@@ -6,7 +6,10 @@ A value consists of a balance and the unique tag of the call that wrote it.
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
+from math import inf
 
+from kvraft_chaos.simulation.scenarios.coordination.holders import times
 from kvraft_chaos.simulation.scenarios.coordination.process import Process
 from kvraft_client import (
     Abandoned,
@@ -90,6 +93,58 @@ class _Call:
         if self.writes > self._writes_max:
             detail = f"call {self.tag!r} wrote {self.writes} times; at most {self._writes_max} fit"
             self._process.world.invariants.report(f"{self._kind}-outcome", detail)
+
+
+class _LockedCall(_Call):
+    """A call with `lock=`. The other steps write the same keys, and ignore the lock."""
+
+    def __init__(self, process: Process) -> None:
+        super().__init__(process, "locked")
+        options = times(process)
+        if process.chance.happens(0.3):
+            del options["wait"]  # The timeout of `modify` then includes the wait.
+        self.lock = process.kv.lock("balances", **options)
+        self._token = 0
+        process.records.final_checks.append(self._check_fenced)
+
+    def add(self, key: bytes, old: bytes | None, amount: int) -> bytes:
+        """Check that the value is at least as new as the grant, and return the new value."""
+        self._token = self.lock.token
+        held = self._timeline.values_from(key, self._timeline.granted_at[self._token])
+        detail = f"the holder has read {old!r}, but {key!r} has held {held} since the grant"
+        self._process.require(old in held, "locked-read-before-grant", detail)
+        return super().add(key, old, amount)
+
+    def _check_fenced(self) -> None:
+        ended_at = self._timeline.ended_at.get(self._token, inf)
+        for write in (each for key in ACCOUNTS for each in self._timeline.writes(key, self.tag)):
+            if write.revision >= ended_at:
+                detail = f"revision {write.revision} was written, but the lock ended at {ended_at}"
+                self._process.world.invariants.report("locked-write-after-loss", detail)
+
+
+async def locked_change(process: Process) -> None:
+    """Change one balance with `modify`, or two with `run_transaction`, under a lock."""
+    chance, call = process.chance, _LockedCall(process)
+    keys, amount = chance.sample(ACCOUNTS, 2), chance.pick((2, 3, -3))
+
+    async def move(t: AsyncTransaction) -> None:
+        call.seen.clear()
+        for key, each in zip(keys, (amount, 1), strict=True):
+            t.put(key, call.add(key, _value(await t.get(key)), each))
+        await asyncio.sleep(chance.pick((0.0, chance.spread(0.01, 0.3))))
+        if chance.happens(0.2):  # An operator breaks the lock, and the holder does not notice.
+            await process.kv.release_lock(*call.lock.fence)
+
+    process.disturb(0.06, within_s=0.1)
+    with call.failures_checked():
+        if chance.happens(0.5):
+            change = partial(call.add, keys[0], amount=amount)
+            await process.kv.modify(keys[0], change, lock=call.lock)
+        else:
+            read = keys[: chance.integer(0, 2)]
+            await process.kv.run_transaction(move, lock=call.lock, read=read, max_runs=4)
+        call.check_applied()
 
 
 async def modify(process: Process) -> None:
