@@ -60,6 +60,11 @@ class Kvraft:
         with self._kv.lock(LOCK, wait=limit_s) as lock:
             self._kv.put(COUNTER, _incremented(self._kv.get(COUNTER).value, work_s), fence=lock)
 
+    def modify_locked(self, limit_s: float, work_s: float = 0.0) -> None:
+        self._kv.modify(COUNTER, partial(_incremented, work_s=work_s), lock=LOCK, timeout=limit_s)
+
+    shortest = modify_locked
+
 
 class Etcd:
     """Blocking stubs. All locks share a lease, so a lock cycle has two commits, as on kvraft."""
@@ -105,11 +110,29 @@ class Etcd:
             response = self._put_if(fence, COUNTER, _incremented(self._counter().value, work_s))
             assert response.succeeded, "the lock was lost"
 
+    modify_locked = locked  # the usual way with etcd
+
+    def shortest(self, limit_s: float, work_s: float = 0.0) -> None:
+        """Save steps by hand: read without a quorum, and delete the lock's key in the write."""
+        key = self._acquire(LOCK, limit_s)
+        value = _incremented(self._counter(serializable=True).value, work_s)
+        put = kv_pb2.RequestOp(request_put=kv_pb2.PutRequest(key=COUNTER, value=value))
+        unlock = kv_pb2.RequestOp(request_delete_range=kv_pb2.DeleteRangeRequest(key=key))
+        fence = kv_pb2.Compare(target=kv_pb2.Compare.VERSION, key=key, version=1)
+        response = self._kv.Txn(
+            kv_pb2.TxnRequest(compare=[fence], success=[put, unlock]), TIMEOUT_S
+        )
+        assert response.succeeded, "the lock was lost"
+
     @contextmanager
     def _holding(self, name: bytes, limit_s: float) -> Iterator[bytes]:
+        yield (key := self._acquire(name, limit_s))
+        self._locks.Unlock(lock_pb2.UnlockRequest(key=key), TIMEOUT_S)
+
+    def _acquire(self, name: bytes, limit_s: float) -> Any:
         deadline = time.monotonic() + limit_s
         try:
-            key = self._locks.Lock(lock_pb2.LockRequest(name=name, lease=self._lease), limit_s).key
+            return self._locks.Lock(lock_pb2.LockRequest(name=name, lease=self._lease), limit_s).key
         except grpc.RpcError as error:
             if time.monotonic() < deadline:  # a timeout can also arrive as CANCELLED
                 raise
@@ -117,14 +140,13 @@ class Etcd:
             self._leases.LeaseRevoke(lease_pb2.LeaseRevokeRequest(ID=self._lease), TIMEOUT_S)
             self._lease = self._grant()
             raise TimeoutError from error
-        yield key
-        self._locks.Unlock(lock_pb2.UnlockRequest(key=key), TIMEOUT_S)
 
     def _grant(self) -> int:
         return self._leases.LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=SESSION_TTL_S), TIMEOUT_S).ID
 
-    def _counter(self) -> Any:
-        return self._kv.Range(kv_pb2.RangeRequest(key=COUNTER), TIMEOUT_S).kvs[0]
+    def _counter(self, *, serializable: bool = False) -> Any:
+        request = kv_pb2.RangeRequest(key=COUNTER, serializable=serializable)
+        return self._kv.Range(request, TIMEOUT_S).kvs[0]
 
     def _swap(self, key: bytes, value: bytes, revision: int, *otherwise: Any) -> Any:
         unchanged = kv_pb2.Compare(target=kv_pb2.Compare.MOD, key=key, mod_revision=revision)
@@ -167,6 +189,9 @@ def main(kind: str, endpoint: str) -> None:
         "modify": store.modify,
         "locked": store.locked,
         "locked-work": partial(store.locked, work_s=WORK_S),
+        "modify-locked": store.modify_locked,
+        "modify-locked-work": partial(store.modify_locked, work_s=WORK_S),
+        "shortest-work": partial(store.shortest, work_s=WORK_S),
     }
     print(json.dumps("ready"), flush=True)
     for warm_s, seconds, workload, limit_s in map(str.split, sys.stdin):

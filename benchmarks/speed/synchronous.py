@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Iterator
+from functools import partial
 from statistics import mean
 from typing import Any, NamedTuple
 
@@ -9,7 +10,7 @@ import grpc
 
 from benchmarks import one_loop
 from benchmarks.loads.callers import P99, RATE, added, details_of, meter, reports_of
-from benchmarks.loads.programs import Program, started
+from benchmarks.loads.programs import Program, relayed, started
 from benchmarks.loads.sync_client import COUNTER, TIMEOUT_S
 from benchmarks.part import Figure, Part, Trial
 from benchmarks.process import CLIENT_CPU, CPU
@@ -17,6 +18,7 @@ from kvraft.cli.testing.closed_loop import Measured
 from kvraft.etcd.kv_pb2 import PutRequest, RangeRequest
 from kvraft.etcd.kv_pb2_grpc import KVStub
 from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS
+from kvraft_client._config.connection import DEFAULT_TIMEOUT_S
 from tests.harness.cluster import Cluster
 
 FAIRNESS = "fairness"
@@ -29,23 +31,43 @@ class Case(NamedTuple):
     """Whether all processes increment one counter. The case then runs for `shared_seconds`."""
     is_hot: bool = False
     """Whether calls give up after `limit_s`."""
+    has_lock_option: bool = False
+    """Whether kvraft is called with `lock=`, which the released clients lack. On a hot key, such a
+    call has the client's default timeout.
+    """
+    round_trip_ms: int = 0
+    """The delay that a relay adds between the nodes."""
 
 
+_WITH_LOCK = partial(Case, processes=16, increments=True, has_lock_option=True)
+_CHANGE = "modify with a lock and 3 ms of work"
 CASES = {
     "CAS, 1 sync client": Case("cas", 1),
     "CAS, 16 sync clients": Case("cas", 16),
     "lock and unlock, 1 sync client": Case("lock", 1),
     "locked change with 3 ms of work, 16 sync clients": Case("locked-work", 16, increments=True),
+    f"{_CHANGE}, 16 sync clients": _WITH_LOCK("modify-locked-work"),
+    f"{_CHANGE}, beside etcd's short form": _WITH_LOCK("shortest-work"),
+    f"round trip of 20 ms: {_CHANGE}, 16 sync clients": _WITH_LOCK(
+        "modify-locked-work", round_trip_ms=20
+    ),
+    f"round trip of 20 ms: {_CHANGE}, beside etcd's short form": _WITH_LOCK(
+        "shortest-work", round_trip_ms=20
+    ),
     "hot key by update, 16 sync clients": Case("update", 16, increments=True, is_hot=True),
     "hot key by modify, 16 sync clients": Case("modify", 16, increments=True, is_hot=True),
     "hot key by a lock, 16 sync clients": Case("locked", 16, increments=True, is_hot=True),
+    "hot key by modify with a lock, 16 sync clients": _WITH_LOCK("modify-locked", is_hot=True),
 }
 
 
-def _start(trial: Trial) -> tuple[Cluster, list[Program], KVStub]:
+def _start(trial: Trial, round_trip_ms: int) -> tuple[Cluster, list[Program], KVStub]:
     """Start the nodes and clients for all rounds, because that takes longer than a round."""
     keep = trial.kept.enter_context
-    cluster = keep(trial.store.cluster()).start()
+    cluster = keep(trial.store.cluster())
+    if round_trip_ms:
+        keep(relayed(cluster, f"{round_trip_ms / 2}ms"))
+    cluster.start()
     kind, endpoint = "etcd" if cluster.is_etcd else "kvraft", cluster.leader().endpoint
     command = [sys.executable, "-m", "benchmarks.loads.sync_client", kind, endpoint]
     count = min(max(CASES[name].processes for name in trial.cases), trial.sizes["max_callers"])
@@ -56,9 +78,13 @@ def _start(trial: Trial) -> tuple[Cluster, list[Program], KVStub]:
 
 
 def _measure_case(name: str, trial: Trial) -> Iterator[Figure]:
-    case, (cluster, programs, kv) = CASES[name], trial.kept.value
+    case, running = CASES[name], trial.kept.value
+    if case.round_trip_ms not in running:
+        running[case.round_trip_ms] = _start(trial, case.round_trip_ms)
+    cluster, programs, kv = running[case.round_trip_ms]
     programs, reports = programs[: case.processes], []
-    words = case.workload, trial.sizes["limit_s"] if case.is_hot else TIMEOUT_S
+    hot_limit_s = DEFAULT_TIMEOUT_S if case.has_lock_option else trial.sizes["limit_s"]
+    words = case.workload, hot_limit_s if case.is_hot else TIMEOUT_S
 
     async def loop(seconds: float, **options: Any) -> Measured:
         kv.Put(PutRequest(key=COUNTER, value=b"0"), TIMEOUT_S)
@@ -78,12 +104,15 @@ def _measure_case(name: str, trial: Trial) -> Iterator[Figure]:
     yield Figure(name, details[RATE], details)
     if case.is_hot:
         yield Figure(f"{name}: calls that gave up, %", 100 * gave_up / (gave_up + sum(successes)))
+    if case.is_hot and case.has_lock_option:
+        yield Figure(f"{name}: share of the least served client", details[FAIRNESS])
 
 
 def _measure(trial: Trial) -> Iterator[Figure]:
-    trial.kept.value = trial.kept.value or _start(trial)
+    trial.kept.value = trial.kept.value or {}
     for name in trial.cases:
-        yield from _measure_case(name, trial)
+        if trial.store.release is None or not CASES[name].has_lock_option:
+            yield from _measure_case(name, trial)
 
 
 SIZES = {
