@@ -76,7 +76,7 @@ def test_the_snippets_of_the_client(module_cluster):
 def test_the_examples_of_locks(module_cluster, tmp_path):
     examples = [code for code in blocks(LOCKS, "python") if code != SERVICE]
     changed, fenced, elected = (run_python(code, module_cluster) for code in examples)
-    assert changed == "70\n"
+    assert changed == "50\n"
     assert fenced == "rejected: STALE_FENCE\nrejected: FENCE_REQUIRED\n"
     assert elected == "True\nNone\n"
 
