@@ -10,11 +10,14 @@ the most important criterion to the least:
 A disk that hangs repeatedly would rise and fall in this order with each hang, so it counts as a
 slow disk during and between its hangs, unless the leader's disk is delaying proposals.
 
+A successor can also lose its election, for example if it needs the vote of a slow disk. A leader
+that can commit then waits longer and longer before it chooses that follower again.
+
 The leader judges latencies by acknowledgements, so its followers may run any release.
 """
 
 from math import inf
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.consensus.interface import Fitness, Space
 from kvraft.consensus.latency import SLOWER_FACTOR, WriteLatency
@@ -22,6 +25,9 @@ from kvraft.consensus.raft.disk_watch import DiskWatch
 from kvraft.consensus.raft.leader import LeaderState
 from kvraft.consensus.raft.transfer import Transfer
 from kvraft.consensus.shared import Shared
+
+DEFEAT_BACKOFF: Final = 4
+"""Factor by which each further lost election lengthens the pause before the next handover."""
 
 
 class Survey(NamedTuple):
@@ -43,6 +49,17 @@ class Succession:
         self._shared, self._watch, self._transfer = shared, watch, transfer
         self._poll_at = self._tried_at = -inf
         self._tried: dict[str, float] = {}  # when each follower was chosen for the current cause
+        self._chosen: str | None = None  # the successor whose election has not ended yet
+        self._defeats: dict[str, tuple[float, float]] = {}  # the end and length of each pause
+
+    def on_leader(self, name: str) -> None:
+        """Record the winner of an election, which may be this node."""
+        chosen, self._chosen, timing = self._chosen, None, self._shared.timing
+        self._defeats.pop(name, None)
+        if chosen is not None and chosen != name:
+            _, pause_s = self._defeats.get(chosen, (0.0, timing.disk_stall_ms / 1000))
+            pause_s = min(DEFEAT_BACKOFF * pause_s, timing.disk_memory_ms / 1000)
+            self._defeats[chosen] = self._shared.runtime.now() + pause_s, pause_s
 
     def poll(self, leader: LeaderState, now: float) -> None:
         shared, timing = self._shared, self._shared.timing
@@ -66,6 +83,7 @@ class Succession:
             stall_s = 0.0
         if successor := self._successor(leader, survey, now, stall_s):
             self._tried_at = self._tried[successor] = now
+            self._chosen = successor
             cause = self._cause(survey, stall_s)
             shared.runtime.event(f"{cause}: handing leadership over to {successor}", warning=True)
             self._transfer.start(successor, lambda _: None, is_urgent=is_urgent)
@@ -169,6 +187,8 @@ class Succession:
             return is_faster and (space >= own or not self._can_outlast_hang(leader, now, stall_s))
         if leader.stuck_since < inf:
             return self._has_waited_enough(leader, now)
+        if peer in self._defeats and now < self._defeats[peer][0]:
+            return False
         has_more = min(space, self._space_of_majority(survey)) > own
         is_faster = is_faster and not self._may_hang_again(leader, theirs, now)
         return (has_more and not theirs.is_hung) or (is_faster and space >= own)

@@ -45,6 +45,12 @@ def hangs_of_followers_are_forgotten() -> Patch:
     return replaced(Succession, "_may_hang_again", lambda *_: False)
 
 
+@mutant("leadership_settles_if_the_successor_loses_its_elections", "leadership-circles")
+def lost_elections_are_forgotten() -> Patch:
+    """Bug: a leader keeps handing over to a follower that cannot win an election."""
+    return replaced(Succession, "on_leader", lambda *_: None)
+
+
 @mutant("a_leader_with_a_full_disk_hands_over", "healthy-majority-does-not-commit")
 def successor_is_chosen_without_disk_space() -> Patch:
     """Bug: a leader with a full disk never hands over."""

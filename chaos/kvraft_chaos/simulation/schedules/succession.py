@@ -48,6 +48,12 @@ def leadership_settles_if_only_a_slow_minority_has_space(world: World) -> Findin
     return findings(leadership_circles=world["A"].term > term + 2)
 
 
+@schedule(size=5, settings=REPLICA)
+def leadership_settles_if_the_successor_loses_its_elections(world: World) -> Findings:
+    """B needs the slow vote of D, while E gets the fast votes of A and B."""
+    return _endure(world, cut="BC", A=LOW, C=HUNG, D=SLOW, E=LOW)
+
+
 def hang_repeatedly(world: World, hang_s: float, rounds: int) -> None:
     """Let the disk of A work for 8 s and then hang, in each round, while a client writes."""
     for _ in range(rounds):
