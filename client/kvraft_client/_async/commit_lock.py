@@ -5,17 +5,19 @@ or releases the lock, with a request of its own. Safety rests on the commit's fe
 """
 
 from collections.abc import Iterable
+from itertools import accumulate
 from math import inf
 from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
 
 from kvraft.v1 import kv_pb2
 from kvraft_client._arguments.conversions import plain_bytes
+from kvraft_client._arguments.misuse import warn
 from kvraft_client._async.caller import Answered
 from kvraft_client._async.locks import AsyncLock, LockMethods, Names
 from kvraft_client._results.keys import Entry
-from kvraft_client._wire.fences import FenceLike, is_fence, with_fence
-from kvraft_client._wire.requests import Data, as_key
+from kvraft_client._wire.fences import FenceLike, fences_of, is_fence, with_fence
+from kvraft_client._wire.requests import Data, as_key, identity_from, note_cancelled
 from kvraft_client._wire.responses import optional_entry
 from kvraft_client._wire.rpc import Method
 from kvraft_client.errors import NotApplied
@@ -26,8 +28,8 @@ Keys = Data | Iterable[Data]
 Commit = TypeVar("Commit", kv_pb2.TxnRequest, kv_pb2.CompareAndSetRequest)
 Committed = TypeVar("Committed", kv_pb2.TxnResponse, kv_pb2.CompareAndSetResponse)
 
-GRANT_KEYS = 64
-"""The most keys whose entries a lock request may ask for. Further keys are read as usual."""
+GRANT_KEYS, GRANT_KEY_BYTES = 64, 8 << 10
+"""Limits on the keys whose entries a lock request may ask for. Further keys are read as usual."""
 RESPONSE_S = 1.0
 """Seconds within which a healthy cluster responds. A call with a deadline waits this much longer
 for the response to its last request, whose outcome would otherwise be unknown.
@@ -51,7 +53,8 @@ class CommitLock:
         self._caller, self._mutations = client._caller, client._mutations  # noqa: SLF001 - same package
         is_one = plain_bytes(read) is not None or not isinstance(read, Iterable)
         keys: Any = [read] if is_one else read
-        self._reads = tuple(dict.fromkeys(map(as_key, keys)))[:GRANT_KEYS]
+        reads = tuple(dict.fromkeys(map(as_key, keys)))[:GRANT_KEYS]
+        self._reads = reads[: sum(size <= GRANT_KEY_BYTES for size in accumulate(map(len, reads)))]
         if isinstance(lock, AsyncLock):
             self._lock = lock
         elif is_fence(lock):
@@ -63,6 +66,8 @@ class CommitLock:
             self._lock = client.lock(lock, wait=None if timeout is None else inf, timeout=timeout)
         self._lock.dedicate(self._caller)
         self._wait_s: float | None = None
+        self._applied: kv_pb2.Identity | None = None
+        """The request ID of the commit, once that has been applied."""
 
     def limit_wait(self, wait_s: float) -> bool:
         """Limit the wait for the lock. Return False instead if the lock has its own `wait`."""
@@ -83,7 +88,13 @@ class CommitLock:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await self._lock.__aexit__(kind, error, trace)
+        try:
+            await self._lock.__aexit__(kind, error, trace)
+        except BaseException as interruption:
+            # Without a request ID, a cancellation would mean that the write was never sent.
+            if self._applied is not None and (identity := identity_from(self._applied)):
+                note_cancelled(interruption, identity)
+            raise
 
     def take_entries(self) -> GrantedEntries | None:
         """Return the entries of the grant, if it has any. They serve only the first attempt."""
@@ -105,6 +116,8 @@ class CommitLock:
         hold. After any other outcome, the lock is kept for a retry or for the end of the block.
         """
         lock = self._lock
+        if fence is not None and not fences_of(fence):
+            warn("fence= is empty, so only lock= protects this write: pass a lock that you hold")
         fence = with_fence(lock, fence)
         request.release.CopyFrom(lock.commit_started())
         try:
@@ -113,6 +126,7 @@ class CommitLock:
             lock.commit_failed()
             raise
         if answer.result.succeeded:
+            self._applied = request.identity
             lock.commit_applied(released=answer.result.released)
         else:
             lock.commit_failed()

@@ -56,6 +56,8 @@ class ServiceLimits:
     """
     grant_keys: int = 64
     """Maximum number of keys whose entries a lock request can ask for."""
+    grant_key_bytes: int = 8 << 10
+    """Maximum total size of those keys, which stay in memory while the request waits."""
     grant_bytes: int = 64 << 10
     """Maximum size of the keys and values in a lock's grant. Larger entries are left out."""
     contended: int = 1_000

@@ -174,6 +174,7 @@ class LockService:
         require(too_many("reads", len(request.reads), self.calls.limits.grant_keys))
         for key in (keys := tuple(request.reads)):
             require(name_refusal("reads", key, self._limits.key_bytes))
+        require(too_large("reads", sum(map(len, keys)), self.calls.limits.grant_key_bytes))
         return AcquireCall(command, partial(self._write_state_and_entries, keys))
 
     def confirm(self, request: lock_pb2.ConfirmRequest) -> CommandCall[lock_pb2.ConfirmResponse]:

@@ -11,12 +11,14 @@ import pytest
 
 from kvraft.v1 import session_pb2
 from kvraft_client import (
+    Applied,
     AsyncClient,
     Client,
     Conflict,
     Exhausted,
     LockLost,
     LockTimeout,
+    MisleadingUse,
     OutcomeUnknown,
 )
 from tests.harness.waiting import eventually, own_time, until
@@ -251,6 +253,38 @@ async def test_a_cancellation_releases_the_lock(node, form, step):
             await task
         assert hasattr(raised.value, "identity") == (step == "commit")
         await eventually(lambda: not node.store.lock_requests)
+
+
+@pytest.mark.asyncio
+@every_form
+@pytest.mark.parametrize("sessions", [True, False])
+async def test_a_cancellation_during_the_release_names_the_applied_commit(node, form, sessions):
+    may_release = threading.Event()
+    node.script[COMMITS[form]] = [ignoring("release")]
+    node.script["Release"] = [lambda *_: may_release.wait(20) and None]
+    async with AsyncClient(node.endpoint, sessions=sessions) as kv:
+        task = asyncio.create_task(change_async(kv, form, lock="l"))
+        await eventually(lambda: node.named("Release"))
+        task.cancel()
+        may_release.set()
+        with pytest.raises(asyncio.CancelledError) as raised:
+            await task
+        assert isinstance(await kv.outcome(raised.value.identity), Applied)
+    assert value(node) == b"2"
+
+
+@every_form
+def test_an_empty_fence_is_reported_beside_the_lock(node, form):
+    with Client(node.endpoint) as kv, pytest.warns(MisleadingUse, match="fence= is empty"):
+        change_with(kv, form, lock="l", fence=[])
+
+
+def test_long_keys_beyond_the_limit_of_a_lock_request_are_read_as_usual(node):
+    keys = [letter * 1_700 for letter in "abcde"]
+    node.store.put(keys[-1].encode(), b"last")
+    with Client(node.endpoint) as kv, kv.transaction(lock="l", read=keys) as t:
+        assert t.get(keys[-1]).value == b"last"
+    assert len(node.named("Acquire")[0].reads) == 4
 
 
 @pytest.mark.asyncio

@@ -90,7 +90,9 @@ async def test_entries_beyond_the_size_limit_are_left_out(wire: Wire, limits, ex
 
 
 @pytest.mark.parametrize(
-    "reads", [[b"k"] * 65, [b""], [b"k" * 2_049]], ids=["many", "empty", "long"]
+    "reads",
+    [[b"k"] * 65, [b""], [b"k" * 2_049], [b"k" * 1_700] * 5],
+    ids=["many", "empty", "long", "long together"],
 )
 async def test_invalid_reads_are_refused_before_the_lock_is_requested(wire: Wire, reads):
     failure = await failing(acquire(wire, *reads).read())
