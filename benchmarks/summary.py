@@ -14,6 +14,8 @@ PAGES = (ROOT / "README.md", ROOT / "docs" / "performance.md")
 ROW = re.compile(r"^\| ([^|\n]+) \| (?:[\d,.]+|-) \| (?:[\d,.]+|-) \|", re.MULTILINE)
 ORIGIN = "origin"
 """The name of the marker that receives the releases and the machine of a page's figures."""
+FSYNC = re.compile(r" with a median fdatasync of [\d.]+ ms")
+"""This part of a caption varies between the tables of one machine."""
 
 
 class Medians(NamedTuple):
@@ -30,6 +32,7 @@ def medians() -> dict[str, Medians]:
             line.split(" | ") for line in re.findall(r"^\| (.+) \|$", text, re.MULTILINE)
         )
         release, machine = tables.origin_of(text)
+        machine = FSYNC.sub("", machine)
         for column, store in enumerate(head):
             if store.startswith("etcd"):
                 origin = f"Measured with kvraft {release} and {store} on {machine}."
