@@ -1,27 +1,34 @@
 """A pytest plugin for the tests of a release: it selects those that use only public names, and
 writes their outcomes to `outcomes.json`.
 
-A test counts as private if it, or anything of its own module that it refers to, names a private
-module of the client or a private attribute. Shared fixtures may use such names to shorten waits.
+A test uses a name if the test, or anything of its own module that it refers to, contains that name.
+
+- A test that uses a private module or attribute is deselected.
+- A test that uses the server's internals, usually to prepare a fault, runs until they change.
+  It is "outdated" if it raises one of `OUTDATED_ERRORS`. A failed assertion is still a failure.
+- If a module's import fails in a statement of these two kinds, its other tests still run.
 """
 
 import ast
 import json
 import re
+import sys
 from functools import cache
+from types import ModuleType
 
 import pytest
 
 PRIVATE_PATH = re.compile(r"kvraft_client[\w.]*\.(_[a-z]|$)")
 """The path of a private module, or the beginning of a formatted string with one."""
-
-OUTDATED_FIXTURES = {"patient_close"}
-"""The shared fixtures of the last release that patch a private name which has moved since."""
+SERVER_PATH = re.compile(r"kvraft\.(?!(v1|etcd|pytest_plugin)\b)")
+"""A path in the server's package, except for the gRPC stubs and the pytest plugin."""
+OUTDATED_ERRORS = (AttributeError, ImportError, NameError, TypeError)
+"""The errors that a changed name or signature causes."""
 
 outcomes = {}
 
 
-def _is_private(node):
+def is_private(node):
     match node:
         case ast.Attribute(value=ast.Name(id="self")):
             return False
@@ -29,57 +36,108 @@ def _is_private(node):
             return re.match("_[a-z]", name, re.IGNORECASE) is not None
         case ast.Constant(value=str(text)):
             return PRIVATE_PATH.search(text) is not None
-        case ast.ImportFrom(module=module, names=names):
-            return any(PRIVATE_PATH.match(f"{module}.{each.name}") for each in names)
-    return False
+    return _imports(node, PRIVATE_PATH)
 
 
-def _definitions(source):
-    """Yield each name that a module defines, with its definition."""
+def is_of_server(node):
+    match node:
+        case ast.Attribute(attr="machine" | "services"):
+            return True
+        case ast.Attribute(attr="node", value=ast.Attribute(attr="store") | ast.Name(id="store")):
+            return True
+        case ast.Call(func=ast.Attribute(attr="setattr"), args=[ast.Constant(value=str(path)), *_]):
+            return SERVER_PATH.match(path) is not None
+    return _imports(node, SERVER_PATH)
+
+
+def is_internal(node):
+    return is_private(node) or is_of_server(node)
+
+
+def _imports(node, path):
+    return isinstance(node, ast.ImportFrom) and any(
+        path.match(f"{node.module}.{each.name}") for each in node.names
+    )
+
+
+def _statements(source):
+    """Yield each statement with the names that it defines, and split each import by name."""
     for node in ast.parse(source).body:
         match node:
-            case ast.ImportFrom(module=module, names=names):
+            case ast.ImportFrom(module=module, names=names, level=level):
                 for each in names:
-                    yield each.asname or each.name, ast.ImportFrom(module, [each], 0)
+                    single = ast.copy_location(ast.ImportFrom(module, [each], level), node)
+                    yield single, {each.asname or each.name}
             case ast.Assign(targets=targets):
-                for each in ast.walk(ast.Tuple(targets, ast.Store())):
-                    if isinstance(each, ast.Name):
-                        yield each.id, node
-            case (
-                ast.FunctionDef(name=name)
-                | ast.AsyncFunctionDef(name=name)
-                | ast.ClassDef(name=name)
-            ):
-                yield name, node
+                parts = ast.walk(ast.Tuple(targets, ast.Store()))
+                yield node, {each.id for each in parts if isinstance(each, ast.Name)}
+            case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+                yield node, {node.name}
+            case _:
+                yield node, set()
 
 
 @cache
-def private_names(source):
-    """Return the top-level names of a module that depend on private names."""
-    private, uses = set(), {}
-    for name, definition in _definitions(source):
-        nodes = list(ast.walk(definition))
-        if any(map(_is_private, nodes)):
-            private.add(name)
-        uses[name] = {each.id for each in nodes if isinstance(each, ast.Name)}
-        uses[name] |= {each.arg for each in nodes if isinstance(each, ast.arg)}  # fixtures
-    while more := {name for name in uses.keys() - private if uses[name] & private}:
-        private |= more
-    return private
+def names_using(is_wanted, source):
+    """Return the top-level names of a module that depend on a syntax node which `is_wanted`."""
+    found, uses = set(), {}
+    for statement, names in _statements(source):
+        nodes = list(ast.walk(statement))
+        if any(map(is_wanted, nodes)):
+            found |= names
+        used = {each.id for each in nodes if isinstance(each, ast.Name)}
+        used |= {each.arg for each in nodes if isinstance(each, ast.arg)}  # fixtures
+        uses |= dict.fromkeys(names, used)
+    while more := {name for name in uses.keys() - found if uses[name] & found}:
+        found |= more
+    return found
+
+
+def _import_public_part(collector):
+    """Return a test module without its failing internal statements, or None if others fail too."""
+    source = collector.path.read_text()
+    module = ModuleType(collector.nodeid.removesuffix(".py").replace("/", "."))
+    module.__file__ = str(collector.path)
+    sys.modules[module.__name__] = module
+    for statement, names in _statements(source):
+        try:
+            exec(compile(ast.Module([statement], []), module.__file__, "exec"), vars(module))
+        except Exception:  # noqa: BLE001 - pytest reports the import's original error
+            if names.isdisjoint(names_using(is_internal, source)):
+                return None
+            for name in filter(collector.funcnamefilter, names):
+                outcomes[f"{collector.nodeid}::{name}"] = "outdated"
+    return module
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector):
+    report = yield
+    is_failed_module = report.failed and isinstance(collector, pytest.Module)
+    if is_failed_module and (module := _import_public_part(collector)):
+        collector.obj = module
+        return pytest.CollectReport(collector.nodeid, "passed", None, list(collector.collect()))
+    return report
 
 
 def pytest_collection_modifyitems(config, items):
-    def is_private(item):
+    def uses(is_wanted, item):
         own = item.nodeid.split("::")[1].partition("[")[0]
-        private = private_names(item.path.read_text()) | OUTDATED_FIXTURES
-        return not private.isdisjoint([own, *item.fixturenames])
+        names = names_using(is_wanted, item.path.read_text())
+        return not names.isdisjoint([own, *item.fixturenames])
 
-    config.hook.pytest_deselected(items=[each for each in items if is_private(each)])
-    items[:] = [each for each in items if not is_private(each)]
+    config.hook.pytest_deselected(items=[each for each in items if uses(is_private, each)])
+    items[:] = [each for each in items if not uses(is_private, each)]
+    for item in items:
+        if uses(is_of_server, item):
+            reason = "the server's internals have changed"
+            item.add_marker(pytest.mark.xfail(reason=reason, raises=OUTDATED_ERRORS, strict=False))
 
 
 def pytest_runtest_logreport(report):
-    if report.failed or report.when == "call":
+    if report.skipped and hasattr(report, "wasxfail"):
+        outcomes[report.nodeid] = "outdated"
+    elif report.failed or report.when == "call":
         outcomes[report.nodeid] = report.outcome
 
 
