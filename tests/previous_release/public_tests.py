@@ -130,7 +130,7 @@ def pytest_collection_modifyitems(config, items):
     items[:] = [each for each in items if not uses(is_private, each)]
     for item in items:
         if uses(is_of_server, item):
-            reason = "the server's internals have changed"
+            reason = "it uses the server's internals"
             item.add_marker(pytest.mark.xfail(reason=reason, raises=OUTDATED_ERRORS, strict=False))
 
 
