@@ -21,7 +21,7 @@ def hint(state_bytes, free_bytes):
     low = Code.LEADER_DISK_LOW.of(free_bytes=free_bytes, needed_bytes=1)
     disk = Mock(stops_growth=None if free_bytes is None else low, stops_log=None)
     admission = SpaceGuard(RequestLimits(state_bytes=10), ReplicaLimits(), disk)
-    denied = admission.check(Put(b"k", b"v"), type("State", (), {"state_bytes": state_bytes})())
+    denied = admission.check(Put(b"k", b"v"), Mock(keys=Mock(size_bytes=state_bytes)))
     (detail,) = status_of(failure_error(denied), {}).details
     return error_pb2.ErrorInfo.FromString(detail.value).metadata.get("retry_after_ms")
 
