@@ -6,7 +6,14 @@ import pytest
 
 from kvraft_client.testing import SearchError, find_races
 from kvraft_client.testing.races import search
-from tests.support.client.race_model import orders_of, outcomes_of, random_program, scenario_of
+from tests.support.client.race_model import (
+    Op,
+    Program,
+    orders_of,
+    outcomes_of,
+    random_program,
+    scenario_of,
+)
 
 MAX_RUNS = 200_000
 SHORT = 7, 26, 29, 34, 39, 41, 48, 65, 73, 142
@@ -42,6 +49,12 @@ def compare(program, monkeypatch):
 @pytest.mark.parametrize("seed", SHORT)
 def test_a_small_program_has_the_outcomes_of_the_model(seed, monkeypatch):
     compare(random_program(seed, size=2), monkeypatch)
+
+
+def test_a_crash_at_the_moment_at_which_another_function_wakes(monkeypatch):
+    sleep = Op("sleep", ms=5_300)
+    functions = (sleep, Op("create", "y", "2", ms=3_700)), (sleep,)
+    compare(Program(functions, has_setup_key=True, faults=("crash",)), monkeypatch)
 
 
 def affordable_program(number):

@@ -417,7 +417,8 @@ class Steps:
             self.scheduler.settle()
 
     def _opens(self, racer: Racer, gate: Gate) -> bool:
-        if racer.has_crashed:
+        # A fault at an earlier gate ends leases, and passes the other new gates meanwhile.
+        if racer.has_crashed or not gate.is_new:
             return False
         gate.is_new = False
         self.footprints.add(of_function(racer.name))
