@@ -61,7 +61,7 @@ class DiskSpace:
         self.drops_entries = False
         """Whether this follower has stopped storing the leader's data, so its state is stale."""
         self._full_below = 0
-        self._is_dispensable = False  # whether the other voters with enough space are a majority
+        self._is_dispensable = False  # whether a majority stores entries without this node
         self._low_majority: Problem | None = None
         self._full_majority: Problem | None = None
 
@@ -146,7 +146,8 @@ class DiskSpace:
         low, full = blocking(Level.LOW), blocking(Level.FULL)
         self._low_majority = Code.QUORUM_DISK_LOW.of(members=low) if low else None
         self._full_majority = Code.QUORUM_DISK_FULL.of(members=full) if full else None
-        fresh = (self._reports.received_since(it, now - FRESH_S) for it in levels if not levels[it])
+        storing = (name for name in levels if not levels[name] and self._reports.can_store(name))
+        fresh = (self._reports.received_since(name, now - FRESH_S) for name in storing)
         serving = sum(report is not None and report.reaches_majority for report in fresh)
         self._is_dispensable = 2 * serving > 1 + len(voters)
         self._decide()

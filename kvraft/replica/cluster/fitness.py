@@ -11,17 +11,6 @@ from kvraft.replica.node_view import NodeView
 from kvraft.replica.peer_messages import HasRoom, encode
 
 _SPACES: Final = {Level.FULL: Space.FULL, Level.LOW: Space.LOW}
-_NOT_STORING: Final = frozenset(
-    (
-        Code.DISK_HUNG,
-        Code.DISK_FULL,
-        Code.JOINING,
-        Code.MOVE_UNCONFIRMED,
-        Code.DUPLICATE_PROCESS,
-        Code.LOST_ENTRIES,
-    )
-)
-"""The warnings of a node that cannot help to commit entries."""
 
 
 class FitnessReports:
@@ -53,7 +42,7 @@ class FitnessReports:
         consensus, since = self._node.consensus, self._node.now() - FRESH_S
         mute = {name for name, hello in consensus.known_peers().items() if not says(hello)}
         return tuple(
-            (peer.name, _NOT_STORING.isdisjoint(self._reports.warnings_of(peer.name)))
+            (peer.name, self._reports.can_store(peer.name))
             for peer in consensus.status().peers
             if peer.connected
             and (peer.name in mute or self._reports.received_since(peer.name, since))

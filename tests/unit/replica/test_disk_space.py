@@ -28,6 +28,7 @@ from tests.harness.paths import ROOT
 
 MIB = 1 << 20
 LOW, FULL = (code.of(free_mib=1, needed_mib=2) for code in (Code.DISK_LOW, Code.DISK_FULL))
+HUNG = Code.DISK_HUNG.of(node="n3", operation="log write", seconds=2)
 PUT, DELETE = Put(b"k", b"v"), Delete(b"k")
 
 
@@ -201,13 +202,14 @@ def test_a_follower_reports_low_space_at_the_next_tick(follower):
     assert [decode(sent).free_disk_bytes for _, sent in consensus.sent] == [None, 20 * MIB]
 
 
-def test_a_follower_keeps_room_for_a_snapshot_unless_the_quorum_needs_it(follower):
+@pytest.mark.parametrize("problem", [LOW, HUNG], ids=["low", "hung"])
+def test_a_follower_keeps_room_for_a_snapshot_unless_the_quorum_needs_it(follower, problem):
     hear(follower, "n2")
     hear(follower, "n3")
     follower.set_disk(100)
     assert follower.consensus.kept_free == 32 * MIB
 
-    hear(follower, "n3", LOW)
+    hear(follower, "n3", problem)
     follower.tick()
     assert follower.consensus.kept_free == 0
 
