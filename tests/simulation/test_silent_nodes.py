@@ -10,7 +10,7 @@ from kvraft_chaos.simulation.cluster.rpc import SimulatedCall
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_client import KvraftError, NoQuorum, OutcomeUnknown
-from kvraft_client._policy.silence import UNREACHABLE_PAUSE_S
+from kvraft_client._policy.silence import OVERDUE_S, STATUS_DUE_S, UNREACHABLE_PAUSE_S
 from tests.support.client.simulated_cluster import shipped_cluster
 
 
@@ -56,6 +56,31 @@ def test_every_client_is_served_soon_after_the_election(cluster, fault, of_leade
     trial = SilenceTrial(cluster.world, cluster.grpc, RandomStream(1, fault), "trial")
     trial.run(fault, of_leader=of_leader)
     assert cluster.world.violations == []
+
+
+def test_a_call_leaves_an_isolated_follower_with_the_longest_election_timeout(cluster):
+    process, kv = cluster.connect(first="A")
+    put(cluster, process, kv)
+    cluster.world.lead("B")
+    cluster.world["A"].engine()._elections._drawn_timeout = 1.0
+    cluster.world.run(0.2)
+    cluster.world.cut_off("A")
+    put(cluster, process, kv, limit=1.2)
+
+
+def test_a_watch_leaves_a_silent_node_as_soon_as_a_heartbeat_is_due(cluster, streams):
+    process, kv = cluster.connect(first="A")
+    watching(cluster, process, kv)
+    cluster.world.lead("B")
+    streams.clear()
+    cluster.world.until(lambda: ("A", "Status") in streams, 2.0)
+    cluster.world.run(0.05)
+    cluster.world["A"].pause()
+    streams.clear()
+    cluster.world.until(lambda: ("A", "Status") in streams, 1.0)
+    asked_at = cluster.world.now
+    cluster.world.until(lambda: any(node != "A" for node, _ in streams), 1.0)
+    assert STATUS_DUE_S <= cluster.world.now - asked_at < OVERDUE_S - 0.02
 
 
 def test_a_write_after_a_pause_does_not_wait_for_its_idle_stream_to_close(cluster):

@@ -24,6 +24,7 @@ from kvraft_client._policy.silence import (
     BALANCER_DIAL_S,
     HEARTBEAT_S,
     OVERDUE_S,
+    STATUS_DUE_S,
     STATUS_LIMIT_S,
     STREAM_DIAL_S,
     UNREACHABLE_PAUSE_S,
@@ -129,10 +130,13 @@ class Liveness:
                     return
                 due_at, address = min(due)
                 pause_s = min(due_at - state.now(), HEARTBEAT_S)
-                if pause_s <= 0:
-                    self._ask(address)
-                    pause_s = HEARTBEAT_S
+                if pause_s > 0:
+                    continue
+                self._ask(address)
             self._tasks.start()
+            if self._tasks.sleep(STATUS_DUE_S) and address in self._asked_at:
+                self.check(address)
+            pause_s = HEARTBEAT_S - STATUS_DUE_S
 
     def _end_beats(self, heart: int) -> None:
         if self._heart == heart:
