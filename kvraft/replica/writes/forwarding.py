@@ -3,7 +3,6 @@
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from math import inf
 from typing import NamedTuple, TypeVarTuple
 
 from kvraft.consensus.interface import Consensus
@@ -150,8 +149,8 @@ class Forwarder:
         """Peers that lost a connection to this node, and may not be fully reconnected yet."""
         self.forwarded = 0
         self._leader: str | None = None
-        self._silent_at = inf
-        """Time at which this node stops waiting for responses from former leaders."""
+        self._former_leaders: dict[str, float] = {}
+        """The time at which this node stops waiting for the responses of each former leader."""
 
     @property
     def unanswered(self) -> int:
@@ -249,16 +248,23 @@ class Forwarder:
         text = f"the connection to the leader {peer} broke after the command was forwarded"
         self._give_up(peer, text)
 
-    def on_following(self, leader: str | None, now: float) -> None:
-        """Start the timeout for commands that were forwarded to the previous leader."""
-        self._leader, self._silent_at = leader, now + self._limits.deposed_ms / 1000
+    def on_following(self, leader: str | None, now: float, silent_s: float) -> None:
+        """Start the timeout for commands that were forwarded to the previous leader, which has
+        already been silent for `silent_s`.
+        """
+        if self._leader is not None:
+            wait_s = self._limits.deposed_ms / 1000
+            self._former_leaders[self._leader] = now + min(wait_s, 2 * wait_s - silent_s)
+        if leader is not None:
+            self._former_leaders.pop(leader, None)
+        self._leader = leader
 
     def step(self, now: float) -> None:
         """Send queued responses, and fail commands that a former leader did not answer in time."""
         self.answers.step(now)
-        if now >= self._silent_at:
-            self._silent_at = inf
-            for peer in {sent.peer for sent in self._sent.values()} - {self._leader}:
+        for peer, ends_at in list(self._former_leaders.items()):
+            if now >= ends_at:
+                del self._former_leaders[peer]
                 text = f"the former leader {peer} did not respond to the forwarded command"
                 self._give_up(peer, text)
 

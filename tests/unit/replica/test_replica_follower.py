@@ -153,11 +153,21 @@ def test_a_leader_that_was_deposed_has_a_moment_to_answer(follower):
     assert outcome == []
 
     follower.replica.on_following("n3", 2, "heard n3")
-    follower.tick(seconds=0.4)
     later = follower.submit(Put(b"k", b"v"))
     follower.tick(seconds=0.2)
     assert [each.outcome for each in outcome] == [Outcome.UNKNOWN]
     assert later == []
+
+
+@pytest.mark.parametrize(("silent_s", "wait_s"), [(0.5, 0.5), (0.9, 0.1)])
+def test_the_wait_for_a_former_leader_ends_after_a_second_of_silence(follower, silent_s, wait_s):
+    outcome = follower.submit(Put(b"k", b"v"))
+    follower.replica.on_following(None, 1, "silence", silent_s)
+    follower.tick(seconds=wait_s - 0.05)
+    assert outcome == []
+
+    follower.tick(seconds=0.1)
+    assert [each.outcome for each in outcome] == [Outcome.UNKNOWN]
 
 
 def test_a_leader_that_leads_again_is_waited_for(follower):
