@@ -1,6 +1,6 @@
 """A closed cluster of a release is upgraded under that release's client and clientv3.
 
-The upgrade from 0.6 also switches the cluster version.
+If the release has an older cluster version, the upgrade also switches that version.
 """
 
 import sys
