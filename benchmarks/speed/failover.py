@@ -111,10 +111,14 @@ async def _failover_s(
 
 
 def _idle_failovers(cluster: Cluster, trial: Trial) -> Iterator[Figure]:
-    remaining = trial.sizes["idle_pauses"]
+    """The delay depends on the time until a client's next heartbeat, so each failure of a round
+    falls into a different part of the heartbeat interval.
+    """
+    remaining = pauses = trial.sizes["idle_pauses"]
     while remaining:
         leader = cluster.start().leader()
-        took_s = one_loop.run(_idle_failover_s(cluster, leader, trial.sizes["settle_s"]))
+        settle_s = trial.sizes["settle_s"] * (1 + (remaining - random.random()) / pauses)
+        took_s = one_loop.run(_idle_failover_s(cluster, leader, settle_s))
         remaining -= bool(took_s)
         for name, seconds in took_s.items():
             yield Figure(f"{IDLE}, {name} after SIGSTOP of the leader, s", seconds)
@@ -137,8 +141,7 @@ async def _idle_failover_s(cluster: Cluster, leader: Node, settle_s: float) -> d
         for kind in () if cluster.is_etcd else (AsyncClient, Client):
             groups[f"`{kind.__name__}`"] = await enter(python_clients(kind, cluster.endpoints))
         waits = {f"{by}: {it}": wait for by, group in groups.items() for it, wait in group.items()}
-        # The random part spreads the failures over the interval of the clients' heartbeats.
-        await asyncio.sleep(settle_s * (1 + random.random()))
+        await asyncio.sleep(settle_s)
         was_leader = await asyncio.to_thread(leader.is_leader)
         failed = time.monotonic()
         leader.send_signal(signal.SIGSTOP)
@@ -168,5 +171,5 @@ async def _until_success(call: Put) -> None:
         each.cancel()
 
 
-SIZES = {"kills": (4, 1), "pauses": (1, 1), "idle_pauses": (3, 1), "settle_s": (1.0, 0.1)}
+SIZES = {"kills": (4, 1), "pauses": (1, 1), "idle_pauses": (5, 1), "settle_s": (1.0, 0.1)}
 PART = Part(_measure, SIZES, [*CASES, IDLE])
