@@ -98,8 +98,8 @@ class ReplicaLimits:
     """
     deposed_ms: int = 500
     """Time that a follower waits for a former leader to respond to forwarded commands. The follower
-    then reports their outcome as UNKNOWN. The wait ends earlier once that leader has been silent
-    for twice this time.
+    then reports their outcome as UNKNOWN. After the follower's own election timeout, the wait ends
+    as soon as that leader has been silent for twice this time.
     """
     retry_requests: int = 20_000
     """Maximum number of writes of etcd clients, and separately of their reads, that wait on a node

@@ -134,8 +134,11 @@ class Liveness:
                     continue
                 self._ask(address)
             self._tasks.start()
-            if self._tasks.sleep(STATUS_DUE_S) and address in self._asked_at:
-                self.check(address)
+            if self._tasks.sleep(STATUS_DUE_S):
+                with state.lock:
+                    if address in self._asked_at:
+                        self._doubt(address)
+                self._tasks.start()
             pause_s = HEARTBEAT_S - STATUS_DUE_S
 
     def _end_beats(self, heart: int) -> None:
