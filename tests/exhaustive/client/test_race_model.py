@@ -57,6 +57,12 @@ def test_a_crash_at_the_moment_at_which_another_function_wakes(monkeypatch):
     compare(Program(functions, has_setup_key=True, faults=("crash",)), monkeypatch)
 
 
+@pytest.mark.parametrize("fault", ["lost_response", "late_request"])
+def test_another_function_runs_between_a_failed_call_and_the_following_code(fault, monkeypatch):
+    functions = (Op("put", "x", "0"), Op("effect")), (Op("get", "x"), Op("effect"))
+    compare(Program(functions, has_setup_key=False, faults=(fault,)), monkeypatch)
+
+
 def affordable_program(number):
     """Return a random program whose full search takes seconds, or about a minute with locks."""
     has_locks = number % 40 == 39

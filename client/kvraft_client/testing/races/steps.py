@@ -359,9 +359,13 @@ class Steps:
         responses = self._responses
         if injection is None or injection.is_applied:
             self._apply(racer, call, racer.calls[call])
+        if injection is not None and injection.name in {"stall", "crash"}:
+            when = "it gets the response" if injection.is_applied else f"its {name_of(call.method)}"
+            self._stop(racer, call, injection, f"before {when}")
+            return
         if injection is not None:
             self._fail_call(racer, call, injection)
-        elif not racer.has_crashed:
+        if not racer.has_crashed:
             call.is_held, call.is_gated = False, True
             gate = Gate(f"its {name_of(call.method)}", call.release, self.scheduler.now)
             gate.covered = injections.keys() & {"!stall", "!crash"}
@@ -532,17 +536,13 @@ class Steps:
         self._end_leases(leases)
 
     def _fail_call(self, racer: Racer, call: Call, injection: faults.Injection) -> None:
-        if injection.name in {"stall", "crash"}:
-            when = "it gets the response" if injection.is_applied else f"its {name_of(call.method)}"
-            self._stop(racer, call, injection, f"before {when}")
-            return
         if not injection.is_applied:
             text = request_text(call.method, call.request)
             self.listing.append(Step(racer.name, text, call.line, "not applied"))
         if injection.name == "late_request":
             self._late = racer, call.copy(), racer.calls[call]
         self._begin_fault(racer.name, injection, _LOSSES[injection.name])
-        call.abort(faults.error_of(injection.name))
+        call.fail(faults.error_of(injection.name))
 
     def _stop(self, racer: Racer, step: Call | Gate, fault: faults.Injection, when: str) -> None:
         """Stall or crash a function before one of its steps."""

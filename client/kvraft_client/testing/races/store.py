@@ -73,17 +73,17 @@ class Call:
         self.is_held = self.is_gated = False
         self.on_news()
 
-    def abort(self, error: CallFailed) -> None:
-        """End the call with an error, and discard its unread responses."""
+    def fail(self, error: CallFailed) -> None:
+        """Replace the unread responses by an error, which the client reads after `release`."""
         if self.served is not None:
             self.served.cancel()
         self.on_response = lambda _: None
         self.inbox = deque([error])
-        self.release()
 
     def cancel(self) -> None:
         """End the call from the client's side."""
-        self.abort(CallFailed(grpc.StatusCode.CANCELLED, "the call was cancelled"))
+        self.fail(CallFailed(grpc.StatusCode.CANCELLED, "the call was cancelled"))
+        self.release()
 
 
 class Lease(NamedTuple):
