@@ -288,6 +288,8 @@ def test_a_viewer_logs_in_sees_no_controls_and_logs_out(console, visit, cluster,
         assert other.access.whoami().user == "vera"
         with pytest.raises(Unauthenticated):
             copy.access.whoami()
+    # A periodic request is refused if it falls between the end of the login and the reload.
+    console.page.complaints[:] = [it for it in console.page.complaints if "status of 401" not in it]
 
 
 def test_a_user_of_some_prefixes_is_never_refused_until_revoked(console, visit, kv):
