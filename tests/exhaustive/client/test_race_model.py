@@ -63,6 +63,19 @@ def test_another_function_runs_between_a_failed_call_and_the_following_code(faul
     compare(Program(functions, has_setup_key=False, faults=(fault,)), monkeypatch)
 
 
+def test_a_stall_between_the_call_and_the_code_of_another_function(monkeypatch):
+    writer = Op("effect"), Op("sleep", ms=700), Op("put", "x", "2", ms=3_700), Op("effect")
+    functions = (Op("get", "x"), Op("effect")), writer
+    compare(Program(functions, has_setup_key=False, faults=("stall",)), monkeypatch)
+
+
+def test_a_crash_after_a_release_is_the_only_fault_of_its_run():
+    function, outcomes = (Op("lock"), Op("unlock")), set()
+    program = Program((function, function), has_setup_key=False, faults=("crash",))
+    find_races(scenario_of(program, outcomes), faults=program.faults, max_switches=1)
+    assert outcomes == outcomes_of(program)
+
+
 def affordable_program(number):
     """Return a random program whose full search takes seconds, or about a minute with locks."""
     has_locks = number % 40 == 39

@@ -221,7 +221,8 @@ class Steps:
 
     def _kind_of(self, racer: Racer, pause: Pause | None) -> Kind:
         """Classify a function's turn that follows a pause. Code commutes with the call of another
-        function, so an order that runs the code before that call has the same outcome.
+        function, so an order that runs the code before that call has the same outcome. A stall
+        before the code does not commute, because it ends leases.
         """
         if pause is None:
             return Kind.TURN
@@ -230,7 +231,8 @@ class Steps:
             is_alone = len(racer.pending) == 1 and racer.wake_at >= self.horizon()
             return Kind.DUPLICATE if is_alone else Kind.TURN
         is_code = not racer.has_started or (racer.gates and not racer.held)
-        return Kind.COMMUTED if is_after_call and is_code else Kind.TURN
+        commutes = is_after_call and is_code and not self._may_stall(racer)
+        return Kind.COMMUTED if commutes else Kind.TURN
 
     def take_turn(self, options: dict[str, Option]) -> None:
         """Choose and take one of the turns that `options()` has returned."""
@@ -353,6 +355,8 @@ class Steps:
             if each.name in self._fault_names
         }
         injection = injections.get(self.order.choose(Point.CALL, racer.name, situation, options))
+        if injection is not None:
+            self.fault = injection.name  # Gates that the call opens must offer no second fault.
         if injection is not None and injection.name == "expire":
             self._expire_keys(injection)
             injection = None
@@ -485,6 +489,13 @@ class Steps:
 
     def _may_fail(self) -> bool:
         return bool(self._fault_names) and self.fault is None
+
+    def _may_stall(self, racer: Racer) -> bool:
+        """Return whether a stall of a function could now end a lease."""
+        if not self._may_fail() or "stall" not in self._fault_names:
+            return False
+        holdings = self._holdings({*racer.links, *(it for it in self.links if it.has_setup_leases)})
+        return bool(holdings.own or holdings.of_setup)
 
     def depend_on_leases(self, name: str) -> None:
         """Add all that a stall of a function can end to the footprint of the current turn."""
