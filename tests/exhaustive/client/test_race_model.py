@@ -6,6 +6,7 @@ import pytest
 
 from kvraft_client.testing import SearchError, find_races
 from kvraft_client.testing.races import search
+from kvraft_client.testing.races.orders import Kind, Replay
 from tests.support.client.race_model import (
     Op,
     Program,
@@ -74,6 +75,52 @@ def test_a_crash_after_a_release_is_the_only_fault_of_its_run():
     program = Program((function, function), has_setup_key=False, faults=("crash",))
     find_races(scenario_of(program, outcomes), faults=program.faults, max_switches=1)
     assert outcomes == outcomes_of(program)
+
+
+PUT, GET, EFFECT, NAP = (
+    Op("put", "x", "0", 3_700),
+    Op("get", "x"),
+    Op("effect"),
+    Op("sleep", ms=700),
+)
+
+
+@pytest.mark.parametrize(
+    ("functions", "has_setup_key", "replay", "outcome"),
+    [
+        (
+            ((PUT, EFFECT), (GET, EFFECT), (GET, EFFECT)),
+            True,
+            "f1 #pause@2 f0 #pause@3 f1 #pause@1 f0 !crash@1 f2 f1",
+            ((None, ("0",), (None,)), (2, 1), ()),
+        ),
+        (
+            ((PUT, Op("get", "y")), (GET, NAP, NAP, NAP, GET)),
+            False,
+            "f1 #pause@1 f0 #pause@2 f1 f1 f0 f1 f0 #pause@1 f1 f0 !crash@1",
+            ((None, ("0", "0")), (), ()),
+        ),
+    ],
+    ids=["between a call and its code", "long after a read"],
+)
+def test_a_search_does_not_skip_a_crash(functions, has_setup_key, replay, outcome, monkeypatch):
+    """The full searches take minutes, so this test checks that no choice of the order is pruned."""
+    orders, outcomes = [], set()
+
+    class NotedReplay(Replay):
+        def end(self):
+            orders.append(self)
+            super().end()
+
+    monkeypatch.setattr(search, "Replay", NotedReplay)
+    monkeypatch.setattr(search, "_FAULTS", ("crash",))
+    scenario = scenario_of(Program(functions, has_setup_key, ("crash",)), outcomes)
+
+    find_races(scenario, faults=["crash"], replay=replay)
+
+    (order,) = orders
+    assert outcomes == {outcome}
+    assert {each.options[each.taken].kind for each in order.choices} == {Kind.TURN, Kind.STEP}
 
 
 def affordable_program(number):

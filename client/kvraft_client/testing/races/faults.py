@@ -90,8 +90,9 @@ def before_code(holdings: Holdings, *, follows_read: bool) -> dict[str, Injectio
         found["!stall+unnoticed"] = Injection("stall", own, is_noticed=False)
     found |= {"!crash": Injection("crash", own), **dict(_variants(holdings))}
     found |= _short_stalls("!stall", holdings, is_noticed=False)
-    # A crash after a read has the same outcome as a crash before it.
-    return {word: it for word, it in found.items() if not (follows_read and it.name == "crash")}
+    if follows_read and not (own or holdings.of_setup):
+        del found["!crash"]  # It ends no lease, and so has the outcome of a crash before the read.
+    return found
 
 
 def of_borrowed_client(holdings: Holdings, number: int) -> dict[str, Injection]:

@@ -221,8 +221,8 @@ class Steps:
 
     def _kind_of(self, racer: Racer, pause: Pause | None) -> Kind:
         """Classify a function's turn that follows a pause. Code commutes with the call of another
-        function, so an order that runs the code before that call has the same outcome. A stall
-        before the code does not commute, because it ends leases.
+        function, so an order that runs the code before that call has the same outcome. A stall or a
+        crash before the code does not commute, because it ends leases.
         """
         if pause is None:
             return Kind.TURN
@@ -231,7 +231,7 @@ class Steps:
             is_alone = len(racer.pending) == 1 and racer.wake_at >= self.horizon()
             return Kind.DUPLICATE if is_alone else Kind.TURN
         is_code = not racer.has_started or (racer.gates and not racer.held)
-        commutes = is_after_call and is_code and not self._may_stall(racer)
+        commutes = is_after_call and is_code and not self._may_end_leases(racer)
         return Kind.COMMUTED if commutes else Kind.TURN
 
     def take_turn(self, options: dict[str, Option]) -> None:
@@ -490,9 +490,9 @@ class Steps:
     def _may_fail(self) -> bool:
         return bool(self._fault_names) and self.fault is None
 
-    def _may_stall(self, racer: Racer) -> bool:
-        """Return whether a stall of a function could now end a lease."""
-        if not self._may_fail() or "stall" not in self._fault_names:
+    def _may_end_leases(self, racer: Racer) -> bool:
+        """Return whether a stall or a crash of a function could now end a lease."""
+        if not self._may_fail() or {"stall", "crash"}.isdisjoint(self._fault_names):
             return False
         holdings = self._holdings({*racer.links, *(it for it in self.links if it.has_setup_leases)})
         return bool(holdings.own or holdings.of_setup)
