@@ -1,7 +1,8 @@
 # Every target creates .venv if there is none. Plain `make` lists the targets.
 .DEFAULT_GOAL := help
 .PHONY: help up down partition test lint slow frameworks coverage platforms release soak chaos orders bench scale protos docs clean
-.PHONY: lint-rules lint-format lint-types lint-imports slow-parallel slow-chaos slow-tests slow-exclusive chaos-scenarios chaos-long
+.PHONY: lint-rules lint-format lint-types lint-imports slow-parallel slow-serial slow-chaos slow-frameworks slow-tests slow-exclusive
+.PHONY: chaos-scenarios chaos-long
 
 BIN := .venv/bin
 # The linters skip the top directory, where readers save the examples of the tutorial.
@@ -51,16 +52,22 @@ lint-imports:
 	@$(BIN)/lint-imports --no-logo
 
 # Many of these tests wait, so there are more processes than cores. The chaos runs share one process,
-# because several runs at once would starve each other.
+# because several runs at once would starve each other. The tests of FRAMEWORKS follow them, so that the
+# number of processes stays the same until the end.
+FRAMEWORKS := tests/frameworks
 slow: ## run the tests that CI adds to `make test`: real processes, other programs, and the chaos suite
 	@scripts/bootstrap.sh dev,frameworks
 	@$(MAKE) $(RUN_ALL) -j1 slow-exclusive slow-parallel
 slow-parallel:
-	@$(MAKE) $(RUN_ALL) -j2 slow-chaos slow-tests
+	@$(MAKE) $(RUN_ALL) -j2 slow-serial slow-tests
+slow-serial:
+	@$(MAKE) $(RUN_ALL) -j1 slow-chaos slow-frameworks
 slow-chaos:
 	@$(BIN)/pytest -q --tier slow -m "not exclusive" chaos
+slow-frameworks:
+	@$(BIN)/pytest -q --tier slow -m "not exclusive" $(FRAMEWORKS)
 slow-tests:
-	@$(BIN)/pytest -q --tier slow -m "not exclusive" -n 3 --dist loadfile --no-loadscope-reorder --durations 20 tests
+	@$(BIN)/pytest -q --tier slow -m "not exclusive" -n 3 --dist loadfile --no-loadscope-reorder --durations 20 tests --ignore $(FRAMEWORKS)
 slow-exclusive:
 	@$(BIN)/pytest -q --tier slow -m exclusive chaos tests
 
