@@ -83,6 +83,16 @@ def test_a_watch_leaves_a_silent_node_as_soon_as_a_heartbeat_is_due(cluster, str
     assert STATUS_DUE_S <= cluster.world.now - asked_at < OVERDUE_S - 0.02
 
 
+def test_a_watch_resumes_when_its_heartbeat_reaches_a_rebooted_machine(cluster):
+    process, kv = cluster.connect(first="A")
+    _, seen = watching(cluster, process, kv)
+    cluster.world.lead("B")
+    cluster.world.crash("A", power=True)
+    cluster.world.restart("A")
+    put(cluster, *cluster.connect(first="B"), "news")
+    cluster.world.until(lambda: seen == [b"news"], 2.0)
+
+
 def test_a_write_after_a_pause_does_not_wait_for_its_idle_stream_to_close(cluster):
     process, kv = cluster.connect()
     put(cluster, process, kv)

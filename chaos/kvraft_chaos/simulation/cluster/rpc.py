@@ -178,7 +178,7 @@ class SimulatedCall(AioCall):
             if node.powered and self._process not in (None, node.process):
                 # The process that accepted this call has exited, so its machine resets the
                 # connection.
-                self._down.send(self.broken)
+                self._down.send(self._reset)
             else:
                 self._at_node(lambda served: served.came(data))
 
@@ -192,6 +192,11 @@ class SimulatedCall(AioCall):
         """Fail the call because its connection broke."""
         self._at_node(_Served.cancel)
         self._over(CallFailed(grpc.StatusCode.UNAVAILABLE, CONNECTION_RESET))
+
+    def _reset(self) -> None:
+        """Fail this call, and all others that the former process accepted on its connection."""
+        self.broken()
+        self.channel.ping()
 
     def ping(self) -> None:
         """Fail the call if the process that has accepted it is gone."""
@@ -222,7 +227,7 @@ class SimulatedCall(AioCall):
         if process is None or (known is not None and known is not process):
             if self._link.process is known:
                 self._link.process = None
-            self._down.send(self.broken)
+            self._down.send(self._reset)
             return
         self._link.process = self._process = process
 
