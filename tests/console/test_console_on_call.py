@@ -282,6 +282,7 @@ def test_a_viewer_logs_in_sees_no_controls_and_logs_out(console, visit, cluster,
         Client(cluster.endpoints, token=program.access.token()) as other,
     ):
         assert copy.access.whoami().user == "vera"
+        assert console.page.complaints == []
         console.click("Log out")
         console.shows("User name")
         assert console.page.tell("sessionStorage.getItem('kvraft-token')") is None

@@ -425,7 +425,7 @@ class Steps:
             self.scheduler.settle()
 
     def _opens(self, racer: Racer, gate: Gate) -> bool:
-        # A fault at an earlier gate ends leases, and passes the other new gates meanwhile.
+        # `_end_leases` may already have decided this gate, for a fault at an earlier gate.
         if racer.has_crashed or not gate.is_new:
             return False
         gate.is_new = False
