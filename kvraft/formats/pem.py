@@ -18,9 +18,11 @@ _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOT
 _BEGIN = "-----BEGIN "
 _LEFTOVER = re.compile("-----END |\x06")  # DER's tag for an identifier, which every list contains
 _MAY_BE_KEY = re.compile(
-    # Matches a PEM header, or 40 characters that look like random base64, and all text after it.
-    r"-----BEGIN .*|(?=[a-z0-9+/=]{0,39}[A-Z])(?=[A-Z0-9+/=]{0,39}[a-z])(?=[A-Za-z+/=]{0,39}[0-9])"
-    r"[A-Za-z0-9+/=]{40}.*",
+    # Matches a PEM header, or base64 in both letter cases, and all text after it. The base64 is
+    # either 40 characters with a digit, or one whole line of a PEM block, which may lack digits.
+    r"-----BEGIN .*|(?=[a-z0-9+/=]{0,39}[A-Z])(?=[A-Z0-9+/=]{0,39}[a-z])"
+    r"(?:(?=[A-Za-z+/=]{0,39}[0-9])[A-Za-z0-9+/=]{40}"
+    r"|(?<![A-Za-z0-9+/])[A-Za-z0-9+/]{64}(?![A-Za-z0-9+/])).*",
     re.DOTALL,
 )
 
