@@ -1,14 +1,16 @@
 """Negative controls: nodes and clients with a deliberate bug that the checkers must detect."""
 
 import sys
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import ClassVar
 
 from kvraft_chaos.cluster.access import Access
 from kvraft_chaos.cluster.local import KVRAFT
 from kvraft_chaos.nemesis.plan import Step
+from kvraft_chaos.workloads.keys import Append
 from kvraft_chaos.workloads.perform import Performer
-from kvraft_chaos.workloads.script import Answer, Call
+from kvraft_chaos.workloads.script import Answer, Call, Workload
 from kvraft_client import AsyncClient
 
 Connect = Callable[[Access, Sequence[str], int], AsyncClient]
@@ -41,6 +43,8 @@ class Negative:
     """The command that starts a node. The options of `kvraft serve` are appended to it."""
     connect: Connect = ordinary
     performer: Callable[[AsyncClient], Performer] = Performer
+    variants: Mapping[str, type[Workload]] = field(default_factory=dict, hash=False)
+    """Subclasses that the clients run instead of the named workloads, with the same checks."""
 
 
 # -- Clients with deliberate bugs
@@ -56,6 +60,12 @@ class BlindRetries(Performer):
         while is_unknown and not answer.ok:
             answer = await super().perform(call)
         return answer
+
+
+class OnlyAppends(Append):
+    """Makes no other calls, because a half-open link loses only one reply of each client."""
+
+    frequencies: ClassVar[Mapping[str, int]] = {"append": 1}
 
 
 class CheckThenSet(Performer):
@@ -138,6 +148,7 @@ _ALL = (
         steps=(Step(2_200, 2_500, "half-open", {"node": "all", "where": "clients"}),),
         connect=without_request_ids,
         performer=BlindRetries,
+        variants={Append.name: OnlyAppends},
     ),
     Negative(
         name="check-then-set",

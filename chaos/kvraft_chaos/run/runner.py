@@ -24,7 +24,7 @@ from kvraft_chaos.cluster.responders import Responders
 from kvraft_chaos.cluster.stalls import stalls_recorded
 from kvraft_chaos.history.events import Recorder
 from kvraft_chaos.history.run_directory import Mark, Marks, RunError
-from kvraft_chaos.negatives.catalogue import NEGATIVES, ordinary
+from kvraft_chaos.negatives.catalogue import NEGATIVES, Negative, ordinary
 from kvraft_chaos.nemesis.plan import Plan, execute_plan
 from kvraft_chaos.nemesis.processes import LoopClient, PauseClient
 from kvraft_chaos.run import probes
@@ -85,7 +85,8 @@ class Runner:
         """Execute the fault plan. Raise RunError if the test harness fails and no verdict is
         possible.
         """
-        workload = WORKLOADS[self.plan.workload]()
+        variants = self._negative.variants if self._negative else {}
+        workload = {**WORKLOADS, **variants}[self.plan.workload]()
         self.marks.add("phase", "setup", value=self.cluster.operated_at)
         self.marks.add("voters", "", nodes=self.cluster.voters())
         timing = self.marks.add("timing", "election", value=self.cluster.election_timeout_ms())
@@ -110,6 +111,10 @@ class Runner:
     @property
     def _prefix(self) -> str:
         return self.scope.prefix if self.scope else ""
+
+    @property
+    def _negative(self) -> Negative | None:
+        return NEGATIVES[self.plan.negative] if self.plan.negative else None
 
     def _work(self, scripts: list[Script], limits: TimeLimits) -> None:
         """Run the clients and probes through the faults and the recovery."""
@@ -155,12 +160,11 @@ class Runner:
 
     def _client(self, name: str, number: int, script: Script) -> Client:
         endpoints = [self.cluster.endpoint(each) for each in self.cluster.names]
-        negative = NEGATIVES[self.plan.negative] if self.plan.negative else None
         responders = Responders(dict(zip(endpoints, self.cluster.names, strict=True)))
         access = replace(self.cluster.access, http=self.plan.http, responders=responders)
         connect: Callable[..., AbstractAsyncContextManager[Any]] = ordinary
         performer: Callable[[Any], Performs] = Performer
-        if negative is not None:
+        if negative := self._negative:
             connect, performer = negative.connect, negative.performer
         elif number in SYNCHRONOUS_CLIENTS and not self.plan.http:
             connect, performer = both_clients, SynchronousPerformer

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from itertools import count
 from random import Random
-from typing import Any
+from typing import Any, ClassVar
 
 from kvraft_chaos.checkers.effects import (
     ACCOUNT,
@@ -197,6 +197,7 @@ class Append(Workload):
 
     name = "append"
     sentence = "appends and additions, retried until a response arrives; each takes effect once"
+    frequencies: ClassVar[Mapping[str, int]] = APPEND_CHOICES
 
     def __init__(self) -> None:
         self._calls = count()
@@ -206,7 +207,7 @@ class Append(Workload):
         for call_number in self._calls:
             epoch = f"{APPENDS}{call_number // APPENDS_AN_EPOCH}/"
             key = f"{epoch}{chance.randrange(LISTS)}"
-            match chance.choices(tuple(APPEND_CHOICES), tuple(APPEND_CHOICES.values()))[0]:
+            match chance.choices(tuple(self.frequencies), tuple(self.frequencies.values()))[0]:
                 case "get":
                     yield Call("get", key)
                 case "add":
