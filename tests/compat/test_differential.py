@@ -26,6 +26,7 @@ from kvraft.etcd.watch_pb2 import WatchResponse
 from tests.compat.programs import endpoints_of
 from tests.compat.random_steps import RandomSteps
 from tests.compat.store_pair import ALL_KEYS, Difference, StorePair, nested_messages, txn
+from tests.harness.tiers import sampled
 from tests.harness.waiting import until
 
 pytestmark = pytest.mark.tier("slow")
@@ -230,7 +231,7 @@ def test_locks_and_elections_write_the_same_keys(pair):
     pair.compare_events()
 
 
-@pytest.mark.parametrize("seed", range(FIRST_SEED, LAST_SEED + 1))
+@pytest.mark.parametrize("seed", sampled(range(FIRST_SEED, LAST_SEED + 1), FIRST_SEED))
 def test_random_steps(pair, seed):
     RandomSteps(pair, seed).run(STEPS)
 

@@ -363,6 +363,7 @@ def transcripts(etcdctl, new_cluster, tmp_path_factory):
         for step, command in enumerate(script)
     ],
 )
+@pytest.mark.tier("release")
 def test_the_output_and_the_exit_status_are_those_for_etcd(transcripts, name, step):
     command, expected, actual = (each[step] for each in transcripts(name))
 

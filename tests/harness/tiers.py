@@ -5,7 +5,7 @@ it has the marker `tier(NAME)`, or the marker `long`, which stands for the tier 
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import Path
 
 import pytest
@@ -36,6 +36,13 @@ def long_cases(values: Iterable[object]) -> list[object]:
 def cases_in(tier: str, values: Iterable[object]) -> list[object]:
     """Return parameters that belong to another tier than the test's other cases."""
     return [pytest.param(value, marks=pytest.mark.tier(tier)) for value in values]
+
+
+def sampled(values: Collection[object], *in_ci: object) -> list[object]:
+    """Return parameters of which CI runs only the named ones, and `make release` the others."""
+    assert all(value in values for value in in_ci), f"{in_ci} are not all among {values}"
+    in_release = pytest.mark.tier("release")
+    return [it if it in in_ci else pytest.param(it, marks=in_release) for it in values]
 
 
 def tier_of(item: pytest.Item) -> str:

@@ -3,7 +3,7 @@
 The rows are compared with the descriptors and the server's routes, so a method without a row fails.
 """
 
-from itertools import count
+from itertools import count, product
 
 import pytest
 
@@ -99,10 +99,10 @@ async def outcomes(closed, frontend, api, mode):
     [
         ("in-process", "kvraft"),
         ("pipeline", "kvraft"),
+        *product(("nghttp2", "http"), ("kvraft", "others")),
         *(
-            (frontend, api)
-            for frontend in ("nghttp2", "grpcio", "http", "shared")
-            for api in ("kvraft", "others")
+            pytest.param(*case, marks=pytest.mark.tier("release"))
+            for case in product(("grpcio", "shared"), ("kvraft", "others"))
         ),
     ],
 )

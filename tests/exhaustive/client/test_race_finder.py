@@ -14,6 +14,7 @@ from kvraft_client._backends import runtime
 from kvraft_client.conditions import exists, mod_revision
 from kvraft_client.settings import Settings
 from kvraft_client.testing import RaceFound, find_races
+from tests.harness.tiers import sampled
 
 ALL_FAULTS = ["lost_response", "lost_request", "stall", "crash"]
 
@@ -252,7 +253,9 @@ def test_a_corrected_program_passes(program, faults, is_bounded):
 
 
 @pytest.mark.parametrize("switches", [0, pytest.param(1, marks=pytest.mark.long)])
-@pytest.mark.parametrize("program", [unfenced_write, async_unfenced_write])
+@pytest.mark.parametrize(
+    "program", sampled([unfenced_write, async_unfenced_write], async_unfenced_write)
+)
 def test_a_fenced_write_survives_every_fault_and_no_thread_is_left(program, switches):
     before = set(threading.enumerate())
     search = find_races(partial(program, is_fixed=True), faults=ALL_FAULTS, max_switches=switches)
@@ -377,7 +380,7 @@ def test_the_tasks_of_one_function_race_with_each_other():
     assert failure_of(scenario, replay=found.replay)
 
 
-@pytest.mark.parametrize("kind", [Client, AsyncClient])
+@pytest.mark.parametrize("kind", sampled([Client, AsyncClient], Client))
 def test_a_cached_client_holds_locks_through_every_fault(kind):
     def add():
         with cached(kind).lock("count") as lock:

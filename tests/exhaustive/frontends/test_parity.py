@@ -31,7 +31,7 @@ from tests.support.nodes.grpc_wire import Wire
 from tests.support.nodes.pipeline_stream import REQUESTS, put
 from tests.support.nodes.scripted_node import ScriptedNode
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.tier("release"), pytest.mark.asyncio]
 
 HEALTH = "/grpc.health.v1.Health"
 REFLECTION = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"

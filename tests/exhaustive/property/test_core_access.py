@@ -39,6 +39,7 @@ def test_a_short_run_agrees_with_the_model():
     assert answers_of([0], 1_000) >= {"AccessResult", "PutResult", *denials}
 
 
+@pytest.mark.tier("release")
 def test_long_runs_agree_with_the_model_and_produce_every_answer():
     assert answers_of(range(1, 9), 2_000) >= {
         "AcquireResult",

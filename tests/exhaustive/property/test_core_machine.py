@@ -72,6 +72,7 @@ Machine.TestCase.settings = settings(max_examples=40, stateful_step_count=30)
 TestMachineAgainstModel = Machine.TestCase
 
 
+@pytest.mark.tier("release")
 def test_long_runs_agree_with_the_model_and_produce_every_answer():
     answers = Counter()
     for seed in range(20):

@@ -207,6 +207,7 @@ def test_an_invariant_does_not_reveal_the_value_that_a_put_keeps():
     assert first == second
 
 
+@pytest.mark.tier("release")
 def test_long_runs_compare_every_kind_of_answer():
     answers = sum(map(run_seed, range(25)), Counter())
     assert answers.keys() >= {

@@ -134,6 +134,7 @@ def test_a_partition_has_one_owner_and_rejects_a_former_owner(explore, other):
     explore(scenario)
 
 
+@pytest.mark.tier("release")
 def test_partitions_are_even_after_two_rounds(explore):
     def scenario(race):
         with Partitions(race.kv, "r", 3, member="ann") as ann, Client.from_env() as kv:

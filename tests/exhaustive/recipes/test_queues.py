@@ -8,6 +8,7 @@ import pytest
 from kvraft_client import AsyncClient, operations
 from kvraft_client.conditions import exists
 from kvraft_client.recipes import AsyncQueue, Outbox, Queue, WorkQueue
+from tests.harness.tiers import sampled
 from tests.support.client.recipe_races import has_duplicates, record, recorded, retried, stored
 
 
@@ -148,7 +149,7 @@ def finish(race, tries=9):
     raise AssertionError(f"the queue is stuck: {stored(race, 'r/')}")
 
 
-@pytest.mark.parametrize("is_full", [False, True], ids=["with_space", "full"])
+@pytest.mark.parametrize("is_full", sampled([False, True], False), ids=["with_space", "full"])
 def test_each_item_has_its_effect_once_and_a_failing_item_blocks_nothing(explore, is_full):
     def scenario(race):
         handled = []
@@ -219,7 +220,7 @@ def test_a_lost_message_before_the_handler_costs_no_attempt(explore):
     explore(scenario, "lost_response", "late_request")
 
 
-@pytest.mark.parametrize("tries", [1, 2])
+@pytest.mark.parametrize("tries", sampled([1, 2], 1))
 def test_an_item_that_was_taken_survives_another_item_with_its_id(explore, tries):
     def scenario(race):
         def reuse():

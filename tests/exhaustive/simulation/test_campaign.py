@@ -13,8 +13,8 @@ from kvraft_chaos.simulation.runs import (
     run_seeds,
     try_mutant,
 )
-from tests.harness.releases import RELEASES, folder_of
-from tests.harness.tiers import long_cases
+from tests.harness.releases import LAST_RELEASE, RELEASES, folder_of
+from tests.harness.tiers import long_cases, sampled
 
 SEEDS_TO_DETECT = range(1, 13)
 """The goal is 500 seeds, but these are found far sooner."""
@@ -37,7 +37,7 @@ def test_five_nodes_keep_every_promise(played, seed):
 
 
 @pytest.mark.usefixtures("_whole_runs")
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", sampled(RELEASES, LAST_RELEASE))
 def test_replacing_the_nodes_of_a_release_keeps_every_promise(release):
     """Its nodes run the core that it had."""
     assert run_seed(1, released=folder_of(release)).violations == []
@@ -68,6 +68,7 @@ def test_the_plan_and_the_trace_differ_from_seed_to_seed(played):
 
 
 @pytest.mark.usefixtures("_whole_runs")
+@pytest.mark.tier("release")
 def test_several_processes_give_the_same_runs_in_the_same_order(played, monkeypatch):
     monkeypatch.setattr("kvraft_chaos.simulation.runs.CHUNK", 1)
     alone = [(run.seed, run.trace) for run in map(played, range(3, 5))]

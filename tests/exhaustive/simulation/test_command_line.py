@@ -11,6 +11,8 @@ from kvraft_chaos.simulation.mutants import MUTANTS, registry
 from kvraft_chaos.simulation.report import figures
 from kvraft_chaos.simulation.runs import run_seed
 
+pytestmark = pytest.mark.tier("release")
+
 FIGURES = (
     "seeds", "violations", "simulated_seconds", "wall_seconds", "client_operations", "elections",
     "crashes", "client_crashes", "snapshots", "wiped_disks", "bit_flips", "expired_leases",

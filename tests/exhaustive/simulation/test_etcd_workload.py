@@ -12,6 +12,8 @@ from kvraft_chaos.simulation.cluster.rolling_upgrade import OLD_VERSIONS
 from kvraft_chaos.simulation.runs import UPGRADE_EVERY, run_seed
 from tests.harness.releases import folder_of
 
+pytestmark = pytest.mark.tier("release")
+
 
 @pytest.mark.usefixtures("_whole_runs")
 def test_every_service_is_used_under_faults(played):

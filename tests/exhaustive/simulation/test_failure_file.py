@@ -46,6 +46,7 @@ def test_the_shrunk_plan_is_a_part_of_the_plan_and_still_fails(failure):
     assert failure_file.repeats(failure, [whole, shrunk])
 
 
+@pytest.mark.tier("release")
 def test_a_replay_repeats_exactly_whatever_the_hash_seed(path):
     other = "4242" if os.environ.get("PYTHONHASHSEED") == "0" else "0"
     program = (

@@ -164,6 +164,7 @@ def come_back(cluster, link, copies):
     return cluster.world.until(cluster.is_back, copies * copy_s) / copy_s
 
 
+@pytest.mark.tier("release")
 def test_a_node_is_back_within_three_copies_while_writes_go_on():
     with cluster_of(10) as cluster:
         begun = cluster.world.now
@@ -187,6 +188,7 @@ def test_without_room_for_the_log_it_goes_from_one_snapshot_to_the_next(cluster)
     assert cluster.status("C").counters["snapshots_installed"] > 1
 
 
+@pytest.mark.tier("release")
 def test_writers_are_slowed_to_half_for_a_link_that_is_slower_than_they(cluster):
     cluster.link("C", 0.9)
     cluster.age_snapshot()

@@ -1,8 +1,11 @@
 """A majority serves although the faults outside it never heal."""
 
+import pytest
+
 from kvraft_chaos.simulation.runs import run_seed
 
 
+@pytest.mark.tier("release")
 def test_a_majority_serves_whatever_the_others_do():
     lasting = set()
     for seed in (1, 2):

@@ -37,6 +37,7 @@ def write_every_50_ms(world, written_at):
         world.write(leader)
 
 
+@pytest.mark.tier("release")
 def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(monkeypatch):
     monkeypatch.setattr(Register, "clients", CALLERS)
     monkeypatch.setattr("kvraft_chaos.simulation.clients.named_workloads.PAUSE", (0.0, 0.5))

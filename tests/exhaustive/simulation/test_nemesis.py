@@ -60,6 +60,7 @@ def healed(world, nemesis):
     return world.violations == []
 
 
+@pytest.mark.tier("release")
 def test_faults_of_all_kinds_end_healed(world, nemesis):
     for kind in sorted(WEIGHTS):
         nodes = ("c1", "A") if kind.startswith("client_") else ("B", "A")

@@ -170,6 +170,7 @@ def test_a_node_without_a_majority_reports_when_certificates_end(machines, tmp_p
 
 
 @needs_prometheus
+@pytest.mark.tier("release")
 def test_an_alert_names_the_dead_node(observed: Cluster, prometheus: str) -> None:
     """This must be the last test, because only two nodes are left."""
     leader = observed.leader()

@@ -23,6 +23,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.releases import LAST_RELEASE
+from tests.harness.tiers import sampled
 from tests.harness.waiting import LIMIT_S, be_patient, until
 from tests.support.manual.guide import Page, mutual_tls_settings
 from tests.support.processes.command_line import kvraft
@@ -549,7 +550,9 @@ def test_systemd_finds_no_mistake_in_the_unit(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "source", [FROM_CHECKOUT, FROM_WHEEL, FROM_GIT], ids=["checkout", "wheel", "git"]
+    "source",
+    sampled([FROM_CHECKOUT, FROM_WHEEL, FROM_GIT], FROM_CHECKOUT),
+    ids=["checkout", "wheel", "git"],
 )
 def test_the_installation(site, monkeypatch, source):
     (site.folder / "bin").mkdir()

@@ -75,6 +75,7 @@ def test_clients_do_not_depend_on_polling(machines, monkeypatch):
         holder.put("k", "4", fence=lock)
 
 
+@pytest.mark.tier("release")
 def test_a_removed_node_waits_for_the_poll_of_an_older_client(machines, tmp_path):
     with subprocess.Popen(
         [sys.executable, "-c", POLLING_CLIENT, machines["n1"].endpoint],

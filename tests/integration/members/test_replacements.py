@@ -97,6 +97,7 @@ def test_a_name_is_reused_while_its_old_node_runs(machines):
 
 
 @pytest.mark.parametrize("leader", ["n1", "n2"], ids=["new leader", "old leader"])
+@pytest.mark.tier("release")
 def test_a_cluster_with_release_0_3_removes_the_dead_member_first(machines, leader):
     n1, n2, n3 = machines
     n2.release = "0.3"

@@ -15,6 +15,7 @@ import pytest
 from kvraft.api.common.limits import ServiceLimits, service_limits
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2, lease_pb2, watch_pb2
 from kvraft_client import Client, operations
+from tests.harness.tiers import sampled
 from tests.harness.waiting import until
 from tests.support.net import raw_http2 as h2
 from tests.support.processes.flood import WINDOW_S, Flood, Observer, memory_bytes, pour, running
@@ -204,7 +205,7 @@ def serve_meanwhile(node, flood_s):
     return max(seconds)
 
 
-@pytest.mark.parametrize("name", FLOODS)
+@pytest.mark.parametrize("name", sampled(FLOODS, "resets", "CONTINUATION", "unread responses"))
 def test_a_flood_stays_within_the_budget_and_deposes_no_leader(limited_cluster, name):
     (flood, cost), pids = FLOODS[name](), [node.pid for node in limited_cluster]
 

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.harness.commands import captured
+from tests.harness.tiers import sampled
 
 IPV4, IPV6 = "192.0.2.1", "[2001:db8::1]"
 ADD_IPV4 = "ip address add 192.0.2.1/32 dev lo"
@@ -39,7 +40,7 @@ with Cluster(Path(folder), http=True, metrics=True) as cluster:
 """
 
 
-@pytest.mark.parametrize("wildcard", ["[::]", "0.0.0.0"])
+@pytest.mark.parametrize("wildcard", sampled(["[::]", "0.0.0.0"], "[::]"))
 @pytest.mark.parametrize(
     ("commands", "hosts"),
     [

@@ -15,6 +15,7 @@ import pytest
 from kvraft_client import AsyncClient, Client
 from kvraft_client.testing import LocalCluster
 from tests.harness.relay import Relay
+from tests.harness.tiers import sampled
 from tests.harness.waiting import LIMIT_S, eventually
 
 WRITING_S = 11.0
@@ -92,7 +93,7 @@ def both_clients_survive(failing, others, fail):
 
 
 @pytest.mark.parametrize("cut_from", ["peers", "everything"])
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("role", sampled(["leader", "follower"], "leader"))
 def test_a_client_leaves_a_cut_off_node(tmp_path, cut_from, role):
     with LocalCluster(tmp_path) as cluster:
         leader = cluster.leader()

@@ -70,6 +70,7 @@ def overwrite(cluster: Cluster, count: int, mebibytes: int) -> None:
             first = write(client, first) % (count - 3 * MIB_KEYS)
 
 
+@pytest.mark.tier("release")
 def test_small_nodes_hold_a_state_that_larger_ones_wrote(machines: Cluster) -> None:
     cluster, nodes = machines, machines.nodes
     cluster.limit_s = LIMIT_S

@@ -16,6 +16,7 @@ from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 from tests.harness.paths import ROOT
+from tests.harness.tiers import sampled
 
 pytestmark = pytest.mark.skipif(not shutil.which("ps"), reason="macOS has ps, so the tests need it")
 
@@ -97,7 +98,7 @@ def mac(tmp_path_factory):
         assert "Traceback" not in log.read_text()
 
 
-@pytest.fixture(params=["darwin", "win32"])
+@pytest.fixture(params=sampled(["darwin", "win32"], "win32"))
 def system(request, mac, tmp_path):
     """A system whose clients use the cluster of `mac`."""
     return System(request.param, tmp_path, mac.environment["KVRAFT_ENDPOINTS"])

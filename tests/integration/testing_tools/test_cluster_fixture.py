@@ -83,6 +83,7 @@ def run_tests(tmp_path):
     return run
 
 
+@pytest.mark.tier("release")
 def test_the_shells_cluster_with_tls_and_a_token_is_untouched(run_tests, tmp_path):
     files = certificates(tmp_path)
     real = Cluster(tmp_path / "real", 1, tls=Tls(**files), options=["--cluster", "shop"])

@@ -152,6 +152,7 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("broken", BROKEN)
+@pytest.mark.tier("release")
 def test_a_drill_fails_if_the_store_makes_the_naive_mistake(broken, environment, monkeypatch):
     module, replaced = BROKEN[broken]
     for store, naive in replaced.items():

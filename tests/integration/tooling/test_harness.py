@@ -52,6 +52,7 @@ def test_a_wiped_leader_rejoins(tmp_path, metrics):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=lambda it: it.name)
+@pytest.mark.tier("release")
 def test_an_interrupted_owner_leaves_no_process_or_data(tmp_path, number):
     command, pipe = [sys.executable, "-c", OWNER], subprocess.PIPE
     env = os.environ | {"TMPDIR": str(tmp_path)}

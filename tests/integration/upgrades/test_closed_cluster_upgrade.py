@@ -13,7 +13,7 @@ from kvraft.etcd import auth_pb2, auth_pb2_grpc, kv_pb2, kv_pb2_grpc, lease_pb2,
 from kvraft_client import Client, PermissionDenied, Unauthenticated
 from tests.harness.cluster import Cluster, Node
 from tests.harness.releases import LAST_RELEASE
-from tests.harness.tiers import long_cases
+from tests.harness.tiers import cases_in, long_cases
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.processes.traffic import Traffic
 from tests.support.processes.upgrades import VERSIONS
@@ -53,7 +53,7 @@ EXPECTED = {
 }
 
 
-@pytest.fixture(params=["0.4", *long_cases(["0.5", "0.6"]), LAST_RELEASE])
+@pytest.fixture(params=[*cases_in("release", ["0.4"]), *long_cases(["0.5", "0.6"]), LAST_RELEASE])
 def machines(request, tmp_path):
     """Three machines with a release that has users."""
     with Cluster(tmp_path, release=request.param) as cluster:

@@ -9,6 +9,8 @@ from tests.harness.waiting import until
 from tests.support.processes.command_line import kvraft
 from tests.support.processes.upgrades import VERSIONS, in_use, install
 
+pytestmark = pytest.mark.tier("release")
+
 
 @pytest.fixture
 def released(machines):
