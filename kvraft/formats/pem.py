@@ -19,10 +19,10 @@ _BEGIN = "-----BEGIN "
 _LEFTOVER = re.compile("-----END |\x06")  # DER's tag for an identifier, which every list contains
 _MAY_BE_KEY = re.compile(
     # Matches a PEM header, or base64 in both letter cases, and all text after it. The base64 is
-    # either 40 characters with a digit, or one whole line of a PEM block, which may lack digits.
+    # either 40 characters with a digit, or a PEM line of 64 with 16 letters of each case.
     r"-----BEGIN .*|(?=[a-z0-9+/=]{0,39}[A-Z])(?=[A-Z0-9+/=]{0,39}[a-z])"
     r"(?:(?=[A-Za-z+/=]{0,39}[0-9])[A-Za-z0-9+/=]{40}"
-    r"|(?<![A-Za-z0-9+/])[A-Za-z0-9+/]{64}(?![A-Za-z0-9+/])).*",
+    r"|(?=(?:[a-z0-9+/]{0,48}[A-Z]){16})(?=(?:[A-Z0-9+/]{0,48}[a-z]){16})[A-Za-z0-9+/]{64}).*",
     re.DOTALL,
 )
 

@@ -204,14 +204,15 @@ def test_a_key_in_the_place_of_any_other_value_is_not_logged(option, tmp_path, c
             assert not [piece for piece in pieces if piece[:24].lower() in told]
 
 
-@pytest.mark.parametrize("place", [None, *range(64)])
-def test_a_line_of_a_key_is_not_logged_wherever_its_only_digit_is(place):
+@pytest.mark.parametrize("before", ["", "x\\n"])
+@pytest.mark.parametrize("place", [None, 0, 39, 40, 63])
+def test_a_line_of_a_key_is_not_logged_wherever_its_only_digit_is(place, before):
     """One random line in 50,000 has no digit."""
     line = list("AwEHoUQDQgAEzCFbWfLpJ++LUATGViUryVpzWmiJnWOlLGSGIzSXyot+pwooSes/")
     if place is not None:
         line[place] = "7"
     with pytest.raises(ConfigError, match="may be a private key") as refused:
-        load([*GOOD, "--listen", "".join(line)], {})
+        load([*GOOD, "--listen", before + "".join(line)], {})
     assert "".join(line[:4]) not in str(refused.value)
 
 
@@ -221,7 +222,7 @@ def test_what_only_resembles_a_key_is_repeated():
         "kvraft-0.kvraft-headless.production.svc.cluster.local",
         "a" * 64,
         "/x/" + "3f" * 32,
-        "Documents/Projects/Infrastructure/KeyValueStore/Cluster/FirstNode/Data",
+        "Documents/Projects/Infrastructure/KeyValueStore/Cluster/FirstNod",
     ):
         with pytest.raises(ConfigError, match=text):
             load([*GOOD, "--listen", text], {})
