@@ -13,7 +13,7 @@ from kvraft_chaos.run.session import run
 from kvraft_chaos.run.sweeps import Sweep
 from kvraft_chaos.run_options import Request
 from kvraft_chaos.verdict.judge import judge
-from kvraft_chaos.workloads.keys import SUM
+from kvraft_chaos.workloads.keys import APPENDS
 from tests.harness.cluster import Cluster
 
 CHECKERS = {
@@ -63,7 +63,8 @@ def test_each_negative_control_is_found_invalid(name, http, tmp_path, proxies, p
     assert invalid[0].contradiction, "nothing to look at"
     assert all(events[index].type != "fail" for index in invalid[0].contradiction)
     if name == "no-identity":  # a client whose lost reply is that of another call shows nothing
-        assert not [event for event in events if event.key and event.key.endswith(f"/{SUM}")]
+        calls = [it for it in events if it.type == "invoke" and it.key not in (None, APPENDS)]
+        assert all("append" in (it.value or {}) for it in calls if it.key.startswith(APPENDS))
 
 
 @pytest.mark.asyncio
