@@ -124,6 +124,9 @@ class DiskIdRotation:
                 disks[peer] = link.hello.next_disk_id
             elif now - self._since <= limit_s:
                 return
-        if shared.configuration.is_quorum(disks):
+        # An unconfirmed copy acknowledges nothing. If the entry revoked a voter that it needs for a
+        # quorum, it could never commit, and its holders could never elect a leader.
+        copies = {peer for peer, hello in links.hellos().items() if hello.is_copy}
+        if shared.configuration.is_quorum(disks.keys() - copies):
             self._proposed_at = now
             shared.application.on_new_disks(dict.fromkeys(shared.peers, NO_DISK) | disks)
