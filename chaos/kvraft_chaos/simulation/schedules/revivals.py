@@ -170,6 +170,24 @@ def the_leader_restarts_while_a_copy_is_locked_out(world: World) -> Findings:
     return findings(does_not_serve=not serves(world))
 
 
+@schedule(size=5, settings=REAL)
+def a_rotation_has_a_quorum_only_with_a_waiting_copy(world: World) -> Findings:
+    """D and E stop just before a copy of C triggers a disk ID rotation, and a copy of B that cannot
+    vote yet connects. The leader must not revoke their IDs, because that entry could never commit.
+    """
+    cluster = bootstrapped(world, "ABCDE")
+    _source_runs_again(cluster)
+    world.crash("D", "E")
+    _copy(cluster, "B")
+    world.until(lambda: world["B"].engine().status().leader == "A")
+    world.restart("C")
+    world.until(lambda: world["A"].engine().hello().next_disk_id)
+    world.until(lambda: world.leader() is None)
+    world.crash("C")
+    world.restart("D")
+    return findings(does_not_serve=not serves(world))
+
+
 @schedule(settings=REAL)
 def a_move_is_confirmed_beside_an_empty_learner(world: World) -> Findings:
     """Confirming a node's move must succeed although an empty learner rejects the node. Such a
