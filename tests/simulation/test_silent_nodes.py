@@ -83,12 +83,15 @@ def test_a_watch_leaves_a_silent_node_as_soon_as_a_heartbeat_is_due(cluster, str
     assert STATUS_DUE_S <= cluster.world.now - asked_at < OVERDUE_S - 0.02
 
 
-def test_a_watch_resumes_when_its_heartbeat_reaches_a_rebooted_machine(cluster):
+@pytest.mark.parametrize("is_found_elsewhere", [False, True])
+def test_a_watch_resumes_when_its_heartbeat_reaches_a_rebooted_machine(cluster, is_found_elsewhere):
     process, kv = cluster.connect(first="A")
     _, seen = watching(cluster, process, kv)
     cluster.world.lead("B")
     cluster.world.crash("A", power=True)
     cluster.world.restart("A")
+    if is_found_elsewhere:  # as if a second channel of the client had reached the new process
+        cluster.world.front.links[process.name, "A"].process = cluster.world["A"].process
     put(cluster, *cluster.connect(first="B"), "news")
     cluster.world.until(lambda: seen == [b"news"], 2.0)
 

@@ -295,6 +295,7 @@ def _schedule_finding(name: str) -> str:
 
 
 def _keep(run: Run, options: argparse.Namespace) -> str:
+    sys.stderr.write(f"seed {run.seed} failed; shrinking its faults, which can take minutes\n")
     return str(failure_file.save(failure_file.describe(run, options.mutant), options.keep))
 
 

@@ -174,8 +174,7 @@ class SimulatedCall(AioCall):
         data = None if message is None else self.encode(message)
 
         def arrive() -> None:
-            node = self._world.nodes[self._link.node]
-            if node.powered and self._process not in (None, node.process):
+            if self._world.nodes[self._link.node].powered and self.is_orphaned:
                 # The process that accepted this call has exited, so its machine resets the
                 # connection.
                 self._down.send(self._reset)
@@ -198,10 +197,10 @@ class SimulatedCall(AioCall):
         self.broken()
         self.channel.ping()
 
-    def ping(self) -> None:
-        """Fail the call if the process that has accepted it is gone."""
-        if self._process not in (None, self._world.nodes[self._link.node].process):
-            self.broken()
+    @property
+    def is_orphaned(self) -> bool:
+        """Whether the process that has accepted the call is gone."""
+        return self._process not in (None, self._world.nodes[self._link.node].process)
 
     def _give_up(self, why: BaseException) -> bool:
         if self.is_over:
@@ -224,7 +223,8 @@ class SimulatedCall(AioCall):
         if not node.powered:
             self._world.scheduler.after(SILENCE, self.broken)
             return
-        if process is None or (known is not None and known is not process):
+        # All channels share the link, so another channel may have found the new process first.
+        if process is None or self.channel.has_orphans:
             if self._link.process is known:
                 self._link.process = None
             self._down.send(self._reset)
@@ -335,7 +335,13 @@ class SimulatedChannel:
         pings do.
         """
         for call in self._calls():
-            call.ping()
+            if call.is_orphaned:
+                call.broken()
+
+    @property
+    def has_orphans(self) -> bool:
+        """Whether the channel's connection leads to a process that is gone."""
+        return any(call.is_orphaned for call in self._calls())
 
     def _calls(self) -> list[SimulatedCall]:
         calls = (each for each in self.link.streams if isinstance(each, SimulatedCall))
