@@ -14,14 +14,16 @@ from tests.harness.commands import captured
 from tests.harness.waiting import LIMIT_S, until
 
 OWNER = """
-import sys
+import select, sys
 from tests.harness.cluster import Cluster
 
 with Cluster(size=1, fork=False) as executed, Cluster(size=1) as forked:
     executed.start()
     forked.start()[0].pause()
     print(executed[0].pid, forked[0].pid, flush=True)
-    sys.stdin.read()
+    # Python misses a signal that arrives just before a blocking call, until that call returns.
+    while not select.select([sys.stdin], [], [], 0.1)[0]:
+        pass
 """
 FAILING_TEST = """
 import pytest
