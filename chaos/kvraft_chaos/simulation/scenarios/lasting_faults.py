@@ -146,6 +146,8 @@ class LastingFaults:
                 renewals = holder.renewals
             if world.now - stable_since < STABLE_S:
                 finding = "leadership-circles"
+            elif can_commit and world.leader() is None and not self._has_electable_node():
+                return ""
             elif can_commit and holder.renewals == renewals and not holder.has_expired:
                 finding = "healthy-majority-does-not-commit"
             elif can_commit and self._conditions.get(world.leader() or "") not in _STORING:
@@ -157,16 +159,30 @@ class LastingFaults:
     def _term(self) -> int:
         return max(node.term for node in self._world.running())
 
-    def _reaches_majority(self, name: str, conditions: Collection[Condition]) -> bool:
+    def _reaches_majority(
+        self, name: str, conditions: Collection[Condition], without: Collection[str] = ()
+    ) -> bool:
         """Return whether a node reaches a majority of nodes, with itself, in these conditions."""
         lost = {self._first_leader} if name in self._cut else set()
         if name == self._first_leader:
             lost = set(self._cut)
+        lost.update(without)
         reached = {it for it, condition in self._conditions.items() if condition in conditions}
         return name in reached and 2 * len(reached - lost) > len(self._conditions)
 
     def _has_healthy_majority(self) -> bool:
         return any(self._reaches_majority(name, _STORING) for name in self._conditions)
+
+    def _has_electable_node(self) -> bool:
+        """Return whether a node reaches a storing majority that has no longer log than its own.
+
+        A majority whose nodes all reach each other always has such a node.
+        """
+        ends = {node.name: node.log.last_index for node in self._world.running()}
+        return any(
+            self._reaches_majority(name, _STORING, [it for it in ends if ends[it] > own_end])
+            for name, own_end in ends.items()
+        )
 
     def _has_no_cause_to_leave(self) -> bool:
         """Return whether a healthy first leader serves reads, and can know that no node commits.
