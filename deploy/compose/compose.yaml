@@ -5,7 +5,7 @@
 name: shop # prefixes the volume names, so it must be unique
 
 x-container: &container
-  image: kvraft:0.8
+  image: kvraft:0.9
   pull_policy: never
   read_only: true
   tmpfs: [/tmp]

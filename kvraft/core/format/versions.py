@@ -8,9 +8,19 @@ time, and data from an older release keeps its original meaning.
 
 FIRST_VERSION = 2
 """The cluster version of the first release, and of every cluster that has not been upgraded."""
-NEWEST_VERSION = 9
+NEWEST_VERSION = 10
 """The newest cluster version that this code supports. Each member reports its own maximum."""
-RELEASES = {2: "0.1", 3: "0.2", 4: "0.3", 5: "0.4", 6: "0.5", 7: "0.6", 8: "0.7", 9: "0.8"}
+RELEASES = {
+    2: "0.1",
+    3: "0.2",
+    4: "0.3",
+    5: "0.4",
+    6: "0.5",
+    7: "0.6",
+    8: "0.7",
+    9: "0.8",
+    10: "0.9",
+}
 """The first kvraft release that supports each cluster version."""
 SKIPS_MEMBERS_SINCE = 5
 """The first cluster version to which a cluster can upgrade without its absent members."""
