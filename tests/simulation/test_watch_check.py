@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.core.tables.history import Cause, Event, Revision
-from kvraft.replica.streams.watches import Change, Kind, WatchSpec
+from kvraft.replica.streams.topics import Change, Kind, WatchSpec
 from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.clients.watches import Subscription
 from kvraft_chaos.simulation.cluster.applied_log import AppliedLog

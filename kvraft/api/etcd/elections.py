@@ -11,7 +11,7 @@ from kvraft.api.etcd.watch_events import fill_key_value
 from kvraft.api.execution.calls import Send
 from kvraft.etcd import election_pb2, kv_pb2
 from kvraft.etcd.election_pb2 import LeaderRequest, LeaderResponse
-from kvraft.replica.streams.watches import Change, Kind, WatchSpec
+from kvraft.replica.streams.topics import Change, Kind, WatchSpec
 
 NOT_LEADER: Final = "election: not leader"
 

@@ -21,7 +21,8 @@ from kvraft.core.tables.keyspace import prefix_end
 from kvraft.etcd import lease_pb2
 from kvraft.etcd.header_pb2 import ResponseHeader
 from kvraft.etcd.kv_pb2 import Compare, RangeRequest, TxnRequest
-from kvraft.replica.streams.watches import Change, Kind, Watcher, WatchSpec
+from kvraft.replica.streams.topics import Change, Kind, WatchSpec
+from kvraft.replica.streams.watcher import Watcher
 
 logger = logging.getLogger("kvraft")
 

@@ -10,7 +10,8 @@ from kvraft.api.etcd.ranges import add_rows
 from kvraft.core.format.etcd_commands import bounds
 from kvraft.core.tables.keyspace import Record, prefix_end
 from kvraft.etcd import mvcc_pb2, watch_pb2
-from kvraft.replica.streams.watches import Change, Kind, Message, Watcher, WatchSpec
+from kvraft.replica.streams.topics import Change, Kind, WatchSpec
+from kvraft.replica.streams.watcher import Message, Watcher
 from kvraft.scheduling.scheduler import Priority, Scheduler
 
 _FIRST_ENCODING: Final = 2

@@ -22,7 +22,8 @@ from kvraft.api.etcd.watch_events import Creation, creation_of, encoded, next_me
 from kvraft.api.execution.calls import Calls, OpenStreams, Responses, Send, arrived, sending_all
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.etcd import watch_pb2
-from kvraft.replica.streams.watches import Change, EventsDroppedError, Message, Tail, Watcher
+from kvraft.replica.streams.topics import Change, EventsDroppedError, Tail
+from kvraft.replica.streams.watcher import Message, Watcher
 from kvraft.scheduling.scheduler import Priority, Scheduler
 
 NO_WATCH: Final = -1

@@ -23,7 +23,8 @@ from kvraft.core.format.results import KeyValue
 from kvraft.core.tables.history import Cause
 from kvraft.core.tables.history_search import search
 from kvraft.core.view import StoreView
-from kvraft.replica.streams.watches import Change, Kind, Message, WatchSpec
+from kvraft.replica.streams.topics import Change, Kind, WatchSpec
+from kvraft.replica.streams.watcher import Message
 from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import watch_pb2
 

@@ -22,7 +22,7 @@ from kvraft.replica.access.credentials import (
 )
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Deadlines, Done, RequestFailure
-from kvraft.replica.streams.watches import Alarm
+from kvraft.replica.streams.alarm import Alarm
 from kvraft.scheduling.reserve import Reserve
 
 # -- One stream

@@ -4,7 +4,9 @@ from kvraft.core.tables.access import Access
 from kvraft.core.tables.history import Cause, Event, History, Revision
 from kvraft.core.tables.history_search import Scan, scan
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.streams.watches import Kind, Message, Watcher, WatchHub, WatchSpec
+from kvraft.replica.streams.topics import Kind, WatchSpec
+from kvraft.replica.streams.watcher import Message, Watcher
+from kvraft.replica.streams.watches import WatchHub
 from kvraft.scheduling.scheduler import Priority
 from tests.support.frameworks.scheduling import ManualLoop
 

@@ -26,7 +26,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.access.credentials import Credential, Permit
 from kvraft.replica.peer_messages import Enforcing, decode, encode
-from kvraft.replica.streams.watches import Kind, WatchSpec
+from kvraft.replica.streams.topics import Kind, WatchSpec
 
 
 def apply(rig, *commands):

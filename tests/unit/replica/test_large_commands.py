@@ -8,7 +8,7 @@ from kvraft.consensus.interface import Applying
 from kvraft.core.format.commands import Entry, Put, Reason, encode_entry
 from kvraft.core.format.etcd_commands import EtcdDelete
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.streams.watches import EVENT_OVERHEAD_BYTES, EventsDroppedError, Kind, WatchSpec
+from kvraft.replica.streams.topics import EVENT_OVERHEAD_BYTES, EventsDroppedError, Kind, WatchSpec
 from tests.support.core.states import digest, install, loaded, upgraded
 from tests.support.nodes.watch_hub_harness import ALL, WatchHubHarness, delete, drain, keys
 

@@ -13,7 +13,9 @@ from kvraft.core.tables.history import Chunk
 from kvraft.replica.access.credentials import Permit
 from kvraft.replica.limits import LEAST_WATCHES, WATCH_BYTES, ReplicaLimits
 from kvraft.replica.outcomes import RequestFailure
-from kvraft.replica.streams.watches import AT_ONCE, Kind, Message, WatchEnd, Watcher, WatchSpec
+from kvraft.replica.streams.topics import Kind, WatchSpec
+from kvraft.replica.streams.watch_buffers import AT_ONCE
+from kvraft.replica.streams.watcher import Message, WatchEnd, Watcher
 from kvraft.scheduling.scheduler import Handler, Origin
 from tests.support.nodes.watch_hub_harness import (
     ALL,

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from kvraft.core.format.commands import Reason
-from kvraft.replica.streams.watches import Kind, WatchSpec
+from kvraft.replica.streams.topics import Kind, WatchSpec
 from tests.support.nodes.watch_hub_harness import ALL, SMALL, FakePast, WatchHubHarness, delete, put
 
 

@@ -1,7 +1,8 @@
 """The replica passes changes and snapshots to watches."""
 
 from kvraft.core.format.commands import Delete, Entry, Put, Reason, encode_entry
-from kvraft.replica.streams.watches import Kind, Watcher, WatchSpec
+from kvraft.replica.streams.topics import Kind, WatchSpec
+from kvraft.replica.streams.watcher import Watcher
 
 ALL = WatchSpec(Kind.PREFIX, b"")
 

@@ -17,7 +17,8 @@ from kvraft.core.format.etcd_commands import EtcdCommand
 from kvraft.core.format.results import AcquireResult, LockRequestState, Refused
 from kvraft.replica.access.credentials import ABSENT, Credential
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
-from kvraft.replica.streams.watches import Kind, Watcher, WatchSpec
+from kvraft.replica.streams.topics import Kind, WatchSpec
+from kvraft.replica.streams.watcher import Watcher
 from kvraft.v1 import kv_pb2
 from kvraft_chaos.simulation.checks.access import DENIALS, AccessChecks, ArrivedRequest, Secret
 from kvraft_chaos.simulation.checks.model import ModelChecks

@@ -8,7 +8,8 @@ from functools import partial
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.tables.history import Event, Revision
 from kvraft.replica.outcomes import RequestFailure
-from kvraft.replica.streams.watches import Change, Kind, Message, WatchEnd, Watcher, WatchSpec
+from kvraft.replica.streams.topics import Change, Kind, WatchSpec
+from kvraft.replica.streams.watcher import Message, WatchEnd, Watcher
 from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.clients.random_operations import BANK, KEYS
 from kvraft_chaos.simulation.cluster.application import Bounds, Store

@@ -14,7 +14,7 @@ from kvraft.core.tables.etcd_reads import Row
 from kvraft.core.tables.history import HistoryPoint
 from kvraft.etcd.header_pb2 import ResponseHeader
 from kvraft.etcd.kv_pb2 import DeleteRangeRequest
-from kvraft.replica.streams.watches import Kind, WatchSpec
+from kvraft.replica.streams.topics import Kind, WatchSpec
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 # ruff: noqa: SLF001 - the bugs are injected into private methods

@@ -1,7 +1,7 @@
 """Injected bugs in the commands that are applied in steps."""
 
 from kvraft.core.apply.removal import EarlierKeys
-from kvraft.replica.streams.watches import Buffers
+from kvraft.replica.streams.watch_buffers import Buffers
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 DELETE = "a_large_delete_is_seen_whole_or_not_at_all"

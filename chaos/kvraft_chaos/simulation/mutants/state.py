@@ -55,7 +55,8 @@ from kvraft.replica.cluster.upgrades import Upgrades
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.replica import Replica
 from kvraft.replica.snapshots import StateLoading
-from kvraft.replica.streams.watches import Change, Message, Watcher
+from kvraft.replica.streams.topics import Change
+from kvraft.replica.streams.watcher import Message, Watcher
 from kvraft.replica.writes.forwarding import Forwarder
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
 from kvraft_client._policy.watches import WatchPosition

@@ -13,7 +13,7 @@ from kvraft.core.format.access_commands import Mode, SetAccess, SetQuota
 from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.core.format.results import AcquireResult, LeaseResult
 from kvraft.replica.outcomes import Answer, RequestFailure
-from kvraft.replica.streams.watches import Kind, WatchSpec
+from kvraft.replica.streams.topics import Kind, WatchSpec
 from kvraft.v1 import kv_pb2
 from kvraft_chaos.simulation.checks.access import Secret
 from kvraft_chaos.simulation.clients.access_frontend import TIMEOUT, AccessFrontend, Read

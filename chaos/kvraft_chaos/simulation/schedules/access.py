@@ -21,7 +21,7 @@ from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut, EtcdTxn
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.outcomes import Answer, RequestFailure
-from kvraft.replica.streams.watches import Kind, WatchSpec
+from kvraft.replica.streams.topics import Kind, WatchSpec
 from kvraft.v1 import kv_pb2
 from kvraft_chaos.simulation.checks.access import Secret
 from kvraft_chaos.simulation.checks.model import ModelChecks

@@ -50,7 +50,8 @@ from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.replica import Replica
-from kvraft.replica.streams.watches import Kind, Message, Watcher, WatchSpec
+from kvraft.replica.streams.topics import Kind, WatchSpec
+from kvraft.replica.streams.watcher import Message, Watcher
 from kvraft_chaos.simulation.checks.model import ModelChecks
 from kvraft_chaos.simulation.clients.random_operations import read_at
 from kvraft_chaos.simulation.clients.watches import Bookmark, ClientWatch

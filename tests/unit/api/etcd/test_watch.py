@@ -12,7 +12,7 @@ from kvraft.core.format.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdT
 from kvraft.etcd import mvcc_pb2, watch_pb2_grpc
 from kvraft.etcd.watch_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from kvraft.frontends.grpc.nghttp2.stream import Stream as Http2Stream
-from kvraft.replica.streams.watches import Kind
+from kvraft.replica.streams.topics import Kind
 from tests.harness.waiting import eventually
 from tests.support.core.states import alter
 from tests.support.nodes.etcd_calls import apply, failure

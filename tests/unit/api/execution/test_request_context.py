@@ -9,7 +9,7 @@ import pytest_asyncio
 from kvraft.api.common.context import RequestContext
 from kvraft.api.services import Services
 from kvraft.frontends.in_process import InProcessCall
-from kvraft.replica.streams.watches import Kind, WatchSpec
+from kvraft.replica.streams.topics import Kind, WatchSpec
 from kvraft.v1 import kv_pb2, lock_pb2, watch_pb2
 from tests.support.nodes.grpc_wire import Wire, failing
 from tests.support.nodes.http_node import serving

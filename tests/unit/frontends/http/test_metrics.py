@@ -21,8 +21,8 @@ from kvraft.frontends.http import metrics
 from kvraft.frontends.http.metrics import METRICS, PREFIX, Kind, NodeSample
 from kvraft.problems import Code
 from kvraft.replica.outcomes import RequestFailure
+from kvraft.replica.streams.topics import WatchSpec
 from kvraft.replica.streams.watches import Kind as Watched
-from kvraft.replica.streams.watches import WatchSpec
 from kvraft.v1 import kv_pb2
 from tests.harness.waiting import eventually
 from tests.support.nodes.grpc_wire import Wire
