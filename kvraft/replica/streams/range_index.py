@@ -131,6 +131,19 @@ class RangeIndex(Generic[T]):
                 at -= 1
         return found
 
+    def containing_any(self, keys: list[bytes]) -> list[T]:
+        """Return the items whose range contains at least one of the sorted keys."""
+        found: list[T] = []
+        nodes = [self._root]
+        for node in nodes:
+            for start, end, entry in zip(node.starts, node.ends, node.entries, strict=True):
+                if (at := bisect_left(keys, start)) < len(keys) and end > keys[at]:
+                    if node.is_leaf:
+                        found += entry
+                    else:
+                        nodes.append(entry)
+        return found
+
     def _descend(self, span: _Span) -> tuple[_Node, list[tuple[_Node, int]]]:
         """Return the leaf for a range, and the path to it as (node, child position) pairs."""
         node, path = self._root, []

@@ -104,10 +104,14 @@ class Chunk:
 
     __slots__ = ("changes", "revision", "size")
 
-    def __init__(self, revision: int, changes: list[Change], *, previous: bool) -> None:
+    def __init__(self, revision: int, changes: list[Change], size: int) -> None:
         self.revision = revision
         self.changes = changes
-        self.size = sum(change.size(previous=previous) for change in changes)
+        self.size = size
+
+    @staticmethod
+    def of(revision: int, changes: list[Change], *, previous: bool) -> "Chunk":
+        return Chunk(revision, changes, sum([it.size(previous=previous) for it in changes]))
 
     @property
     def count(self) -> int:
@@ -155,9 +159,10 @@ class OversizedChunk(Chunk):
 
     __slots__ = ("__weakref__", "_origin", "events", "held_bytes")
 
-    def __init__(self, revision: Revision, chunk: Chunk) -> None:
-        self.revision, self.changes, self.size = revision.revision, [], EVENT_OVERHEAD_BYTES
-        self._origin, self.held_bytes = (revision.user, revision.unix_ms), chunk.size
+    def __init__(self, chunk: Chunk) -> None:
+        self.revision, self.changes, self.size = chunk.revision, [], EVENT_OVERHEAD_BYTES
+        first = chunk.changes[0]
+        self._origin, self.held_bytes = (first.user, first.unix_ms), chunk.size
         self.events = [change.event for change in chunk.changes]
 
     @property
@@ -328,11 +333,18 @@ class Topics:
         else:
             del self._keys[spec.start]
 
-    def matching(self, event: Event) -> list[Topic]:
-        """Return the groups of watches that need to buffer this event."""
-        found = self._ranges.containing(event.key)
-        found += self._keys.get(event.key, ())
-        return found and [topic for topic in found if topic.readers and topic.spec.wants(event)]
+    def containing(self, key: bytes) -> list[Topic]:
+        """Return the topics that watch a key."""
+        found = self._ranges.containing(key)
+        found += self._keys.get(key, ())
+        return found
+
+    def containing_any(self, keys: list[bytes]) -> list[Topic]:
+        """Return the topics that watch at least one of the sorted keys, each of them once."""
+        found = self._ranges.containing_any(keys)
+        for key in dict.fromkeys(keys):
+            found += self._keys.get(key, ())
+        return found
 
     def buffer(self, topic: Topic, chunk: Chunk) -> None:
         topic.add(chunk)

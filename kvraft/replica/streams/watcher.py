@@ -323,7 +323,7 @@ class Watcher:
                 chunk = LargeChunk(revision, spec.wanted(events))
             else:
                 changes = [Change(number, it, user, unix_ms) for it in events if spec.wants(it)]
-                chunk = Chunk(number, changes, previous=spec.previous)
+                chunk = Chunk.of(number, changes, previous=spec.previous)
             if chunk.count:
                 if chunks and size + chunk.size > limits.watch_message_bytes:
                     through = number - 1

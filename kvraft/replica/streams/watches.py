@@ -318,8 +318,7 @@ class WatchHub:
             return
         buffers = self.buffers
         buffers.known = self.store.revision
-        for revision in revisions:
-            buffers.add(revision)
+        buffers.add(revisions)
         # A watch that ends now must know of the buffered events, or it would resume after them.
         self.rights.review()
         self._progress.on_applied()

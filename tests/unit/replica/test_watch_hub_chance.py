@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from kvraft.core.format.commands import Reason
+from kvraft.replica.streams import watch_buffers
 from kvraft.replica.streams.topics import Kind, WatchSpec
 from tests.support.nodes.watch_hub_harness import ALL, SMALL, FakePast, WatchHubHarness, delete, put
 
@@ -43,12 +44,15 @@ SPECS = (
     WatchSpec(Kind.KEY, b"k1"),
     WatchSpec(Kind.PREFIX, b"k", previous=True),
     WatchSpec(Kind.RANGE, b"k2", b"z", no_deletes=True),
+    WatchSpec(Kind.RANGE, b"k1", b"k3", no_puts=True),
 )
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_no_watch_misses_repeats_or_reorders_events(seed) -> None:
+@pytest.mark.parametrize("at_once", [0, 12, watch_buffers.MATCHES_AT_ONCE])
+def test_no_watch_misses_repeats_or_reorders_events(seed, at_once, monkeypatch) -> None:
     """Writes, slow takers, full buffers, installed snapshots and compaction, in any order."""
+    monkeypatch.setattr(watch_buffers, "MATCHES_AT_ONCE", at_once)
     chance = random.Random(seed)
     harness = WatchHubHarness(replace(SMALL, watches=100, watch_total_bytes=6_000))
     owners: list[Owner] = []
@@ -94,3 +98,4 @@ def test_no_watch_misses_repeats_or_reorders_events(seed) -> None:
             owner.got = [each for each in owner.got if each[0] < end.resume_revision]
         assert owner.got == wanted
     assert (harness.hub.buffers.topics.size_bytes, harness.hub.lag()) == (0, 0)
+    assert harness.hub.buffers.deferred_bytes == 0
