@@ -21,10 +21,10 @@ def run(program, **variables):
 SHORT_LOOPS = """
 import asyncio
 from kvraft_client import Client, shared
-from kvraft_client._backends import aio
+from kvraft_client._backends import aio_pipeline
 from kvraft_client.idempotency import idempotent
 
-shared.LOOP_END_S = aio.CLOSE_TIMEOUT_S = 30.0  # however busy the machine is
+shared.LOOP_END_S = aio_pipeline.CLOSE_TIMEOUT_S = 30.0  # however busy the machine is
 
 @idempotent("double", key="number")
 async def double(number):
@@ -59,7 +59,7 @@ def test_closing_waits_until_grpc_has_confirmed_the_last_write(kvraft_store, mon
         await shared.async_runs().close()
 
     monkeypatch.setattr(TaskCall, "done_writing", done_writing)
-    monkeypatch.setattr("kvraft_client._backends.aio.CLOSE_TIMEOUT_S", 30.0)
+    monkeypatch.setattr("kvraft_client._backends.aio_pipeline.CLOSE_TIMEOUT_S", 30.0)
     asyncio.run(main())
     assert confirmed
 

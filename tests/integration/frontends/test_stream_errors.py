@@ -16,7 +16,8 @@ from kvraft.frontends.grpc.nghttp2 import pending_error
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.v1 import kv_pb2
 from kvraft_client import AsyncClient
-from kvraft_client._backends.aio import Connection, PipelineStream
+from kvraft_client._backends.aio import Connection
+from kvraft_client._backends.aio_pipeline import PipelineStream
 from tests.harness.releases import environment_of
 from tests.support.nodes.grpc_wire import Wire, failing
 from tests.support.nodes.named_node import NamedNodes
