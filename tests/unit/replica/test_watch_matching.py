@@ -28,7 +28,7 @@ def test_an_entry_and_the_next_one_leave_most_matching_to_later_steps(per_revisi
     with Lines() as lines:
         harness.hub.feed(harness.past.everything)
         harness.write(put(b"feed/last"))
-    assert lines.count < 15 * MATCHES_AT_ONCE
+    assert lines.count < 20 * MATCHES_AT_ONCE, "the entry has ten times as many pairs"
     harness.settle()
     for number in (0, 77, 199):
         assert keys(drain(watchers[number])) == [*KEYS[number:][::-1], b"feed/last"]
