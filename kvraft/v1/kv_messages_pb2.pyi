@@ -19,6 +19,7 @@ class Target(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     TARGET_JSON: _ClassVar[Target]
     TARGET_COUNT: _ClassVar[Target]
     TARGET_FENCE: _ClassVar[Target]
+    TARGET_PREFIX_DIGEST: _ClassVar[Target]
 
 class Operator(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -49,6 +50,7 @@ TARGET_NUMBER: Target
 TARGET_JSON: Target
 TARGET_COUNT: Target
 TARGET_FENCE: Target
+TARGET_PREFIX_DIGEST: Target
 OPERATOR_UNSPECIFIED: Operator
 OPERATOR_EQUAL: Operator
 OPERATOR_NOT_EQUAL: Operator
@@ -201,29 +203,33 @@ class KeyRange(_message.Message):
     def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
 
 class GetRequest(_message.Message):
-    __slots__ = ("key", "consistency", "min_revision", "revision", "max_age_ms")
+    __slots__ = ("key", "consistency", "min_revision", "revision", "max_age_ms", "more_keys")
     KEY_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     MIN_REVISION_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     MAX_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    MORE_KEYS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     consistency: Consistency
     min_revision: int
     revision: int
     max_age_ms: int
-    def __init__(self, key: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_revision: _Optional[int] = ..., revision: _Optional[int] = ..., max_age_ms: _Optional[int] = ...) -> None: ...
+    more_keys: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, key: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_revision: _Optional[int] = ..., revision: _Optional[int] = ..., max_age_ms: _Optional[int] = ..., more_keys: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class GetResponse(_message.Message):
-    __slots__ = ("header", "entry")
+    __slots__ = ("header", "entry", "more_results")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ENTRY_FIELD_NUMBER: _ClassVar[int]
+    MORE_RESULTS_FIELD_NUMBER: _ClassVar[int]
     header: ResponseHeader
     entry: Entry
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entry: _Optional[_Union[Entry, _Mapping]] = ...) -> None: ...
+    more_results: _containers.RepeatedCompositeFieldContainer[GetResult]
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., more_results: _Optional[_Iterable[_Union[GetResult, _Mapping]]] = ...) -> None: ...
 
 class ListRequest(_message.Message):
-    __slots__ = ("prefix", "range", "limit", "after", "keys_only", "consistency", "min_revision", "revision", "max_age_ms")
+    __slots__ = ("prefix", "range", "limit", "after", "keys_only", "consistency", "min_revision", "revision", "max_age_ms", "reverse", "count_only")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     RANGE_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -233,6 +239,8 @@ class ListRequest(_message.Message):
     MIN_REVISION_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     MAX_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
+    COUNT_ONLY_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     range: KeyRange
     limit: int
@@ -242,17 +250,23 @@ class ListRequest(_message.Message):
     min_revision: int
     revision: int
     max_age_ms: int
-    def __init__(self, prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., limit: _Optional[int] = ..., after: _Optional[bytes] = ..., keys_only: bool = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_revision: _Optional[int] = ..., revision: _Optional[int] = ..., max_age_ms: _Optional[int] = ...) -> None: ...
+    reverse: bool
+    count_only: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., limit: _Optional[int] = ..., after: _Optional[bytes] = ..., keys_only: bool = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_revision: _Optional[int] = ..., revision: _Optional[int] = ..., max_age_ms: _Optional[int] = ..., reverse: bool = ..., count_only: bool = ...) -> None: ...
 
 class ListResponse(_message.Message):
-    __slots__ = ("header", "entries", "more")
+    __slots__ = ("header", "entries", "more", "reversed", "count")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    REVERSED_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
     header: ResponseHeader
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
     more: bool
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    reversed: bool
+    count: int
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., more: bool = ..., reversed: bool = ..., count: _Optional[int] = ...) -> None: ...
 
 class PutRequest(_message.Message):
     __slots__ = ("key", "value", "lease_id", "ttl_ms", "keep_lease", "return_previous", "condition", "must_understand", "fences", "identity")

@@ -69,6 +69,7 @@ TARGET_NUMBER: _kv_messages_pb2.Target
 TARGET_JSON: _kv_messages_pb2.Target
 TARGET_COUNT: _kv_messages_pb2.Target
 TARGET_FENCE: _kv_messages_pb2.Target
+TARGET_PREFIX_DIGEST: _kv_messages_pb2.Target
 OPERATOR_UNSPECIFIED: _kv_messages_pb2.Operator
 OPERATOR_EQUAL: _kv_messages_pb2.Operator
 OPERATOR_NOT_EQUAL: _kv_messages_pb2.Operator

@@ -91,14 +91,14 @@ class KVServiceServicer(object):
     """
 
     def Get(self, request, context):
-        """Reads one key.
+        """Reads one key, or several keys at one revision.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """Reads one page of a prefix or range, in key order.
+        """Reads one page of a prefix or range, in key order or in reverse, or counts its keys.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -103,7 +103,6 @@ class Etcd(Writes):
 
     def etcd_write(self, command: EtcdWrite) -> EtcdResult:
         """Run a put, a delete or a transaction, and record its operations in `etcd_steps`."""
-        self.compared = 0
         steps = list(self._run(command))
         needs_history = any(
             isinstance(each, EtcdRange) or (not isinstance(each, EtcdTxn) and each.prev_kv)

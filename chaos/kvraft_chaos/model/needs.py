@@ -63,7 +63,7 @@ def grants_for(part: object) -> list[Grant]:  # noqa: C901, PLR0911 - one case f
             return [Grant(READ if isinstance(part, c.GetRange) else WRITE, part.start, part.end)]
         case etcd.EtcdRange() | etcd.Compare():
             return [on_range(READ, part.key, part.range_end)]
-        case Clause(key, Target.COUNT):
+        case Clause(key, Target.COUNT | Target.PREFIX_DIGEST):
             return [Grant.of_prefix(READ, key)]
         case Clause(name, Target.FENCE) | c.Fence(name):
             return [on_range(LOCK, name)]

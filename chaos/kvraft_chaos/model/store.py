@@ -164,7 +164,7 @@ class Model(Accounts):
         """Execute a command atomically, rolling back its changes if it is rejected."""
         before = dict(self.entries), dict(self.leases), self.next_lease_id
         self.entries_before, owned = before[0], len(self.leases_of(self.user_id))
-        self.events, self.touched, self.written_bytes = [], 0, 0
+        self.events, self.touched, self.compared, self.written_bytes = [], 0, 0, 0
         self.documents = Documents(
             self.limits.json_bytes,
             keeps_numbers=self.version >= 3,

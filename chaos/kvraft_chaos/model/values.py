@@ -222,11 +222,16 @@ class Evaluation:
     """Evaluates a transaction condition against the stored keys, without short-circuiting."""
 
     def __init__(
-        self, entries: Entries, documents: Documents, is_held: Callable[[Fence], bool]
+        self,
+        entries: Entries,
+        documents: Documents,
+        is_held: Callable[[Fence], bool],
+        digest: Callable[[bytes], bytes],
     ) -> None:
         self._entries = entries
         self._documents = documents
         self._is_held = is_held
+        self._digest = digest
         self._mismatched: list[int] = []
         self._keys: dict[bytes, None] = {}
         self._numbers: Iterator[int] = count()
@@ -261,7 +266,7 @@ class Evaluation:
             token: Any = clause.operands[0]
             held = self._is_held(Fence(clause.key, token))
             return held == (clause.operator == Operator.EQ), index
-        if clause.target != Target.COUNT:
+        if clause.target not in (Target.COUNT, Target.PREFIX_DIGEST):
             self._keys[clause.key] = None
         try:
             return self._holds(clause), index
@@ -270,6 +275,8 @@ class Evaluation:
             return False, index
 
     def _holds(self, clause: Clause) -> bool:
+        if clause.target == Target.PREFIX_DIGEST:
+            return compared(self._digest(clause.key), clause.operator, clause.operands)
         actual = self._value(clause)
         if clause.target == Target.EXISTS:
             there = actual is not MISSING

@@ -1,6 +1,7 @@
 """The reference model of writes, deletions, transactions and invariants."""
 
 from collections.abc import Callable, Sequence
+from hashlib import sha256
 from typing import Any
 
 from kvraft.core.format import commands as c
@@ -21,7 +22,7 @@ from kvraft.core.format.results import (
 )
 from kvraft.core.format.versions import LARGE_COMMANDS_SINCE
 from kvraft_chaos.model.locks import Locks
-from kvraft_chaos.model.values import Evaluation, Refusal, number_of, updated
+from kvraft_chaos.model.values import Evaluation, Mismatch, Refusal, number_of, updated
 
 
 class Writes(Locks):
@@ -175,7 +176,16 @@ class Writes(Locks):
         def is_held(fence: c.Fence) -> bool:
             return self.holder(fence) is not None
 
-        return Evaluation(self.entries, self.documents, is_held).unmet(condition)
+        return Evaluation(self.entries, self.documents, is_held, self.digest).unmet(condition)
+
+    def digest(self, prefix: bytes) -> bytes:
+        """Hash the mod_revisions below a prefix, unless the command would compare too many keys."""
+        keys = sorted(key for key in self.entries if key.startswith(prefix))
+        work = max(len(keys), sum(key.startswith(prefix) for key in self.entries_before))
+        if self.compared + work > self.limits.touched_entries:
+            raise Mismatch
+        self.compared += work
+        return sha256(b"".join(self.entries[key].mod_revision.to_bytes(8) for key in keys)).digest()
 
     def txn(self, txn: c.Txn) -> TxnResult:
         """Execute a transaction's `then` or `orelse` operations, depending on its condition.

@@ -64,9 +64,11 @@ from kvraft.core.format.results import (
     bounded,
     has_succeeded,
 )
-from kvraft.core.tables.etcd_reads import PageRead
+from kvraft.core.tables.etcd_reads import PageRead, RangeRead, is_void
+from kvraft.core.tables.history import HistoryPoint
 from kvraft.core.tables.keyspace import prefix_end
 from kvraft.core.view import StoreView
+from kvraft.replica.access.credentials import all_of
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2, watch_pb2
 
@@ -76,6 +78,8 @@ takes a few microseconds.
 """
 STEP_ENTRIES: Final = 100
 """Number of entries that one step of a long response encodes."""
+MORE_KEYS: Final = 255
+"""Maximum number of further keys in one Get, whose entries are encoded in one step."""
 
 _Put = kv_pb2.PutRequest | kv_pb2.OperationPut
 _Update = kv_pb2.UpdateRequest | kv_pb2.OperationUpdate
@@ -112,11 +116,13 @@ def span_of(
 
 
 def page_span(request: kv_pb2.ListRequest, limits: RequestLimits) -> Span:
-    """Return the part of the requested key range that follows the key `after`."""
+    """Return the part of the requested key range that the listing reaches after `after`."""
     span = span_of(request, limits)
     if not request.HasField("after"):
         return span
     require(too_large("after", len(request.after), limits.key_bytes))
+    if request.reverse:
+        return Span(span.start, request.after if span.end is None else min(span.end, request.after))
     return Span(max(span.start, request.after + b"\0"), span.end)
 
 
@@ -379,6 +385,8 @@ class KeyValueService:
     def get(self, request: kv_pb2.GetRequest) -> ReadCall[kv_pb2.GetResponse]:
         key, options = request.key, read_options(request)
         require(name_refusal("key", key, self._limits.key_bytes))
+        if request.more_keys:
+            return self._get_many(request, options)
 
         def write(response: kv_pb2.GetResponse, store: StoreView) -> None:
             self._gateway.fill_read_header(response.header, store, options)
@@ -400,46 +408,94 @@ class KeyValueService:
 
         return long_read(LongResponse(build, self.calls.limits), options, requirement)
 
+    def _get_many(
+        self, request: kv_pb2.GetRequest, options: ReadOptions
+    ) -> ReadCall[kv_pb2.GetResponse]:
+        """Read the first keys of a request, as many as fit into a page."""
+        limits, revision = self._limits, options.revision
+        require(not_within("more_keys", len(request.more_keys), MORE_KEYS))
+        keys = request.key, *request.more_keys
+        for key in keys[1:]:
+            require(name_refusal("more_keys", key, limits.key_bytes))
+
+        def build(space: Workspace) -> Building:
+            response = kv_pb2.GetResponse()
+            for index, key in enumerate(keys):
+                if revision is None:  # Without a yield, all keys are read from the same state.
+                    found = space.store.keys.entry(key)
+                else:
+                    found = yield from _past_entry(space, key, revision)
+                space.response_bytes += 0 if found is None else len(key) + len(found.value)
+                if index and space.response_bytes > limits.page_bytes:
+                    break
+                result = response.more_results.add() if index else response
+                if found is not None:
+                    fill_entry(result.entry, found)
+            self._gateway.fill_read_header(response.header, space.store, options)
+            return response
+
+        requirement = all_of(Grant.of_key(Verb.READ, key) for key in keys)
+        return long_read(LongResponse(build, self.calls.limits), options, requirement)
+
     def list(self, request: kv_pb2.ListRequest) -> ReadCall[kv_pb2.ListResponse]:
         limits = self._limits
         span, options = page_span(request, limits), read_options(request)
         limit = page_limit(request.limit, limits.page_entries)
-        keys_only, size = request.keys_only, limits.page_bytes
+        # An `after` beyond the range leaves nothing to read, and must not cause a refusal.
+        is_empty = span.end is not None and span.start >= span.end
+        requirement = Grant(Verb.READ, *(span_of(request, limits) if is_empty else span))
+        size, reverse = limits.page_bytes, request.reverse
+        if request.count_only:
+            counting = partial(self._count, span, options, reverse=reverse)
+            return long_read(LongResponse(counting, self.calls.limits), options, requirement)
+        form = {"keys_only": request.keys_only, "reverse": reverse}
 
         def write(response: kv_pb2.ListResponse, store: StoreView) -> LongResponse | None:
             short = min(limit, SHORT_PAGE)
-            page = store.keys.page(*span, limit=short, max_bytes=size, keys_only=keys_only)
+            page = store.keys.page(*span, limit=short, max_bytes=size, **form)
             if page.more and len(page.entries) == short < limit:
                 return LongResponse(build_current, self.calls.limits)
             self._gateway.fill_read_header(response.header, store, options)
             _add_entries(response, page.entries)
-            response.more = page.more
+            response.more, response.reversed = page.more, reverse
             return None
 
         def build_current(space: Workspace) -> Building:
             space.expected_bytes = size
             yield  # wait for a turn before reading the page, which holds memory
-            page = space.store.keys.page(*span, limit=limit, max_bytes=size, keys_only=keys_only)
-            response = kv_pb2.ListResponse(more=page.more)
+            page = space.store.keys.page(*span, limit=limit, max_bytes=size, **form)
+            response = kv_pb2.ListResponse(more=page.more, reversed=reverse)
             self._gateway.fill_read_header(response.header, space.store, options)
             space.other_bytes = size
             return (yield from _with_entries(response, page.entries))
 
-        # An `after` beyond the range leaves nothing to read, and must not cause a refusal.
-        is_empty = span.end is not None and span.start >= span.end
-        requirement = Grant(Verb.READ, *(span_of(request, limits) if is_empty else span))
         at = options.revision
         if at is None:
             return ReadCall(write, options, requirement)
-        past = PageRead(*span, at, limit=limit, max_bytes=size, keys_only=keys_only)
+        past = PageRead(*span, at, limit=limit, max_bytes=size, **form)
 
         def build(space: Workspace) -> Building:
-            response = kv_pb2.ListResponse()
+            response = kv_pb2.ListResponse(reversed=reverse)
             yield from self._read_past(space, past, response.header)
             response.more = past.more
             return (yield from _with_entries(response, past.entries))
 
         return long_read(LongResponse(build, self.calls.limits), options, requirement)
+
+    def _count(
+        self, span: Span, options: ReadOptions, space: Workspace, *, reverse: bool
+    ) -> Building:
+        """Count keys in O(log n). A past revision also takes steps for the later changes."""
+        response = kv_pb2.ListResponse(count=0, reversed=reverse)
+        if not is_void(*span):
+            point = HistoryPoint(options.revision or space.store.revision)
+            read = RangeRead(span.start, span.end or b"\0", point)
+            while space.store.read_range(read, 0) is not None and read.count is None:
+                yield
+            assert read.count is not None, "the revision is retained"
+            response.count = read.count
+        self._gateway.fill_read_header(response.header, space.store, options)
+        return response
 
     def _read_past(
         self, space: Workspace, past: PageRead, header: kv_pb2.ResponseHeader
@@ -522,6 +578,16 @@ class KeyValueService:
             del response.results[:]
             response.ClearField("unmet")
             fill_txn(response, bounded(result, 0), self._reply_bytes)
+
+
+def _past_entry(space: Workspace, key: bytes, revision: int) -> Building:
+    """Return a key's entry at a past revision, or None, in at least one step of its own."""
+    past = PageRead(key, key + b"\0", revision, limit=1, max_bytes=1)
+    is_complete = False
+    while not is_complete:
+        is_complete = space.store.read_past(past)
+        yield
+    return past.entries[0] if past.entries else None
 
 
 def _add_entries(response: kv_pb2.ListResponse, entries: Iterable[KeyValue]) -> None:

@@ -73,7 +73,7 @@ from kvraft.core.format.commands import (
     Update,
     Upgrade,
 )
-from kvraft.core.format.conditions import Condition, Target, clauses_of
+from kvraft.core.format.conditions import PREFIX_TARGETS, Condition, Target, clauses_of
 from kvraft.core.format.declarations import DECLARATIONS, Right
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut, EtcdRange, EtcdTxn, bounds
 from kvraft.core.format.limits import AUTHORIZED_LEASE_KEYS, RENEWAL_CHECKED_KEYS
@@ -221,7 +221,7 @@ class Authorizer:
 
     def condition(self, condition: Condition | None) -> None:
         for clause in clauses_of(condition):
-            if clause.target is Target.COUNT:
+            if clause.target in PREFIX_TARGETS:
                 self.range(READ, clause.key, prefix_end(clause.key))
             else:
                 self.key(LOCK if clause.target is Target.FENCE else READ, clause.key)

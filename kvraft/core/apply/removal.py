@@ -48,6 +48,10 @@ class EarlierKeys(Keyspace):
         gone = map(self._deleted.keys.__getitem__, self._gone(start, end))
         return merge(self._live.between(start, end), gone)
 
+    def descending(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
+        gone = map(self._deleted.keys.__getitem__, reversed(self._gone(start, end)))
+        return merge(self._live.descending(start, end), gone, reverse=True)
+
     def count(self, start: bytes, end: bytes | None) -> int:
         return self._live.count(start, end) + len(self._gone(start, end))
 

@@ -30,7 +30,7 @@ from kvraft.core.format.commands import (
     Txn,
     Update,
 )
-from kvraft.core.format.conditions import Condition, evaluate, keys_of, number
+from kvraft.core.format.conditions import Condition, evaluate, keys_of, number, prefix_digest
 from kvraft.core.format.json_value import (
     JsonBudget,
     JsonNumber,
@@ -180,6 +180,23 @@ class Plan:
         """Count the keys with start <= key < end, including staged writes."""
         overlay = self.overlay or self.keyspace
         return overlay.count(start, end)
+
+    def digest(self, prefix: bytes) -> bytes | None:
+        """Return the digest of a prefix, including staged writes.
+
+        Return None if the command may not compare so many more keys. The scan also passes the keys
+        that the command has deleted, so deleting keys does not make room.
+        """
+        span, overlay = (prefix, prefix_end(prefix)), self.overlay
+        compared = self.compared + max(self.keyspace.count(*span), self.count(*span))
+        if compared > self.limits.touched_entries:
+            return None
+        self.compared = compared
+        if overlay is not None and self.steps:
+            records = map(overlay.get, overlay.keys(*span))
+        else:
+            records = map(self.keyspace.get, self.keyspace.between(*span))
+        return prefix_digest([record[2] for record in records if record is not None])
 
     @property
     def json(self) -> JsonBudget:
@@ -707,6 +724,7 @@ def unmet(plan: Plan, condition: Condition) -> Unmet | None:
         lambda prefix: plan.count(prefix, prefix_end(prefix)),
         plan.json,
         holds=lambda lock, token: plan.lock_requests.holder(Fence(lock, token)) is not None,
+        digest=plan.digest,
     )
     if verdict.holds:
         return None

@@ -69,7 +69,16 @@ from kvraft.core.format.commands import (
     Update,
     Upgrade,
 )
-from kvraft.core.format.conditions import All, Clause, Condition, Literal, Not, Operator, Target
+from kvraft.core.format.conditions import (
+    PREFIX_TARGETS,
+    All,
+    Clause,
+    Condition,
+    Literal,
+    Not,
+    Operator,
+    Target,
+)
 from kvraft.core.format.etcd_commands import EtcdCommand
 from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.json_value import Unreadable, parse, pointer_fault
@@ -185,7 +194,7 @@ def _utf8_bytes(text: str) -> int | None:
 
 
 def _clause_subject(clause: Clause, limits: RequestLimits) -> Refused | None:
-    if clause.target is Target.COUNT:  # an empty prefix matches all keys
+    if clause.target in PREFIX_TARGETS:  # an empty prefix matches all keys
         refused = too_large("key", len(clause.key), limits.key_bytes)
     elif clause.target is Target.FENCE:
         refused = name_refusal("key", clause.key, limits.lock_name_bytes)
@@ -212,6 +221,7 @@ _LITERALS: dict[Target, dict[type, frozenset[Operator]]] = {
     Target.NUMBER: _NUMERIC,
     Target.COUNT: _NUMERIC,
     Target.FENCE: {int: frozenset({Operator.EQ, Operator.NE})},
+    Target.PREFIX_DIGEST: {bytes: frozenset({Operator.EQ, Operator.NE})},
     Target.VALUE: {bytes: _ANY},
     Target.JSON: {
         str: _ANY,

@@ -29,7 +29,14 @@ from kvraft.core.format.access_commands import (
     SetRole,
     Verb,
 )
-from kvraft.core.format.conditions import OPERAND, Condition, encode_condition, read_condition
+from kvraft.core.format.conditions import (
+    OPERAND,
+    Condition,
+    Target,
+    clauses_of,
+    encode_condition,
+    read_condition,
+)
 from kvraft.core.format.declarations import (
     DECLARATIONS,
     Right,
@@ -73,6 +80,7 @@ from kvraft.core.format.versions import (
     FIRST_VERSION,
     LIFE_CYCLES_SINCE,
     NEWEST_VERSION,
+    PREFIX_DIGESTS_SINCE,
     RELEASING_WRITES_SINCE,
 )
 
@@ -949,7 +957,7 @@ _READERS |= {_AS: (_read_as, "caller"), _RELEASING_REQUEST: (_read_releasing, "r
 def version_of(command: Command | Operation) -> int:
     """Return the minimum cluster version needed by a command and its nested operations."""
     if isinstance(command, Request):
-        since = version_of(command.mutation)
+        since = max(version_of(command.mutation), _version_of_condition(command.condition))
         return since if command.release is None else max(since, RELEASING_WRITES_SINCE)
     if isinstance(command, As):
         return max(_SINCE[_AS], version_of(command.command))
@@ -962,8 +970,15 @@ def version_of(command: Command | Operation) -> int:
         grants = command.grants if isinstance(command, SetRole) else command.grant + command.revoke
         if any(grant.verb is Verb.BACKUP for grant in grants):
             return LIFE_CYCLES_SINCE
-    inner = (*command.then, *command.orelse) if isinstance(command, Txn) else ()
-    return max((since, *map(version_of, inner)))
+    if isinstance(command, Txn):
+        inner = map(version_of, (*command.then, *command.orelse))
+        since = max(since, _version_of_condition(command.condition), *inner)
+    return since
+
+
+def _version_of_condition(condition: Condition | None) -> int:
+    has_digest = any(each.target is Target.PREFIX_DIGEST for each in clauses_of(condition))
+    return PREFIX_DIGESTS_SINCE if has_digest else FIRST_VERSION
 
 
 def encode_command(command: Command) -> bytes:

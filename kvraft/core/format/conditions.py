@@ -1,10 +1,11 @@
 """Conditions on the store: their structure, binary encoding and evaluation."""
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum
+from hashlib import sha256
 from math import isfinite
-from struct import Struct
+from struct import Struct, pack
 from typing import Any, NamedTuple
 
 from kvraft.core.format.decimals import shortened
@@ -71,6 +72,12 @@ class Target(IntEnum):
     """The number of keys with the prefix `key`."""
     FENCE = 10
     """Whether the operand is a valid fencing token of the lock `key`. Only EQ and NE apply."""
+    PREFIX_DIGEST = 11
+    """The `prefix_digest` of the keys with the prefix `key`. Only EQ and NE apply."""
+
+
+PREFIX_TARGETS = frozenset({Target.COUNT, Target.PREFIX_DIGEST})
+"""The targets whose clause names a prefix instead of a key."""
 
 
 class Operator(IntEnum):
@@ -128,6 +135,14 @@ def clauses_of(condition: Condition | None) -> list[Clause]:
     if isinstance(condition, Not):
         return clauses_of(condition.part)
     return [clause for part in condition.parts for clause in clauses_of(part)]
+
+
+def prefix_digest(mod_revisions: Sequence[int]) -> bytes:
+    """Return the digest of the keys below a prefix, given their mod_revisions in key order.
+
+    The keys need not be hashed: a write adds a new revision, and a delete shortens the sequence.
+    """
+    return sha256(pack(f">{len(mod_revisions)}q", *mod_revisions)).digest()
 
 
 # -- Numbers as values: int64 in decimal ASCII
@@ -228,12 +243,14 @@ GetRecord = Callable[[bytes], tuple[bytes, int, int, int, int] | None]
 """A function that returns a key's value and metadata, or None if the key is absent."""
 Count = Callable[[bytes], int]
 Holds = Callable[[bytes, int], bool]
+Digest = Callable[[bytes], bytes | None]
 
 
 class _Lookups(NamedTuple):
     get: GetRecord
     count: Count
     holds: Holds
+    digest: Digest
 
 
 class Verdict(NamedTuple):
@@ -251,12 +268,14 @@ def evaluate(
     budget: JsonBudget,
     *,
     holds: Holds = lambda _lock, _token: False,
+    digest: Digest = lambda _prefix: None,
 ) -> Verdict:
     """Evaluate a condition against the current state.
 
     `count` returns the number of keys with a prefix, and `holds` checks a lock's fencing token.
+    `digest` returns the digest of a prefix, or None if the prefix has too many keys.
     """
-    lookups = _Lookups(get, count, holds)
+    lookups = _Lookups(get, count, holds, digest)
     if isinstance(condition, Clause):
         truth = _decide(condition, lookups, budget)
         return Verdict(truth is True, 0, (0,) if truth is None else ())
@@ -299,7 +318,7 @@ RECORD_FIELDS = {
 }
 """For each comparable property of a key, its position in the key's record tuple."""
 
-_NO_KEY = frozenset({Target.COUNT, Target.FENCE})
+_NO_KEY = PREFIX_TARGETS | {Target.FENCE}
 """The clause types whose `key` field holds a prefix or a lock name rather than a key."""
 
 
@@ -325,6 +344,9 @@ def _decide(clause: Clause, lookups: _Lookups, budget: JsonBudget) -> bool | Non
 def _decide_no_key(clause: Clause, lookups: _Lookups) -> bool | None:
     if clause.target is Target.COUNT:
         return _compare(clause, lookups.count(clause.key))
+    if clause.target is Target.PREFIX_DIGEST:
+        digest = lookups.digest(clause.key)
+        return None if digest is None else _compare(clause, digest)
     token = clause.operands[0]
     if type(token) is not int:
         return None

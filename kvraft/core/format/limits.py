@@ -32,7 +32,8 @@ class ApplyLimits:
     touched_entries: int = 10_000
     """Maximum number of keys that one command may write, delete or scan. The default keeps the time
     to apply a command under 50 ms. From cluster version 6 on, the deletes of etcd's API have no
-    limit, and those above this number are applied in steps.
+    limit, and those above this number are applied in steps. In addition, a command's conditions may
+    verify this many keys as whole prefixes.
     """
     expiries_per_entry: int = 1_000
     """Maximum number of leases that expire when one log entry is applied. Other expired leases wait

@@ -49,6 +49,8 @@ small commands and small responses share a peer message.
 """
 RELEASING_WRITES_SINCE = 9
 """The first cluster version in which a write can also release a lock: see `Request.release`."""
+PREFIX_DIGESTS_SINCE = 10
+"""The first cluster version in which one clause can verify all keys below a prefix."""
 
 
 HELD = 1 << 15

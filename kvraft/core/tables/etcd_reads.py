@@ -80,8 +80,13 @@ def steps(command: EtcdWrite, result: EtcdResult) -> Iterator[Step]:
 # -- Ranges
 
 
+def is_void(start: bytes, end: bytes | None) -> bool:
+    """Return whether no key can have start <= key < end. etcd's notation lacks some such ranges."""
+    return end is not None and end <= max(start, b"\0")  # no key is empty
+
+
 class RangeRead:
-    """Reads a key range as it was at one point in the history, in ascending key order.
+    """Reads a key range as it was at one point in the history, in key order or in reverse.
 
     Call it through `StoreView.read_range`.
 
@@ -89,15 +94,28 @@ class RangeRead:
     to the keys that are returned and the events since the point, but not to the size of the range.
     """
 
-    __slots__ = ("_before", "_end", "_gone", "_lost", "_seen", "_start", "count", "is_done")
+    __slots__ = (
+        "_before",
+        "_end",
+        "_gone",
+        "_lost",
+        "_reverse",
+        "_seen",
+        "_start",
+        "count",
+        "is_done",
+    )
 
-    def __init__(self, key: bytes, range_end: bytes, point: HistoryPoint) -> None:
+    def __init__(
+        self, key: bytes, range_end: bytes, point: HistoryPoint, *, reverse: bool = False
+    ) -> None:
         """`key` and `range_end` use etcd's notation. The state must have reached `point`."""
         self.count: int | None = None
         """The number of keys in the whole range. It is known before any row is returned."""
         self.is_done = False
         """Whether all rows have been returned."""
         self._start, self._end = bounds(key, range_end)  # the part that is still to be read
+        self._reverse = reverse
         self._seen = point  # the events up to here are reflected in the fields below
         self._before: dict[bytes, Record | None] = {}  # the old records of changed keys
         self._gone: SortedSet | None = None  # the keys that were deleted since the point
@@ -140,14 +158,18 @@ class RangeRead:
         self._seen = last or HistoryPoint(present)
 
     def _rows(self, live: Keyspace, limit: int) -> list[Row]:
-        keys = list(islice(live.between(self._start, self._end), limit + 1))
+        span, reverse = (self._start, self._end), self._reverse
+        keys = list(islice((live.descending if reverse else live.between)(*span), limit + 1))
         if self._gone:
-            keys += islice(self._gone.irange(self._start), limit + 1)
-            keys = sorted(dict.fromkeys(keys))[: limit + 1]
-        if len(keys) > limit:
-            self._start = keys.pop()
-        else:
+            gone = self._gone.irange(*span, inclusive=(True, False), reverse=reverse)
+            keys += islice(gone, limit + 1)
+            keys = sorted(dict.fromkeys(keys), reverse=reverse)[: limit + 1]
+        if len(keys) <= limit:
             self.is_done = True
+        elif reverse:
+            self._end = keys.pop() + b"\0"
+        else:
+            self._start = keys.pop()
         before, get = self._before, live.get
         if not before:
             return cast("list[Row]", list(zip(keys, map(get, keys), strict=True)))
@@ -172,17 +194,18 @@ class PageRead:
         limit: int,
         max_bytes: int,
         keys_only: bool = False,
+        reverse: bool = False,
     ) -> None:
         assert limit >= 1, limit
         self.entries: list[KeyValue] = []
         self.more = False
         self.size = 0
-        self._point, self._end = HistoryPoint(revision), end
+        self._point, self._reverse = HistoryPoint(revision), reverse
         self._limit, self._max_bytes, self._keys_only = limit, max_bytes, keys_only
         self._window: RangeRead | None = None
         self._window_keys = limit + 1
-        self._rest: bytes | None = start
-        """The start of the next window; None if no window follows."""
+        self._rest: tuple[bytes, bytes | None] | None = (start, end)
+        """The part of the range that no window has covered yet; None if no window follows."""
 
     def read(self, history: History, live: Keyspace, present: int) -> bool:
         """Do a bounded step, and return whether the page is complete.
@@ -190,12 +213,9 @@ class PageRead:
         The revision must not have been compacted.
         """
         if self._window is None or self._window.is_done:
-            start, end = self._rest, self._end
-            if start is None or (end is not None and end <= max(start, b"\0")):  # no key is empty
+            if self._rest is None or is_void(*self._rest):
                 return True
-            self._rest = next(islice(live.between(start, end), self._window_keys, None), None)
-            self._window = RangeRead(start, self._rest or end or b"\0", self._point)
-            self._window_keys = min(2 * self._window_keys, RANGE_READ_KEYS)
+            self._window = self._next_window(live, *self._rest)
         entries = self.entries
         wanted = min(self._limit + 1 - len(entries), PAGE_READ_KEYS)
         rows = self._window.read(history, live, present, wanted)
@@ -208,6 +228,18 @@ class PageRead:
                 return True
             entries.append(KeyValue(key, value, *record[1:]))
         return self._window.is_done and self._rest is None
+
+    def _next_window(self, live: Keyspace, start: bytes, end: bytes | None) -> RangeRead:
+        keys = (live.descending if self._reverse else live.between)(start, end)
+        edge = next(islice(keys, self._window_keys, None), None)
+        self._window_keys = min(2 * self._window_keys, RANGE_READ_KEYS)
+        if edge is None:
+            self._rest = None
+        elif self._reverse:
+            self._rest, start = (start, edge), edge
+        else:
+            self._rest, end = (edge, end), edge
+        return RangeRead(start, end or b"\0", self._point, reverse=self._reverse)
 
     def page(self) -> Page:
         return Page(tuple(self.entries), self.more)

@@ -75,6 +75,11 @@ class Table(Generic[K, V]):
         keys: Iterator[K] = self._keys.irange(start, end, inclusive=(True, False))
         return keys
 
+    def descending(self, start: K, end: K | None) -> Iterator[K]:
+        """Iterate over the keys of `between` in reverse order."""
+        keys: Iterator[K] = self._keys.irange(start, end, inclusive=(True, False), reverse=True)
+        return keys
+
     def ranked(self, low: int, high: int) -> Iterator[K]:
         """Iterate over the keys at the positions low <= position < high, like `between`."""
         keys: Iterator[K] = self._keys.islice(low, high)
@@ -324,15 +329,17 @@ class Keyspace(Table[bytes, Record]):
         limit: int,
         max_bytes: int,
         keys_only: bool = False,
+        reverse: bool = False,
     ) -> Page:
         """Read a page of the range start <= key < end, bounded by `limit` and `max_bytes`.
 
         The first entry is always returned. With `keys_only`, values are omitted and not counted.
+        With `reverse`, the page begins with the last key of the range.
         """
         assert limit >= 1, limit
         entries: list[KeyValue] = []
         size, get = 0, self.get
-        for key in self.between(start, end):
+        for key in (self.descending if reverse else self.between)(start, end):
             record = get(key)
             assert record is not None
             value = b"" if keys_only else record[0]

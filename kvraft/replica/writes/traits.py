@@ -47,6 +47,7 @@ from kvraft.core.format.etcd_commands import (
 )
 from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import RENEWAL_CHECKED_KEYS
+from kvraft.core.format.prefixes import prefix_end
 from kvraft.core.view import StoreView
 
 # -- Cost estimates, which bound the time to apply an entry; one unit is a put (0.2 ms)
@@ -58,6 +59,8 @@ COPIED_BYTES_PER_COST_UNIT = 65_536
 """Copying this many bytes into a new value takes as long as one put (0.2 ms)."""
 ENTRIES_PER_COST_UNIT = 40
 """Reading this many keys in a range takes as long as one put (0.2 ms)."""
+DIGESTED_KEYS_PER_COST_UNIT = 250
+"""Adding this many keys to the digest of a prefix takes as long as one put (0.2 ms)."""
 CLAUSES_PER_COST_UNIT = 4
 """Number of simple (non-JSON) comparisons that take as long to evaluate as one put."""
 NAMES_PER_COST_UNIT = 16
@@ -185,7 +188,15 @@ class EntryCosts:
         clauses = clauses_of(condition)
         as_json = {each.key for each in clauses if each.pointer or each.target is Target.JSON}
         read = sum(self._value_bytes(key) // JSON_BYTES_PER_COST_UNIT for key in as_json)
+        if prefixes := [each.key for each in clauses if each.target is Target.PREFIX_DIGEST]:
+            read += self._digests(prefixes)
         return len(clauses) // CLAUSES_PER_COST_UNIT + read
+
+    def _digests(self, prefixes: Sequence[bytes]) -> int:
+        """Return the cost of scanning prefixes, to which the writes in flight may add keys."""
+        store, written = self._store, sum(map(len, (self._written_bytes, *self._earlier)))
+        keys = sum(store.keys.count(each, prefix_end(each)) + written for each in prefixes)
+        return min(keys, store.limits.touched_entries) // DIGESTED_KEYS_PER_COST_UNIT
 
     def _value_bytes(self, key: bytes) -> int:
         found = self._store.keys.entry(key)

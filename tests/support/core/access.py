@@ -35,6 +35,7 @@ from kvraft.core.format.commands import (
     As,
     Bootstrap,
     CompareAndSet,
+    Delete,
     Entry,
     Fence,
     KeyRequestId,
@@ -51,6 +52,7 @@ from kvraft.core.format.commands import (
     Upgrade,
     encode_entry,
 )
+from kvraft.core.format.conditions import Clause, Operator, Target, prefix_digest
 from kvraft.core.format.etcd_commands import EtcdLeaseGrant
 from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.limits import ApplyLimits
@@ -150,6 +152,36 @@ def release_log():
         (releasing(ALICE, create, 1, b"created"), releasing(ALICE, write, 1, b"stale")),
         (releasing(BOB, create, 2, b"conflict"),),
         (releasing(BOB, write, 2, b"written", end_lease=False),),
+    )
+
+
+def unchanged(prefix, *mod_revisions):
+    """Return the clause that a prefix has exactly the keys with these revisions."""
+    return Clause(prefix, Target.PREFIX_DIGEST, Operator.EQ, (prefix_digest(mod_revisions),))
+
+
+def digest_log():
+    """Yield a log with conditions on whole prefixes, in the form of `random_log`."""
+
+    def commit(key, condition, *operations, caller=ALICE):
+        return (As(caller, Request(Txn(condition, operations), None, KeyRequestId(key))),)
+
+    first, second, third, fourth = (Put(b"a/%d" % number, b"") for number in range(4))
+    yield from _lines(
+        (Bootstrap(7, MEMBERS, ApplyLimits(touched_entries=3)), *knowing(10), Upgrade(10)),
+        (
+            RaiseRevision(99),
+            first,
+            *SETUP,
+            As(ADA, SetAccess(Mode.ON)),
+            As(ADA, RaiseRevision(199)),
+        ),
+        commit(b"denied", unchanged(b"a/", 100), Put(b"s/1", b""), caller=BOB),
+        commit(b"written", unchanged(b"a/", 100), second),
+        commit(b"conflict", unchanged(b"a/", 100), third),
+        commit(b"nested", None, Delete(first.key), Txn(unchanged(b"a/", 200), (third, fourth))),
+        commit(b"at the limit", unchanged(b"a/", 200, 201, 201), first),
+        commit(b"beyond the limit", unchanged(b"a/", 202, 200, 201, 201), first),
     )
 
 

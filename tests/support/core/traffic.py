@@ -8,12 +8,13 @@ from dataclasses import replace
 
 from kvraft.core.format import commands as c
 from kvraft.core.format.commands import Action, ActionKind
-from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target, prefix_digest
 from kvraft.core.format.etcd_commands import EtcdCommand
 from kvraft.core.format.limits import ApplyLimits
-from kvraft.core.format.versions import FIRST_VERSION, HELD, NEWEST_VERSION
+from kvraft.core.format.versions import FIRST_VERSION, HELD, NEWEST_VERSION, PREFIX_DIGESTS_SINCE
 from tests.support.core.traffic_locks import LockTraffic
 
+FIRST_TARGETS = [each for each in Target if each is not Target.PREFIX_DIGEST]
 SMALL_LIMITS = ApplyLimits(
     touched_entries=5,
     expiries_per_entry=2,
@@ -228,7 +229,7 @@ class Traffic(LockTraffic):
 
     def clause(self, keys):
         random, choice = self.random, self.random.choice
-        target = choice([*Target, Target.JSON, Target.JSON])
+        target = choice([*FIRST_TARGETS, Target.JSON, Target.JSON])
         key = choice(keys)
         if target == Target.JSON and self.model and random.random() < 0.7:
             documents = [e.key for e in self.model.entries.values() if e.value[:1] == b"{"]
@@ -260,7 +261,17 @@ class Traffic(LockTraffic):
             and operands[0] in (None, True, False)
         ):
             operands = (choice([1, "b"]),)
-        return Clause(key, target, operator, operands, pointer)
+        clause = Clause(key, target, operator, operands, pointer)
+        return self.count_or_digest(clause) if target == Target.COUNT else clause
+
+    def count_or_digest(self, count):
+        """Replace half of the counts by the digest of their prefix before the next entry."""
+        if not self.model or self.model.version < PREFIX_DIGESTS_SINCE or count.operator % 2:
+            return count
+        entries = sorted(it for it in self.model.entries.values() if it.key.startswith(count.key))
+        digest = prefix_digest([each.mod_revision for each in entries])
+        operator = Operator.NE if count.operator == Operator.NE else Operator.EQ
+        return Clause(count.key, Target.PREFIX_DIGEST, operator, (digest,))
 
     def numbers_of(self, target):
         if target == Target.NUMBER:
