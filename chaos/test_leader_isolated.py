@@ -13,7 +13,7 @@ from kvraft_chaos.cluster.observer import NodeError, Observer
 from kvraft_chaos.cluster.topology import around
 from kvraft_chaos.history.events import Recorder, load
 from kvraft_chaos.workloads.script import Call
-from kvraft_client._policy.retry import Outcome
+from kvraft_client._policy.failures import Outcome
 from tests.harness.waiting import own_time
 from tests.support.chaos.leader_faults import logged_leaders
 from tests.support.chaos.pinned_clients import PinnedClient, RegisterWorkload

@@ -19,7 +19,7 @@ from kvraft_chaos.cluster.access import PLAIN, Access
 from kvraft_chaos.cluster.target import Target
 from kvraft_chaos.machine import wait_until
 from kvraft_client import Client, KvraftError
-from kvraft_client._policy.retry import Effect, Failure, Outcome
+from kvraft_client._policy.failures import Effect, Failure, Outcome
 from kvraft_client._wire import rpc
 from kvraft_client._wire.responses import failure_from
 

@@ -10,7 +10,7 @@ from typing import Any, Protocol, TypeVar
 from kvraft_client._backends import aio as backend
 from kvraft_client._backends.base import Pool
 from kvraft_client._config.connection import ClientConfig
-from kvraft_client._policy.retry import Effect
+from kvraft_client._policy.failures import Effect
 from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client._wire.rpc import Method, Request, Response
 

@@ -4,6 +4,7 @@ A probe is a status request. The client sends one before a call uses an idle end
 """
 
 import logging
+from enum import Enum, auto
 from sys import modules
 
 import grpc
@@ -15,11 +16,7 @@ from kvraft_client._async.login import Login
 from kvraft_client._async.recovery import Recovery
 from kvraft_client._async.redial import NodeSearch
 from kvraft_client._backends.client_state import ClientState
-from kvraft_client._policy.retry import (
-    OLDER_NODE,
-    OTHER_CLUSTER,
-    Failure,
-)
+from kvraft_client._policy.failures import OLDER_NODE, OTHER_CLUSTER, Failure
 from kvraft_client._process import telemetry
 from kvraft_client._wire.responses import failure_from
 from kvraft_client._wire.rpc import STATUS, Method, Request, Response
@@ -28,6 +25,17 @@ _LOG = logging.getLogger("kvraft_client")
 
 _NOT_HEARD = frozenset({"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"})
 """The gRPC status codes that mean that no node responded to a probe."""
+
+
+class Source(Enum):
+    """The kind of request that has produced evidence about an endpoint."""
+
+    CALL = auto()
+    """An attempt of one of the program's calls."""
+    PROBE = auto()
+    """A search for an endpoint that serves calls."""
+    CHECK = auto()
+    """A question about a silent node. It neither attracts calls nor starts an outage."""
 
 
 def _without_quorum(address: str) -> Failure:
@@ -56,8 +64,7 @@ class EndpointMonitor:
             await self._login.ensure(address)
             await self.probes.ask(address, self.state.config.retry.probe_s * patience)
         except AttemptError as failed:
-            with self.state.lock:
-                self.recovery.failed(failed.failure, self.state.now())
+            self.failed(failed.failure, Source.PROBE)
 
     async def _send_probe(self, address: str, limit_s: float) -> None:
         """Ask an endpoint for its node name and the leader's name. A node responds even without a
@@ -91,33 +98,40 @@ class EndpointMonitor:
             older = Failure("FAILED_PRECONDITION", text, address, sent=False, reason=OLDER_NODE)
             raise AttemptError(older)
         self.learn(address, status.header, sent=False)
+        self.status(address, status, sent_at, Source.PROBE)
+
+    def failed(self, failure: Failure, source: Source) -> None:
+        """Record a failed request."""
+        state = self.state
+        with state.lock:
+            now = state.now()
+            if source is not Source.CHECK:
+                self.recovery.failed(failure, now)
+            elif failure.reason is not None:  # The node is alive, and has rejected the request.
+                state.endpoints.heard(failure.endpoint, now)
+            if source is Source.CALL:
+                state.endpoints.attempt_failed(failure, now, state.uniform)
+
+    def status(
+        self, address: str, status: cluster_pb2.StatusResponse, sent_at: float, source: Source
+    ) -> bool:
+        """Record a node's status. Return False if the node belongs to a different cluster."""
         with self.state.lock:
-            if status.quorum_reachable:
-                redials.trust()
+            endpoints, header, now = self.state.endpoints, status.header, self.state.now()
+            if source is Source.CHECK:
+                if not endpoints.is_of(address, header.cluster_id):
+                    return False
+                endpoints.observed(address, header.node, header.raft_term, now)
+                if status.quorum_reachable and self.recovery.outage.failures:
+                    self.recovery.served()
+            elif status.quorum_reachable:
+                endpoints.redials(address).trust()
                 self.recovery.served()
             else:
-                self.recovery.failed(_without_quorum(address), self.state.now())
-            self._note_status(address, status, sent_at)
-
-    def observe(self, address: str, status: cluster_pb2.StatusResponse, sent_at: float) -> bool:
-        """Learn from a status that no call has asked for. Return False if the node belongs to a
-        different cluster. Must be called with the client's lock held.
-        """
-        endpoints, header = self.state.endpoints, status.header
-        if not endpoints.is_of(address, header.cluster_id):
-            return False
-        endpoints.observed(address, header.node, header.raft_term, self.state.now())
-        if status.quorum_reachable and self.recovery.outage.failures:
-            self.recovery.served()
-        self._note_status(address, status, sent_at)
-        return True
-
-    def _note_status(
-        self, address: str, status: cluster_pb2.StatusResponse, sent_at: float
-    ) -> None:
-        endpoints = self.state.endpoints
-        endpoints.pace(address).measured(sent_at, self.state.now())
-        endpoints.leader_is(status.leader or None, status.header.raft_term, status.leader_endpoint)
+                self.failed(_without_quorum(address), source)
+            endpoints.pace(address).measured(sent_at, now)
+            endpoints.leader_is(status.leader or None, header.raft_term, status.leader_endpoint)
+            return True
 
     def learn(self, address: str, header: kv_pb2.ResponseHeader, *, sent: bool = True) -> None:
         """Update the endpoint's state from a response header. Raises AttemptError if the endpoint

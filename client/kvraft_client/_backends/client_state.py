@@ -5,9 +5,7 @@ from math import inf
 
 from kvraft_client._config import redirection
 from kvraft_client._config.connection import ClientConfig
-from kvraft_client._policy.retry import (
-    Endpoints,
-)
+from kvraft_client._policy.endpoints import Endpoints
 from kvraft_client._results.metrics import Metrics
 
 

@@ -8,7 +8,7 @@ member lists and unreachable addresses never delay a call.
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from kvraft_client._policy.retry import OTHER_CLUSTER, Failure
+from kvraft_client._policy.failures import Failure, Trait
 
 REFRESH_S = 3.0
 """Maximum interval between polls of the member list. Nodes also announce changes as they happen,
@@ -18,8 +18,6 @@ PAUSE_MIN_S = 0.25
 """Minimum interval between polls of the member list, even if many calls fail. An election takes
 about this long.
 """
-
-_HINTS = frozenset({None, "NO_QUORUM", "NOT_LEADER", "SHUTTING_DOWN", OTHER_CLUSTER})
 
 Names = Mapping[str, str | None]
 """The name of the node that responded at each address, or None if no node has responded."""
@@ -46,7 +44,7 @@ def pause_s(uniform: float) -> float:
 
 def is_hint(failure: Failure) -> bool:
     """Whether a failure may mean that the members have changed."""
-    return failure.reason in _HINTS
+    return failure.has(Trait.MEMBERS)
 
 
 def to_check(given: Sequence[str], used: Names, heard: MemberReport) -> list[str]:

@@ -11,7 +11,8 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from math import inf
 
-from kvraft_client._policy.retry import Attempts, Effect, Failure
+from kvraft_client._policy.failures import Effect, Failure, Trait
+from kvraft_client._policy.retry import Attempts
 from kvraft_client._policy.timers import aligned
 
 # -- The outage as one client sees it
@@ -21,9 +22,6 @@ OUTAGE_AFTER_S = 1.0
 """Seconds for which all endpoints must keep failing before calls stop retrying and wait for the
 outage to end. A normal failover takes less time.
 """
-
-_UNDECIDED = frozenset({"DEADLINE", "UNKNOWN_RESULT"})
-"""The failure reasons that do not show whether the node can serve other calls."""
 
 
 class Outage:
@@ -39,7 +37,7 @@ class Outage:
         """Record a failed attempt. A failure that shows an unavailable node counts toward the
         outage, and an inconclusive failure is ignored. Any other failure ends the outage.
         """
-        if failure.reason in _UNDECIDED:
+        if failure.has(Trait.UNDECIDED):
             return
         if not failure.is_node_unavailable or failure.is_misconfigured:
             self.failures.clear()

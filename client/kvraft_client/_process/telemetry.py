@@ -16,7 +16,7 @@ from time import perf_counter
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from kvraft_client._policy.retry import Failure
+from kvraft_client._policy.failures import Failure
 from kvraft_client.errors import KvraftError
 
 API = "opentelemetry.trace"

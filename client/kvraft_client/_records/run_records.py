@@ -15,7 +15,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from kvraft_client._arguments.conversions import NotRunError, plain_bytes, plain_json
 from kvraft_client._config.connection import check_timeout
-from kvraft_client._policy.retry import Outcome
+from kvraft_client._policy.failures import Outcome
 from kvraft_client._results.base import keep_state
 from kvraft_client._results.keys import Entry
 from kvraft_client._results.locks import JobState

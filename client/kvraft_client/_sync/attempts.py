@@ -6,10 +6,7 @@ from collections.abc import Callable
 import grpc
 
 from kvraft_client._backends import threads as backend
-from kvraft_client._policy.retry import (
-    Failure,
-    Outcome,
-)
+from kvraft_client._policy.failures import Failure, Outcome
 from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client._wire.responses import failure_from
 

@@ -16,7 +16,7 @@ from kvraft_client._config.connection import (
     SNAPSHOT_TIMEOUT_S,
     STATUS_TIMEOUT_S,
 )
-from kvraft_client._policy.retry import Effect, Failure
+from kvraft_client._policy.failures import Effect, Failure
 from kvraft_client._process import telemetry
 from kvraft_client._process.backup_files import target_of
 from kvraft_client._results.cluster import (

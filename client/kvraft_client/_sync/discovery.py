@@ -11,11 +11,11 @@ from functools import partial
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client._sync.member_watches import MemberWatches
-from kvraft_client._sync.monitor import EndpointMonitor
+from kvraft_client._sync.monitor import EndpointMonitor, Source
 from kvraft_client._backends import threads as backend
 from kvraft_client._config.connection import is_endpoint
 from kvraft_client._policy import discovery as policy
-from kvraft_client._policy.retry import Failure
+from kvraft_client._policy.failures import Failure
 from kvraft_client._process.uwsgi import is_uwsgi_master
 from kvraft_client._wire.rpc import MEMBERS, STATUS
 
@@ -170,8 +170,7 @@ class Discovery:
                     address, MEMBERS, request, monitor.state.config.retry.attempt_s
                 )
                 if isinstance(answer, Failure):
-                    with monitor.state.lock:
-                        monitor.recovery.failed(answer, monitor.state.now())
+                    monitor.failed(answer, Source.PROBE)
                     if answer.reason is not None:
                         # The node is up but has no quorum. Its local member list may still be
                         # useful.

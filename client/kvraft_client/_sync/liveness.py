@@ -17,9 +17,9 @@ from weakref import WeakMethod
 import grpc
 
 from kvraft.v1 import cluster_pb2
-from kvraft_client._sync.monitor import EndpointMonitor
+from kvraft_client._sync.monitor import EndpointMonitor, Source
 from kvraft_client._sync.optional_tasks import OptionalTasks
-from kvraft_client._policy.retry import Failure
+from kvraft_client._policy.failures import Failure
 from kvraft_client._policy.silence import (
     BALANCER_DIAL_S,
     HEARTBEAT_S,
@@ -210,10 +210,9 @@ class Liveness:
         status = self._monitor.ask(address, STATUS, _REQUEST, STATUS_LIMIT_S)
         with state.lock:
             if isinstance(status, Failure):
-                if status.reason is not None:  # The node is alive, and has rejected the request.
-                    state.endpoints.heard(address, state.now())
+                self._monitor.failed(status, Source.CHECK)
                 return
-            if not self._monitor.observe(address, status, sent_at):
+            if not self._monitor.status(address, status, sent_at, Source.CHECK):
                 return
             report, now = report_from(status), state.now()
             if report.leader is None and address in self._followed():

@@ -11,11 +11,8 @@ from kvraft_client._sync.attempts import AttemptError, SharedAttempts
 from kvraft_client._sync.channel_pool import ChannelPool, close_later
 from kvraft_client._backends.client_state import ClientState
 from kvraft_client._config.credential import Credential
-from kvraft_client._policy.retry import (
-    Attempts,
-    Failure,
-    Outcome,
-)
+from kvraft_client._policy.failures import Failure, Outcome
+from kvraft_client._policy.retry import Attempts
 from kvraft_client._wire.responses import failure_from
 from kvraft_client._wire.rpc import LOGIN
 

@@ -13,8 +13,9 @@ from kvraft_client._backends import threads as backend
 from kvraft_client._backends.client_state import ClientState
 from kvraft_client._backends.outage_checks import SharedTurns, turns_for
 from kvraft_client._config.connection import CLOSE_TIMEOUT_S
+from kvraft_client._policy.failures import Failure
 from kvraft_client._policy.outage import Finding, Outage, Turn
-from kvraft_client._policy.retry import Attempts, Failure
+from kvraft_client._policy.retry import Attempts
 from kvraft_client._process.uwsgi import is_uwsgi_master
 from kvraft_client.errors import KvraftError
 

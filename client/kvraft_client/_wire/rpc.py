@@ -20,7 +20,7 @@ from kvraft.v1 import (
     session_pb2,
     watch_pb2,
 )
-from kvraft_client._policy.retry import Effect
+from kvraft_client._policy.failures import Effect
 
 Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)

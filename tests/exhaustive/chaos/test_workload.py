@@ -10,7 +10,7 @@ from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.cluster.observer import NodeError, NodeStatus, Observer
 from kvraft_chaos.history.events import Recorder
 from kvraft_chaos.workloads.script import Call
-from kvraft_client._policy.retry import Effect, Failure, Outcome
+from kvraft_client._policy.failures import Effect, Failure, Outcome
 from tests.harness.waiting import until
 from tests.support.chaos.pinned_clients import PinnedClient, RegisterWorkload
 

@@ -16,8 +16,8 @@ from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Client, ClientClosed, KvraftError, NoQuorum, Unreachable
 from kvraft_client._backends import aio, threads
 from kvraft_client._policy import outage
+from kvraft_client._policy.failures import Failure
 from kvraft_client._policy.locks import Phase
-from kvraft_client._policy.retry import Failure
 from kvraft_client._sync.attempts import AttemptError
 from tests.harness.relay import Relay
 from tests.harness.waiting import until

@@ -33,7 +33,7 @@ from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import Promise, Task
 from kvraft_chaos.simulation.scenarios.campaign import draw_settings
-from kvraft_client._policy.retry import Effect, Outcome
+from kvraft_client._policy.failures import Effect, Outcome
 from kvraft_client._wire.rpc import PIPELINE
 from tests.support.chaos.watched_log import WatchedLog
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvraft_chaos.cluster.observer import NodeError, NodeStatus
 from kvraft_chaos.run.recovery import Recovery
-from kvraft_client._policy.retry import Effect, Failure
+from kvraft_client._policy.failures import Effect, Failure
 
 NAMES = ("n1", "n2", "n3")
 

@@ -10,7 +10,8 @@ from kvraft_client._policy.discovery import (
     to_check,
     to_use,
 )
-from kvraft_client._policy.retry import Endpoints, Failure
+from kvraft_client._policy.endpoints import Endpoints
+from kvraft_client._policy.failures import Failure
 
 GIVEN = ("a", "b")
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvraft.v1 import kv_pb2
 from kvraft_client import Client
-from kvraft_client._policy.retry import Endpoints
+from kvraft_client._policy.endpoints import Endpoints
 
 ALL = ["a:1", "b:1", "c:1"]
 

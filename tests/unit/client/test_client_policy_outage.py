@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from kvraft_client._policy.failures import Effect, Failure
 from kvraft_client._policy.outage import (
     DIAL_PAUSE_MAX_S,
     DOWN_MAX_S,
@@ -15,7 +16,7 @@ from kvraft_client._policy.outage import (
     Outage,
     Turns,
 )
-from kvraft_client._policy.retry import Attempts, Effect, Failure, RetrySettings
+from kvraft_client._policy.retry import Attempts, RetrySettings
 
 ALL = ("a:1", "b:1", "c:1")
 

@@ -4,15 +4,9 @@ from itertools import cycle
 
 import pytest
 
-from kvraft_client._policy.retry import (
-    Attempts,
-    Effect,
-    Endpoints,
-    Failure,
-    Outcome,
-    RetrySettings,
-    may_retry,
-)
+from kvraft_client._policy.endpoints import Endpoints
+from kvraft_client._policy.failures import Effect, Failure, Outcome, may_retry
+from kvraft_client._policy.retry import Attempts, RetrySettings
 
 
 def failure(endpoint="a:1", *, code="UNAVAILABLE", sent=True, **more):

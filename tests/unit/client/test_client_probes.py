@@ -7,7 +7,7 @@ import pytest
 from kvraft_client import AsyncClient, Client, Unreachable
 from kvraft_client._async.attempts import AttemptError, SharedAttempts
 from kvraft_client._backends import aio
-from kvraft_client._policy.retry import Failure
+from kvraft_client._policy.failures import Failure
 from tests.harness.waiting import until
 from tests.support.client.moved_clock import Clock
 

@@ -13,7 +13,7 @@ from kvraft_client import (
     TransactionConflict,
     Unavailable,
 )
-from kvraft_client._policy.retry import Endpoints
+from kvraft_client._policy.endpoints import Endpoints
 
 
 @pytest.fixture

@@ -37,10 +37,10 @@ from kvraft_chaos.simulation.cluster.client_network import Answering, Serve
 from kvraft_chaos.simulation.cluster.client_process import Answered, ClientProcess
 from kvraft_chaos.simulation.cluster.handlers import CallResult, Reply, application, view
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
+from kvraft_client._policy.failures import Effect
 from kvraft_client._policy.leases import LeaseClock, LeaseState
 from kvraft_client._policy.locks import Acquisition, Ending, Granted, Queued, Step
 from kvraft_client._policy.locks import LockRequestState as ClientState
-from kvraft_client._policy.retry import Effect
 
 # -- A lock acquisition stream between a client and a node
 # The stream closes when the client cancels it. If the client stops polling, the server treats the

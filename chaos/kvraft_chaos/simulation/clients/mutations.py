@@ -28,8 +28,8 @@ from kvraft.core.format.results import Replayed, Resolved, Result, SessionResult
 from kvraft_chaos.simulation.cluster.applied_log import MutationTally, PendingMutation, first_told
 from kvraft_chaos.simulation.cluster.client_process import RESEND_S, Answered, ClientProcess, Failed
 from kvraft_chaos.simulation.cluster.handlers import MutationResult, identified, mutate
+from kvraft_client._policy.failures import Effect, Outcome
 from kvraft_client._policy.identity import REOPENINGS, SessionIdentity, Sessions, Ticket
-from kvraft_client._policy.retry import Effect, Outcome
 
 NOWHERE = b"nowhere"
 """A key that is used only by invalid requests, which the server must reject."""

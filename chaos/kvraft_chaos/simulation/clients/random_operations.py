@@ -39,8 +39,8 @@ from kvraft_chaos.simulation.cluster.client_process import Answered, ClientProce
 from kvraft_chaos.simulation.cluster.handlers import hash_state, view
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import Promise
+from kvraft_client._policy.failures import Effect
 from kvraft_client._policy.leases import LeaseClock, LeaseState
-from kvraft_client._policy.retry import Effect
 
 # -- Client profiles: the operation mix of a run
 #

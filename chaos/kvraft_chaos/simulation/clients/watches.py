@@ -17,7 +17,8 @@ from kvraft_chaos.simulation.cluster.client_network import Answering, Serve
 from kvraft_chaos.simulation.cluster.client_process import ClientProcess
 from kvraft_chaos.simulation.cluster.handlers import CallResult, Reply, application
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
-from kvraft_client._policy.retry import Attempts, Effect, Failure
+from kvraft_client._policy.failures import Effect, Failure
+from kvraft_client._policy.retry import Attempts
 from kvraft_client._policy.watches import OUTAGE_S, WATCH_RETRY, WatchPosition
 
 # -- A watch stream between a client and a node

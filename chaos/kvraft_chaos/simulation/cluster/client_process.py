@@ -15,7 +15,9 @@ from kvraft_chaos.simulation.cluster.client_network import ClientNetwork, NoAnsw
 from kvraft_chaos.simulation.cluster.handlers import CallResult, Reply, serve_status
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import NodeClock, Promise, Scheduler, Task
-from kvraft_client._policy.retry import Attempts, Effect, Endpoints, Failure, Outcome, RetrySettings
+from kvraft_client._policy.endpoints import Endpoints
+from kvraft_client._policy.failures import Effect, Failure, Outcome
+from kvraft_client._policy.retry import Attempts, RetrySettings
 
 T = TypeVar("T")
 
@@ -157,6 +159,7 @@ class ClientProcess:
 
     def give_up(self, attempts: Attempts, failure: Failure) -> float | None:
         """Handle a failed attempt. Return the retry delay in seconds, or None to give up."""
+        self._endpoints.attempt_failed(failure, self.now(), self.chance.random)
         return attempts.failed(failure, self._endpoints, self.now(), self.chance.random)
 
     async def reach(self, attempts: Attempts) -> str | Failure:

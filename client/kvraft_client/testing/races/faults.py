@@ -6,7 +6,7 @@ from typing import Literal, NamedTuple
 import grpc
 
 from kvraft.v1 import error_pb2
-from kvraft_client._policy.retry import Effect
+from kvraft_client._policy.failures import Effect
 from kvraft_client._wire.pipeline import DETAILS_KEY, CallFailed
 
 FaultName = Literal[

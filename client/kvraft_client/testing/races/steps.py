@@ -19,7 +19,7 @@ from math import inf
 from typing import Any, NamedTuple
 
 from kvraft_client._arguments.misuse import MisleadingUse
-from kvraft_client._policy.retry import Effect
+from kvraft_client._policy.failures import Effect
 from kvraft_client._wire import rpc
 from kvraft_client.errors import KvraftError
 from kvraft_client.testing.races import faults

@@ -14,7 +14,7 @@ from kvraft.cli.data.migration.plan import Plan
 from kvraft.cli.data.migration.reading import range_of
 from kvraft.core.format.limits import REVISION_LEAP
 from kvraft.etcd import migration_pb2
-from kvraft_client._policy.retry import OLDER_NODE
+from kvraft_client._policy.failures import OLDER_NODE
 from kvraft_client.errors import KvraftError
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from kvraft.cli.data.migration.leases import LeaseKeeper, SourceLeases
 from kvraft.cli.data.migration.lineage import forget_doubtful_records
 from kvraft.cli.data.migration.options import Choices, EtcdOptions
 from kvraft.cli.data.migration.reading import Source, count_of
-from kvraft_client._policy.retry import OLDER_NODE
+from kvraft_client._policy.failures import OLDER_NODE
 from kvraft_client.errors import KvraftError
 
 if TYPE_CHECKING:

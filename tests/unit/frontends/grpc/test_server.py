@@ -23,7 +23,8 @@ from kvraft.v1 import error_pb2, kv_pb2, kv_pb2_grpc
 from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Exhausted
 from kvraft_client._config.connection import CHANNEL_OPTIONS
-from kvraft_client._policy.retry import Effect, RetrySettings
+from kvraft_client._policy.failures import Effect
+from kvraft_client._policy.retry import RetrySettings
 from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client._wire.responses import failure_from
 from tests.support.nodes.grpc_wire import Frontend, Wire, failing
