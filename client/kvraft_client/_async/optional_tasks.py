@@ -54,6 +54,12 @@ class OptionalTasks:
                 if on_end in self._running:
                     self._running[on_end] = task
 
+    def reap(self) -> None:
+        """Call `on_end` for the tasks that were cancelled before their first step."""
+        for on_end, task in self._running.copy().items():
+            if task is not None and task.is_done:
+                self._end(on_end)
+
     async def sleep(self, seconds: float) -> bool:
         """Pause a task. Return False if the task should exit."""
         return not await backend.wait(self._stopped, seconds)

@@ -4,21 +4,17 @@ back.
 This module does the I/O; `_policy.outage` makes the decisions.
 """
 
-import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
+from kvraft_client._async.optional_tasks import OptionalTasks
 from kvraft_client._backends import aio as backend
 from kvraft_client._backends.client_state import ClientState
 from kvraft_client._backends.outage_checks import SharedTurns, turns_for
-from kvraft_client._config.connection import CLOSE_TIMEOUT_S
 from kvraft_client._policy.failures import Failure
 from kvraft_client._policy.outage import Finding, Outage, Turn
 from kvraft_client._policy.retry import Attempts
 from kvraft_client._process.uwsgi import is_uwsgi_master
-from kvraft_client.errors import KvraftError
-
-_LOG = logging.getLogger("kvraft_client")
 
 PROBE_PATIENCE = 2.0
 """The factor by which a probe's timeout is longer during an outage."""
@@ -47,7 +43,7 @@ class Recovery:
         """`probe` reports its result to `failed` or `served`. `disconnect` closes the channel to an
         endpoint, unless it is connected or a call is using it.
         """
-        self._state, self._nesting = state, nesting
+        self._state = state
         self._probe, self._disconnect = probe, disconnect
         self.outage = Outage()
         """The client's recent failures. Protected by the Caller's lock, like the other attributes.
@@ -56,10 +52,9 @@ class Recovery:
         self._waiting: dict[backend.Event, None] = {}
         """One event for each waiting call, in order of arrival."""
         self._is_wanted = self._had_turn = False
-        self._ended: backend.Event | None = None
-        """The event that the running task sets when it exits. None if no task is running."""
-        self._task: backend.Task | None = None
-        self._stopped = backend.Event()
+        self._tasks = OptionalTasks(state, nesting, "kvraft recovery")
+        self._checker: object | None = None
+        """Identifies the task that checks the endpoints. None if there is no such task."""
 
     def failed(self, failure: Failure, now: float) -> None:
         """Record a failed attempt. Must be called with the Caller's lock held."""
@@ -89,9 +84,10 @@ class Recovery:
         woken = backend.Event()
         try:
             with self._state.lock:
-                if not (self.outage.holds(attempts, self._state.addresses) and self._start()):
+                if not (self.outage.holds(attempts, self._state.addresses) and self._want_checks()):
                     return None
                 self._waiting[woken] = None
+            self._tasks.start()
             if attempts.interrupt is not None:
                 attempts.interrupt()
             left_s = min(until, attempts.retry_deadline) - self._state.now()
@@ -109,58 +105,47 @@ class Recovery:
         """
         with self._state.lock:
             had_turn, self._had_turn = self._had_turn, False
-            return self.outage.is_on(self._state.addresses) and self._start() and not had_turn
+            is_checked = self.outage.is_on(self._state.addresses) and self._want_checks()
+        self._tasks.start()
+        return is_checked and self._checker is not None and not had_turn
 
     async def stop(self) -> None:
         """Wake the waiting calls of a closed client, and wait briefly for the task to exit."""
-        self._stopped.set()
         self.wake()
-        ended = self._ended
-        if ended is not None and not self._nesting.inside:
-            await backend.wait(ended, CLOSE_TIMEOUT_S)
+        await self._tasks.stop()
 
-    def _start(self) -> bool:
-        """Start the background task that checks the endpoints, or keep it running. Return False if
+    def _want_checks(self) -> bool:
+        """Add the background task that checks the endpoints, or keep it running. Return False if
         no such task can run, so that the calls must check the endpoints themselves.
         """
         if self._state.is_closed or self._state.config.memory is not None or is_uwsgi_master():
             return False
         self._is_wanted = True
-        if self._task is None or self._task.is_done:
+        self._tasks.reap()
+        if self._checker is None:
             turns = self._turns = self._turns or turns_for(self._state.config, self.outage)
-            ended = backend.Event()
-            try:
-                task = backend.Task(partial(self._run, turns, ended), "kvraft recovery")
-            except KvraftError:  # The process cannot start another thread.
-                return False
-            self._task, self._ended = task, ended
+            checker = object()
+            self._tasks.add(partial(self._run, turns, checker), partial(self._retire, checker))
+            self._checker = checker
         return True
 
-    async def _run(self, turns: SharedTurns, ended: backend.Event) -> None:
-        before = self._nesting.enter()
+    async def _run(self, turns: SharedTurns, checker: object) -> None:
         with turns.lock:
             turns.clients += 1
         try:
-            while self._should_continue():
+            while self._should_continue(checker):
                 await self._ask_for_turn(turns)
                 if self.outage.failures:
-                    await backend.wait(
-                        self._stopped, turns.pause_s(self._state.now(), self._state.uniform())
-                    )
-        except Exception as failed:  # noqa: BLE001 - the calls meet the same error, and raise it
-            _LOG.debug("could not check the endpoints: %s", failed)
+                    await self._tasks.sleep(turns.pause_s(self._state.now(), self._state.uniform()))
+        except Exception:
             with self._state.lock:
                 self.served()
+            raise
         finally:
             with turns.lock:
                 turns.clients -= 1
-            with self._state.lock:
-                if self._ended is ended:
-                    self._retire()
-            self._nesting.leave(before)
-            ended.set()
 
-    def _should_continue(self) -> bool:
+    def _should_continue(self, checker: object) -> bool:
         """Return whether the background task should keep checking the endpoints. It should if the
         outage continues and a call has waited since the task's previous iteration.
         """
@@ -168,15 +153,16 @@ class Recovery:
             is_wanted, self._is_wanted = self._is_wanted or bool(self._waiting), False
             if is_wanted and not self._state.is_closed and self.outage.is_on(self._state.addresses):
                 return True
-            self._retire()
+            self._retire(checker)
             return False
 
-    def _retire(self) -> None:
+    def _retire(self, checker: object) -> None:
         """Record that the background task has stopped checking the endpoints, and wake the calls
         that were waiting for its result.
         """
-        self._task = self._ended = None
-        self.wake()
+        if self._checker is checker:
+            self._checker = None
+            self.wake()
 
     async def _ask_for_turn(self, turns: SharedTurns) -> None:
         with self._state.lock:

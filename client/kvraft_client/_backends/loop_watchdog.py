@@ -206,12 +206,14 @@ class LoopWatchdog:
             return
         with self._state.lock:
             self._leases.add(lease)
-            if self._monitor is None:  # Without a thread, the next lease tries again.
-                self._loop = asyncio.get_running_loop()
-                monitor = _monitors.get(self._loop) or _LoopMonitor(self._loop)
-                self._monitor = monitor if monitor.add(self) else None
-                # The monitor may not have polled this client yet.
-                self._shortest_s = POLLED_TTL_MAX_S
+            if self._monitor is not None:
+                return
+            self._loop = asyncio.get_running_loop()
+            monitor = self._monitor = _monitors.get(self._loop) or _LoopMonitor(self._loop)
+            # The monitor may not have polled this client yet.
+            self._shortest_s = POLLED_TTL_MAX_S
+        if not monitor.add(self):
+            self._monitor = None  # The process has no thread left, so the next lease tries again.
 
     def poll_s(self) -> float:
         """Return the seconds until the next check of the event loop. If the client needs no more

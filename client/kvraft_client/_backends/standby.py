@@ -11,9 +11,8 @@ mutex: the side that removes an element from a collection owns that element.
 import os
 import threading
 from collections.abc import Callable
-from contextlib import suppress
-from queue import Empty, SimpleQueue
 
+from kvraft_client._backends.mailbox import Mailbox
 from kvraft_client._backends.thread_pipeline import start
 from kvraft_client._process.clocks import boot_time
 from kvraft_client.errors import KvraftError
@@ -32,12 +31,11 @@ class Standby(threading.Thread):
         self.wakes_at = boot_time() + sleep_s
         self._sleep_s, self._pid = sleep_s, os.getpid()
         self._assigned = {function: name}
-        self._alarm: SimpleQueue[None] = SimpleQueue()
+        self._alarm: Mailbox[None] = Mailbox()
         self._is_awake = False
 
     def run(self) -> None:
-        with suppress(Empty):
-            self._alarm.get(timeout=self._sleep_s)
+        self._alarm.wait(self._sleep_s)
         self._is_awake = True
         _idle.pop(self, False)
         try:

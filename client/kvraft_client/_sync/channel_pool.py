@@ -13,7 +13,7 @@ import grpc
 from kvraft_client._backends import threads as backend
 from kvraft_client._backends.client_state import ClientState
 from kvraft_client._process.forks import check_grpc, detect_fork
-from kvraft_client._process.thread_checks import check_not_finalizing
+from kvraft_client._process.thread_checks import check_not_finalizing, check_thread_limit_for_grpc
 from kvraft_client._process.uwsgi import is_uwsgi_master
 from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client.errors import ClientClosed
@@ -37,7 +37,7 @@ class ChannelPool:
         would also break them in the parent.
         """
         self.on_open: Callable[[], None] | None = None
-        """Called with the lock held, before a main channel to a real node is opened."""
+        """Called before a main channel to a real node is opened."""
         self.on_overdue: WeakMethod[Callable[[str], object]] | None = None
         """Called with the endpoint of a call that has had no response for `OVERDUE_S`. The
         reference is weak, because gRPC's threads must not keep an unused client alive.
@@ -53,6 +53,8 @@ class ChannelPool:
         """Return the channel that calls to an endpoint use. Open it if necessary."""
         check_not_finalizing()
         detect_fork()
+        if address not in self.main and not self._state.is_closed:
+            self._prepare()
         with self._state.lock:
             if self.inherited is not None:
                 raise ClientClosed(
@@ -62,14 +64,21 @@ class ChannelPool:
                 raise ClientClosed("the client is closed: create a new one")
             channel = self.main.get(address)
             if channel is None:
-                check_grpc()
-                self._is_used = True
-                if self.on_open is not None and self._state.config.simulated is None:
-                    self.on_open()
                 overdue = partial(_report, self.on_overdue, address)
                 made = backend.open_channel(address, self._state.config, self.nesting, overdue)
                 channel = self.main.setdefault(address, made)
             return channel
+
+    def _prepare(self) -> None:
+        """Prepare for a new main channel. This can start threads, so it precedes the lock."""
+        check_grpc()
+        self._is_used, config = True, self._state.config
+        if config.simulated is not None:
+            return
+        if config.memory is None and config.network is None:
+            check_thread_limit_for_grpc()
+        if self.on_open is not None:
+            self.on_open()
 
     def open_extra(self, address: str) -> backend.Channel:
         """Open an additional channel to an endpoint. Calls do not use the new channel until it is

@@ -32,7 +32,7 @@ class Discovery:
         self._monitor = weakref.ref(monitor)
         self._nesting, self._uniform = monitor.channels.nesting, monitor.state.uniform
         self._task: backend.Task | None = None
-        self._is_running = False
+        self._is_started = self._is_running = False
         self._due, self._stopped = backend.Event(), backend.Event()
         self._watches = MemberWatches(monitor.channels.nesting, self._announced, self._due.set)
         self._listed: dict[str, None] = {}
@@ -41,9 +41,17 @@ class Discovery:
         """
 
     def start(self) -> None:
-        """Start polling, unless already started. Must be called with the Caller's lock held."""
-        if self._task is None:
-            self._task = backend.Task(self._run, "kvraft discovery")
+        """Start polling, unless already started."""
+        if (monitor := self._monitor()) is None:
+            return
+        with monitor.state.lock:
+            was_started, self._is_started = self._is_started, True
+        if not was_started:
+            try:
+                self._task = backend.Task(self._run, "kvraft discovery")
+            except BaseException:
+                self._is_started = False
+                raise
 
     def note(self, failure: Failure) -> None:
         """Refresh the member list early if a call's failure suggests that the membership has

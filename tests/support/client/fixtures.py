@@ -12,6 +12,7 @@ from kvraft_client.testing import MemoryStore
 from tests.harness.waiting import be_patient, until
 from tests.support.client.fake_node import FakeNode, FakeStore
 from tests.support.client.few_tries import few_tries  # noqa: F401 - a fixture
+from tests.support.client.thread_starts import locked_thread_starts  # noqa: F401 - a fixture
 
 
 class SyncDriver:

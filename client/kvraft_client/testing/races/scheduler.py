@@ -6,10 +6,11 @@ from asyncio import Handle
 from collections.abc import Callable
 from contextvars import Context, copy_context
 from math import inf
-from queue import Empty, SimpleQueue
+from queue import SimpleQueue
 from random import Random
 
 from kvraft_client._backends import runtime
+from kvraft_client._backends.mailbox import Mailbox
 from kvraft_client._config import connection
 from kvraft_client._process.clocks import boot_time
 from kvraft_client._process.telemetry import is_background
@@ -73,7 +74,7 @@ class Scheduler:
         self.now = 0.0
         self.id_clock = runtime.AscendingClock(lambda: EPOCH_NS + int(self.now * 1e9))
         self.fibers: list[Fiber] = []
-        self._settled: SimpleQueue[None] = SimpleQueue()
+        self._settled: Mailbox[None] = Mailbox()
         self.error: BaseException | None = None
         """The run's first failure."""
         self.is_over = False
@@ -157,10 +158,9 @@ class Scheduler:
             raise RunOver
 
     def _has_settled(self) -> bool:
-        try:
-            self._settled.get(timeout=POLL_S)
-        except Empty:
+        if not self._settled.wait(POLL_S):
             return False
+        self._settled.popleft()
         return True
 
     def advance(self, until: float = inf) -> bool:
