@@ -29,10 +29,12 @@ from kvraft.core.format.commands import Configure, LeaseRevoke, Peer, Release
 from kvraft.core.format.etcd_commands import EtcdTxn
 from kvraft.core.format.limits import RANGE_READ_KEYS, Amounts
 from kvraft.core.format.results import EtcdResult, LeaseDescription, Refused
+from kvraft.core.format.versions import JOINT_EXPIRY_SINCE
 from kvraft.core.tables.access import Owner
 from kvraft.core.tables.etcd_reads import PageRead, RangeRead, Row, Step
 from kvraft.core.tables.history import HistoryPoint
 from kvraft.core.tables.history_search import Scan, scan
+from kvraft.core.tables.keyspace import lease_of
 from kvraft.core.tables.quotas import LeaseQuota
 from kvraft.core.tables.state import State
 
@@ -228,6 +230,27 @@ class StoreView:
             return None
         keys = tuple(self.leases.keys_of(lease_id))
         return self._describe(lease_id, keys)
+
+    def expiry_group(self, lease_id: int) -> list[int]:
+        """Return the sorted IDs of the leases that are certain to expire with a live lease.
+
+        These are the lease itself, and the leases that the same command has created for the same
+        TTL. That command is looked up in the history; without it, only the lease is returned.
+        """
+        lease = self.leases.live(lease_id)
+        entry = None if lease.key is None else self.keys.entry(lease.key)
+        revision = entry.mod_revision if entry else 0
+        if revision <= self.history.compacted_revision or self.version < JOINT_EXPIRY_SINCE:
+            return [lease_id]
+        (written,) = self.history.after(revision - 1, 1)
+        group = sorted(
+            each
+            for key, record, before, _ in written.events
+            if (each := lease_of(record)) != lease_of(before)
+            and self.keys.get(key) == record
+            and self.leases.get(each) == lease._replace(key=key)
+        )
+        return group if lease_id in group else [lease_id]
 
     def lease_samples(self, lease_id: int, edges: Sequence[bytes]) -> Collection[bytes]:
         """Return a sample of a lease's keys that suffices for a permission check: see

@@ -17,7 +17,7 @@ from kvraft.core.format.commands import (
     Reason,
     Release,
 )
-from kvraft.core.format.limits import PLACE_ENTRIES
+from kvraft.core.format.limits import JOINT_EXPIRY_KEYS, PLACE_ENTRIES
 from kvraft.core.format.results import (
     AcquireResult,
     AttachResult,
@@ -31,7 +31,7 @@ from kvraft.core.format.results import (
     ReleaseResult,
     RevokeResult,
 )
-from kvraft.core.format.versions import LIFE_CYCLES_SINCE
+from kvraft.core.format.versions import JOINT_EXPIRY_SINCE, LIFE_CYCLES_SINCE
 from kvraft.core.tables.history import Cause
 from kvraft.core.tables.locks import LockChange
 from kvraft_chaos.model.state import Ended, Lease, Place, State
@@ -227,6 +227,8 @@ class Locks(State):
                 break
             left -= weight
             leases.append(lease_id)
+        if leases and self.version >= JOINT_EXPIRY_SINCE:
+            leases += self.written_with(leases)
         for place in late_places[:most]:
             weight = self.weight_of(place.lease_id) if place.own_lease else weight_of_place(place)
             if (leases or places) and weight > left:
@@ -234,6 +236,19 @@ class Locks(State):
             left -= weight
             places.append(place)
         return leases, places
+
+    def written_with(self, expiring: list[int]) -> list[int]:
+        """Return the other TTL leases with the deadline and the key's revision of an expiring one.
+
+        Only the leases next to the end of `expiring` count, as many as one command can create.
+        """
+        deadline_ms = self.leases[expiring[-1]].deadline_ms
+        same = {
+            it for it, of in self.leases.items() if of.implicit and of.deadline_ms == deadline_ms
+        }
+        written = {it.lease_id: it.mod_revision for it in self.entries.values()}
+        begun = {written[it] for it in sorted(same & {*expiring})[-JOINT_EXPIRY_KEYS:]}
+        return [it for it in sorted(same - {*expiring})[:JOINT_EXPIRY_KEYS] if written[it] in begun]
 
     def weight_of(self, lease_id: int) -> int:
         """Return the cost of removing a lease. The total cost per log entry is limited."""

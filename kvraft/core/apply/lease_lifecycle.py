@@ -5,16 +5,16 @@ locks pass to the next waiters. All of this happens in one revision. Ending a la
 `Unfinished`.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 
 from kvraft.core.apply.context import ApplyContext
 from kvraft.core.apply.keys import Keys
 from kvraft.core.apply.lock_queues import LockQueues
 from kvraft.core.apply.removal import Removal, Steps, Unfinished
 from kvraft.core.format.commands import LeaseKeepAlive, LeaseRevoke, Release, RenewLeases
-from kvraft.core.format.limits import PLACE_ENTRIES
+from kvraft.core.format.limits import JOINT_EXPIRY_KEYS, PLACE_ENTRIES
 from kvraft.core.format.results import (
     SKIPPED,
     Ending,
@@ -26,7 +26,7 @@ from kvraft.core.format.results import (
     RevokeResult,
     has_succeeded,
 )
-from kvraft.core.format.versions import LARGE_COMMANDS_SINCE
+from kvraft.core.format.versions import JOINT_EXPIRY_SINCE, LARGE_COMMANDS_SINCE
 from kvraft.core.tables.history import Cause, Event
 from kvraft.core.tables.large_events import CommandEvents
 from kvraft.core.tables.leases import lease_not_found
@@ -143,9 +143,12 @@ class Lifetimes:
         limits, now_ms = self._context.limits, self._context.cluster_time_ms
         left = limits.touched_entries
         leases: list[int] = []
-        for lease_id in islice(self._leases.due(now_ms), limits.expiries_per_entry):
+        due = self._leases.due(now_ms)
+        for lease_id in due:
             size = self._lease_work(lease_id)
-            if size > left and leases:
+            if len(leases) == limits.expiries_per_entry or (size > left and leases):
+                if self._context.version >= JOINT_EXPIRY_SINCE:
+                    leases += self._written_with(leases, chain((lease_id,), due))
                 break
             left -= size
             leases.append(lease_id)
@@ -160,6 +163,29 @@ class Lifetimes:
             left -= size
             requests.append(request_id)
         return leases, requests
+
+    def _written_with(self, selected: list[int], following: Iterator[int]) -> list[int]:
+        """Return the following leases whose keys were written together with a selected key.
+
+        Such keys have the same deadline and revision, until they are renewed or rewritten. One
+        command numbers its leases consecutively, so they are close together in the expiry order.
+        """
+        live, entry_of = self._leases.live, self._keys.keyspace.entry
+        deadline_ms = live(selected[-1]).deadline_ms
+
+        def revisions(lease_ids: Iterator[int]) -> dict[int, int]:
+            found: dict[int, int] = {}
+            for lease_id in lease_ids:
+                lease = live(lease_id)
+                if lease.deadline_ms != deadline_ms or len(found) == JOINT_EXPIRY_KEYS:
+                    break
+                if lease.key is not None and (entry := entry_of(lease.key)):
+                    found[lease_id] = entry.mod_revision
+            return found
+
+        if not (begun := set(revisions(reversed(selected)).values())):
+            return []
+        return [each for each, revision in revisions(following).items() if revision in begun]
 
     def _lease_work(self, lease_id: int) -> int:
         try:

@@ -37,8 +37,9 @@ class ApplyLimits:
     """
     expiries_per_entry: int = 1_000
     """Maximum number of leases that expire when one log entry is applied. Other expired leases wait
-    for later entries. This also limits how many expired sessions, idempotency keys and stored
-    results an entry removes; each command in the entry raises that limit by two.
+    for later entries, except that the keys of one command expire together. This also limits how
+    many expired sessions, idempotency keys and stored results an entry removes; each command in the
+    entry raises that limit by two.
     """
     leases: int = 20_000
     """Maximum number of leases that clients have created. From cluster version 6 on, the default is
@@ -319,6 +320,10 @@ ETCD_TXN_DEPTH = 32
 """Maximum number of levels in a transaction of etcd's API, counting the outermost one."""
 ETCD_TXN_ENTRIES = 5_000
 """Maximum number of comparisons and operations in all levels of a transaction of etcd's API."""
+JOINT_EXPIRY_KEYS = 256
+"""The largest number of keys that one command can write with a TTL. An entry expires up to this
+many leases beyond its limits, so that such keys expire together.
+"""
 ETCD_TTL_MAX_MS = 9_000_000_000_000
 """Maximum TTL of a lease of etcd's API, which is the same as in etcd (285 years)."""
 ETCD_LEASE_IDS = 1 << 62

@@ -149,3 +149,14 @@ def test_places_are_held_all_or_none(node, kv):
     assert not hall.confirm("bob", 2)
     assert hall.give_back("ann") == 3
     assert hall.free() == 5
+
+
+@pytest.mark.parametrize("expired", [[1], [1, 2], [2]])
+def test_a_hold_that_an_older_node_has_partly_expired_counts_as_expired(kv, expired):
+    hall = Bookings(kv, "hall", capacity=5)
+    assert hall.hold("ann", 3, ttl=60.0)
+    for seat in expired:
+        kv.delete(f"hall/ann/{seat}")
+    assert not hall.confirm("ann", 3)
+    assert not hall.hold("ann", 3 - len(expired), ttl=60.0)
+    assert {each.value for each in kv.list("hall/")} == {b"held"}

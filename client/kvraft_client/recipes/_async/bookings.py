@@ -36,7 +36,7 @@ class AsyncBookings:
 
         Returns:
             True if the order has its seats, from this call or an earlier call. False if too few
-                seats are free.
+                seats are free, or if the order's earlier hold is expiring at this moment.
 
         Raises:
             KeyReused: The order already has a different number of seats.
@@ -94,6 +94,9 @@ class AsyncBookings:
         booking is for a different number of seats.
         """
         found = [each.key async for each in self._kv.list(self._of(order), keys_only=True)]
+        numbers = {key.rpartition(b"/")[2] for key in found}
+        if numbers != {b"%d" % number for number in range(1, len(found) + 1)}:
+            return False  # nodes before release 0.9 expire the seats one by one, from the first
         if found and len(found) != places:
             raise KeyReused(
                 f"order {order!r} already has {len(found)} seats, but this call asks for {places}: "
