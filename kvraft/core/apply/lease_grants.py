@@ -9,7 +9,7 @@ from kvraft.core.apply.context import ApplyContext
 from kvraft.core.format.commands import LeaseGrant, Reason
 from kvraft.core.format.etcd_commands import EtcdLeaseGrant
 from kvraft.core.format.results import LeaseResult, Refused
-from kvraft.core.format.versions import LIFE_CYCLES_SINCE
+from kvraft.core.format.versions import LIFE_CYCLES_SINCE, quoted_user
 from kvraft.core.tables.history import Event
 from kvraft.core.tables.leases import Attachments
 from kvraft.core.tables.state import State
@@ -69,8 +69,8 @@ class Lessor:
             return None
         message = (
             f"the request would exceed the quota of {limit} lease{'' if limit == 1 else 's'} for"
-            f" user {self._context.user!r}; revoke unused leases, or ask an administrator to raise"
-            " the quota"
+            f" user {quoted_user(self._context.user, self._context.version)}; revoke unused leases,"
+            " or ask an administrator to raise the quota"
         )
         return Refused(Reason.QUOTA_EXCEEDED, message)
 

@@ -1,6 +1,7 @@
 """Queues, grants and removes lock requests. `lease_lifecycle` decides when a request ends."""
 
 from kvraft.core.apply.context import ApplyContext
+from kvraft.core.apply.deadlocks import refuse_deadlock
 from kvraft.core.apply.lease_grants import Lessor
 from kvraft.core.checks.field_checks import shown
 from kvraft.core.format.access_commands import Caller, Mode, Verb
@@ -20,7 +21,6 @@ from kvraft.core.tables.locks import (
     admits,
     heads_all,
     pending_locks,
-    refuse_deadlock,
     request_state,
 )
 from kvraft.core.tables.state import State
@@ -83,7 +83,7 @@ class LockQueues:
             self._remember(request_id, command.key, Ending.TIMED_OUT, short=True)
             return AcquireResult(request_id, LockRequestState.ENDED, ending=Ending.TIMED_OUT)
         refused = self._refuse_queue(record) or refuse_deadlock(
-            self._requests, record, self._context.limits
+            self._requests, record, self._context.limits, self._context.version
         )
         return refused or self._enter(self._with_lease(command, record), LockRequestState.QUEUED)
 

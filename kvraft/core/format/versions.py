@@ -100,3 +100,19 @@ def matches_floats(version: int) -> bool:
 def records_replacements(version: int) -> bool:
     """Return whether the configuration holds unfinished replacements and removed members."""
     return version >= 5
+
+
+def trusts_quick_deadlock_check(version: int) -> bool:
+    """Return whether a lock request that cannot close a cycle is queued without a search.
+
+    Older versions search anyway if the search might exceed its limit, and then reject the request.
+    """
+    return version >= 10
+
+
+def quoted_user(name: str, version: int) -> str:
+    """Return a user's name as the stored error of a lease quota shows it.
+
+    Older versions use `repr`, whose result depends on the interpreter's Unicode tables.
+    """
+    return ascii(name) if version >= 10 else repr(name)

@@ -5,10 +5,9 @@ from random import Random
 
 import pytest
 
-from kvraft.core.apply import lock_queues
+from kvraft.core.apply import deadlocks, lock_queues
 from kvraft.core.format.commands import Reason
 from kvraft.core.format.results import LockRequestState, Refused
-from kvraft.core.tables import locks
 from kvraft.core.tables.locks import LockRequests
 from tests.support.core.locks import (
     COUNTED,
@@ -20,7 +19,7 @@ from tests.support.core.locks import (
     standings,
     with_lease,
 )
-from tests.support.core.states import apply, bootstrapped, encoding, loaded
+from tests.support.core.states import apply, bootstrapped, encoding, loaded, upgraded
 
 OWN_LEASE = {"ttl_ms": 60_000}
 
@@ -181,24 +180,24 @@ def test_a_longer_queue_costs_no_more_where_nobody_waits_for_the_owner(
     assert len(looks) < 10
 
 
-@pytest.mark.parametrize("steps", [10, 40, 20_000])
-def test_the_result_equals_that_of_an_exhaustive_search(monkeypatch, steps):
+@pytest.mark.parametrize(("steps", "ownerless"), [(10, 0), (40, 0), (20_000, 0), (20_000, 1)])
+def test_the_result_equals_that_of_an_exhaustive_search(monkeypatch, steps, ownerless):
     """Random waits of a few owners for a few locks; the bound on steps is part of the answer."""
     answers = Counter()
 
-    def both(places, record, limits):
+    def both(places, record, limits, version):
         searches = []
         with monkeypatch.context() as patched:
             patched.setattr(
-                locks, "search_deadlock", lambda *given: searches.append(1) or search(*given)
+                deadlocks, "search_deadlock", lambda *given: searches.append(1) or search(*given)
             )
-            answer = locks.refuse_deadlock(places, record, limits)
+            answer = deadlocks.refuse_deadlock(places, record, limits, version)
         if record.owner and places.owner_count(record.owner):
             assert answer == search(places, record, limits)
             answers[answer and answer.reason, bool(searches)] += 1
         return answer
 
-    search = locks.search_deadlock
+    search = deadlocks.search_deadlock
     monkeypatch.setattr(lock_queues, "refuse_deadlock", both)
     random = Random(steps)
     for _ in range(40):
@@ -208,7 +207,7 @@ def test_the_result_equals_that_of_an_exhaustive_search(monkeypatch, steps):
                 apply(machine, free(f"{random.randrange(number + 1)}"))
             mode = random.choice([EXCLUSIVE, EXCLUSIVE, SHARED])
             names = random.sample("abcdef", 1 if mode == SHARED else random.choice([1, 1, 2]))
-            owner = b"%d" % random.randrange(8)
+            owner = b"" if number % 4 < ownerless else b"%d" % random.randrange(8)
             apply(machine, acquire(f"{number}", *sorted(names), mode=mode, owner=owner))
     assert min(answers[None, False], answers[None, True], answers[Reason.DEADLOCK, True]) > 5
     assert steps > 10 or answers[Reason.OVERLOAD, True] > 5
@@ -216,7 +215,22 @@ def test_the_result_equals_that_of_an_exhaustive_search(monkeypatch, steps):
 
 def test_an_owner_of_many_locks_is_found_by_the_search(machine):
     """To look at all its queues would cost more than the search."""
-    apply(machine, *(acquire(f"h{number}", f"l{number}", owner=b"o") for number in range(20)))
+    apply(machine, *(acquire(f"h{number}", f"l{number}", owner=b"o") for number in range(300)))
     apply(machine, acquire("x", "x", owner=b"p"))
     assert apply(machine, acquire("w", "x", owner=b"o")).standing is LockRequestState.QUEUED
     assert apply(machine, acquire("y", "l19", owner=b"p")).reason is Reason.DEADLOCK
+
+
+@pytest.mark.parametrize("version", [9, 10])
+@pytest.mark.parametrize(("held", "awaited"), [(1, 0), (20, 0), (1, 3)])
+def test_a_queue_that_is_too_long_to_search_can_be_joined_from_version_10(version, held, awaited):
+    """The newcomer holds other locks, for which other owners may wait."""
+    machine = with_lease(upgraded(version, deadlock_steps=50))
+    apply(machine, *(acquire(f"w{n}", "stock", owner=b"%d" % n) for n in range(60)))
+    apply(machine, *(acquire(f"h{n}", f"own{n}", owner=b"me") for n in range(held)))
+    apply(machine, *(acquire(f"a{n}", "own0", owner=b"other%d" % n) for n in range(awaited)))
+    result = apply(machine, acquire("w", "stock", owner=b"me"))
+    if version == 9:
+        assert result.reason is Reason.OVERLOAD
+    else:
+        assert result.standing is LockRequestState.QUEUED

@@ -133,11 +133,7 @@ def reader_passes_a_waiting_writer() -> Patch:
 @mutant("a_cycle_of_waits_is_refused", "both-wait")
 def deadlock_not_detected() -> Patch:
     """Bug: deadlocks are not detected."""
-
-    def never(_places: LockRequests, _record: LockRequest, _limits: ApplyLimits) -> Refused | None:
-        return None
-
-    return replaced(lock_queues, "refuse_deadlock", never)
+    return replaced(lock_queues, "refuse_deadlock", lambda *_: None)
 
 
 @mutant("two_tasks_on_one_lease_are_two_owners", "false-deadlock")
