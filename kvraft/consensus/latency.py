@@ -4,6 +4,8 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from kvraft.consensus.settings import Timing
+
 SLOWER_FACTOR: Final = 3
 """A latency is clearly higher than another if it exceeds it by this factor. Equal disks differ by a
 factor of two, because a record may have to wait for the fsync before its own.
@@ -25,6 +27,14 @@ class WriteLatency:
     def age_s(self, now: float) -> float:
         """Return the age of the unfinished write, or 0."""
         return now - max(self.since, self.silent_at) if self.awaited else 0.0
+
+    def hangs(self, now: float, timing: Timing) -> bool:
+        return self.age_s(now) > self.hang_limit_s(timing)
+
+    def hang_limit_s(self, timing: Timing) -> float:
+        """Tell a hung disk from a slow one. The limit backs off after a slow write has finished."""
+        limit_s = min(SLOWER_FACTOR * self.last_s, timing.disk_patience_ms / 1000)
+        return max(limit_s, timing.disk_stall_ms / 1000)
 
     def estimate_s(self, now: float) -> float:
         """Return the time that a write is expected to take."""

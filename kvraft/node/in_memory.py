@@ -168,6 +168,9 @@ class Log:
     def quorum_reachable(self) -> bool:
         return True
 
+    def storing_peers(self) -> Mapping[str, int]:
+        return {}
+
     def disk_usage(self) -> None:
         """Return None, because this node has no disk."""
 

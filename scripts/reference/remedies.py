@@ -75,6 +75,10 @@ _GROUPS: Final[dict[tuple[Code | ClientWarningCode, ...], str]] = {
     (Code.PEER_PORT_LOOPBACK, Code.CLIENT_PORT_LOOPBACK, Code.ADDRESS_LOST): (
         "Set `peer_listen` or `listen` to an address that other machines can reach."
     ),
+    (Code.PEER_SILENT,): (
+        "The member is frozen or partitioned. If it is a voter, stop no other node until it "
+        "responds again."
+    ),
     (
         Code.FOLLOWER_LAGGING,
         Code.LEARNER_LAGGING,

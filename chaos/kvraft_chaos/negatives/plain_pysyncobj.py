@@ -318,6 +318,10 @@ class PlainEngine:
     def keep_log(self, limit_bytes: int) -> None:
         """Do nothing, because PySyncObj manages its own log."""
 
+    def storing_peers(self) -> Mapping[str, int]:
+        """Return the connected peers, because PySyncObj knows nothing about their disks."""
+        return {peer.name: 0 for peer in self.status().peers if peer.connected}
+
     def lagging_followers(self) -> Mapping[str, int]:
         """Return no followers, because PySyncObj does not report replica lag."""
         return {}

@@ -179,7 +179,6 @@ class PeerSet:
     def poll(self, now: float, *, is_led: bool) -> None:
         """Disconnect former members, dial `--join` if isolated, and announce changed addresses."""
         self.poll_at = now + POLL_INTERVAL_S
-        self._handshake.precedence.has_leader = is_led
         if is_led:
             self._handshake.precedence.led_at = now
         unlisted = self._dialled.keys() - self._listed()

@@ -5,6 +5,7 @@ ID. The member table decides between the two machines, so the order of their con
 matter. Two processes never prevail over each other, so a name does not change hands back and forth.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 from kvraft.consensus.interface import Hello
@@ -18,12 +19,15 @@ _LEADERLESS_TIMEOUTS: Final = 2
 class Precedence:
     """Compares the handshakes of two processes that claim the same node name."""
 
-    def __init__(self, shared: Shared, membership: Membership) -> None:
+    def __init__(
+        self, shared: Shared, membership: Membership, has_all_voters: Callable[[], bool]
+    ) -> None:
+        """`has_all_voters` returns whether there is a leader, and every voter stores entries."""
         self._shared = shared
         self._membership = membership
+        self._has_all_voters = has_all_voters
         self.led_at = shared.runtime.now()
         """Time at which this node last had a leader, or else the time of its start."""
-        self.has_leader = False
         self.copy_met_at = float("-inf")
         """Time at which a process on a copied data directory last competed for a node name."""
 
@@ -55,11 +59,11 @@ class Precedence:
 
         `rival` has the same node name and disk ID as the connected process, `holder`. If `rival`
         runs on a copy of the holder's data directory, it would take the member's place at the
-        holder's next restart. A copy cannot vote, so that rotation waits until there is a leader to
-        finish it. If `holder` runs on the copy, `rival` is not locked out, because a quorum may
-        need it.
+        holder's next restart. A copy cannot vote, so that rotation waits for all voters: it would
+        take the vote from an absent one. If `holder` runs on the copy, `rival` is not locked out,
+        because a quorum may need it.
         """
-        is_needed = self.has_leader if rival.is_copy else not self.prevails(holder, rival)
+        is_needed = self._has_all_voters() if rival.is_copy else not self.prevails(holder, rival)
         return is_needed and not holder.is_copy
 
     def may_be_clone(self, hello: Hello, now: float) -> bool:

@@ -197,6 +197,7 @@ class Elections:
         self._quick_campaigns = 0
         self._round = 0
         self._prevotes: set[str] | None = None
+        self._yielded_to: str | None = None
         self._votes: set[str] = set()
         self._refusals: set[str] = set()
         self._asked_at = _NEVER
@@ -394,7 +395,35 @@ class Elections:
             self._prevotes.add(peer)
             if self._shared.configuration.is_quorum(self._prevotes):
                 self._prevotes = None
-                self._campaign()
+                if not self._yields_to_newer_voter():
+                    self._campaign()
+
+    def _yields_to_newer_voter(self) -> bool:
+        """Return whether to leave the election to a voter with a committed entry that we lack.
+
+        A majority grants its pre-votes to such a log only if disks were rolled back, so this check
+        delays no legal election. As the leader, this node would stop itself and that voter.
+        """
+        newer = next(filter(self._is_newer_voter, self._shared.peers), None)
+        if newer is not None and newer != self._yielded_to:
+            self._shared.runtime.event(
+                f"waiting for {newer} to lead: it has committed entries that a majority lacks, so "
+                "data directories may have been rolled back",
+                warning=True,
+            )
+        self._yielded_to = newer
+        return newer is not None
+
+    def _is_newer_voter(self, peer: str) -> bool:
+        link, membership, journal = self._links[peer], self._membership, self._shared.journal
+        hello = link.hello
+        if not link.up or hello is None or hello.committed is None:
+            return False
+        is_voter = peer in self._shared.configuration.voters and membership.counts(peer)
+        if not is_voter or hello.is_copy or hello.rejoining or membership.is_behind(hello):
+            return False
+        theirs = hello.committed
+        return (theirs.term, theirs.log_index) > (journal.last_term, journal.last_index)
 
     # -- vote
     def campaign_for_transfer(self) -> None:

@@ -39,7 +39,7 @@ class LeaderState:
         self.replication = Replication(
             shared, links, membership, handshake, self.sender, peers=peers
         )
-        self.lagging = LaggingFollowers(shared, links, self.replication, self.sender)
+        self.lagging = LaggingFollowers(shared, links, self.replication, self.sender, self.contact)
         self.commit_notices = CommitNotices(shared, self.replication)
         self.proposals = Proposals(shared)
 

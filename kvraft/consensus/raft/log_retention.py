@@ -12,6 +12,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from kvraft.consensus.links import Links
+from kvraft.consensus.raft.elections import LeaderContact
 from kvraft.consensus.raft.replication import Replication
 from kvraft.consensus.raft.snapshots import SnapshotSender
 from kvraft.consensus.shared import Shared
@@ -25,6 +26,8 @@ NEAR_POLLS: Final = 2
 """A lagging follower has caught up once it has all entries committed this many polls ago."""
 WARNED_POLLS: Final = 4
 """Number of consecutive polls for which a follower must lag before a warning is reported."""
+SILENT_POLLS: Final = 8
+"""Number of consecutive polls for which a follower must be silent before a warning is reported."""
 ENTRY_BYTES: Final = 2 << 10
 """Bytes added to the size of each entry when checking the log retention limit. This is over ten
 times an entry's real memory overhead, so the limit also keeps memory use low.
@@ -47,6 +50,8 @@ class _LaggingFollower:
     position: Position
     behind_polls: int = 0
     """Number of consecutive polls in which the follower was lagging."""
+    silent_polls: int = 0
+    """Number of consecutive polls in which the follower was connected, but did not respond."""
     lacks_bytes: int = 0
     least_bytes: float = inf
     """The smallest lag, in bytes, since the follower fell behind. A new low means progress."""
@@ -58,12 +63,18 @@ class LaggingFollowers:
     """Tracks the followers' replication lag during one term as leader."""
 
     def __init__(
-        self, shared: Shared, links: Links, replication: Replication, sender: SnapshotSender
+        self,
+        shared: Shared,
+        links: Links,
+        replication: Replication,
+        sender: SnapshotSender,
+        contact: LeaderContact,
     ) -> None:
         self._shared = shared
         self._links = links
         self._replication = replication
         self._sender = sender
+        self._contact = contact
         self._followers: dict[str, _LaggingFollower] = {}
         self._commits = deque([0] * BEHIND_POLLS, BEHIND_POLLS)  # the commit index at each poll
         self.reconfigure()
@@ -82,7 +93,9 @@ class LaggingFollowers:
         """Update which followers are lagging, and which of those are catching up."""
         for peer, follower in self._followers.items():
             self._watch(peer, now)
-            if follower.behind_polls == WARNED_POLLS:
+            follower.silent_polls = follower.silent_polls + 1 if self._is_silent(peer) else 0
+            starts_lagging = follower.behind_polls == WARNED_POLLS and not follower.silent_polls
+            if starts_lagging or follower.silent_polls == SILENT_POLLS:
                 self._shared.runtime.event(str(self._warning(peer)))
 
     def _watch(self, peer: str, now: float) -> None:
@@ -124,13 +137,27 @@ class LaggingFollowers:
         positions = {peer: self._position(peer) for peer in behind}
         return {peer: self._lacks(at) for peer, at in positions.items() if at.log_index >= first}
 
+    def lag_bytes(self, peer: str) -> int:
+        """Return the size of the entries and of the snapshot that a follower has yet to store."""
+        return self._lacks(self._position(peer))
+
     def problems(self) -> Iterator[Problem]:
-        """Yield a warning for each follower that has been lagging for several polls."""
+        """Yield a warning for each follower that has been lagging or silent for several polls."""
         for peer, follower in self._followers.items():
-            if follower.behind_polls >= WARNED_POLLS and self._is_behind(peer):
+            is_lagging = follower.behind_polls >= WARNED_POLLS and self._is_behind(peer)
+            if is_lagging or (follower.silent_polls >= SILENT_POLLS and self._is_silent(peer)):
                 yield self._warning(peer)
 
+    def _is_silent(self, peer: str) -> bool:
+        if self._contact.is_recent(peer, self._shared.runtime.now()) or not self._links[peer].up:
+            return False
+        # A joining node answers no heartbeats, so only its reports show that it is alive.
+        fitness = self._shared.application.fitness(peer)
+        return fitness.is_active or not fitness.is_reporting
+
     def _warning(self, peer: str) -> Problem:
+        if self._is_silent(peer):
+            return Code.PEER_SILENT.of(peer=peer)
         follower, is_learner = self._followers[peer], peer in self._shared.configuration.learners
         code = Code.LEARNER_LAGGING if is_learner else Code.FOLLOWER_LAGGING
         is_new = (

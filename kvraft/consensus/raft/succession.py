@@ -23,6 +23,7 @@ from kvraft.consensus.interface import Fitness, Space
 from kvraft.consensus.latency import SLOWER_FACTOR, WriteLatency
 from kvraft.consensus.raft.disk_watch import DiskWatch
 from kvraft.consensus.raft.leader import LeaderState
+from kvraft.consensus.raft.storing import StoringPeers
 from kvraft.consensus.raft.transfer import Transfer
 from kvraft.consensus.shared import Shared
 
@@ -39,13 +40,16 @@ class Survey(NamedTuple):
     responsive: set[str]
     """The other members, including the leader, whose disks do not appear to hang."""
     storing: set[str]
-    """Those of `responsive` whose disks are not full."""
+    """Those of `responsive` that are connected, and whose disks are not full."""
 
 
 class Succession:
     """Transfers leadership to a fitter follower, and sets `LeaderState.is_blocked`."""
 
-    def __init__(self, shared: Shared, watch: DiskWatch, transfer: Transfer) -> None:
+    def __init__(
+        self, shared: Shared, watch: DiskWatch, transfer: Transfer, peers: StoringPeers
+    ) -> None:
+        self._peers = peers
         self._shared, self._watch, self._transfer = shared, watch, transfer
         self._poll_at = self._tried_at = -inf
         self._tried: dict[str, float] = {}  # when each follower was chosen for the current cause
@@ -99,28 +103,13 @@ class Succession:
         shared = self._shared
         fitness = {it: shared.application.fitness(it) for it in (shared.name, *shared.peers)}
         silent = {peer for peer in shared.peers if not leader.contact.is_recent(peer, now)}
-        responsive = set()
-        if not (shared.disk.queue.is_saving or self._hangs(shared.disk_latency, now)):
+        responsive = {it for it in shared.peers if self._peers.is_responsive(it, fitness[it])}
+        storing = set(filter(self._peers.stores_entries, shared.peers))
+        if not (shared.disk.queue.is_saving or shared.disk_latency.hangs(now, shared.timing)):
             responsive.add(shared.name)
-        for peer, follower in leader.replication.followers.items():
-            # The follower's own report decides if this leader cannot time it: at the start of the
-            # term, during a snapshot, and while an empty probe is unanswered.
-            latency, is_behind = follower.latency, follower.match < shared.journal.last_index
-            is_untimed = is_behind and not (latency.awaited and latency.last_s)
-            hangs = self._hangs(latency, now) or (is_untimed and fitness[peer].is_hung)
-            if not hangs and peer not in silent:
-                responsive.add(peer)
-        storing = {name for name in responsive if fitness[name].space is not Space.FULL}
+            if fitness[shared.name].space is not Space.FULL:
+                storing.add(shared.name)
         return Survey(fitness, silent, responsive, storing)
-
-    def _hangs(self, latency: WriteLatency, now: float) -> bool:
-        return latency.age_s(now) > self._hang_limit_s(latency)
-
-    def _hang_limit_s(self, latency: WriteLatency) -> float:
-        """Tell a hung disk from a slow one. The limit backs off after a slow write has finished."""
-        timing = self._shared.timing
-        limit_s = min(SLOWER_FACTOR * latency.last_s, timing.disk_patience_ms / 1000)
-        return max(limit_s, timing.disk_stall_ms / 1000)
 
     def _throttled_s(self, now: float) -> float:
         """Return the latency of a disk that does not hang, but keeps delaying proposals; else 0."""
@@ -183,7 +172,7 @@ class Succession:
         shared, theirs = self._shared, survey.fitness[peer]
         is_faster = self._is_faster(leader.replication.followers[peer].latency, now, stall_s)
         own, space = survey.fitness[shared.name].space, _space_to_lead(theirs)
-        if leader.is_blocked or stall_s > self._hang_limit_s(shared.disk_latency):
+        if leader.is_blocked or stall_s > shared.disk_latency.hang_limit_s(shared.timing):
             return is_faster and (space >= own or not self._can_outlast_hang(leader, now, stall_s))
         if leader.stuck_since < inf:
             return self._has_waited_enough(leader, now)

@@ -60,6 +60,8 @@ class DiskSpace:
         """Why this node, as the leader, refuses all commands. If set, so is `stops_growth`."""
         self.drops_entries = False
         """Whether this follower has stopped storing the leader's data, so its state is stale."""
+        self.has_low_peer = False
+        """Whether a voter is low on space, so that the other voters' progress decides on growth."""
         self._full_below = 0
         self._is_dispensable = False  # whether a majority stores entries without this node
         self._low_majority: Problem | None = None
@@ -128,7 +130,7 @@ class DiskSpace:
         return max(levels, default=Level.AMPLE)
 
     def update_peers(self, now: float) -> None:
-        """Check whether the peers with enough space form a quorum, with or without this node."""
+        """Check whether the storing peers with space form a quorum, with or without this node."""
         voters = [peer for peer in self._consensus.status().peers if not peer.is_learner]
         # A rejoining peer counts towards no quorum, and its disk does not hold the store yet.
         levels = {
@@ -136,18 +138,23 @@ class DiskSpace:
             for peer in voters
             if peer.connected and Code.JOINING not in self._reports.warnings_of(peer.name)
         }
+        self.has_low_peer = any(levels.values())
+        lags = self._consensus.storing_peers()
+        storing = levels.keys() & lags.keys()
+        # A peer's level says nothing about the data that it has yet to receive.
+        most_lag = self._limits.disk_reserve_bytes
+        roomy = {name for name in storing if not levels[name] and lags[name] <= most_lag}
 
-        def blocking(level: Level) -> str:
-            """Name the peers at that level, unless there is a quorum without them."""
+        def blocking(level: Level, others: set[str]) -> str:
+            """Name the peers at that level, unless this node has a quorum with `others`."""
             short = sorted(name for name in levels if levels[name] >= level)
-            has_quorum = 2 * (1 + len(levels) - len(short)) > 1 + len(voters)
+            has_quorum = 2 * (1 + len(others)) > 1 + len(voters)
             return "" if has_quorum else ", ".join(short)
 
-        low, full = blocking(Level.LOW), blocking(Level.FULL)
+        low, full = blocking(Level.LOW, roomy), blocking(Level.FULL, storing)
         self._low_majority = Code.QUORUM_DISK_LOW.of(members=low) if low else None
         self._full_majority = Code.QUORUM_DISK_FULL.of(members=full) if full else None
-        storing = (name for name in levels if not levels[name] and self._reports.can_store(name))
-        fresh = (self._reports.received_since(name, now - FRESH_S) for name in storing)
+        fresh = (self._reports.received_since(name, now - FRESH_S) for name in roomy)
         serving = sum(report is not None and report.reaches_majority for report in fresh)
         self._is_dispensable = 2 * serving > 1 + len(voters)
         self._decide()

@@ -11,6 +11,9 @@ from kvraft.replica.node_view import NodeView
 from kvraft.replica.peer_messages import HasRoom, encode
 
 _SPACES: Final = {Level.FULL: Space.FULL, Level.LOW: Space.LOW}
+_INACTIVE: Final = frozenset(
+    (Code.JOINING, Code.MOVE_UNCONFIRMED, Code.DUPLICATE_PROCESS, Code.LOST_ENTRIES)
+)
 
 
 class FitnessReports:
@@ -39,13 +42,12 @@ class FitnessReports:
 
     def reach(self) -> tuple[tuple[str, bool], ...]:
         """Return each peer that this node reaches, and whether that peer can store entries."""
-        consensus, since = self._node.consensus, self._node.now() - FRESH_S
-        mute = {name for name, hello in consensus.known_peers().items() if not says(hello)}
+        consensus = self._node.consensus
+        storing = consensus.storing_peers()
         return tuple(
-            (peer.name, self._reports.can_store(peer.name))
+            (peer.name, peer.name in storing)
             for peer in consensus.status().peers
-            if peer.connected
-            and (peer.name in mute or self._reports.received_since(peer.name, since))
+            if peer.connected and self.of(peer.name).is_reporting
         )
 
     def of(self, name: str) -> Fitness:
@@ -53,10 +55,17 @@ class FitnessReports:
         if name == self._node.name:
             return Fitness(_SPACES.get(self._disk.level, Space.AMPLE))
         report = self._reports.received_since(name, self._node.now() - FRESH_S)
+        warnings = self._reports.warnings_of(name)
         return Fitness(
             _SPACES.get(self._disk.level_of(name), Space.AMPLE),
             self.has_room(name),
-            Code.DISK_HUNG in self._reports.warnings_of(name),
+            Code.DISK_HUNG in warnings,
             None if report is None or report.reach is None else dict(report.reach),
             self._reports.hung_at.get(name, -inf),
+            is_reporting=report is not None or self._sends_no_reports(name),
+            is_active=_INACTIVE.isdisjoint(warnings),
         )
+
+    def _sends_no_reports(self, peer: str) -> bool:
+        hello = self._node.consensus.known_peers().get(peer)
+        return hello is not None and not says(hello)

@@ -1,6 +1,7 @@
 """The leader's view of which members are reachable and up to date."""
 
 from collections import deque
+from collections.abc import Container
 from typing import Final, NamedTuple
 
 from kvraft.consensus.interface import ConsensusStatus, PeerStatus
@@ -56,13 +57,14 @@ class FollowerHealth:
                 kept.append(_Contact(now - peer.contact_age_ms / 1000, peer.contact_age_ms))
                 self._contacts[peer.name] = kept
 
-    def of(self, status: ConsensusStatus) -> Health:
+    def of(self, status: ConsensusStatus, storing: Container[str]) -> Health:
+        """Judge the members. Only the peers in `storing` can count as up to date."""
         reachable = [peer for peer in status.peers if self._responds(peer)]
         current = [peer for peer in reachable if peer.match_index >= self._commits[0]]
         alive = [peer for peer in status.peers if self._is_alive(peer)]
         return Health(
             frozenset((status.name, *(peer.name for peer in reachable))),
-            frozenset((status.name, *(peer.name for peer in current))),
+            frozenset((status.name, *(peer.name for peer in current if peer.name in storing))),
             frozenset((status.name, *(peer.name for peer in alive))),
         )
 

@@ -66,7 +66,7 @@ def test_the_warnings_of_a_peer_outlast_its_reach(rig):
 
     rig.runtime.time += FRESH_S + 0.1
 
-    assert rig.replica.fitness("n2") == hung
+    assert rig.replica.fitness("n2") == hung._replace(is_reporting=False)
 
 
 def test_the_time_of_a_hang_outlasts_the_warning(rig):

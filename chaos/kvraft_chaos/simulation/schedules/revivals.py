@@ -1,21 +1,24 @@
 """Scripted tests in which a member's old machine runs at the same time as its new machine."""
 
+from collections.abc import Callable
 from dataclasses import replace
 
 from kvraft.problems import Code
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
+from kvraft_chaos.simulation.runtime.disk import SimulatedDisk
 from kvraft_chaos.simulation.scenarios.members.cluster import Cluster, disk_ids
 from kvraft_chaos.simulation.schedules.log import write_many
 from kvraft_chaos.simulation.schedules.members import REAL, SETTLE_S, bootstrapped, serves
+from kvraft_chaos.simulation.schedules.moves import Copy
 from kvraft_chaos.simulation.schedules.scripting import Findings, findings, schedule
 
 
-def _copy(cluster: Cluster, name: str) -> SimulatedNode:
+def _copy(cluster: Cluster, name: str, copy: Copy = SimulatedDisk.copy_files) -> SimulatedNode:
     """Start a member on a copy of its directory at a new address, and return its old machine."""
     world, node = cluster.world, cluster.world[name]
     world.crash(name)
-    old = world.leave_behind(name, node.disk.copy_files())
+    old = world.leave_behind(name, copy(node.disk))
     node.addresses, node.wiped = replace(node.addresses, own=cluster.new_address(name)), True
     node.start()
     return old
@@ -133,13 +136,60 @@ def the_last_member_moves_and_restarts(world: World) -> Findings:
     return findings(does_not_serve=not serves(world))
 
 
-def _source_runs_again(cluster: Cluster) -> SimulatedNode:
+def _source_runs_again(cluster: Cluster, copy: Copy = SimulatedDisk.copy_files) -> SimulatedNode:
     """Copy C's directory, leave the copy stopped, and return the running source."""
-    old = _copy(cluster, "C")
+    old = _copy(cluster, "C", copy)
     cluster.world.crash("C")
     old.start()
-    cluster.world.run(1.5)
+    cluster.world.run(SETTLE_S)
     return old
+
+
+def _copy_runs_without_b(world: World, fault: Callable[[], object]) -> Findings:
+    """A copy of C runs beside its source during a fault of B. A and B must later serve alone."""
+    old = _source_runs_again(bootstrapped(world, "ABC"))
+    fault()
+    serves(world)
+    world.run(2 * SETTLE_S)
+    world.restart("C")
+    world.run(SETTLE_S)
+    old.crash()
+    world.crash("B", "C")
+    world["B"].speed.is_frozen = False
+    world.heal()
+    world.restart("B")
+    return findings(does_not_serve=not serves(world))
+
+
+@schedule(settings=REAL)
+def a_copy_runs_while_a_voter_is_down(world: World) -> Findings:
+    return _copy_runs_without_b(world, lambda: world.crash("B"))
+
+
+@schedule(settings=REAL)
+def a_copy_runs_while_a_voter_is_frozen(world: World) -> Findings:
+    return _copy_runs_without_b(world, world["B"].pause)
+
+
+@schedule(settings=REAL)
+def a_copy_runs_while_the_disk_of_a_voter_hangs(world: World) -> Findings:
+    return _copy_runs_without_b(world, lambda: setattr(world["B"].speed, "is_frozen", True))
+
+
+@schedule(size=5, settings=REAL)
+def a_copy_runs_while_only_the_leader_misses_a_voter(world: World) -> Findings:
+    """The followers reach all voters, but must postpone the rotation until the leader does too."""
+    cluster = bootstrapped(world, "ABCDE")
+    _source_runs_again(cluster)
+    before = dict(cluster.disks)
+    world.cut("A", "B")
+    world.run(SETTLE_S)
+    world.restart("C")
+    world.run(SETTLE_S)
+    too_early = cluster.disks != before
+    world.heal()
+    world.until(lambda: cluster.disks["C"] != before["C"])
+    return findings(rotates=too_early, revokes=not all(cluster.disks.values()))
 
 
 @schedule(size=5, settings=REAL)
@@ -172,11 +222,11 @@ def the_leader_restarts_while_a_copy_is_locked_out(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def a_rotation_has_a_quorum_only_with_a_waiting_copy(world: World) -> Findings:
-    """D and E stop just before a copy of C triggers a disk ID rotation, and a copy of B that cannot
+    """D and E stop just before a clone of C triggers a rotation, and a copy of B that cannot
     vote yet connects. The leader must not revoke their IDs, because that entry could never commit.
     """
     cluster = bootstrapped(world, "ABCDE")
-    _source_runs_again(cluster)
+    _source_runs_again(cluster, SimulatedDisk.clone)
     world.crash("D", "E")
     _copy(cluster, "B")
     world.until(lambda: world["B"].engine().status().leader == "A")
@@ -184,6 +234,7 @@ def a_rotation_has_a_quorum_only_with_a_waiting_copy(world: World) -> Findings:
     world.until(lambda: world["A"].engine().hello().next_disk_id)
     world.until(lambda: world.leader() is None)
     world.crash("C")
+    world.run(world.settings.timing.rotation_ms / 1000)  # until then, D could be another clone
     world.restart("D")
     return findings(does_not_serve=not serves(world))
 
@@ -210,7 +261,7 @@ def a_revoked_member_returns_while_commits_stall(world: World) -> Findings:
     """
     cluster = bootstrapped(world, "ABCDE")
     world.crash("E")
-    _source_runs_again(cluster)
+    _source_runs_again(cluster, SimulatedDisk.clone)
     world.restart("C")
     world.until(lambda: not cluster.disks["E"])
     world.crash("C")
@@ -242,7 +293,7 @@ def the_old_machine_of_a_revoked_member_catches_up(world: World) -> Findings:
     world.until(lambda: not world["E"].disk_lost)
     world.crash("E")
     write_many(world, "A", 100)  # the move and the revocation are sent in different messages
-    _source_runs_again(cluster)
+    _source_runs_again(cluster, SimulatedDisk.clone)
     world.restart("C")
     world.until(lambda: not cluster.disks["E"])
     world.crash("C")
