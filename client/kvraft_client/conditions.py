@@ -48,6 +48,7 @@ class Target(IntEnum):
     JSON = 8
     COUNT = 9
     FENCE = 10
+    PREFIX_DIGEST = 11
 
 
 class Operator(IntEnum):

@@ -64,6 +64,9 @@ def sync() -> None:
         assert_type(kv.delete_prefix("p/"), int)
         assert_type(kv.delete_range("a", None), int)
         assert_type(kv.list("p/", keys_only=True), Iterator[Entry])
+        assert_type(kv.list("p/", limit=20, reverse=True), Iterator[Entry])
+        assert_type(kv.get_many(["a", b"b"]), list[Entry | None])
+        assert_type(kv.count("p/"), int)
         with kv.lease(ttl=10.0) as lease:
             assert_type(lease, Lease)
             assert_type(lease.state, LeaseState)
@@ -91,6 +94,7 @@ def whole_promise(kv: Client) -> None:
     with kv.transaction() as t:
         assert_type(t, Transaction)
         assert_type(t.get("a"), Entry | None)
+        assert_type(t.get_many({"a", "b"}), list[Entry | None])
         assert_type(t.list("p/"), list[Entry])
         t.put("a", "2")
     assert_type(kv.run_transaction(lambda t: t.get("a")), Entry | None)
@@ -141,6 +145,7 @@ async def locks_with_tasks(kv: AsyncClient) -> None:
 async def whole_promise_with_tasks(kv: AsyncClient) -> None:
     async def pay(t: AsyncTransaction) -> int:
         assert_type(await t.get("a"), Entry | None)
+        assert_type(await t.get_many(["a"]), list[Entry | None])
         t.delete("b")
         return 5
 
@@ -158,6 +163,8 @@ async def asynchronous() -> None:
         assert_type(await kv.get("k"), Entry | None)
         assert_type(await kv.cas("k", "v", expect=None), Entry)
         assert_type(kv.list(), AsyncIterator[Entry])
+        assert_type(await kv.get_many(["a"]), list[Entry | None])
+        assert_type(await kv.count(), int)
         async for entry in kv.list("p/"):
             assert_type(entry.key, bytes)
         async with kv.lease(ttl=10.0) as lease:

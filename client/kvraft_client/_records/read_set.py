@@ -3,19 +3,34 @@
 The commit checks that the data that the transaction read is unchanged:
 - A key must have the same mod_revision, or must still be absent.
 - A prefix must have the same number of keys, and each of those keys must be unchanged.
+If that takes too many comparisons, one digest verifies each prefix with all keys below it.
 Reads see the transaction's own writes.
 """
 
 from collections.abc import Sequence
+from hashlib import sha256
 
 from kvraft_client._results.keys import Entry, Unmet, revision_of
 from kvraft_client.actions import Action, delete
-from kvraft_client.conditions import All, Condition, count, exists, mod_revision
+from kvraft_client.conditions import (
+    All,
+    Clause,
+    Condition,
+    Operator,
+    Target,
+    count,
+    exists,
+    mod_revision,
+)
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.operations import Operation
 
 COMPARED_MAX = 256
 """The maximum number of comparisons that the store allows in one condition."""
+LISTED_MAX = 10_000
+"""The maximum number of keys that the prefix digests of one condition may cover."""
+DIGESTS_SINCE = 10
+"""The first cluster version that compares prefix digests."""
 
 
 class ReadSet:
@@ -92,34 +107,75 @@ class ReadSet:
         seen = (self.seen(key) for key in sorted(mine | {entry.key for entry in read}))
         return [entry for entry in seen if entry is not None]
 
+    @property
+    def needs_digests(self) -> bool:
+        """Whether the transaction has read too much for the commit to compare each key."""
+        return len(self.keys) + len(self.prefixes) > COMPARED_MAX
+
     def condition(self) -> Condition | None:
         """Return the condition that verifies all reads at the commit, or None if nothing was
         read.
         """
-        clauses: list[Condition] = []
-        for key, entry in self.keys.items():
-            clauses.append(
-                ~exists(key) if entry is None else mod_revision(key) == entry.mod_revision
-            )
-        clauses.extend(count(prefix) == len(read) for prefix, read in self.prefixes.items())
-        if len(clauses) > COMPARED_MAX:
+        if not self.needs_digests:
+            counts = [count(prefix) == len(read) for prefix, read in self.prefixes.items()]
+            clauses = (*map(self._unchanged_key, self.keys), *counts)
+            return All(clauses) if clauses else None
+        prefixes, keys = self._outermost()
+        if (compared := len(prefixes) + len(keys)) > COMPARED_MAX:
+            raise _too_many(compared, "List a prefix that covers the keys, which counts only once")
+        if (listed := sum(len(self.prefixes[each]) for each in prefixes)) > LISTED_MAX:
             raise InvalidRequest(
-                f"the transaction is too large: it read {len(clauses)} keys and prefixes, but the "
-                f"commit can check at most {COMPARED_MAX} for conflicts"
+                f"the transaction is too large: it listed {listed} keys, but the commit can check "
+                f"at most {LISTED_MAX} for conflicts. List a longer prefix, or use a counter"
             )
-        return All(tuple(clauses)) if clauses else None
+        return All((*map(self._unchanged_prefix, prefixes), *map(self._unchanged_key, keys)))
+
+    def too_large_without_digests(self) -> InvalidRequest:
+        """Return the error for a commit that `needs_digests` in a cluster that lacks them."""
+        return _too_many(
+            len(self.keys) + len(self.prefixes),
+            f"Below cluster version {DIGESTS_SINCE}, every listed key counts: upgrade all nodes to "
+            f"release 0.9 to list up to {LISTED_MAX} keys",
+        )
+
+    def _outermost(self) -> tuple[list[bytes], list[bytes]]:
+        """Return the prefixes and the keys that are not below another listed prefix."""
+        prefixes: list[bytes] = []
+        for prefix in sorted(self.prefixes):
+            if not prefixes or not prefix.startswith(prefixes[-1]):
+                prefixes.append(prefix)
+        covering = tuple(prefixes)
+        return prefixes, [key for key in self.keys if not key.startswith(covering)]
+
+    def _unchanged_key(self, key: bytes) -> Condition:
+        entry = self.keys[key]
+        return ~exists(key) if entry is None else mod_revision(key) == entry.mod_revision
+
+    def _unchanged_prefix(self, prefix: bytes) -> Condition:
+        revisions = b"".join([entry.mod_revision.to_bytes(8) for entry in self.prefixes[prefix]])
+        return Clause(prefix, Target.PREFIX_DIGEST, Operator.EQ, (sha256(revisions).digest(),))
 
     def changed(self, unmet: Unmet) -> list[bytes]:
         """Return the keys or prefixes that caused a transaction conflict.
 
         Normally these are the keys that changed after they were read. If none changed, a new key
-        must have caused the conflict, so all prefixes that were read are returned. If the store's
-        response has no details, everything that was read is returned.
+        must have caused the conflict, so all prefixes that were read are returned. Digests show
+        only the first prefix that changed. If the store's response has no details, everything that
+        was compared is returned.
         """
+        prefixes, keys = (
+            self._outermost() if self.needs_digests else ([*self.prefixes], [*self.keys])
+        )
         if unmet.entries_omitted:
-            return [*self.keys, *self.prefixes]
-        keys = []
-        for key, entry in self.keys.items():
-            if revision_of(unmet.entry(key)) != revision_of(entry):
-                keys.append(key)
-        return keys or list(self.prefixes)
+            return keys + prefixes
+        keys = [key for key in keys if revision_of(unmet.entry(key)) != revision_of(self.keys[key])]
+        if self.needs_digests:
+            return keys + prefixes[unmet.clause : unmet.clause + 1]
+        return keys or prefixes
+
+
+def _too_many(compared: int, advice: str) -> InvalidRequest:
+    return InvalidRequest(
+        f"the transaction is too large: it read {compared} keys and prefixes, but the commit can "
+        f"check at most {COMPARED_MAX} for conflicts. {advice}"
+    )

@@ -1,12 +1,11 @@
 """`kvraft get` and `kvraft list`."""
 
-import itertools
 import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -123,31 +122,41 @@ def list_entries(
     revision: AtRevision = None,
     keys_only: Annotated[bool, typer.Option("--keys-only", help="Omit the values.")] = False,
     limit: Limit = None,
+    reverse: Annotated[bool, typer.Option("--reverse", help="Begin with the last key.")] = False,
+    count: Annotated[bool, typer.Option("--count", help="Print only the number of keys.")] = False,
     serializable: Serializable = False,
     min_revision: MinRevision = None,
     max_age: MaxAge = None,
 ) -> None:
     """List all keys, or the keys with a prefix or in a range.
 
-    Keys are sorted and come from a single revision. `-o json` prints {"entries": [...]}.
+    Keys are sorted and come from a single revision. `-o json` prints {"entries": [...]}, or with
+    --count {"count": N}.
     """
     under = one_prefix(first, prefix) or ""
     if under and (start, end) != (None, None):
         raise typer.BadParameter("--prefix cannot be combined with --start or --end")
+    if count and limit is not None:
+        raise typer.BadParameter("--count counts all keys, so it cannot be combined with --limit")
+    options: dict[str, Any] = {
+        "start": start,
+        "end": end,
+        "revision": revision,
+        "consistency": "serializable" if serializable else "linearizable",
+        "min_revision": min_revision,
+        "max_age": max_age,
+    }
     with settings.client() as kv:
-        found = kv.list(
-            under,
-            start=start,
-            end=end,
-            keys_only=keys_only,
-            revision=revision,
-            consistency="serializable" if serializable else "linearizable",
-            min_revision=min_revision,
-            max_age=max_age,
-        )
         if serializable:
             tell_if_old(kv)
-        entries = itertools.islice(found, limit)
+        if count:
+            number = kv.count(under, **options)
+            if settings.as_json:
+                print_json({"count": number})
+            else:
+                typer.echo(number)
+            return
+        entries = kv.list(under, limit=limit, reverse=reverse, keys_only=keys_only, **options)
         if settings.as_json:
             # Mark omitted values, or `kvraft import` would load them as empty values.
             marked = (replace(each, value_omitted=True) if keys_only else each for each in entries)

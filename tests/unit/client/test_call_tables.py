@@ -90,7 +90,8 @@ def plain(result, kv):
 def test_calls(names):
     *others, status, fate = results("Calls", names)
     compared, deleted, changed = [b"ann", b"ann", False], [True, 0], [b"1", b"free and bob"]
-    every = [b"free", b"free", *compared, b"free", *deleted, *changed, b"held", "lock", None]
+    read = [b"free", [b"free", None], [b"seat"], 1, b"free"]
+    every = [*read, *compared, b"free", *deleted, *changed, b"held", "lock", None]
     assert others == every
     assert [each.role for each in status] == ["leader"]
     assert isinstance(fate, Applied)

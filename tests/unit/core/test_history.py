@@ -102,6 +102,9 @@ class Store:
                 assert self.get(key, revision) == copy.get(key)
             entries = tuple(copy[key] for key in sorted(copy))
             assert self.page(revision) == Page(entries, more=False)
+            for limit in (1, 99):
+                last = Page(entries[::-1][:limit], more=len(entries) > limit)
+                assert self.page(revision, limit=limit, reverse=True) == last
             behind = [each for each in kept if each.revision > revision]
             assert history.after(revision, 2) == behind[:2]
 

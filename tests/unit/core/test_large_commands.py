@@ -146,3 +146,4 @@ def test_counts_include_the_keys_that_a_large_delete_has_already_removed():
     for key in deleted.keys:
         live.remove(key)
         assert (earlier.count(b"", None), earlier.count(b"b", b"d")) == (4, 2)
+        assert list(earlier.descending(b"b", None)) == [b"d", b"c", b"b"]

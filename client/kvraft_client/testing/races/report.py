@@ -28,7 +28,9 @@ _NAMES = {
     rpc.RELEASE: "unlock",
     rpc.RESOLVE: "outcome",
 }
-_UNNAMED = frozenset({"key", "value", "names", "entry", "entries", "events", "actions", "lock"})
+_UNNAMED = frozenset(
+    {"key", "more_keys", "value", "names", "entry", "entries", "events", "actions", "lock"}
+)
 _HIDDEN = frozenset({"header", "identity", "must_understand", "consistency", "password", "limit"})
 
 
@@ -84,7 +86,7 @@ def request_text(method: rpc.Method[Any, Any], request: Any) -> str:
     return f"{name_of(method)} {_text(request)}".strip()
 
 
-def response_text(response: Any) -> str:  # noqa: C901, PLR0911 - one case for each kind
+def response_text(response: Any) -> str:  # noqa: C901, PLR0911, PLR0912 - one case for each kind
     """Describe a response or an error. The text is empty if a response has nothing to report."""
     match response:
         case CallFailed():
@@ -96,7 +98,9 @@ def response_text(response: Any) -> str:  # noqa: C901, PLR0911 - one case for e
             return "condition failed"
         case _ if response.header.replayed:
             return "the stored result of an earlier request"
-        case kv_pb2.GetResponse() | kv_pb2.UpdateResponse():
+        case kv_pb2.GetResponse():
+            return ", ".join(map(_value_in, (response, *response.more_results[:ITEMS_MAX])))
+        case kv_pb2.UpdateResponse():
             return _value_in(response)
         case kv_pb2.PutResponse() | kv_pb2.CompareAndSetResponse():
             return ""
@@ -106,7 +110,9 @@ def response_text(response: Any) -> str:  # noqa: C901, PLR0911 - one case for e
             ]
             return _text(reads) if reads else ""
         case kv_pb2.ListResponse():
-            return _text(response.entries) or "no keys"
+            return (
+                f"{response.count} keys" if response.count else _text(response.entries) or "no keys"
+            )
         case kv_pb2.DeleteResponse():
             return f"{response.deleted} deleted"
         case watch_pb2.WatchResponse():

@@ -364,6 +364,22 @@ async def test_a_list_has_pages_at_one_revision(http):
     assert ([entry["key"] for entry in last["keys"]], "next" in last) == (["item/6"], False)
 
 
+async def test_a_prefix_is_counted_or_listed_in_reverse(http):
+    for key in (b"a/1", b"a/2", b"b"):
+        http.node.apply(Put(key, b""))
+    assert (await http.ask("GET", "/v1/kv?prefix=a/&count=true")).json == {
+        "revision": 4,
+        "count": 2,
+    }
+    assert (await http.ask("GET", "/v1/kv?count=true&revision=2")).json == {
+        "revision": 2,
+        "count": 1,
+    }
+    assert (await http.ask("GET", "/v1/kv?count=true&delimiter=/")).status == 400
+    last = (await http.ask("GET", "/v1/kv?prefix=a/&reverse=true&limit=1")).json
+    assert ([each["key"] for each in last["keys"]], last["reversed"]) == (["a/2"], True)
+
+
 async def test_folders_group_the_keys_in_them(http):
     for number in range(30):
         http.node.apply(
@@ -376,6 +392,8 @@ async def test_folders_group_the_keys_in_them(http):
         keys, folders, _ = await names(http, f"prefix=a/&delimiter=/&limit={limit}")
         assert folders == ["a/00/", "a/01/", "a/02/", "a/zz/"]
         assert keys[:3] == ["a/", "a/0", "a/01"]
+        backward = await names(http, f"prefix=a/&delimiter=/&limit={limit}&reverse=true")
+        assert backward[:2] == (keys[::-1], folders[::-1])
     assert (await names(http, "delimiter=/"))[:2] == (["b"], ["a/"])
 
 

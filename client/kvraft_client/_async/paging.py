@@ -1,0 +1,107 @@
+"""Reads that can take several requests, all of which see the revision of the first.
+
+A node before release 0.9 ignores `more_keys`, `reverse` and `count_only`, and its response shows
+that. Each request may reach another node, so every response is checked.
+"""
+# ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
+
+from collections import deque
+from collections.abc import AsyncIterator, Sequence
+
+from kvraft.v1 import kv_pb2
+from kvraft_client._async.caller import Caller
+from kvraft_client._results.keys import Entry
+from kvraft_client._wire.requests import INT32_MAX
+from kvraft_client._wire.responses import entry_from, optional_entry
+from kvraft_client._wire.rpc import GET, LIST
+
+GET_KEYS = 256
+"""The store's limit for the keys of one Get."""
+
+
+async def read_keys(
+    caller: Caller, request: kv_pb2.GetRequest, keys: Sequence[bytes], timeout: float | None
+) -> tuple[dict[bytes, Entry | None], kv_pb2.ResponseHeader]:
+    """Read at least one key with the options of `request`. Also return the first header."""
+    distinct = list(dict.fromkeys(keys))
+    entries: list[Entry | None] = []
+    first = None
+    while wanted := distinct[len(entries) : len(entries) + GET_KEYS]:
+        if first is not None:
+            _pin(request, first)
+        request.key, request.more_keys[:] = wanted[0], wanted[1:]
+        response = (await caller.call(GET, request, timeout=timeout)).result
+        first, cluster_id = first or response.header, response.header.cluster_id
+        entries.append(optional_entry(response))
+        entries += [optional_entry(each, cluster_id) for each in response.more_results]
+    assert first is not None, "at least one key was read"
+    return dict(zip(distinct, entries, strict=True)), first
+
+
+async def count_keys(caller: Caller, request: kv_pb2.ListRequest, timeout: float | None) -> int:
+    """Return the number of keys in the range of a request."""
+    request.count_only = request.keys_only = True
+    counted = 0
+    while True:
+        page = (await caller.call(LIST, request, timeout=timeout)).result
+        counted += page.count if page.HasField("count") else len(page.entries)
+        if not advance(request, page):
+            return counted
+
+
+async def list_entries(
+    caller: Caller, request: kv_pb2.ListRequest, limit: int | None, timeout: float | None
+) -> AsyncIterator[Entry]:
+    """Yield up to `limit` entries. The request's own `limit` is the size of a page."""
+    page_size = request.limit
+    while limit != 0:
+        if limit is not None:
+            request.limit = min(page_size or INT32_MAX, limit)
+        page = (await caller.call(LIST, request, timeout=timeout)).result
+        if request.reverse and not page.reversed:
+            request.reverse, request.limit = False, page_size
+            for entry in reversed(await _last_entries(caller, request, page, limit, timeout)):
+                yield entry
+            return
+        for each in page.entries:
+            yield entry_from(each, page.header.cluster_id)
+        if limit is not None:
+            limit -= len(page.entries)
+        if limit == 0 or not advance(request, page):
+            return
+
+
+async def _last_entries(
+    caller: Caller,
+    request: kv_pb2.ListRequest,
+    page: kv_pb2.ListResponse,
+    limit: int | None,
+    timeout: float | None,
+) -> deque[Entry]:
+    """Finish an ascending listing that has begun with `page`, and return its last entries."""
+    last: deque[Entry] = deque(maxlen=limit)
+    while True:
+        last.extend(entry_from(each, page.header.cluster_id) for each in page.entries)
+        if not advance(request, page):
+            return last
+        page = (await caller.call(LIST, request, timeout=timeout)).result
+
+
+def advance(request: kv_pb2.ListRequest, page: kv_pb2.ListResponse) -> bool:
+    """Change a request to read the page that follows `page`. Return False if there is none."""
+    if not page.more or not page.entries:
+        return False
+    last = page.entries[-1].key
+    if page.reversed:  # Unlike `after`, a shorter range means the same to an older node.
+        request.range.start = request.prefix or request.range.start
+        request.range.end = last
+    else:
+        request.after = last
+    _pin(request, page.header)
+    return True
+
+
+def _pin(request: kv_pb2.GetRequest | kv_pb2.ListRequest, header: kv_pb2.ResponseHeader) -> None:
+    if not request.HasField("revision"):
+        request.revision = header.revision
+    request.ClearField("max_age_ms")  # It does not apply to a read at a fixed revision.
