@@ -18,6 +18,7 @@ Each line of a log has an entry, and the hash of the state after that entry. A s
 | `*_7_import` | imported keys | `import_log()` |
 | `*_8` | operands near a float, at versions 7 and 8 | `number_log.py 7 8` |
 | `*_9` | writes that release their locks | `release_log()` |
+| `*_10` | restored counters, joint expiry, a long queue, an escaped name | `restore_log()` |
 | `*_10_digests` | conditions on whole prefixes | `digest_log()` |
 """
 
@@ -129,6 +130,10 @@ def test_writes_that_release_their_locks_stay_the_same():
 
 def test_conditions_on_whole_prefixes_stay_the_same():
     assert first_difference(LOG.with_stem("stored_log_10_digests").read_text().splitlines()) is None
+
+
+def test_restores_expiries_and_waits_of_version_10_stay_the_same():
+    assert first_difference(LOG.with_stem("stored_log_10").read_text().splitlines()) is None
 
 
 def test_a_log_and_a_state_of_version_6_stay_the_same():

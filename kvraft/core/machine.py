@@ -56,6 +56,7 @@ from kvraft.core.format.commands import (
     Attach,
     BareCommand,
     Bootstrap,
+    BootstrapRestored,
     Configure,
     Confirm,
     Entry,
@@ -88,6 +89,13 @@ from kvraft.core.format.limits import (
     DISCARDED_PER_APPLY,
     REVISION_LEAP,
 )
+from kvraft.core.format.restored_counters import (
+    COUNTS_PER_LEASE_ID,
+    LEASE_ID_SPREAD,
+    clock_count,
+    continued,
+    waits_for_bootstrap,
+)
 from kvraft.core.format.results import (
     LimitsResult,
     MarkerResult,
@@ -101,6 +109,7 @@ from kvraft.core.format.results import (
 )
 from kvraft.core.format.versions import (
     ACCESS_SINCE,
+    DATED_RESTORES_SINCE,
     HELD,
     LIFE_CYCLES_SINCE,
     MANY_LEASES_SINCE,
@@ -489,9 +498,25 @@ class StateMachine:
                 context.limits = command.limits
             context.members = {member.name: member for member in command.members}
             self._deduplication.sessions.begin_cluster(command.cluster_id)
+            if isinstance(command, BootstrapRestored):
+                self._continue_counters(clock_count(command.unix_ms))
+                self._next_version = max(self._next_version, DATED_RESTORES_SINCE)
+            elif waits_for_bootstrap(context.version):  # a new store has the first version
+                self._continue_counters(0)
             if context.version >= LIFE_CYCLES_SINCE:
                 self._separate_ids()
         return MemberResult(context.cluster_id, "", 0)
+
+    def _continue_counters(self, count: int) -> None:
+        """Move a restored cluster's counters past those of the earlier clusters."""
+        context, leases, requests = self._context, self._leases, self._lock_requests
+        leap = REVISION_LEAP if waits_for_bootstrap(context.version) else 0
+        context.revision = continued(context.revision, count, leap)
+        self._locks.next_token = continued(self._locks.next_token, count, leap)
+        requests.next_id = continued(requests.next_id, count, leap)
+        offset = context.cluster_id % LEASE_ID_SPREAD
+        leases.next_id = continued(leases.next_id, count // COUNTS_PER_LEASE_ID, leap + offset)
+        self._history.restart(context.revision)  # no watch may resume from another cluster
 
     def _member_disk(self, command: MemberDisk) -> MemberResult | Refused:
         context, member = self._context, command.member

@@ -820,8 +820,8 @@ def _check_size(size: int) -> None:
 def restored(machine: StateMachine, *, index: int = 0) -> StateMachine:
     """Turn a backup's state into the initial state of a new cluster. Do not reuse `machine`.
 
-    The new cluster has no ID, name or members until it is bootstrapped. Revisions and fencing
-    tokens skip far ahead, so that they never repeat numbers that the old cluster issued.
+    The new cluster has no ID, name or members until it is bootstrapped. By then, its revisions and
+    fencing tokens have skipped far ahead: see `restored_counters`.
     """
     return machine.successor(index=index, leap=REVISION_LEAP)
 

@@ -50,6 +50,7 @@ class StoreView:
         self.invariants, self.guards, self.quotas = keys.invariants, keys.guards, keys.quotas
         self.sessions, self._outcomes = state.deduplication.sessions, state.deduplication.outcomes
         self._context, self._live, self._ended = context, state, state.ended
+        self._queues = locks
         # These queries predict what `apply` would do, so the rules of `apply` answer them.
         self.acquisition, self.would_wait = locks.acquisition, locks.would_wait
         self.next_deadline_ms, self._plan = ends.next_deadline_ms, keys.plan
@@ -80,6 +81,11 @@ class StoreView:
     def configuration(self) -> Configure:
         """The member list. In the initial list, all members are voters and have no address."""
         return self._context.configuration or Configure(0, tuple(map(Peer, sorted(self.members))))
+
+    @property
+    def next_token(self) -> int:
+        """The fencing token of the next grant."""
+        return self._queues.next_token
 
     # -- usage
 

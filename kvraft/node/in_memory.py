@@ -236,8 +236,8 @@ class InMemoryEnvironment:
     def wake_in(self, seconds: float) -> None:
         self._loop.call_later(seconds, self.wake)
 
-    def event(self, text: str) -> None:
-        logger.debug("%s", text)
+    def event(self, text: str, *, warning: bool = False) -> None:
+        logger.log(logging.WARNING if warning else logging.DEBUG, "%s", text)
 
     def counters(self) -> Mapping[str, int]:
         return {}

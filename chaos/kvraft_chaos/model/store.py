@@ -15,6 +15,7 @@ from kvraft.core.format.commands import Reason
 from kvraft.core.format.conditions import Condition
 from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import LEASES_MAX, REVISION_LEAP
+from kvraft.core.format.restored_counters import EPOCH_UNIX_MS
 from kvraft.core.format.results import (
     CasResult,
     LimitsResult,
@@ -30,7 +31,7 @@ from kvraft.core.format.results import (
     TxnResult,
     UpgradeResult,
 )
-from kvraft.core.format.versions import ACCESS_SINCE, HELD, LIFE_CYCLES_SINCE
+from kvraft.core.format.versions import ACCESS_SINCE, DATED_RESTORES_SINCE, HELD, LIFE_CYCLES_SINCE
 from kvraft.core.tables.history import Cause
 from kvraft_chaos.model.access import Principal
 from kvraft_chaos.model.accounts import Accounts
@@ -75,10 +76,11 @@ class Model(Accounts):
     def restore(self) -> None:
         """Change this state as a backup and a restore into a new cluster would change it."""
         self.cluster_id, self.cluster_name, self.members = 0, "", {}
-        self.revision += REVISION_LEAP
-        self.next_lease_id += REVISION_LEAP
-        self.next_place += REVISION_LEAP
-        self.next_token += REVISION_LEAP
+        if self.version < DATED_RESTORES_SINCE:
+            self.revision += REVISION_LEAP
+            self.next_lease_id += REVISION_LEAP
+            self.next_place += REVISION_LEAP
+            self.next_token += REVISION_LEAP
         self.places, self.grantable = [], set()
         known = self.identities
         self.identities = Deduplication(known.next_session_id + REVISION_LEAP, keys=known.keys)
@@ -212,6 +214,7 @@ class Model(Accounts):
             c.Release: self.release,
             c.GuardPrefix: self.guard_prefix,
             c.Bootstrap: self.bootstrap,
+            c.BootstrapRestored: self.bootstrap,
             c.MemberDisk: self.member_disk,
             c.Configure: self.configure,
             c.HashMarker: self.marker,
@@ -260,9 +263,27 @@ class Model(Accounts):
             self.limits = command.limits if self.version < 3 else self.limits
             self.members = {member.name: member for member in command.members}
             self.identities.begin_cluster(command.cluster_id)
+            if isinstance(command, c.BootstrapRestored):
+                self.pass_earlier_clusters(1_000 * (command.unix_ms - EPOCH_UNIX_MS))
+                self.next_version = max(self.next_version, DATED_RESTORES_SINCE)
+            elif self.version >= DATED_RESTORES_SINCE:
+                self.pass_earlier_clusters(0)
             if self.version >= LIFE_CYCLES_SINCE:
                 self.separate_ids()
         return MemberResult(self.cluster_id, "", 0)
+
+    def pass_earlier_clusters(self, microseconds: int) -> None:
+        """Raise each counter to the clock. A higher counter leaps, unless `restore` did that."""
+        leap = REVISION_LEAP * (self.version >= DATED_RESTORES_SINCE)
+        self.revision, self.next_token, self.next_place = (
+            each + leap if each >= microseconds else microseconds
+            for each in (self.revision, self.next_token, self.next_place)
+        )
+        if self.next_lease_id >= microseconds // 4:
+            self.next_lease_id += leap + self.cluster_id % 2**40
+        else:
+            self.next_lease_id = microseconds // 4
+        self.forgotten, self.history_bytes, self.compacted = len(self.history), 0, self.revision
 
     def member_disk(self, command: c.MemberDisk) -> MemberResult:
         """Record the ID of the data directory that a cluster member now uses."""

@@ -77,6 +77,7 @@ from kvraft.core.format.limits import LIMITS_SINCE, OF_ALL_VERSIONS, ApplyLimits
 from kvraft.core.format.reasons import Outcome as Outcome  # noqa: PLC0414 - exported
 from kvraft.core.format.reasons import Reason as Reason  # noqa: PLC0414 - exported
 from kvraft.core.format.versions import (
+    DATED_RESTORES_SINCE,
     FIRST_VERSION,
     LIFE_CYCLES_SINCE,
     NEWEST_VERSION,
@@ -558,6 +559,19 @@ class Bootstrap:
     LAYOUT = fields(cluster_id=INT64, members=many(U8, MEMBER), limits=LIMITS)
 
 
+@declare(60, since=DATED_RESTORES_SINCE, right=Right.NODE_ONLY, audited=False)
+class BootstrapRestored(Bootstrap):
+    """Bootstrap a restored cluster, and derive its counters from the leader's wall clock.
+
+    The command also upgrades an older backup to cluster version 10, which all members must then
+    support. No node serves before the bootstrap, so no client sees the backup's counters.
+    """
+
+    unix_ms: int
+
+    LAYOUT = fields(cluster_id=INT64, members=many(U8, MEMBER), limits=LIMITS, unix_ms=INT64)
+
+
 @declare(9, since=2, right=Right.NODE_ONLY, audited=False)
 class MemberDisk:
     """Record a new data directory ID for a member, for example after its disk was replaced."""
@@ -787,6 +801,7 @@ BareCommand = (
     | SessionClose
     | Resolve
     | Bootstrap
+    | BootstrapRestored
     | MemberDisk
     | HashMarker
     | Upgrade

@@ -7,8 +7,8 @@ from typing import NamedTuple
 from kvraft.core.format.versions import LONG_HISTORY_SINCE, MANY_LEASES_SINCE
 
 REVISION_LEAP = 1 << 32
-"""A restore adds this offset to revisions and token counters, so that the restored cluster never
-reuses a number that the original cluster issued before or after the backup.
+"""A restore adds this offset to each counter that it cannot derive from the wall clock, so that the
+restored cluster reuses no number that the original cluster issued before or after the backup.
 """
 RAISED_REVISION_MAX = 1 << 52
 """The highest revision that a client may ask for. A revision never falls again, and JavaScript's

@@ -49,6 +49,10 @@ small commands and small responses share a peer message.
 """
 RELEASING_WRITES_SINCE = 9
 """The first cluster version in which a write can also release a lock: see `Request.release`."""
+DATED_RESTORES_SINCE = 10
+"""The first cluster version in which a restored cluster derives its counters from the wall clock:
+see `restored_counters`.
+"""
 JOINT_EXPIRY_SINCE = 10
 """The first cluster version in which the keys that one command has written with the same TTL expire
 in the same log entry.

@@ -434,6 +434,11 @@ class History:
         if revision.unix_ms or revision.user:
             self.attributed = revision.revision
 
+    def restart(self, revision: int) -> None:
+        """Begin an empty history at the first revision of a restored cluster."""
+        self.skip(revision)
+        self.is_short = False
+
     def skip(self, revision: int) -> None:
         """Drop all events, because the newest revision is too large or has backdated keys."""
         self.discarded += self._chunks

@@ -7,6 +7,7 @@ from typing import Any, Self
 
 from kvraft.core.format.commands import Configure, GuardPrefix, Member, SetInvariant
 from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.restored_counters import waits_for_bootstrap
 from kvraft.core.format.versions import ACCESS_SINCE, FIRST_VERSION
 from kvraft.core.tables.access import Access
 from kvraft.core.tables.deduplication import Deduplication
@@ -67,13 +68,16 @@ class State:
     def successor(self, *, index: int, leap: int) -> Self:
         """Return the initial state of a new cluster restored from this state. Do not reuse `self`.
 
-        The new state has no cluster ID, name or members, and all ID counters advance by `leap`.
+        The new state has no cluster ID, name or members. Its counters advance by `leap`, except for
+        those that the bootstrap will set: see `restored_counters`.
+
         Sessions, active lock requests and the history are dropped, so old watches cannot resume.
         Idempotency keys and finished lock requests are kept, because clients may still retry them.
         Users, roles, the access mode and quotas are kept too. Logins are dropped, because some may
         have ended after the backup.
         """
-        self.leases.next_id += leap
+        early = 0 if waits_for_bootstrap(self.version) else leap
+        self.leases.next_id += early
         self.access.logins = Logins()
         if self.version >= ACCESS_SINCE:
             self.access.next_id += leap
@@ -82,13 +86,13 @@ class State:
         return replace(
             self,
             index=index,
-            revision=self.revision + leap,
-            next_token=self.next_token + leap,
+            revision=self.revision + early,
+            next_token=self.next_token + early,
             cluster_id=0,
             cluster_name="",
             members={},
             configuration=None,
-            history=History(self.revision + leap),
-            lock_requests=LockRequests(self.lock_requests.next_id + leap),
+            history=History(self.revision + early),
+            lock_requests=LockRequests(self.lock_requests.next_id + early),
             deduplication=self.deduplication.successor(leap),
         )

@@ -17,6 +17,8 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import Refused
 from kvraft.core.view import StoreView
+from kvraft.problems import Problem
+from kvraft.replica.cluster import restores
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Done, RequestFailure
 
@@ -135,13 +137,15 @@ class MemberProposer:
         *,
         submit: Submit,
         random: Callable[[], float],
-        event: Callable[[str], None],
+        unix_ms: Callable[[], int],
+        warn: Callable[[str], None],
     ) -> None:
         self._consensus = consensus
         self._limits = limits
         self._submit = submit
         self._random = random
-        self._event = event
+        self._unix_ms, self._warn = unix_ms, warn
+        self._restore_warning: Problem | None = None
         self._leading_since = now
         self._bootstrapping = False
         self._joined_at: dict[tuple[str, int], float] = {}
@@ -166,7 +170,16 @@ class MemberProposer:
         self._bootstrapping = True
         members = tuple(_member(name, known.get(name)) for name in names)
         cluster_id = 1 + int(self._random() * (1 << 53)) * 1021 % ((1 << 63) - 2)
-        self._submit(Bootstrap(cluster_id, members, ApplyLimits()), self._bootstrapped)
+        plain = Bootstrap(cluster_id, members, ApplyLimits())
+        command, self._restore_warning = restores.dated(plain, store, self._unix_ms())
+        if self._restore_warning:
+            self._warn(str(self._restore_warning))
+        self._submit(command, self._bootstrapped)
+
+    def problems(self, now: float) -> tuple[Problem, ...]:
+        """Return the warning about a restore that this leader has recently bootstrapped."""
+        is_recent = now - self._leading_since < restores.WARNING_S
+        return (self._restore_warning,) if self._restore_warning and is_recent else ()
 
     def join(self, name: str, disk_id: int, command_version: int, now: float) -> None:
         """Propose the ID of a joining member's data directory. Repeated requests are throttled."""
@@ -202,7 +215,7 @@ class MemberProposer:
         """Handle the result of a disk ID proposal. No retry is needed: the member asks again."""
         self._joining -= 1
         if isinstance(outcome, Answer) and isinstance(outcome.result, Refused):
-            self._event(f"a member's new disk ID was rejected: {outcome.result.message}")
+            self._warn(f"a member's new disk ID was rejected: {outcome.result.message}")
 
     def _bootstrapped(self, outcome: Answer | RequestFailure) -> None:
         if isinstance(outcome, RequestFailure):  # the bootstrap failed, so allow a retry

@@ -34,6 +34,7 @@ from kvraft.core.format.commands import (
     Acquire,
     As,
     Bootstrap,
+    BootstrapRestored,
     CompareAndSet,
     Delete,
     Entry,
@@ -182,6 +183,27 @@ def digest_log():
         commit(b"nested", None, Delete(first.key), Txn(unchanged(b"a/", 200), (third, fourth))),
         commit(b"at the limit", unchanged(b"a/", 200, 201, 201), first),
         commit(b"beyond the limit", unchanged(b"a/", 202, 200, 201, 201), first),
+    )
+
+
+def restore_log():
+    """Yield a log with a restore's counters, and the expiries, waits and errors of version 10."""
+
+    def hold(*keys):
+        return Txn(None, tuple(Put(key, b"", ttl_ms=1_000) for key in keys))
+
+    def wait(owner, lock):
+        return Acquire(owner + lock, (lock,), ttl_ms=60_000, owner=owner)
+
+    limits, name = ApplyLimits(expiries_per_entry=2, deadlock_steps=5), "j\xf3zef\U0001fae8"
+    credential = (1 << 32) + (7 << 20) + 2  # the cluster ID selects the range of IDs
+    yield from _lines(
+        (BootstrapRestored(7, MEMBERS, limits, 1_800_000_000_000),),
+        (hold(b"a", b"b", b"c"), hold(b"d", b"e", b"f")),
+        tuple(wait(b"%d" % number, b"stock") for number in range(8)),
+        (wait(b"me", b"own"), wait(b"other", b"own"), wait(b"me", b"stock")),
+        (AddUser(name, ("admin",), ("example",)), SetLeaseQuota(name, 0)),
+        (As(Caller(name, credential), Request(LeaseGrant(5_000), None, KeyRequestId(b"k"))),),
     )
 
 

@@ -3,11 +3,11 @@
 from collections import Counter, deque
 
 from kvraft.core.checks.validation import validate
-from kvraft.core.format.commands import Bootstrap, Reason, Upgrade
+from kvraft.core.format.commands import Bootstrap, BootstrapRestored, Reason, Upgrade
 from kvraft.core.format.conditions import Operator, Target
 from kvraft.core.format.etcd_commands import Compare, EtcdCommand, EtcdRange, EtcdTxn
 from kvraft.core.format.limits import COMPARED_BYTES, ETCD_LEASE_IDS, RequestLimits
-from kvraft.core.format.versions import NEWEST_VERSION
+from kvraft.core.format.versions import DATED_RESTORES_SINCE, NEWEST_VERSION
 from kvraft.core.snapshot import restored
 from kvraft.core.tables.etcd_reads import refuse_revision
 from kvraft.core.tables.history import HistoryPoint
@@ -81,7 +81,11 @@ class EtcdPair(Pair):
         self.machine = restored(loaded(encoding(self.machine)))
         self.model.restore()
         self.replies, self.reads = deque(), []
-        self.apply([Bootstrap(self.model.next_place * 1_001, MEMBERS, self.model.limits)])
+        fields = self.model.next_place * 1_001, MEMBERS, self.model.limits
+        if self.model.version < DATED_RESTORES_SINCE or self.model.index % 3 == 0:
+            self.apply([Bootstrap(*fields)])
+        else:  # the clock may be behind that of the last restore
+            self.apply([BootstrapRestored(*fields, 1_800_000_000_000 + self.model.index)])
 
     def check(self, chosen=0):
         super().check(chosen)

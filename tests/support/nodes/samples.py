@@ -36,6 +36,7 @@ from kvraft.core.format.commands import (
     ActionKind,
     Attach,
     Bootstrap,
+    BootstrapRestored,
     Command,
     CompareAndSet,
     Configure,
@@ -437,6 +438,9 @@ WITHOUT_METHOD = {
         Encoded(MemberDisk(Member("n", 7)), 9, 2, "016e" + Q(7) + "0200"),
         Encoded(Attach((7, 8)), 21, 2, "02000000" + Q(7) + Q(8)),
         Encoded(NameCluster("shop"), 27, 4, "04" + b"shop".hex()),
+        Encoded(
+            BootstrapRestored(5, (), ApplyLimits(), 9), 60, 10, Q(5) + "00" + LIMITS_HEX + Q(9)
+        ),
         Encoded(SetDefaults(1 << 25), 56, 6, "0000000200000000"),
     ],
 }

@@ -264,7 +264,7 @@ def test_a_command_needs_exactly_the_right_of_its_sample(sample, right):
 def test_only_the_commands_of_nodes_need_no_caller():
     assert {kind.__name__ for kind in PROPOSED_BY_NODES} == {
         *("Attach", "Bootstrap", "Configure", "HashMarker", "MemberDisk", "NameCluster", "Upgrade"),
-        "SetDefaults",
+        *("BootstrapRestored", "SetDefaults"),
     }
     machine = with_users()
     assert reason(apply(machine, HashMarker(1))) is None
