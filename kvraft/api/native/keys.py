@@ -64,7 +64,7 @@ from kvraft.core.format.results import (
     bounded,
     has_succeeded,
 )
-from kvraft.core.tables.etcd_reads import PageRead, RangeRead, is_void
+from kvraft.core.tables.etcd_reads import PageRead, growth_since
 from kvraft.core.tables.history import HistoryPoint
 from kvraft.core.tables.keyspace import prefix_end
 from kvraft.core.view import StoreView
@@ -486,14 +486,13 @@ class KeyValueService:
         self, span: Span, options: ReadOptions, space: Workspace, *, reverse: bool
     ) -> Building:
         """Count keys in O(log n). A past revision also takes steps for the later changes."""
-        response = kv_pb2.ListResponse(count=0, reversed=reverse)
-        if not is_void(*span):
-            point = HistoryPoint(options.revision or space.store.revision)
-            read = RangeRead(span.start, span.end or b"\0", point)
-            while space.store.read_range(read, 0) is not None and read.count is None:
-                yield
-            assert read.count is not None, "the revision is retained"
-            response.count = read.count
+        added, point = 0, None if options.revision is None else HistoryPoint(options.revision)
+        while point is not None:
+            yield  # not after the last step, which must see the same state as the count
+            growth, point = growth_since(space.store.history, point, *span)
+            added += growth
+        total = space.store.keys.count(*span) - added
+        response = kv_pb2.ListResponse(count=total, reversed=reverse)
         self._gateway.fill_read_header(response.header, space.store, options)
         return response
 

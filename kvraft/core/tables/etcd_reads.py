@@ -80,9 +80,27 @@ def steps(command: EtcdWrite, result: EtcdResult) -> Iterator[Step]:
 # -- Ranges
 
 
-def is_void(start: bytes, end: bytes | None) -> bool:
+def _is_void(start: bytes, end: bytes | None) -> bool:
     """Return whether no key can have start <= key < end. etcd's notation lacks some such ranges."""
     return end is not None and end <= max(start, b"\0")  # no key is empty
+
+
+def growth_since(
+    history: History, point: HistoryPoint, start: bytes, end: bytes | None
+) -> tuple[int, HistoryPoint | None]:
+    """Return a range's creations minus its deletions in the next events after a retained point.
+
+    Also return the point at which to continue, or None at the present. Unlike a `RangeRead`, this
+    keeps no records.
+    """
+    assert point.revision >= history.compacted_revision, "the revision is retained"
+    events, following = history.since(point, RANGE_READ_EVENTS, (start, end))
+    changes = [
+        (old is None) - (new is None)
+        for key, old, new in events
+        if start <= key and (end is None or key < end)
+    ]
+    return sum(changes), following
 
 
 class RangeRead:
@@ -213,7 +231,7 @@ class PageRead:
         The revision must not have been compacted.
         """
         if self._window is None or self._window.is_done:
-            if self._rest is None or is_void(*self._rest):
+            if self._rest is None or _is_void(*self._rest):
                 return True
             self._window = self._next_window(live, *self._rest)
         entries = self.entries

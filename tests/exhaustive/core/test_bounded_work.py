@@ -38,7 +38,8 @@ from kvraft.core.tables.etcd_reads import PageRead
 from kvraft.core.tables.history import Chunk
 from kvraft.core.tables.keyspace import Keyspace, Table
 from kvraft_chaos.simulation.checks.past_reads import page_at
-from tests.support.core.states import alter, apply, bootstrapped, last_entry
+from tests.support.core.access import unchanged
+from tests.support.core.states import alter, apply, bootstrapped, last_entry, upgraded
 
 LIMITS = ApplyLimits()
 OPERATIONS = RequestLimits().txn_operations
@@ -91,6 +92,14 @@ def test_a_range_beyond_the_limit_touches_and_scans_nothing(touched):
     touched.clear()
     assert apply(machine, DeleteRange(b"", None)).reason is Reason.TOO_MANY_ENTRIES
     assert touched == {}
+
+
+def test_the_digests_of_a_command_scan_no_more_than_the_limit(touched):
+    machine = upgraded(10)
+    fill(machine, LIMITS.touched_entries)
+    touched.clear()
+    apply(machine, Txn(All((unchanged(b"k"),) * 256), ()))
+    assert touched == {"between": LIMITS.touched_entries}
 
 
 def test_a_thousand_leases_with_keys_expire_in_one_entry_and_no_more(touched):

@@ -63,6 +63,7 @@ def test_counts_and_listings_agree_with_a_set_at_every_revision(kv, monkeypatch)
     monkeypatch.setattr("kvraft.api.native.keys.SHORT_PAGE", 3)
     chance, names = Random(1), [b"\0", b"a", b"a\0", *numbered("a", 12), b"\xff" * 2_048]
     states = {1: set()}
+    assert kv.count(revision=1) == 0
     for revision in range(2, 60):
         key, before = chance.choice(names), states[revision - 1]
         kv.delete(key) if key in before else kv.put(key, "")

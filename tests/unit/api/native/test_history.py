@@ -1,12 +1,14 @@
 """Reads at a revision, and reads that say how old the state may be."""
 
 import asyncio
+from itertools import product
 
 import pytest
 from grpc import StatusCode
 from grpc.aio import AioRpcError
 
 from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.tables.history import History
 from kvraft.core.tables.keyspace import Keyspace
 from kvraft.core.view import StoreView
 from kvraft.replica.outcomes import RequestFailure
@@ -195,6 +197,38 @@ async def test_a_listing_that_is_overtaken_is_compacted(wire: Wire, monkeypatch)
     monkeypatch.setattr(StoreView, "read_past", overtaken)
     failed = await failing(wire.kv.List(request))
     assert (failed.code, failed.info.reason) == (StatusCode.OUT_OF_RANGE, "COMPACTED")
+
+
+@pytest.mark.parametrize("counts", [True, False])
+async def test_a_count_or_several_keys_can_be_overtaken(wire: Wire, monkeypatch, counts) -> None:
+    await many(wire, monkeypatch)
+    monkeypatch.setattr("kvraft.core.tables.etcd_reads.RANGE_READ_EVENTS", 1)
+    plain = History.since
+
+    def overtaken(history, *arguments):
+        history.compacted_revision = 6
+        return plain(history, *arguments)
+
+    monkeypatch.setattr(History, "since", overtaken)
+    if counts:
+        call = wire.kv.List(kv_pb2.ListRequest(prefix=b"", revision=2, count_only=True))
+    else:
+        call = wire.kv.Get(kv_pb2.GetRequest(key=b"a", more_keys=[b"b"], revision=5))
+    assert (await failing(call)).info.reason == "COMPACTED"
+
+
+async def test_a_response_confirms_a_count_and_a_reversal(wire: Wire) -> None:
+    for key in (b"a", b"b", b"c"):
+        await wire.kv.Put(kv_pb2.PutRequest(key=key))
+    for prefix, count in ((b"", 3), (b"none", 0)):
+        page = await wire.kv.List(kv_pb2.ListRequest(prefix=prefix, limit=1, count_only=True))
+        assert (page.HasField("count"), page.count, len(page.entries)) == (True, count, 0)
+    for revision, (after, keys) in product((None, 3), ((b"c", [b"b", b"a"]), (b"", []))):
+        request = kv_pb2.ListRequest(prefix=b"", reverse=True, after=after, revision=revision)
+        page = await wire.kv.List(request)
+        assert (page.reversed, [each.key for each in page.entries]) == (True, keys)
+    failed = await failing(wire.kv.Get(kv_pb2.GetRequest(key=b"a", more_keys=[b"b"] * 256)))
+    assert failed.code == StatusCode.INVALID_ARGUMENT
 
 
 async def test_a_listing_in_a_pipeline_lets_others_pass(wire: Wire, monkeypatch) -> None:
