@@ -444,15 +444,16 @@ class KeyValueService:
         # An `after` beyond the range leaves nothing to read, and must not cause a refusal.
         is_empty = span.end is not None and span.start >= span.end
         requirement = Grant(Verb.READ, *(span_of(request, limits) if is_empty else span))
-        size, reverse = limits.page_bytes, request.reverse
+        size, keys_only, reverse = limits.page_bytes, request.keys_only, request.reverse
         if request.count_only:
             counting = partial(self._count, span, options, reverse=reverse)
             return long_read(LongResponse(counting, self.calls.limits), options, requirement)
-        form = {"keys_only": request.keys_only, "reverse": reverse}
 
         def write(response: kv_pb2.ListResponse, store: StoreView) -> LongResponse | None:
             short = min(limit, SHORT_PAGE)
-            page = store.keys.page(*span, limit=short, max_bytes=size, **form)
+            page = store.keys.page(
+                *span, limit=short, max_bytes=size, keys_only=keys_only, reverse=reverse
+            )
             if page.more and len(page.entries) == short < limit:
                 return LongResponse(build_current, self.calls.limits)
             self._gateway.fill_read_header(response.header, store, options)
@@ -463,7 +464,9 @@ class KeyValueService:
         def build_current(space: Workspace) -> Building:
             space.expected_bytes = size
             yield  # wait for a turn before reading the page, which holds memory
-            page = space.store.keys.page(*span, limit=limit, max_bytes=size, **form)
+            page = space.store.keys.page(
+                *span, limit=limit, max_bytes=size, keys_only=keys_only, reverse=reverse
+            )
             response = kv_pb2.ListResponse(more=page.more, reversed=reverse)
             self._gateway.fill_read_header(response.header, space.store, options)
             space.other_bytes = size
@@ -472,7 +475,9 @@ class KeyValueService:
         at = options.revision
         if at is None:
             return ReadCall(write, options, requirement)
-        past = PageRead(*span, at, limit=limit, max_bytes=size, **form)
+        past = PageRead(
+            *span, at, limit=limit, max_bytes=size, keys_only=keys_only, reverse=reverse
+        )
 
         def build(space: Workspace) -> Building:
             response = kv_pb2.ListResponse(reversed=reverse)
