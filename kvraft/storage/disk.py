@@ -55,10 +55,16 @@ class File(Closeable, Protocol):
 
     @property
     def size(self) -> int:
-        """The file's current size in bytes."""
+        """The file's current size in bytes, without its padding."""
 
     def write(self, data: bytes) -> None:
         """Append all of `data`. After an error, an unknown part of it may be in the file."""
+
+    def pad(self, size: int) -> None:
+        """Write `size` zeros after the data. Later writes overwrite this padding."""
+
+    def trim(self) -> None:
+        """Remove the remaining padding. The new size is durable only after `sync`."""
 
     def sync(self) -> None:
         """Make all written data durable (fdatasync). Never retry this after an error."""
@@ -202,21 +208,17 @@ class OsDisk:
 
     def create(self, path: str) -> "OsFile":
         with _explained("create", path):
-            fd = os.open(path, _APPEND | os.O_CREAT | os.O_EXCL, 0o600)
+            fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             _give_to_owner(path)
             return OsFile(path, fd)
 
     def append(self, path: str) -> "OsFile":
         with _explained("open", path):
-            return OsFile(path, os.open(path, _APPEND))
+            return OsFile(path, os.open(path, os.O_WRONLY))
 
     def rewrite(self, path: str, offset: int, data: bytes, *, sync: bool = True) -> None:
         with _explained("rewrite", path), Path(path).open("r+b", buffering=0) as file:
-            platforms.require_unix()
-            rest = memoryview(data)
-            while rest:
-                written = os.pwrite(file.fileno(), rest, offset)
-                rest, offset = rest[written:], offset + written
+            _write_at(file.fileno(), offset, data)
             if sync:
                 platforms.sync(file.fileno())
 
@@ -289,14 +291,11 @@ class OsDisk:
             return OsFile(path, fd)
 
 
-_APPEND = os.O_WRONLY | os.O_APPEND
-
-
 class OsFile:
     def __init__(self, path: str, fd: int) -> None:
         self._path = path
         self._fd = fd
-        self._size = os.fstat(fd).st_size
+        self._size = os.lseek(fd, 0, os.SEEK_END)
 
     @property
     def size(self) -> int:
@@ -312,6 +311,15 @@ class OsFile:
         except OSError as error:
             raise _storage_error(error, "write", self._path) from error
 
+    def pad(self, size: int) -> None:
+        # With fallocate, the first write to each block would still need a journal commit.
+        with _explained("write", self._path):
+            _write_at(self._fd, self._size, bytes(size))
+
+    def trim(self) -> None:
+        with _explained("truncate", self._path):
+            os.ftruncate(self._fd, self._size)
+
     def sync(self) -> None:
         try:
             platforms.sync(self._fd, data_only=True)
@@ -322,6 +330,14 @@ class OsFile:
         if self._fd >= 0:
             fd, self._fd = self._fd, -1
             os.close(fd)
+
+
+def _write_at(fd: int, offset: int, data: bytes) -> None:
+    platforms.require_unix()
+    rest = memoryview(data)
+    while rest:
+        written = os.pwrite(fd, rest, offset)
+        rest, offset = rest[written:], offset + written
 
 
 def _lock_holder(fd: int) -> str:

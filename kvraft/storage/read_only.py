@@ -97,6 +97,12 @@ class _DiscardedFile:
     def write(self, data: bytes) -> None:
         self.size += len(data)
 
+    def pad(self, size: int) -> None:
+        """Do nothing."""
+
+    def trim(self) -> None:
+        """Do nothing."""
+
     def sync(self) -> None:
         """Do nothing."""
 

@@ -1,7 +1,7 @@
 """The simulated disk answers like the real one, and has the faults of real disks."""
 
 from collections import Counter
-from itertools import pairwise
+from itertools import pairwise, product
 
 import pytest
 
@@ -42,7 +42,10 @@ def conversation(disk, root):
     yield disk.listdir(root), disk.listdir(path)
     file = disk.create(f"{path}/f")
     file.write(b"hello")
+    file.pad(20)
     file.write(b" world")
+    yield file.size, disk.read(f"{path}/f")
+    file.trim()
     file.sync()
     yield file.size, disk.size(f"{path}/f"), disk.exists(f"{path}/f"), disk.exists(f"{path}/g/h")
     file.close()
@@ -239,3 +242,38 @@ def test_a_disk_can_be_replaced_by_an_empty_one(disk):
 
     assert disk.listdir("") == []
     assert disk.boot == 1
+
+
+def padded(disk, size):
+    file = disk.create("d/f")
+    file.pad(size)
+    file.sync()
+    disk.sync_dir("d")
+    return file
+
+
+def remains(disk, loss=None):
+    found = set()
+    for seed in range(100):
+        lost = disk.clone()
+        lost.power_loss(RandomStream(seed, "test"), loss)
+        found.add(lost.read("d/f"))
+    return found
+
+
+def test_any_sectors_of_an_overwrite_survive(disk):
+    old, new = bytes(SECTOR_BYTES), b"x" * SECTOR_BYTES
+    padded(disk, 3 * SECTOR_BYTES).write(3 * new)
+
+    assert remains(disk, Loss.SUBSET) == set(map(b"".join, product((old, new), repeat=3)))
+
+
+def test_a_truncation_is_durable_only_after_its_sync(disk):
+    file = padded(disk, 2)
+    file.write(b"x")
+    file.trim()
+    assert remains(disk, Loss.PREFIX) == {b"\0\0", b"x\0", b"x"}
+    assert remains(disk, Loss.SUBSET) == {b"\0\0", b"x\0", b"x", b"\0"}
+
+    file.sync()
+    assert remains(disk) == {b"x"}

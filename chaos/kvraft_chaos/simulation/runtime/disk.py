@@ -31,19 +31,21 @@ class Loss(Enum):
     EVERYTHING = "everything un-fsynced is lost"
     NOTHING = "all of it had been written back"
     PREFIX = "it was written back in order, up to some byte"
-    SUBSET = "any sectors of it, in any order; lost ones read as zeros or as old garbage"
+    SUBSET = "any sectors of it, in any order; lost ones read as before, or as garbage if new"
 
 
 Choose = Callable[[], Loss]
+Change = tuple[int, bytes | None]
+"""The offset and data of a write, or the new size and None for a truncation."""
 
 
 @dataclass(eq=False, slots=True)
 class FileNode:
-    """A simulated file: its cached contents, its durable contents, and its unsynced writes."""
+    """A simulated file: its cached contents, its durable contents, and its unsynced changes."""
 
     cached: bytearray = field(default_factory=bytearray)
     durable: bytearray = field(default_factory=bytearray)
-    pending: list[tuple[int, bytes]] = field(default_factory=list)
+    pending: list[Change] = field(default_factory=list)
     unreadable: int | None = None
     """Offset of a byte that causes a read error, or None."""
     rotten: dict[int, int] = field(default_factory=dict)
@@ -66,20 +68,25 @@ class FileNode:
         self.rotten, self.unreadable = {}, None
 
     def sync(self) -> None:
-        """Make all cached writes durable."""
+        """Make all cached changes durable."""
         for offset, data in self.pending:
             _put(self.durable, offset, data)
         self.pending.clear()
 
     def fail_sync(self) -> None:
-        """Simulate a failed fsync on Linux: dirty pages stay readable, but never become durable."""
-        self.pending.clear()
+        """Simulate a failed fsync on Linux: dirty pages stay readable, but never become durable.
+
+        A truncation stays pending, because the size is part of the inode, and not of a page.
+        """
+        if any(data is None for _, data in self.pending):
+            self.pending = [(len(self.cached), None)]
+        else:
+            self.pending.clear()
 
     def truncate(self, size: int) -> None:
-        """Truncate the file durably."""
-        self.sync()
-        del self.cached[size:]
-        del self.durable[size:]
+        """Set the file's size, which is durable only after `sync`."""
+        _put(self.cached, size, None)
+        self.pending.append((size, None))
 
     def lose(self, chance: RandomStream, loss: Loss) -> None:
         """Simulate a power loss."""
@@ -98,12 +105,14 @@ class FileNode:
         return FileNode(*contents, self.unreadable, dict(self.rotten))
 
     def _keep_prefix(self, chance: RandomStream) -> None:
-        left = chance.below(sum(len(data) for _, data in self.pending) + 1)
-        kept: list[tuple[int, bytes]] = []
-        for offset, data in self.pending:
-            kept.append((offset, data[:left]))
-            left -= len(kept[-1][1])
-        self.pending = [write for write in kept if write[1]]
+        lengths = [1 if data is None else len(data) for _, data in self.pending]
+        left = chance.below(sum(lengths) + 1)
+        kept: list[Change] = []
+        for (offset, data), length in zip(self.pending, lengths, strict=True):
+            if min(left, length) > 0:
+                kept.append((offset, data and data[:left]))
+            left -= length
+        self.pending = kept
 
     def _keep_sectors(self, chance: RandomStream) -> None:
         """Simulate a torn write: each unsynced sector keeps a random number of its pending writes,
@@ -112,8 +121,8 @@ class FileNode:
         sizes = [len(self.durable)]
         versions: dict[int, list[tuple[int, bytes]]] = {}
         for offset, data in self.pending:
-            sizes.append(max(sizes[-1], offset + len(data)))
-            for start, piece in _by_sector(offset, data):
+            sizes.append(offset if data is None else max(sizes[-1], offset + len(data)))
+            for start, piece in _by_sector(offset, data or b""):
                 versions.setdefault(start // SECTOR_BYTES, []).append((start, piece))
         size = chance.pick(sizes)
         kept: list[tuple[int, bytes]] = []
@@ -123,11 +132,7 @@ class FileNode:
                 garbage = chance.bytes(SECTOR_BYTES) if chance.happens(0.2) else b""
                 kept.append((sector * SECTOR_BYTES, garbage.ljust(SECTOR_BYTES, b"\0")))
             kept += writes[:count]
-        self.pending = [(offset, data[: size - offset]) for offset, data in kept if offset < size]
-        if size > len(self.durable):
-            # Extend the file, because its new size became durable even if the appended data did
-            # not.
-            self.pending.insert(0, (size - 1, b"\0"))
+        self.pending = [*kept, (size, None)]
 
 
 class DirectoryNode:
@@ -202,10 +207,13 @@ def _bind(names: dict[str, Node], change: dict[str, Node | None]) -> None:
             names[name] = node
 
 
-def _put(content: bytearray, offset: int, data: bytes) -> None:
+def _put(content: bytearray, offset: int, data: bytes | None) -> None:
     if offset > len(content):
         content.extend(bytes(offset - len(content)))
-    content[offset : offset + len(data)] = data
+    if data is None:
+        del content[offset:]
+    else:
+        content[offset : offset + len(data)] = data
 
 
 def _by_sector(offset: int, data: bytes) -> list[tuple[int, bytes]]:
@@ -240,6 +248,8 @@ class Step:
     path: str
     data: bytes = b""
     """The data to write, if the step is a write."""
+    offset: int = 0
+    """The position of that data in the file."""
 
 
 class Crash(BaseException):
@@ -412,8 +422,8 @@ class SimulatedDisk:
 
     def truncate(self, path: str, size: int) -> None:
         node = self._file(path)
-        self._step("truncate", path)
-        node.truncate(size)
+        self.truncate_node(node, path, size)
+        self.sync_node(node, path)
 
     def allocate(self, path: str, size: int) -> None:
         file = self.create(path)
@@ -465,7 +475,7 @@ class SimulatedDisk:
     ) -> None:
         """Write data to a file. A crash or a full disk can leave the write incomplete."""
         try:
-            self._step(operation, path, data)
+            self._step(operation, path, data, offset)
         except Crash as crash:
             node.write(offset, data[: crash.written])
             raise
@@ -476,6 +486,11 @@ class SimulatedDisk:
             raise DiskFull(path, 0, "write")
         node.write(offset, data)
 
+    def truncate_node(self, node: FileNode, path: str, size: int) -> None:
+        """Truncate a file without an fsync."""
+        self._step("truncate", path)
+        node.truncate(size)
+
     def sync_node(self, node: FileNode, path: str) -> None:
         """Fsync a file, unless an injected fault makes the call fail."""
         try:
@@ -485,10 +500,10 @@ class SimulatedDisk:
             raise
         node.sync()
 
-    def _step(self, operation: str, path: str, data: bytes = b"") -> None:
+    def _step(self, operation: str, path: str, data: bytes = b"", offset: int = 0) -> None:
         self.steps += 1
         if self.on_step is not None:
-            self.on_step(Step(self.steps, operation, path, data))
+            self.on_step(Step(self.steps, operation, path, data, offset))
 
     def _parent(self, path: str) -> tuple[DirectoryNode, str]:
         *directory, name = _parts(path)
@@ -514,14 +529,20 @@ class SimulatedFile:
         self._path = path
         self._node = node
         self._boot = disk.boot
-
-    @property
-    def size(self) -> int:
-        return len(self._node.cached)
+        self.size = len(node.cached)
 
     def write(self, data: bytes) -> None:
         self._check()
         self._disk.write_node(self._node, self._path, self.size, data)
+        self.size += len(data)
+
+    def pad(self, size: int) -> None:
+        self._check()
+        self._disk.write_node(self._node, self._path, self.size, bytes(size))
+
+    def trim(self) -> None:
+        self._check()
+        self._disk.truncate_node(self._node, self._path, self.size)
 
     def sync(self) -> None:
         self._check()

@@ -3,7 +3,7 @@ the real storage code.
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Protocol, Self
 
@@ -300,7 +300,7 @@ class Explorer:
         if step and step.operation == "write":
             torn = before.clone()
             written = self._chance.below(len(step.data) + 1)
-            torn.append(step.path).write(step.data[:written])
+            torn.rewrite(step.path, step.offset, step.data[:written], sync=False)
             yield State(torn, promised.copy(), f"{story}; killed at byte {written} in {where}")
         for loss in LOSSES:
             lost = before.clone()
@@ -322,7 +322,7 @@ def _fails(
     chance: RandomStream,
 ) -> bool:
     """Run the workload with an I/O error injected at step `number`. Return False if the workload
-    finished without failing.
+    has fewer steps. A workload can outlive the error, because padding is optional on a full disk.
     """
 
     def fail_at(step: Step) -> None:
@@ -330,13 +330,10 @@ def _fails(
             raise fail(step)
 
     disk.on_step = fail_at
-    try:
+    with suppress(StorageError):
         subject.work(disk, chance)
-    except StorageError:
-        return True
-    finally:
-        disk.on_step = None
-    return False
+    disk.on_step = None
+    return disk.steps >= number
 
 
 @contextmanager
