@@ -28,7 +28,7 @@ from kvraft.datadir.open_disk import load_state, open_contents, open_idle
 from kvraft.datadir.salvage import salvage
 from kvraft.storage.directory import identity_of
 from kvraft.storage.disk import Disk
-from kvraft.storage.errors import DamagedFile, StorageError, WrongDirectory
+from kvraft.storage.errors import DamagedFile, LogGap, StorageError, WrongDirectory
 from kvraft.storage.node_metadata import may_have_voted, read_metadata
 from kvraft.storage.read_only import ReadOnlyDisk
 from kvraft.storage.set_aside import folders_set_aside
@@ -48,8 +48,10 @@ class StoredState:
     machine: StateMachine
     term: int
     """Term of the last applied entry."""
-    left_out: int
-    """Number of entries at the end of the log that were skipped at the caller's request."""
+    left_out: int | None
+    """Number of entries at the end of the log that were skipped at the caller's request, or None if
+    a gap in the log hides that number.
+    """
     doubts: Sequence[str] = ()
     """Warnings for the operator about writes that may have been lost to corruption."""
 
@@ -89,8 +91,28 @@ def salvaged_state(disk: Disk, paths: Sequence[str], before: int | None = None) 
         try:
             stored = _combined_state(disk, paths, before)
         except StorageError:
-            raise damage from None
+            if not isinstance(damage, LogGap):
+                raise damage from None
+            stored = _state_before_gap(disk, paths[0], damage, before)
         return replace(stored, doubts=(damage.fact, *stored.doubts))
+
+
+def _state_before_gap(disk: Disk, path: str, gap: LogGap, before: int | None) -> StoredState:
+    """Read a log up to its gap. That can lose acknowledged writes, so `before` must ask for it."""
+    view = ReadOnlyDisk(disk)
+    view.truncate(gap.file, gap.offset)
+    try:
+        stored = stored_state(view, path, before)
+    except DamagedFile:
+        raise gap from None
+    if before is None:
+        raise StorageError(
+            gap.fact,
+            "add another node's data directory, or restore a backup. If this directory was copied "
+            f"from a running node, --before {stored.machine.store.index + 1} saves the writes "
+            "that precede the gap",
+        )
+    return replace(stored, left_out=None)
 
 
 def outdated(disk: Disk, paths: Sequence[str]) -> list[str]:

@@ -47,6 +47,14 @@ class DamagedLog(DamagedFile):
     """A damaged record or missing segment in the write-ahead log, other than a torn tail."""
 
 
+class LogGap(DamagedLog):
+    """The newest segment lacks a synced record at `offset`, but has later records.
+
+    A file copy of a running node can have such a gap: the copy reads preallocated zeros, and the
+    node then overtakes it. A write that the disk has lost looks the same.
+    """
+
+
 class DamagedSnapshot(DamagedFile):
     """A snapshot or backup file is missing, corrupt, or not the file that was expected."""
 

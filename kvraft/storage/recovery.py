@@ -17,6 +17,9 @@ a second copy (Alagappan et al., Protocol-Aware Recovery, FAST '18, section 3.2)
 markers that `WriteAheadLog.mark` writes to an idle log limit this to the data after the last
 marker.
 
+The last segment can end with zeros (`wal.PADDING_BYTES`), which are truncated like a torn tail.
+Unsynced sectors that were to overwrite them read as zeros, as lost sectors of an append do.
+
 Recovery assumes that 512-byte sectors are written atomically. A garbage sector would have to match
 a salted CRC-32 to pass as a frame, and stale frames of the same log have a lower `durable`.
 """
@@ -26,7 +29,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from kvraft.storage.disk import TEMPORARY, Disk
-from kvraft.storage.errors import DamagedLog
+from kvraft.storage.errors import DamagedLog, LogGap
 from kvraft.storage.offsets import Offsets
 from kvraft.storage.record import FRAME_BYTES, Record, claimed, claimed_bytes, decode
 from kvraft.storage.segment import (
@@ -127,7 +130,7 @@ def _check_torn(disk: Disk, segment: Segment, path: str, size: int, salt: int) -
         if not missing <= durable <= sequence <= highest:
             continue
         if decode(memoryview(disk.read(path, offset, claimed_bytes(header))), 0, salt):
-            raise DamagedLog(
+            raise LogGap(
                 path,
                 segment.end,
                 f"log record {missing} is corrupt. This is not a torn write: a later record, at "
@@ -142,7 +145,7 @@ def _possible_headers(
     for offset in range(start, end, READ_BYTES):
         data = disk.read(path, offset, READ_BYTES + FRAME_BYTES - 1)
         # Skip trailing zeros, which cannot hold a frame because its length field is non-zero. There
-        # can be many if the file system extended the file before the data was written.
+        # can be many, because the segment is preallocated.
         for at in range(min(len(data.rstrip(b"\0")), len(data) - FRAME_BYTES + 1)):
             if not data[at]:  # every record starts with a zero byte, the high byte of its length
                 yield offset + at, memoryview(data)[at : at + FRAME_BYTES]

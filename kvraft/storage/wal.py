@@ -13,7 +13,7 @@ from itertools import accumulate
 from typing import NamedTuple
 
 from kvraft.storage.disk import Disk, File
-from kvraft.storage.errors import DiskFailed
+from kvraft.storage.errors import DiskFailed, DiskFull
 from kvraft.storage.record import FRAME_BYTES, MAX_RECORD_BYTES, Record, encode
 from kvraft.storage.recovery import recover, stream_records
 from kvraft.storage.segment import (
@@ -31,6 +31,12 @@ SEGMENT_BYTES = 64 << 20
 """Maximum size of a log file. Larger files mean fewer files, but more to replay at startup."""
 WRITE_BYTES = 1 << 20
 """A batch is written in pieces of about this size, because encoding makes two copies of a piece."""
+PADDING_BYTES = 64 << 10
+"""The newest segment is preallocated with zeros, in steps of this size. An fsync that changes a
+file's size must also commit the file system's journal, which costs a second disk flush.
+"""
+SMALL_BATCH_BYTES = PADDING_BYTES // 4
+"""Larger batches add no padding, because it would double their traffic and save few flushes."""
 
 
 @dataclass(slots=True)
@@ -92,6 +98,7 @@ class WriteAheadLog:
         self._offsets = found.offsets
         self._begun_at = -found.tail_bytes  # `bytes_written` at the current segment's start
         self._note_at = 0  # `bytes_written` at which the next offset index entry is due
+        self._pad_at = 0  # `bytes_written` at which the current segment's padding is used up
         self._file: File | None = None
         self._new_segment: int | None = None  # a new segment that still needs a directory fsync
         self._written = self._durable = self._marked = found.sequence
@@ -159,6 +166,8 @@ class WriteAheadLog:
             if chunk.opens_segment:
                 self._start_segment(chunk.records[0].sequence)
             self._write_records(chunk.records)
+        if self.bytes_written > self._pad_at and batch.bytes <= SMALL_BATCH_BYTES:
+            self._pad()
         self._sync()
         self._failed = False
         return self._durable
@@ -201,9 +210,14 @@ class WriteAheadLog:
         return dropped
 
     def close(self) -> None:
-        """Close the log. Buffered records are dropped; they were never acknowledged."""
+        """Close the log. Buffered records are dropped; they were never acknowledged.
+
+        The padding is removed, so that tools such as rsync see by its size that a file has changed.
+        """
         if self._file is not None:
             self.mark()
+            if not self._failed:
+                self._file.trim()
             self._file.close()
             self._file = None
         self._failed = True
@@ -221,12 +235,22 @@ class WriteAheadLog:
 
     def _start_segment(self, first: int) -> None:
         if self._file is not None:
-            # Sync a segment before creating the next, so only the last can be partly written.
+            # Finish a segment before creating the next, so only the last can be padded or torn.
+            self._file.trim()
             self._sync()
             self._file.close()
         self._file = self._disk.create(segment_path(self._directory, first))
         self._new_segment = first
-        self._begun_at = self._note_at = self.bytes_written
+        self._begun_at = self._note_at = self._pad_at = self.bytes_written
+
+    def _pad(self) -> None:
+        assert self._file is not None
+        size = min(PADDING_BYTES, self._segment_bytes // 2)
+        self._pad_at = self.bytes_written + size
+        try:
+            self._file.pad(size)
+        except DiskFull:
+            self._file.trim()  # the log works without padding, and other files may need the space
 
     def _write_records(self, records: list[Record]) -> None:
         durable = self._durable

@@ -167,12 +167,13 @@ class LocalDisk:
 
 
 def limit_files(node: Node) -> None:
-    """Limit the node's file size (RLIMIT_FSIZE) to the size of its largest
-    write-ahead log segment.
+    """Limit the node's file size (RLIMIT_FSIZE) to the size of its largest write-ahead log
+    segment, without the preallocated zeros. The limit also applies to overwrites.
     """
     if node.process is None or not node.running:
         return
-    segments = [path.stat().st_size for path in (node.directory / "wal").glob("*.log")]
+    paths = (node.directory / "wal").glob("*.log")
+    segments = [len(path.read_bytes().rstrip(b"\0")) for path in paths]
     words = node.log.stat().st_size + LAST_WORDS_BYTES
     limit = max(words, *segments) if segments else words
     with contextlib.suppress(ProcessLookupError):  # the process has just exited

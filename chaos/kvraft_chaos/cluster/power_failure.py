@@ -21,26 +21,29 @@ class SyncRecords:
         self.path = path
 
     def recording(self, sync: Callable[[int], None]) -> Callable[..., None]:
-        """Wrap an fsync function, so that it records a file's size or a directory's names."""
+        """Wrap an fsync function, so that it records a file's end or a directory's names."""
         self.path.mkdir(exist_ok=True)
 
         def record(descriptor: int) -> None:
             before = os.fstat(descriptor)
             names = self._names_in(descriptor) if stat.S_ISDIR(before.st_mode) else []
+            # The data of a preallocated file ends at the position of the descriptor that appends.
+            # Other descriptors have the position 0.
+            end = os.lseek(descriptor, 0, os.SEEK_CUR) or before.st_size
             sync(descriptor)
             for name in names:
                 name.touch()
             # One write of a fixed width replaces the size, so a kill cannot lose an earlier record.
             file = os.open(self.path / str(before.st_ino), os.O_WRONLY | os.O_CREAT, 0o600)
             try:
-                os.write(file, b"%20d" % before.st_size)
+                os.write(file, b"%20d" % end)
             finally:
                 os.close(file)
 
         return record
 
     def durable_bytes(self, file: Path) -> int | None:
-        """Return the synced size of an append-only file, or None if its name was not synced."""
+        """Return the size of a file's synced data, or None if its name was not synced."""
         found = file.stat()
         if not self._name(file.name, found).exists():
             return None
@@ -49,15 +52,19 @@ class SyncRecords:
         return 0
 
     def discard_unsynced(self, log_directory: Path) -> int:
-        """Reduce a stopped node's log to its synced part, and return the number of lost bytes."""
+        """Replace the unsynced part of a stopped node's log with zeros, as if only the files' sizes
+        had reached the disk. Return the number of lost bytes, without padding.
+        """
         lost = 0
         for segment in list(log_directory.glob("*.log")):
             durable = self.durable_bytes(segment)
-            lost += segment.stat().st_size - (durable or 0)
+            with segment.open("r+b") as file:
+                start = file.seek(durable or 0)
+                unsynced = len(file.read().rstrip(b"\0"))
+                file.seek(start)
+                lost += file.write(bytes(unsynced))
             if durable is None:
                 segment.unlink()
-            else:
-                os.truncate(segment, durable)
         return lost
 
     def _names_in(self, directory: int) -> list[Path]:

@@ -25,7 +25,7 @@ SALVAGED = (
     "that were never acknowledged, and lacks writes that only other members had"
 )
 CUT_OFF = (
-    "this backup lacks the log entries from index {before} on ({count} in all), which may include "
+    "this backup lacks the log entries from index {before} on{count}, which may include "
     "acknowledged writes; if a running node has applied them, back up that node instead"
 )
 WITHOUT_THE_NODE = (
@@ -237,7 +237,8 @@ def _salvage(stored: "StoredState", before: int | None, file: "Path | BinaryIO")
         target.abort()
     text = SALVAGED
     if before is not None:
-        text = CUT_OFF.format(before=before, count=stored.left_out)
+        count = "" if stored.left_out is None else f" ({stored.left_out} in all)"
+        text = CUT_OFF.format(before=before, count=count)
     for line in (text, *stored.doubts):
         print_stderr(line)
     return info

@@ -171,10 +171,27 @@ def any_later_record_taken_for_damage(monkeypatch):
 
 def segment_started_before_the_older_is_durable(monkeypatch):
     def hasty(self, first):
+        if self._file is not None:
+            self._file.trim()
         self._file = self._disk.create(f"{self._directory}/{first:020d}.log")
         self._new_segment = first
 
     monkeypatch.setattr(WriteAheadLog, "_start_segment", hasty)
+
+
+def padding_kept(monkeypatch):
+    monkeypatch.setattr(SimulatedFile, "trim", lambda _self: None)
+
+
+def padding_removed_after_the_fsync(monkeypatch):
+    honest = WriteAheadLog._start_segment
+
+    def late(self, first):
+        if (file := self._file) is not None:
+            file.trim, file.close = lambda: None, file.trim
+        honest(self, first)
+
+    monkeypatch.setattr(WriteAheadLog, "_start_segment", late)
 
 
 def segments_dropped_without_directory_sync(monkeypatch):
@@ -259,6 +276,8 @@ SEEDED_BUGS = {
     "torn record accepted": (LogSubject, torn_record_accepted),
     "recovered records not made durable": (LogSubject, recovered_records_not_made_durable),
     "torn tail not cut": (LogSubject, torn_tail_not_cut),
+    "padding kept in an older segment": (LogSubject, padding_kept),
+    "padding removed after the fsync": (LogSubject, padding_removed_after_the_fsync),
     "any later record taken for damage": (LogSubject, any_later_record_taken_for_damage),
     "segment started before the older is durable": (
         LogSubject,

@@ -67,7 +67,7 @@ def test_the_data_is_kept_whole_and_the_node_is_a_member_again(world, file, is_r
 
 def cut_the_log_short(disk):
     last = f"{WAL}/{disk.listdir(WAL)[-1]}"
-    disk.truncate(last, disk.size(last) - 100)
+    disk.truncate(last, len(disk.read(last).rstrip(b"\0")) - 100)
 
 
 def flip_the_version_of_the_snapshot(disk):

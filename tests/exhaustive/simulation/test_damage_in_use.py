@@ -64,16 +64,21 @@ def snapshot(world, name):
     return path
 
 
+def middle(disk, path):
+    """Return the offset of the middle of a file's data, which preallocated zeros may follow."""
+    return len(disk.intended(path).rstrip(b"\0")) // 2
+
+
 def flip(world, name, path):
     """Flip a bit in the middle of a file."""
     disk = world[name].disk
-    disk.flip_bit(path, disk.size(path) // 2, 3)
+    disk.flip_bit(path, middle(disk, path), 3)
 
 
 def fail_reads(world, name, path):
     """Let the disk answer reads of the middle of this file with an error."""
     disk = world[name].disk
-    disk.fail_reads(path, disk.size(path) // 2)
+    disk.fail_reads(path, middle(disk, path))
 
 
 def warned(world, name, path):

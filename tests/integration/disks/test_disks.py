@@ -208,11 +208,11 @@ def test_a_damaged_log_stops_the_node_with_file_offset_and_advice(dev_cluster):
     node = cluster.nodes[1]
     segment = min((node.directory / "data/wal").iterdir())
     # The node may lag, and damage in its last batch counts as a torn write until a mark follows.
-    marked = re.compile(b"value 49.*" + bytes([FORMAT, MARK]) + rb"\Z", re.DOTALL)
+    marked = re.compile(b"value 49.*" + bytes([FORMAT, MARK]) + rb"\0*\Z", re.DOTALL)
     until(lambda: marked.search(segment.read_bytes()))
     kill([node])
     content = bytearray(segment.read_bytes())
-    content[len(content) // 2] ^= 0x40
+    content[len(content.rstrip(b"\0")) // 2] ^= 0x40
     segment.write_bytes(content)
     local_cluster.start(cluster)
     _, status = os.waitpid(int((node.directory / "pid").read_text()), 0)

@@ -3,6 +3,8 @@
 import asyncio
 import random
 
+from kvraft.storage.disk import OsDisk
+from kvraft.storage.segment import owner_of, read_segment
 from kvraft_client import AsyncClient, KvraftError
 from tests.harness.cluster import Cluster, Node
 from tests.harness.waiting import eventually
@@ -110,7 +112,9 @@ def test_every_acknowledged_write_survives_kills_of_a_store_of_one_node(tmp_path
 def tear_last_record(rng: random.Random, node: Node) -> None:
     """Leave half a record behind the end of one log, as a crash within a write does."""
     segment = max((node.data / "wal").iterdir())
-    with segment.open("ab") as file:
+    owner = owner_of(memoryview(segment.read_bytes()))
+    with segment.open("r+b") as file:
+        file.seek(read_segment(OsDisk(), str(segment), int(segment.stem), owner).end)
         file.write(rng.randbytes(rng.randrange(1, 200)))
 
 

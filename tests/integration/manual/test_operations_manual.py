@@ -308,7 +308,9 @@ def put_for_good(site, numbers, *values):
     """Write values, and wait until a mark in these nodes' logs tells damage from a torn write."""
     for value in values:
         site.done(f"kvraft put {value} {value}-value")
-    last = re.compile(f"{values[-1]}-value.*".encode() + bytes([FORMAT, MARK]) + rb"\Z", re.DOTALL)
+    last = re.compile(
+        f"{values[-1]}-value.*".encode() + bytes([FORMAT, MARK]) + rb"\0*\Z", re.DOTALL
+    )
     segments = [min((site.data(number) / "wal").iterdir()) for number in numbers]
     until(lambda: all(last.search(each.read_bytes()) for each in segments))
 

@@ -197,15 +197,12 @@ def test_a_file_system_without_free_inodes_is_full(free_bytes, expected):
     assert ("df -i" in str(DiskFull("x", free_bytes, "create"))) is expected
 
 
-def test_a_failed_fsync_is_explained(disk, tmp_path):
-    read_end, write_end = os.pipe()
-    file = disk.append(f"/proc/self/fd/{write_end}")
+def test_a_failed_fsync_is_explained(disk):
+    file = disk.append(os.devnull)
 
     with pytest.raises(DiskFailed, match=r"fdatasync of .* failed: Invalid argument"):
         file.sync()
     file.close()
-    os.close(read_end)
-    os.close(write_end)
 
 
 def test_free_bytes_are_those_of_the_file_system(disk, tmp_path):

@@ -31,7 +31,8 @@ def _serve() -> None:
 
         return wrapper
 
-    for name in ("write", "fsync", "fdatasync", "stat", "statvfs", "listdir", "rename", "unlink"):
+    writes = "write", "pwrite", "ftruncate", "fsync", "fdatasync"
+    for name in (*writes, "stat", "statvfs", "listdir", "rename", "unlink"):
         setattr(os, name, hanging(getattr(os, name)))
     sys.addaudithook(lambda event, arguments: event == "open" and wait(arguments[0]))
     runpy.run_module("kvraft", run_name="__main__")

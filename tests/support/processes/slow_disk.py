@@ -30,7 +30,7 @@ def _serve() -> None:
 
         return wrapper
 
-    for name in ("write", "fsync", "fdatasync"):
+    for name in ("write", "pwrite", "fsync", "fdatasync"):
         setattr(os, name, slowed(getattr(os, name)))
     runpy.run_module("kvraft", run_name="__main__")
 

@@ -8,7 +8,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from kvraft import platforms
-from kvraft.storage.disk import OsDisk
+from kvraft.storage.disk import OsDisk, OsFile
 from kvraft.storage.record import replace_file
 from kvraft.storage.snapshots import SnapshotStore
 from kvraft.storage.wal import WriteAheadLog
@@ -37,10 +37,12 @@ def data(tmp_path, records):
 
 def assert_durable(records, directory):
     paths = [directory, *directory.rglob("*")]
-    files = {path: path.stat().st_size for path in paths if path.is_file()}
+    files = {path: path.read_bytes() for path in paths if path.is_file()}
     assert files
     assert None not in map(records.durable_bytes, paths)
-    assert {path: records.durable_bytes(path) for path in files} == files
+    for path, content in files.items():
+        data = content.rstrip(b"\0") if path.suffix == ".log" else content
+        assert records.durable_bytes(path) == len(data)
 
 
 def test_unsynced_bytes_and_unsynced_names_are_lost(records, data):
@@ -57,9 +59,22 @@ def test_unsynced_bytes_and_unsynced_names_are_lost(records, data):
 
     assert records.discard_unsynced(data) == 18
     assert {it.stem: it.read_bytes() for it in data.iterdir()} == {
-        "partly": b"synced",
-        "empty": b"",
+        "partly": b"synced" + bytes(4),
+        "empty": bytes(4),
     }
+
+
+def test_a_batch_in_preallocated_space_is_lost_without_its_fsync(records, data, monkeypatch):
+    wal = WriteAheadLog.open(OsDisk(), str(data))
+    for payload in (b"synced", b"lost"):
+        wal.append(1, 1, payload)
+        wal.write(wal.take())
+        monkeypatch.setattr(OsFile, "sync", lambda _: None)
+
+    records.discard_unsynced(data)
+
+    assert [it.payload for it in WriteAheadLog.open(OsDisk(), str(data)).recovered] == [b"synced"]
+    wal.close()
 
 
 def test_a_write_during_an_fsync_is_not_durable(records, data):
@@ -74,7 +89,7 @@ def test_the_log_reports_a_batch_only_when_its_segments_are_durable(records, dat
     wal = WriteAheadLog.open(OsDisk(), f"{data}/wal", segment_bytes=1_000)
     for size in (1, 1, 1, 1, 7, 1):  # the large batch spans several segments
         for _ in range(size):
-            wal.append(1, 1, bytes(250))
+            wal.append(1, 1, b"x" * 250)
         assert wal.write(wal.take()) == wal.sequence
         assert_durable(records, data)
     assert len(wal.segments()) > 3

@@ -32,8 +32,9 @@ def test_own_writes_count_before_the_next_measurement(files):
     files.wal.write(files.wal.take())
     files.gauge.measure()
 
-    assert predicted == files.gauge.usage()
-    assert predicted.free_bytes == files.disk.free_bytes("n1")
+    (free, used, unfinished), padding = predicted, 1_000  # only a measurement sees the padding
+    assert files.gauge.usage() == (free - padding, used + padding, unfinished)
+    assert free - padding == files.disk.free_bytes("n1")
     assert predicted.file_bytes > predicted.unfinished_bytes > 0
 
 

@@ -71,7 +71,8 @@ def test_whole_files_pass_with_marks_large_records_and_what_is_being_written(nod
     node.wal.mark()
     node.wal.begin_segment()
     write(node, b"last")
-    with max(node.path.glob("wal/*")).open("ab") as segment:
+    with max(node.path.glob("wal/*")).open("r+b") as segment:
+        segment.seek(len(segment.read().rstrip(b"\0")))
         segment.write(b"\0\0\0\x40half a record")
 
     assert one_pass(node) is Progress.ALL_WHOLE
@@ -88,7 +89,8 @@ def test_every_byte_of_log_and_snapshot_is_checked(node):
 
     for part, pattern in files.items():
         for path in node.path.glob(pattern):
-            for offset in range(path.stat().st_size):
+            content = path.read_bytes()
+            for offset in range(len(content.rstrip(b"\0") if part is Part.LOG else content)):
                 flip(path, offset)
                 found = one_pass(node)
                 assert isinstance(found, Damage), (path, offset)

@@ -65,7 +65,7 @@ def test_append_does_no_io_and_a_batch_needs_one_fsync(path):
 
     assert fresh == 2  # the segment and its name
     assert log.fsyncs == fresh + 1
-    assert log.bytes_written == len(segment_of(path, 1))
+    assert log.bytes_written == len(segment_of(path, 1).rstrip(b"\0"))
 
 
 def test_unwritten_records_are_gone_after_a_restart(path):
@@ -238,6 +238,8 @@ class OneBadFile:
         bad = self
 
         class Bad:
+            pad, trim = file.pad, file.trim
+
             def write(self, data):
                 if bad.failing == "write":
                     raise DiskFailed(path, "write", "Input/output error")
@@ -263,14 +265,14 @@ def test_after_a_failure_nothing_is_ever_written_again(path, operation):
     with pytest.raises(DiskFailed, match=f"{operation} of .* failed: Input/output error"):
         write(log, b"lost?")
     disk.failing = ""
-    size = len(segment_of(path, 1))
+    content = segment_of(path, 1)
 
     with pytest.raises(DiskFailed, match="an earlier write to this log failed"):
         write(log, b"must not be written")
     log.mark()
     log.close()
 
-    assert len(segment_of(path, 1)) == size
+    assert segment_of(path, 1) == content
 
 
 def test_a_full_disk_says_so_and_the_log_recovers(path):
@@ -280,7 +282,7 @@ def test_a_full_disk_says_so_and_the_log_recovers(path):
     resource.setrlimit(resource.RLIMIT_FSIZE, (1_000, limits[1]))
     try:
         with pytest.raises(DiskFull, match=r"disk full: write of .*1\.log failed with \d+ bytes"):
-            write(log, bytes(5_000))
+            write(log, b"x" * 5_000)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     log.close()
