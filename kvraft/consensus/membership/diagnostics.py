@@ -18,7 +18,10 @@ REMOVED_ADVICE: Final = (
     "start it on an empty directory with --join, and run `kvraft member add`"
 )
 STOPPED_ADVICE: Final = (
-    "the node stays stopped until you have decided which data to keep: see `kvraft resume --help`"
+    "the node stays stopped until you have decided which data to keep: see `kvraft resume --help`. "
+    "If the volumes were restored from snapshots, stop all nodes, restore the snapshots again, "
+    "pass every copy to `kvraft snapshot save --data-dir` before any node starts, and start all "
+    "nodes on empty directories with --restore"
 )
 
 

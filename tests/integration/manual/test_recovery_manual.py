@@ -1,13 +1,14 @@
-"""Follows the manual through a local restore, a mistaken delete, and a crash in an expiry."""
+"""Follows the manual through restores, a mistaken delete, and a crash in an expiry."""
 
 import re
 import shutil
+from functools import partial
 
 import pytest
 
 from kvraft_client import Client
 from tests.harness.cluster import Cluster
-from tests.harness.waiting import LIMIT_S
+from tests.harness.waiting import LIMIT_S, until
 from tests.support.manual.guide import Page, Shell
 
 PAGE, BACKUP = Page("recovery.md"), Page("backup.md")
@@ -34,6 +35,11 @@ def shell(cluster):
     return shell
 
 
+def has_logged(node, value):
+    """A node can apply an entry before its own log file has it."""
+    return any(value in path.read_bytes() for path in (node.data / "wal").iterdir())
+
+
 def values_of(kv):
     return {each.key: each.value for each in kv.list("")}
 
@@ -51,6 +57,35 @@ def test_a_local_cluster_is_started_backed_up_and_restored(dev_cluster, tmp_path
         assert kv.put("new", "v").mod_revision > 2**32, "only a restore raises the revision so far"
     shell.run(stop)
     assert [node.pid() for node in dev_cluster.nodes] == [None] * 3
+
+
+def test_volume_snapshots_of_different_ages_are_combined_and_restored(tmp_path):
+    volumes = tmp_path / "volumes"
+    with Cluster(tmp_path, 3) as cluster:
+        cluster.start()
+        for node in cluster.of("n1 n3 n2"):
+            with node.client() as kv:
+                kv.put(node.name, f"before the snapshot of {node.name}")
+                saved = values_of(kv)
+            until(partial(has_logged, node, saved[node.name.encode()]))
+            node.pause()
+            shutil.copytree(node.data, volumes / node.name)
+            node.resume()
+        with cluster.client() as kv, kv.lock("lock") as held:
+            token, revision = held.token, kv.put("after the snapshots", "v").mod_revision
+        cluster.kill()
+
+        Shell(volumes, {}).run(*BACKUP.take("Restoring from volume snapshots"))
+        for node in cluster:
+            shutil.rmtree(node.data)
+        cluster.start("--restore", str(volumes / "backup.kvraft"))
+
+        for node in cluster:
+            with node.client() as kv:
+                assert values_of(kv) == saved
+        with cluster.client() as kv, kv.lock("lock") as held:
+            assert held.token > token
+            assert kv.put("new", "v").mod_revision > revision
 
 
 @pytest.mark.skipif(shutil.which("jq") is None, reason="needs jq")

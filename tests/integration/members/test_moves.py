@@ -103,6 +103,26 @@ def test_a_move_is_not_confirmed_while_the_old_machine_runs(machines):
     assert both.exit_code == alone.exit_code == 1
 
 
+def test_a_copy_of_one_member_leaves_an_absent_member_its_vote(machines):
+    leader = machines.leader()
+    source, absent = (each for each in machines if each is not leader)
+    absent.kill()
+    copy = machines.add("copy", source.name)
+    source.copy_to(copy)
+    copy.start(peers=[leader, absent, copy])
+    until(lambda: warnings(copy) & {"DUPLICATE_PROCESS", "DISK_MISMATCH"})
+    with leader.client() as kv:
+        kv.put("k", "v")
+    machines.kill([source, copy])
+
+    absent.start()
+
+    assert "rotating the disk IDs" not in leader.log
+    with absent.client() as kv:
+        kv.put("new", "v")
+        assert kv.get("k").value == b"v"
+
+
 def test_a_whole_cluster_moves(machines):
     with machines["n1"].client() as kv:
         kv.put("k", "v")

@@ -82,7 +82,7 @@ class World:
         """The human-readable log of the simulation run."""
         self.nodes: dict[str, SimulatedNode] = {}
         self.old_machines: dict[str, SimulatedNode] = {}
-        """The machines that `leave_behind` has created, by machine name."""
+        """The machines that `add_namesake` has created, by machine name."""
         self.shared = ClusterEnvironment(
             self.scheduler,
             self.network,
@@ -159,9 +159,13 @@ class World:
         The caller must give the node a new address.
         """
         self.crash(name)
+        return self.add_namesake(name, self.nodes[name].insert(disk))
+
+    def add_namesake(self, name: str, disk: SimulatedDisk) -> SimulatedNode:
+        """Return a further machine, not yet started, with `disk` and the settings of a node."""
         node = self.nodes[name]
         old = SimulatedNode(name, self.shared, f"{name}'{len(self.old_machines) + 1}")
-        old.insert(node.insert(disk))
+        old.insert(disk)
         old.peers, old.addresses, old.rejoin = node.peers, node.addresses, node.rejoin
         old.wiped = node.wiped
         self.old_machines[old.machine] = old
