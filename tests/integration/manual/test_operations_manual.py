@@ -44,6 +44,7 @@ ELSEWHERE = {
     "Enabling TLS",
     "Disabling TLS",
     "Restoring the backup of an open cluster",
+    "Restoring from volume snapshots",
     "Undoing a mistaken delete",
     "A crash in an expiry",
     "Revoking certificates",

@@ -1,0 +1,32 @@
+"""Every short sequence of operator actions is safe, and leaves the untouched majority serving."""
+
+import pytest
+
+from kvraft_chaos.simulation.mutants import MUTANTS
+from kvraft_chaos.simulation.scenarios.members.sequences import (
+    REVOKED,
+    Action,
+    Kind,
+    known_limits,
+    run_sequence,
+    sequences,
+)
+
+TIERS = {1: "slow", 2: "slow", 3: "release"}
+CASES = [
+    pytest.param(actions, id=",".join(map(str, actions)), marks=pytest.mark.tier(tier))
+    for length, tier in TIERS.items()
+    for actions in sequences(length)
+]
+
+
+@pytest.mark.parametrize("actions", CASES)
+def test_a_sequence_violates_nothing_but_a_known_limit(actions):
+    found = run_sequence(actions)
+    assert found.keys() <= known_limits(actions), found
+
+
+def test_a_revocation_for_a_detected_copy_is_found_and_not_excused():
+    actions = Action(Kind.STOP, "B"), Action(Kind.RUN_COPY, "C")
+    with MUTANTS["copy_revokes_an_absent_voter"].apply():
+        assert run_sequence(actions).keys() - known_limits(actions) == {REVOKED}
