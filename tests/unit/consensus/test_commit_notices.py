@@ -175,13 +175,13 @@ def test_a_fast_disk_reports_within_the_same_call(world):
     write(world, leader="B")
 
 
-@pytest.mark.parametrize("reads", [False, True])
-def test_a_follower_applies_after_a_pause_unless_a_read_waits(monkeypatch, reads):
-    """The leader needs the processors now; a poll, every 20 ms, may come in between."""
+@pytest.mark.parametrize("waiter", ["read", "watch"])
+def test_a_follower_applies_at_once_while_a_client_waits(monkeypatch, waiter):
     with World(settings=Settings(delay=(DELAY, DELAY), has_pauses=True)) as world:
         world.boot("A")
         follower, pauses = process(world, "B"), []
         write_at_once(follower)
+        follower.ledger.has_waiters = waiter == "watch"
         apply, acknowledged = follower.ledger.apply, []
 
         def applied(index, payload):
@@ -196,14 +196,40 @@ def test_a_follower_applies_after_a_pause_unless_a_read_waits(monkeypatch, reads
         monkeypatch.setattr(follower.ledger, "apply", applied)
         monkeypatch.setattr(world.network, "send", sent)
         for _ in range(20):
-            if reads:
+            if waiter == "read":
                 world.read("B")
             commit(world)
         world.until(world.converged)
 
     pauses.sort()
     middle = pauses[len(pauses) // 2]
-    assert middle == pytest.approx(0.0 if reads else APPLY_PAUSE_S, abs=STEP)
+    assert middle == pytest.approx(0.0, abs=STEP)
+
+
+def count_batches(monkeypatch, world, name):
+    """Return a counter of the entries that a node applies at each point in time."""
+    batches, apply = Counter(), ledger(world, name).apply
+
+    def applied(index, payload):
+        batches[world.now] += 1
+        return apply(index, payload)
+
+    monkeypatch.setattr(ledger(world, name), "apply", applied)
+    return batches
+
+
+def test_a_follower_with_waiters_applies_heavy_writes_in_batches(monkeypatch):
+    with World(settings=Settings(delay=(STEP, STEP), has_pauses=True)) as world:
+        world.boot("A")
+        for name in world.names:
+            write_at_once(process(world, name))
+        batches = count_batches(monkeypatch, world, "B")
+        for _ in range(100):
+            commit(world)
+        soon(world, world.converged)
+
+    assert batches.total() == 100
+    assert len(batches) <= 35
 
 
 @pytest.mark.parametrize("tick_ms", [20, 90])
@@ -213,15 +239,8 @@ def test_a_follower_without_waiters_applies_a_stream_of_writes_in_batches(monkey
         world.boot("A")
         for name in world.names:
             write_at_once(process(world, name))
-        follower, batches = process(world, "B"), Counter()
-        follower.ledger.has_waiters = False
-        apply = follower.ledger.apply
-
-        def applied(index, payload):
-            batches[world.now] += 1
-            return apply(index, payload)
-
-        monkeypatch.setattr(follower.ledger, "apply", applied)
+        ledger(world, "B").has_waiters = False
+        batches = count_batches(monkeypatch, world, "B")
         for _ in range(100):
             commit(world)
         after_the_last = soon(world, world.converged)
