@@ -3,7 +3,6 @@
 This module does not import typer, because a node must run without the `cli` extra.
 """
 
-import gc
 import logging
 import os
 import signal
@@ -13,6 +12,7 @@ from pathlib import Path
 from types import FrameType
 
 from kvraft import etcd_settings, platforms
+from kvraft.cli.imports import importing
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -34,18 +34,15 @@ def main(arguments: Sequence[str]) -> int:
     except ConfigError as error:
         print(f"kvraft serve: {error}", file=sys.stderr)  # noqa: T201 - no logging is set up yet
         return 1
-    gc.disable()  # the imports leave little garbage, and collections would slow them by a tenth
     try:
-        from kvraft.node.server import run  # noqa: PLC0415 - needs the `server` extra
+        with importing():
+            from kvraft.node.server import run  # noqa: PLC0415 - needs the `server` extra
     except ModuleNotFoundError as error:
         from kvraft.installation import extra_advice  # noqa: PLC0415 - slow to import
 
         text = f"kvraft serve: {error.name} is not installed; {extra_advice('server')}"
         print(text, file=sys.stderr)  # noqa: T201
         return 1
-    finally:
-        gc.freeze()  # later collections skip the modules
-        gc.enable()
     for sentence in (*misspelt(os.environ), *unused_tls(os.environ, config)):
         print(f"kvraft serve: {sentence}", file=sys.stderr)  # noqa: T201
     logging.getLogger("kvraft").addHandler(_DataDirectoryLogger(config.data_dir))

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from kvraft.cli.imports import importing
 from kvraft.cli.ui.credentials import credential_advice, credential_arguments, credential_variables
 from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import interrupted, note, noting
@@ -142,7 +143,8 @@ class Settings:
         """Create a client for a `with` block, or raise NoEndpointReachable."""
         self._require_listener()
         # Import only this module, because importing all of `kvraft_client` slows down startup.
-        from kvraft_client._sync.client import Client  # noqa: PLC0415
+        with importing():
+            from kvraft_client._sync.client import Client  # noqa: PLC0415
 
         # A command writes only once, so opening and closing a session would waste two log entries.
         return _closing(Client(self._endpoints(), sessions=False, **self._reached()))
@@ -150,7 +152,8 @@ class Settings:
     def async_client(self) -> "AsyncClient":
         """Create a client for many concurrent calls. The caller must close it."""
         self._require_listener()
-        from kvraft_client import AsyncClient  # noqa: PLC0415
+        with importing():
+            from kvraft_client import AsyncClient  # noqa: PLC0415
 
         return AsyncClient(self._endpoints(), **self._reached())
 

@@ -215,3 +215,34 @@ def test_the_printed_command_quotes_any_key_correctly(kvraft, node, key):
 
     assert said.stdout == key
     assert kvraft("outcome", "--idempotency-key", given).stdout.startswith("never applied")
+
+
+GARBAGE_OF_A_COMMAND = """
+import gc, os, sys
+from kvraft.cli.main import main
+
+class Cycle:
+    def __init__(self, name):
+        self.name, self.cycle = name, self
+    def __del__(self, write=os.write):
+        write(2, self.name)
+
+def during_the_command(_frame, event, function):
+    if event == "c_call" and getattr(function, "__self__", None) in (sys.stdout, sys.stdout.buffer):
+        sys.setprofile(None)
+        assert len(gc.get_objects()) < gc.get_freeze_count() / 5
+        Cycle(b"collected,")
+        [[] for _ in range(10_000)]
+        os.write(2, b"running,")
+        sys.kept = Cycle(b"finalized")
+
+sys.argv = ["kvraft", "put", "k", "v"]
+sys.setprofile(during_the_command)
+main()
+"""
+
+
+def test_a_command_collects_its_own_garbage_but_does_not_scan_its_modules(node):
+    result = python(GARBAGE_OF_A_COMMAND, KVRAFT_ENDPOINTS=node.endpoint)
+
+    assert (result.returncode, result.stderr) == (0, "collected,running,finalized")
