@@ -4,6 +4,7 @@ FROM python:3.11-slim-bookworm AS build
 WORKDIR /src
 COPY pyproject.toml README.md LICENSE constraints.txt ./
 COPY kvraft kvraft
+COPY protos protos
 COPY client client
 COPY console console
 COPY chaos/kvraft_chaos chaos/kvraft_chaos

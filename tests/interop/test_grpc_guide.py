@@ -20,12 +20,14 @@ def reader(tmp_path_factory):
 
 
 @pytest.mark.tier("slow")
-def test_compare_and_set_with_plain_stubs(reader):
-    output = reader.follow(section(PAGE, "Compare-and-set with plain stubs"))
+def test_the_programs_with_plain_stubs(reader):
+    subjects = "Compare-and-set", "Conditional writes", "Leases"
+    outputs = [reader.follow(section(PAGE, f"{each} with plain stubs")) for each in subjects]
 
     # -S hides the editable installation of kvraft, so that only the generated stubs remain.
     libraries = shlex.quote(sysconfig.get_path("platlib"))
-    assert reader.run(f"PYTHONPATH={libraries} python -S build/stubs/cas.py") == output
+    for name, output in zip(("cas", "withdraw", "lease"), outputs, strict=True):
+        assert reader.run(f"PYTHONPATH={libraries} python -S build/stubs/{name}.py") == output
 
 
 @pytest.mark.tier("slow")
