@@ -15,7 +15,7 @@ help: ## list the targets
 	@grep -hE '^[a-z]+:.*## ' Makefile | sed 's/:.*## /\t/' | expand -t 12
 
 up: ## start a local three-node cluster and demonstrate a compare-and-set
-	@scripts/bootstrap.sh server,cli
+	@scripts/bootstrap.sh chaos
 	@$(BIN)/kvraft cluster start
 	@scripts/walkthrough.sh
 

@@ -4,7 +4,7 @@ Each ordered pair of nodes has its own link, because a node sends messages only 
 that it opened itself. Cutting one link therefore creates a one-way partition.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from itertools import permutations
 
 NODES = ("n1", "n2", "n3")
@@ -25,6 +25,11 @@ def peer_links(nodes: Sequence[str] = NODES) -> list[tuple[str, str]]:
     return list(permutations(nodes, 2))
 
 
+def across(side: Collection[str], nodes: Sequence[str] = NODES) -> list[str]:
+    """Return all peer links between the nodes of `side` and the other nodes."""
+    return [peer_link(a, b) for a, b in peer_links(nodes) if (a in side) != (b in side)]
+
+
 def around(node: str, nodes: Sequence[str] = NODES) -> list[str]:
     """Return all peer links to and from a node. Cutting them isolates the node."""
-    return [peer_link(a, b) for a, b in peer_links(nodes) if node in (a, b)]
+    return across([node], nodes)

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from kvraft_chaos.cluster.target import Target
-from kvraft_chaos.cluster.topology import around, client_link, peer_link, peer_links
+from kvraft_chaos.cluster.topology import across, around, client_link, peer_link, peer_links
 from kvraft_chaos.nemesis.fault import (
     ROLES,
     Choice,
@@ -34,10 +34,7 @@ class Halves(ReversibleFault):
         side = set(arguments["side"])
         self.affected = tuple(arguments["side"])
         others = [name for name in cluster.names if name not in side]
-        self.cut(
-            cluster,
-            [peer_link(a, b) for a, b in peer_links(cluster.names) if (a in side) != (b in side)],
-        )
+        self.cut(cluster, across(side, cluster.names))
         return f"{' '.join(sorted(side))} | {' '.join(others)}"
 
 

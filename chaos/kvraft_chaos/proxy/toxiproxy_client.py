@@ -78,7 +78,10 @@ class Proxies:
         return {proxy["name"]: proxy["listen"] for proxy in answer["proxies"]}
 
     def names(self) -> list[str]:
-        return sorted(self._call("get", "/proxies"))
+        return sorted(self.show_all())
+
+    def show_all(self) -> dict[str, dict[str, Any]]:
+        return dict(self._call("get", "/proxies"))
 
     def show(self, name: str) -> dict[str, Any]:
         return dict(self._call("get", self._path(name)))

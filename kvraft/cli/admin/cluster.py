@@ -1,11 +1,12 @@
-"""Commands that start, stop and inspect a development cluster on this machine."""
+"""Commands that start, stop, inspect and partition a development cluster on this machine."""
 
 import os
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from importlib import import_module
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -15,6 +16,7 @@ from kvraft.cli.admin.local_cluster import (
     ClusterError,
     LocalCluster,
     LocalNode,
+    LocalProcess,
     dir_option,
 )
 from kvraft.cli.ui.arguments import names_in, path_of
@@ -22,13 +24,17 @@ from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.options import Commands
 from kvraft.cli.ui.output import print_json, print_table, spinner
 from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
+from kvraft.config import PORT_STEP
 from kvraft.formats.printable import printable
 from kvraft_client._results.cluster import NodeStatus
+
+if TYPE_CHECKING:
+    from kvraft.cli.admin.partitions import Side
 
 COLUMNS = ("name", "pid", "endpoint", "peer", "role", "term", "commit", "applied", "revision")
 
 app = Commands(
-    name="cluster", help="Start, stop and inspect a local cluster for development and tests."
+    name="cluster", help="Start, stop, inspect and partition a local development cluster."
 )
 
 
@@ -74,8 +80,21 @@ def start(
             "renamed, and the node copies the data from the other nodes. May be repeated.",
         ),
     ] = [],  # noqa: B006 - typer needs a list as the default
+    proxied: Annotated[
+        bool,
+        typer.Option(
+            "--proxied",
+            help="Send the peer links through Toxiproxy until the cluster stops, so that `kvraft "
+            "cluster partition` can cut them. Restarts nodes that run without proxies. Needs the "
+            "extra `chaos`.",
+        ),
+    ] = False,
 ) -> None:
-    """Start all stopped nodes in the background, and wait until the cluster is ready."""
+    """Start all stopped nodes in the background, and wait until the cluster is ready.
+
+    In a proxied cluster, the command also restarts a dead Toxiproxy server. While links are cut, it
+    leaves them cut, and waits only until the started nodes respond.
+    """
     from kvraft.cli.admin import readiness  # noqa: PLC0415 - loads the client
 
     with _reporting_errors():
@@ -89,47 +108,241 @@ def start(
             typer.echo(f"resuming the unfinished restore from {printable(str(backup))}", err=True)
         label = f"starting {len(cluster.nodes)} nodes in {printable(str(cluster.directory))}"
         with spinner(label), local_cluster.claimed(cluster):
-            if restore is None:
-                started = local_cluster.start(cluster, rejoin=names_in(rejoin), http=True)
-            else:
-                started = local_cluster.restore(cluster, restore, http=True)
-            readiness.wait_until_ready(cluster, started)
-        names = ", ".join(node.name for node in started) or "nothing (all nodes were running)"
+            # Another command may have started or stopped the proxies while this one waited.
+            cluster = local_cluster.describe(directory, nodes, base_port)
+            cluster, started, cut = _start(cluster, restore, names_in(rejoin), proxied=proxied)
+        names = ", ".join(each.name for each in started) or "nothing (all nodes were running)"
         told = f"started {names} in {time.monotonic() - begun:.2f} s\n{_addresses(cluster)}"
         typer.echo(told, err=True)
+        if cut:
+            typer.echo(f"warning: {_cut_links(cluster, cut)}", err=True)
+        elif proxied:
+            command = printable(cluster.command("partition leader"))
+            typer.echo(f"to isolate the leader: {command}", err=True)
         kept = {node.name for node in cluster.nodes if node not in started}
         if kept and (others := kept & readiness.of_other_releases(cluster)):
-            where = printable(local_cluster.dir_option(cluster.directory))
+            restart = cluster.command("start" if cluster.proxy_port is None else "start --proxied")
             typer.echo(
                 f"warning: another release of kvraft still runs on {', '.join(sorted(others))}; to "
-                f"restart the nodes: kvraft cluster stop{where} && kvraft cluster start{where}",
+                f"restart the nodes: {printable(cluster.command('stop'))} && {printable(restart)}",
                 err=True,
             )
 
 
+def _start(
+    cluster: LocalCluster, backup: Path | None, rejoin: Sequence[str], *, proxied: bool
+) -> tuple[LocalCluster, list[LocalProcess], list[str]]:
+    """Start the cluster. Return it, the processes that were started, and the links that are cut."""
+    from kvraft.cli.admin import readiness  # noqa: PLC0415 - loads the client
+
+    cut: list[str] = []
+    old_proxy = cluster.proxy.pid()
+    with ExitStack() as stack:
+        if proxied or cluster.proxy_port is not None:
+            _require_extra()
+            from kvraft.cli.admin import local_proxy  # noqa: PLC0415 - needs the extra
+
+            unproxied = cluster.running_nodes() if cluster.proxy_port is None else []
+            if unproxied and (backup is not None or rejoin):
+                raise ClusterError(
+                    "cannot add proxies to a running cluster together with --restore or --rejoin; "
+                    f"stop the cluster first: {cluster.command('stop')}"
+                )
+            cluster = stack.enter_context(local_proxy.starting(cluster))
+            cut = local_proxy.faults(cluster).cut
+            if names := local_cluster.stop(unproxied):
+                note(f"restarting {', '.join(names)} with proxies; the data stays")
+        if backup is None:
+            started = local_cluster.start(cluster, rejoin=rejoin, http=True)
+        else:
+            started = local_cluster.restore(cluster, backup, http=True)
+        if cut:
+            readiness.wait_until_responding(cluster, started)
+        else:
+            readiness.wait_until_ready(cluster, started)
+    proxies = [] if cluster.proxy.pid() == old_proxy else [cluster.proxy]
+    return cluster, [*started, *proxies], cut
+
+
 @app.local_command("stop", "kvraft cluster stop")
 def stop(directory: Directory = DEFAULT_DIRECTORY) -> None:
-    """Stop all nodes and keep their data."""
+    """Stop all nodes and their proxies, and keep the data."""
     with _reporting_errors():
         cluster = _existing(directory)
         with spinner("stopping"):
-            names = local_cluster.stop(list(cluster.nodes))
+            names = local_cluster.stop(cluster.nodes) + local_cluster.stop([cluster.proxy])
         typer.echo(f"stopped {', '.join(names) or 'nothing (no node was running)'}", err=True)
 
 
 @app.reporting_command("status", "kvraft cluster status -o json")
 def status(directory: Directory = DEFAULT_DIRECTORY, *, as_json: bool) -> None:
-    """Show each node's process ID, addresses, role, term and log indexes."""
+    """Show each node's process ID, addresses, role, term and log indexes.
+
+    For a proxied cluster, also show Toxiproxy's address, the cut links, and the links with other
+    toxics. Exit status 1 if the cluster's Toxiproxy server is dead or does not respond.
+    """
     with _reporting_errors():
-        rows = _rows(_existing(directory))
+        cluster = _existing(directory)
+        rows = _rows(cluster)
+        proxy = {} if cluster.proxy_port is None else _proxy_status(cluster)
         if as_json:
-            print_json({"nodes": rows})
+            print_json({"nodes": rows} | ({"toxiproxy": proxy} if proxy else {}))
         else:
             print_table(COLUMNS, ([row[name] for name in COLUMNS] for row in rows))
+        if "error" in proxy:
+            raise ClusterError(proxy["error"])
+        if proxy and not as_json:
+            typer.echo(f"toxiproxy: {proxy['url']}, pid {proxy['pid']}, version {proxy['version']}")
+            typer.echo(_cut_links(cluster, proxy["cut_links"]))
+            if proxy["degraded_links"]:
+                typer.echo(f"links with other toxics: {', '.join(proxy['degraded_links'])}")
+
+
+@app.reporting_command("partition", "kvraft cluster partition leader")
+def partition(
+    group: Annotated[
+        str,
+        typer.Argument(
+            metavar="NODES",
+            help="The nodes to cut off: `leader`, a node, or a group such as n1,n2.",
+        ),
+    ],
+    directory: Directory = DEFAULT_DIRECTORY,
+    *,
+    as_json: bool,
+) -> None:
+    """Split a proxied cluster in two, and show both sides.
+
+    The links between the sides drop all traffic silently, and clients still reach every node. The
+    command returns when the minority has lost its quorum and the majority has a leader. A new
+    partition replaces the previous one. `-o json` prints the `minority` and the `majority`.
+    """
+    with _reporting_errors():
+        cluster = local_cluster.describe(directory, None, None)
+        _require_proxies(cluster, "partition")
+        from kvraft.cli.admin import partitions  # noqa: PLC0415 - needs the extra
+
+        with spinner("partitioning"), local_cluster.claimed(cluster):
+            minority, majority = partitions.partition(cluster, names_in([group]))
+        if as_json:
+            print_json({"minority": _side_json(minority), "majority": _side_json(majority)})
+            return
+        typer.echo(f"partitioned {minority} from {majority}; clients still reach every node")
+        _print_side("minority", minority)
+        _print_side("majority", majority)
+        typer.echo(f"\nto heal: {printable(cluster.command('heal'))}")
+
+
+@app.local_command("heal", "kvraft cluster heal")
+def heal(directory: Directory = DEFAULT_DIRECTORY) -> None:
+    """Restore all links of a proxied cluster, and wait until the nodes follow one leader.
+
+    The command also removes the faults that other programs have added through Toxiproxy's API.
+    """
+    with _reporting_errors():
+        cluster = _existing(directory)
+        _require_proxies(cluster, "heal")
+        from kvraft.cli.admin import partitions  # noqa: PLC0415 - needs the extra
+
+        with spinner("healing"), local_cluster.claimed(cluster):
+            links, whole = partitions.heal(cluster)
+        typer.echo(f"healed {', '.join(links) or 'nothing (no link had a fault)'}")
+        typer.echo(f"{whole}: {_condition(whole)}")
+        if len(cluster.running_nodes()) < len(cluster.nodes):
+            typer.echo(f"to start the stopped nodes: {printable(cluster.command('start'))}")
+
+
+def _extra_advice() -> str | None:
+    """Return how to install the extra `chaos`, or None if proxies have all that they need."""
+    try:
+        import_module("toxiproxy.api")
+    except ModuleNotFoundError:
+        from kvraft.installation import extra_advice  # noqa: PLC0415 - slow to import
+
+        return extra_advice("chaos")
+    return None
+
+
+def _require_extra() -> None:
+    if advice := _extra_advice():
+        raise ClusterError(f"a proxied cluster needs the extra `chaos`; {advice}")
+
+
+def _require_proxies(cluster: LocalCluster, action: str) -> None:
+    """Unless the cluster runs with proxies, fail with the commands that lead to such a cluster."""
+    is_running = bool(cluster.running_nodes())
+    if is_running and cluster.proxy_port is not None:
+        _require_extra()
+        return
+    command = cluster.command("start --proxied")
+    if len(cluster.nodes) == 1:
+        reason, goal = "a single node has no peer links", "start three nodes in a new directory"
+        other = dir_option(Path(f"{cluster.directory}-3"))
+        port = cluster.nodes[0].client_port + PORT_STEP
+        command = f"kvraft cluster start --proxied{other} --base-port {port}"
+    elif is_running:
+        reason, goal = "it runs without proxies", "restart it with proxies and the same data"
+    else:
+        reason, goal = "it is not running", "start it with proxies"
+    lines = [f"kvraft cluster: cannot {action} the cluster in {cluster.directory}: {reason}"]
+    if advice := _extra_advice():
+        lines.append(f"to install the extra `chaos`, {advice}")
+    lines.append(f"to {goal}, run: {command}")
+    typer.echo("\n".join(map(printable, lines)), err=True)
+    raise typer.Exit(1)
+
+
+def _proxy_status(cluster: LocalCluster) -> dict[str, Any]:
+    known = {"url": cluster.proxy_url, "pid": cluster.proxy.pid()}
+    try:
+        _require_extra()
+        from kvraft.cli.admin import local_proxy  # noqa: PLC0415 - needs the extra
+
+        faults, version = local_proxy.faults(cluster), local_proxy.version(cluster)
+    except ClusterError as error:
+        return {**known, "error": str(error)}
+    return {**known, "version": version, "cut_links": faults.cut, "degraded_links": faults.degraded}
+
+
+def _cut_links(cluster: LocalCluster, links: Sequence[str]) -> str:
+    if not links:
+        return "cut links: none"
+    return f"cut links: {', '.join(links)}; to heal: {printable(cluster.command('heal'))}"
+
+
+def _condition(side: "Side") -> str:
+    if not side.has_quorum:
+        text = "no quorum, so leases, writes and linearizable reads are refused"
+    else:
+        text = "quorum" if side.leader is None else f"quorum, with {side.leader} as the leader"
+    down = [node for node in side.nodes if node not in side.responding]
+    notes = [f"{it.name} {'does not respond' if it.pid() else 'is stopped'}" for it in down]
+    return "; ".join([text, *notes])
+
+
+def _side_json(side: "Side") -> dict[str, Any]:
+    return {
+        "nodes": [node.name for node in side.nodes],
+        "endpoints": ",".join(node.endpoint for node in side.nodes),
+        "consoles": [f"http://{node.http}/" for node in side.responding if node.serves_http()],
+        "has_quorum": side.has_quorum,
+        "leader": side.leader,
+    }
+
+
+def _print_side(title: str, side: "Side") -> None:
+    shown = _side_json(side)
+    typer.echo(f"\n{title} {side}: {_condition(side)}")
+    typer.echo(f"  endpoints {shown['endpoints']}")
+    if side.responding:
+        typer.echo(f"  console   {' '.join(shown['consoles']) or 'unavailable'}")
+        typer.echo(f"  try       kvraft lease grant 10 --endpoints {shown['endpoints']}")
 
 
 def _addresses(cluster: LocalCluster) -> str:
     told = f"endpoints {cluster.endpoints}\nconsole   {_http(cluster)}"
+    if cluster.proxy_port is not None:
+        told += f"\ntoxiproxy {cluster.proxy_url} with the links n1-to-n2, n2-to-n1 and so on"
     if os.environ.get(ENDPOINTS_VARIABLE, DEFAULT_ENDPOINTS) == cluster.endpoints:
         return told
     return f"{told}\nfor other commands: export {ENDPOINTS_VARIABLE}={cluster.endpoints}"

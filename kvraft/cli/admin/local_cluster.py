@@ -1,6 +1,7 @@
 """Node processes on this machine: starting, stopping and describing them.
 
-Each node has its own directory with `data/` (its data directory), `log` and `pid`.
+Each node has its own directory with `data/` (its data directory), `log` and `pid`. The Toxiproxy
+server of a proxied cluster has such a directory too.
 """
 
 import contextlib
@@ -15,8 +16,9 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
@@ -33,8 +35,12 @@ POLL_S = 0.02
 HTTP_WAIT_S = 1.0
 HOST = "127.0.0.1"
 DEFAULT_DIRECTORY = Path(".kvraft")
-DATA_DIR = b"--data-dir"
-LISTENS = (b"--listen", b"--peer-listen", b"--http-listen")
+DATA_DIR = "--data-dir"
+LISTENS = ("--listen", "--peer-listen", "--http-listen")
+PROXY_OPTIONS = ("--host", HOST, "--port")
+"""The options of both Toxiproxy servers, which the API's port follows."""
+LINK_OFFSET = 3
+"""Offset from a node's client port to the first of its proxied links, of which it has up to six."""
 PROCESSES = Path("/proc")
 RESTORING = "restoring"
 """Name of the file that holds the backup's path until the restore has finished."""
@@ -54,9 +60,71 @@ class ClusterError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class LocalNode:
+class LocalProcess(ABC):
+    """A background process, whose directory holds the files `log` and `pid`."""
+
     name: str
     directory: Path
+
+    @property
+    def log(self) -> Path:
+        return self.directory / "log"
+
+    def pid(self) -> int | None:
+        """Return the process ID, or None if the process is not running.
+
+        The system may have given the ID in a stale pid file to another process.
+        """
+        try:
+            pid = int((self.directory / "pid").read_text())
+            with contextlib.suppress(PermissionError):  # the process belongs to another user
+                os.kill(pid, 0)
+        except (OSError, ValueError):
+            return None
+        if (PROCESSES / "self").exists():
+            return pid if self._runs_as(PROCESSES / str(pid)) else None
+        words = platforms.arguments_by_ps(pid)  # trust the pid file only if `ps` does not work
+        return pid if words is None or self._matches(words, None) else None
+
+    def _runs_as(self, process: Path) -> bool:
+        try:
+            stat = (process / "stat").read_text().rpartition(")")[2].split()
+            words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
+        except OSError:
+            return False
+        if stat[0] == "Z" or int(stat[6]) & KERNEL_THREAD:
+            return False
+        # During exec, the process's arguments are not visible yet.
+        return words == [""] or self._matches(words, process / "cwd")
+
+    @abstractmethod
+    def _matches(self, words: Sequence[str], cwd: Path | None) -> bool:
+        """Return whether a command line and its working directory, if known, are this process's."""
+
+    def last_log_line(self) -> str:
+        """Return the last line of the log, which usually says why the process exited."""
+        try:
+            lines = self.log.read_text(errors="replace").strip().splitlines()
+        except OSError:
+            return "(no log file)"
+        return lines[-1] if lines else "(the log file is empty)"
+
+
+@dataclass(frozen=True, slots=True)
+class LocalProxy(LocalProcess):
+    """A cluster's Toxiproxy server, which runs in its own directory."""
+
+    def _matches(self, words: Sequence[str], cwd: Path | None) -> bool:
+        if not {*PROXY_OPTIONS} <= {*words}:
+            return False
+        try:
+            return cwd is None or cwd.samefile(self.directory)
+        except OSError as error:  # the process has exited, or belongs to another user
+            return isinstance(error, PermissionError)
+
+
+@dataclass(frozen=True, slots=True)
+class LocalNode(LocalProcess):
     client_port: int
     peer_port: int
 
@@ -83,51 +151,14 @@ class LocalNode:
             connection.close()
 
     @property
-    def log(self) -> Path:
-        return self.directory / "log"
-
-    @property
     def data(self) -> Path:
         return self.directory / "data"
 
-    def pid(self) -> int | None:
-        """Return the process ID, or None if the node is not running."""
-        try:
-            pid = int((self.directory / "pid").read_text())
-            with contextlib.suppress(PermissionError):  # the node's process belongs to another user
-                os.kill(pid, 0)
-        except (OSError, ValueError):
-            return None
-        if (PROCESSES / "self").exists():
-            return pid if _serves(pid, self.data) else None
-        words = platforms.arguments_by_ps(pid)  # trust the pid file only if `ps` does not work
-        return pid if words is None or {"serve", self.endpoint} <= {*words} else None
-
-    def last_log_line(self) -> str:
-        """Return the last line of the node's log, which usually says why the node exited."""
-        try:
-            lines = self.log.read_text(errors="replace").strip().splitlines()
-        except OSError:
-            return "(no log file)"
-        return lines[-1] if lines else "(the log file is empty)"
-
-
-def _serves(pid: int, data: Path) -> bool:
-    """Return whether the process is the node for this data directory. The check is needed because
-    the system may have given the ID in a stale pid file to another process.
-    """
-    process = PROCESSES / str(pid)
-    try:
-        stat = (process / "stat").read_text().rpartition(")")[2].split()
-        words = (process / "cmdline").read_bytes().split(b"\0")
-    except OSError:
-        return False
-    if stat[0] == "Z" or int(stat[6]) & KERNEL_THREAD:
-        return False
-    if words == [b""]:  # during exec, the process's arguments are not visible yet
-        return True
-    given = [os.fsdecode(after) for word, after in itertools.pairwise(words) if word == DATA_DIR]
-    return any((process / "cwd" / each).resolve() == data.resolve() for each in given)
+    def _matches(self, words: Sequence[str], cwd: Path | None) -> bool:
+        if cwd is None:
+            return {"serve", self.endpoint} <= {*words}
+        given = [after for word, after in itertools.pairwise(words) if word == DATA_DIR]
+        return any((cwd / each).resolve() == self.data.resolve() for each in given)
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,10 +167,36 @@ class LocalCluster:
 
     directory: Path
     nodes: tuple[LocalNode, ...]
+    proxy_port: int | None = None
+    """The port of Toxiproxy's API if the cluster is proxied. A stopped cluster is not proxied."""
 
     @property
     def endpoints(self) -> str:
         return ",".join(node.endpoint for node in self.nodes)
+
+    @property
+    def names(self) -> list[str]:
+        return [node.name for node in self.nodes]
+
+    @property
+    def proxy(self) -> LocalProxy:
+        return LocalProxy("toxiproxy", self.directory / "toxiproxy")
+
+    @property
+    def proxy_url(self) -> str:
+        return f"http://{HOST}:{self.proxy_port}"
+
+    def link_ports(self, node: LocalNode) -> dict[LocalNode, int]:
+        """Return the port at which `node` dials each peer if the cluster is proxied."""
+        peers = (peer for peer in self.nodes if peer != node)
+        return {peer: port for port, peer in enumerate(peers, node.client_port + LINK_OFFSET)}
+
+    def running_nodes(self) -> list[LocalNode]:
+        return [node for node in self.nodes if node.pid() is not None]
+
+    def command(self, arguments: str) -> str:
+        """Return a `kvraft cluster` command for this cluster, to suggest to the user."""
+        return f"kvraft cluster {arguments}{dir_option(self.directory)}"
 
 
 def describe(directory: Path, count: int | None, base_port: int | None) -> LocalCluster:
@@ -157,8 +214,9 @@ def describe(directory: Path, count: int | None, base_port: int | None) -> Local
                 raise ClusterError(
                     f"cannot use {option} {given}: the cluster in {file} was created with {stored}"
                 )
-        count, base_port = known
+        count, base_port, proxy_port = known
     else:
+        proxy_port = None
         count = 3 if count is None else count
         base_port = CLIENT_PORT if base_port is None else base_port
         if count not in MEMBER_COUNTS:
@@ -172,7 +230,10 @@ def describe(directory: Path, count: int | None, base_port: int | None) -> Local
     for number in range(count):
         name, port = f"n{number + 1}", base_port + number * PORT_STEP
         nodes.append(LocalNode(name, directory / name, port, port + PEER_PORT - CLIENT_PORT))
-    return LocalCluster(directory, tuple(nodes))
+    cluster = LocalCluster(directory, tuple(nodes))
+    if proxy_port is not None and (cluster.proxy.pid() or cluster.running_nodes()):
+        return replace(cluster, proxy_port=proxy_port)
+    return cluster
 
 
 def dir_option(directory: Path) -> str:
@@ -180,17 +241,18 @@ def dir_option(directory: Path) -> str:
     return "" if directory == DEFAULT_DIRECTORY else f" --dir {shlex.quote(str(directory))}"
 
 
-def _read_description(file: Path) -> tuple[int, int]:
+def _read_description(file: Path) -> tuple[int, int, int | None]:
     try:
         content = json.loads(file.read_text())
-        return int(content["nodes"]), int(content["base_port"])
+        proxy_port = int(content["proxy_port"]) if "proxy_port" in content else None
+        return int(content["nodes"]), int(content["base_port"]), proxy_port
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise ClusterError(f"{file} does not describe a cluster: {error}") from error
 
 
 @contextlib.contextmanager
 def claimed(cluster: LocalCluster) -> Iterator[None]:
-    """Reserve the cluster's ports; wait if another `kvraft cluster start` has reserved them.
+    """Reserve the cluster's ports; wait if another `kvraft cluster` command has reserved them.
 
     Otherwise two clusters that start at once could both find the ports free, and mix their nodes.
     """
@@ -230,11 +292,11 @@ def start(
     if backup is None and unfinished_restore(cluster.directory) is None:
         _check_majority_has_data(cluster, rejoin)
     missing = [node for node in cluster.nodes if node.pid() is None]
-    _check_ports(missing)
+    check_ports(missing)
     started: list[LocalNode] = []
     with _described(cluster), stopped_on_failure(started):
         missing = [node for node in missing if node.pid() is None]
-        _check_ports(missing)  # a concurrent `cluster start` may have taken the ports
+        check_ports(missing)  # a concurrent `cluster start` may have taken the ports
         if backup is not None:
             remember_restore(cluster.directory, backup)
         for node in missing:
@@ -380,6 +442,8 @@ def _needs_backup(data: Path) -> bool:
 def _described(cluster: LocalCluster) -> Iterator[None]:
     """Lock the cluster's directory against concurrent starts, and write `cluster.json`."""
     description = {"nodes": len(cluster.nodes), "base_port": cluster.nodes[0].client_port}
+    if cluster.proxy_port is not None:
+        description["proxy_port"] = cluster.proxy_port
     try:
         cluster.directory.mkdir(parents=True, exist_ok=True)
         folder = os.open(cluster.directory, os.O_RDONLY)
@@ -398,7 +462,7 @@ def _described(cluster: LocalCluster) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def stopped_on_failure(started: list[LocalNode]) -> Iterator[None]:
+def stopped_on_failure(started: Sequence[LocalProcess]) -> Iterator[None]:
     try:
         yield
     except BaseException:
@@ -406,23 +470,23 @@ def stopped_on_failure(started: list[LocalNode]) -> Iterator[None]:
         raise
 
 
-def stop(nodes: list[LocalNode]) -> list[str]:
-    """Stop nodes with SIGTERM, then SIGKILL. Return the names of the nodes that were running."""
+def stop(processes: Sequence[LocalProcess]) -> list[str]:
+    """Stop processes with SIGTERM, then SIGKILL. Return the names of those that were running."""
     platforms.require_unix()
-    running = [(node, pid) for node in nodes if (pid := node.pid()) is not None]
+    running = [(process, pid) for process in processes if (pid := process.pid()) is not None]
     for _, pid in running:
         _signal(pid, signal.SIGTERM)
     kill_at = time.monotonic() + STOP_WAIT_S
-    for node, pid in running:
-        while node.pid() == pid:
+    for process, pid in running:
+        while process.pid() == pid:
             if time.monotonic() >= kill_at:
                 _signal(pid, signal.SIGKILL)
-            with contextlib.suppress(ChildProcessError):  # reap the node if we started it
+            with contextlib.suppress(ChildProcessError):  # reap the process if we started it
                 os.waitpid(pid, os.WNOHANG)
             time.sleep(POLL_S)
-        if node.pid() is None:  # keep the pid file if another command has restarted the node
-            (node.directory / "pid").unlink(missing_ok=True)
-    return [node.name for node, _ in running]
+        if process.pid() is None:  # keep the pid file if another command has restarted the process
+            (process.directory / "pid").unlink(missing_ok=True)
+    return [process.name for process, _ in running]
 
 
 def _signal(pid: int, number: int) -> None:
@@ -436,9 +500,10 @@ def _signal(pid: int, number: int) -> None:
         pass
 
 
-def _check_ports(nodes: Sequence[LocalNode]) -> None:
-    for port in (port for node in nodes for port in (node.client_port, node.peer_port)):
-        if (error := _port_error(port)) is not None:
+def check_ports(nodes: Sequence[LocalNode], *others: int) -> None:
+    """Raise ClusterError unless the nodes' ports and the `others` are free."""
+    for port in (*(port for node in nodes for port in (node.client_port, node.peer_port)), *others):
+        if (error := port_error(port)) is not None:
             if error.errno == errno.EADDRINUSE:
                 raise ClusterError(f"port {port} is in use by {_port_owner(port)}") from error
             raise ClusterError(f"port {port} cannot be used: {error.strerror}") from error
@@ -448,13 +513,13 @@ def _port_owner(port: int) -> str:
     """Describe the process that uses a port, often a node of a cluster in another directory."""
     for process in PROCESSES.glob("[0-9]*/cmdline"):
         try:
-            words = process.read_bytes().split(b"\0")
+            words = os.fsdecode(process.read_bytes()).split("\0")
         except OSError:  # the process has exited
             continue
         options = dict(itertools.pairwise(words))
-        addresses = (options.get(each, b"") for each in LISTENS)
-        if DATA_DIR in options and any(each.endswith(b":%d" % port) for each in addresses):
-            directory = Path(os.fsdecode(options[DATA_DIR])).parent.parent
+        addresses = (options.get(each, "") for each in LISTENS)
+        if DATA_DIR in options and any(each.endswith(f":{port}") for each in addresses):
+            directory = Path(options[DATA_DIR]).parent.parent
             if os.access(directory / "cluster.json", os.F_OK):
                 stop = f"kvraft cluster stop --dir {shlex.quote(str(directory))}"
                 return f"the cluster in {directory}; to stop it: {stop}"
@@ -462,7 +527,7 @@ def _port_owner(port: int) -> str:
     return "another program; stop that program, or give a new cluster another --base-port"
 
 
-def _port_error(port: int) -> OSError | None:
+def port_error(port: int) -> OSError | None:
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -475,16 +540,19 @@ def _port_error(port: int) -> OSError | None:
 def _http(node: LocalNode) -> Sequence[str]:
     """Return the `--http-listen` option. If the port is in use, the node starts without HTTP."""
     port = int(node.http.rpartition(":")[2])
-    return () if port >= 1 << 16 or _port_error(port) else ("--http-listen", node.http)
+    return () if port >= 1 << 16 or port_error(port) else ("--http-listen", node.http)
 
 
 def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None:
     peers = ",".join(f"{peer.name}={peer.peer}" for peer in cluster.nodes)
     command = [sys.executable, "-P", "-m", "kvraft", "serve", "--name", node.name]
-    command += [os.fsdecode(DATA_DIR), str(node.data.absolute()), "--listen", node.endpoint]
+    command += [DATA_DIR, str(node.data.absolute()), "--listen", node.endpoint]
     # Even a single node listens for peers, so that members can be added later.
     command += ["--peer-listen", node.peer]
     command += ["--single"] if len(cluster.nodes) == 1 else ["--peers", peers]
+    if cluster.proxy_port is not None:
+        for peer, port in cluster.link_ports(node).items():
+            command += ["--dial", f"{peer.name}={HOST}:{port}"]
     command += extra
     environment = {
         name: value for name, value in os.environ.items() if name not in PER_NODE_VARIABLES
@@ -492,11 +560,22 @@ def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None
     # Let empty nodes form a new cluster without waiting for `kvraft bootstrap`. A single node can
     # grow only with `rejoin`, so `wait_until_ready` bootstraps it.
     environment[f"{PREFIX}REJOIN"] = "true" if len(cluster.nodes) == 1 else "false"
+    launch(node, command, environment)
+
+
+def launch(
+    local: LocalProcess,
+    command: Sequence[str],
+    environment: Mapping[str, str],
+    cwd: Path | None = None,
+) -> None:
+    """Start a process in the background, and write its pid file."""
     try:
-        node.directory.mkdir(parents=True, exist_ok=True)
-        with node.log.open("ab") as log, (node.directory / "pid").open("w") as file:
-            process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
+        local.directory.mkdir(parents=True, exist_ok=True)
+        with local.log.open("ab") as log, (local.directory / "pid").open("w") as file:
+            process = subprocess.Popen(  # noqa: S603 - our own modules, or the user's Toxiproxy
                 command,
+                cwd=cwd,
                 env=environment,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -506,10 +585,10 @@ def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None
             try:
                 file.write(f"{process.pid}\n")
                 file.flush()
-            except OSError:  # kill the node, as it could not be found without a pid file
+            except OSError:  # kill the process, as it could not be found without a pid file
                 process.kill()
                 process.wait()
                 raise
     except OSError as error:
-        raise ClusterError(f"cannot start {node.name}: {error.strerror}") from error
-    process.returncode = 0  # stops Popen from warning that the detached node still runs
+        raise ClusterError(f"cannot start {local.name}: {error.strerror}") from error
+    process.returncode = 0  # stops Popen from warning that the detached process still runs

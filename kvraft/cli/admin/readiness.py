@@ -15,7 +15,6 @@ from kvraft.cli.admin.local_cluster import (
     ClusterError,
     LocalCluster,
     LocalNode,
-    dir_option,
     forget_restore,
     stop,
     stopped_on_failure,
@@ -52,7 +51,7 @@ def wait_until_ready(
             answers = dict(zip(cluster.nodes, statuses(cluster), strict=True))
             _bootstrap_single(cluster, answers[cluster.nodes[0]])
             _confirm_moves(answers)
-            lacking = [node for node, answer in answers.items() if not _is_ready(answer)]
+            lacking = [node for node, answer in answers.items() if not is_ready(answer)]
             late = patience.is_over({node: answers[node] for node in lacking})
             starting = any(answers[node].error and node.pid() for node in lacking)
             counting = [node for node in cluster.nodes if node not in lacking]
@@ -73,14 +72,34 @@ def wait_until_ready(
     forget_restore(cluster.directory)
 
 
-def statuses(cluster: LocalCluster) -> list[NodeStatus]:
+def wait_until_responding(cluster: LocalCluster, started: list[LocalNode]) -> None:
+    """Wait until the started nodes respond. During a partition, they may never have a quorum."""
+    patience = ProgressTimeout(START_WAIT_S)
+    with stopped_on_failure(started):
+        while True:
+            answers = zip(cluster.nodes, statuses(cluster), strict=True)
+            silent = {node: it for node, it in answers if node in started and not responds(it)}
+            if not silent:
+                return
+            stalled_s = START_WAIT_S if patience.is_over(silent) else None
+            for node, answer in silent.items():
+                if reason := _failure(node, answer, None, stalled_s):
+                    raise ClusterError(reason)
+            time.sleep(POLL_S)
+
+
+def statuses(cluster: LocalCluster, timeout_s: float = PROBE_S) -> list[NodeStatus]:
     """Return the nodes' statuses. The shell's credential is sent only if a node demands one."""
     with Client(cluster.endpoints, token="") as client:
-        found = client.status(timeout=PROBE_S)
+        found = client.status(timeout=timeout_s)
     if not any(each.access_denied for each in found):
         return found
     with Client(cluster.endpoints) as client:
-        return client.status(timeout=PROBE_S)
+        return client.status(timeout=timeout_s)
+
+
+def responds(answer: NodeStatus) -> bool:
+    return answer.error is None or answer.access_denied
 
 
 def of_other_releases(cluster: LocalCluster) -> set[str]:
@@ -119,7 +138,7 @@ def _confirm_moves(answers: Mapping[LocalNode, NodeStatus]) -> None:
                 client.confirm_move(node.name, timeout=START_WAIT_S)
 
 
-def _is_ready(answer: NodeStatus) -> bool:
+def is_ready(answer: NodeStatus) -> bool:
     if not answer.access_denied:
         return answer.quorum_reachable and answer.cluster_id != 0
     # The health check needs no credential.
@@ -191,8 +210,8 @@ def _partial_failure(
     text = f"{'; '.join(failed.values())}. The other nodes are serving requests"
     if not lost:
         return text
-    options = dir_option(cluster.directory) + "".join(f" --rejoin {node.name}" for node in lost)
-    return f"{text}; to copy the data from them: kvraft cluster start{options}"
+    options = "".join(f" --rejoin {node.name}" for node in lost)
+    return f"{text}; to copy the data from them: {cluster.command('start')}{options}"
 
 
 class ProgressTimeout:

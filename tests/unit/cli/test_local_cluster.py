@@ -74,7 +74,7 @@ def use(node, cluster_id=0, **standing):
 def spawned(monkeypatch):
     """The nodes that were started, in place of their processes."""
     nodes = []
-    monkeypatch.setattr(local_cluster, "_check_ports", lambda _nodes: None)
+    monkeypatch.setattr(local_cluster, "check_ports", lambda _nodes: None)
     monkeypatch.setattr(local_cluster, "_spawn", lambda *given: nodes.append(given[1]))
     return nodes
 
