@@ -36,7 +36,7 @@ nav:
       - Clients: [client.md, shell.md, http.md, other-languages.md]
       - Integrations: [frameworks.md, idempotency.md, middleware.md, schedulers.md, cron.md]
       - Migration: [etcd.md, patroni.md, moving-from-etcd.md, moving-to-etcd.md, coming-from.md]
-      - Testing: [chaos.md, testing-your-program.md, race-finder.md]
+      - Testing: [chaos.md, writing-partition-tests.md, testing-your-program.md, race-finder.md]
       - Recipes:
           - recipes/README.md
           - recipes/bookings.md
@@ -60,6 +60,7 @@ nav:
       - Maintenance: [backup.md, upgrading.md, members.md, performance.md]
       - Incidents: [monitoring.md, troubleshooting.md, recovery.md]
   - Reference:
+      - reference/README.md
       - Behavior:
           - reference/semantics.md
           - reference/expressions.md

@@ -15,15 +15,10 @@ def reader(tmp_path):
         yield made
 
 
-def without_node_state(output):
-    """Mask each node's role and figures, and the column that `status` adds for a lagging node."""
-    return re.sub(r" (leader|follower) .*| +note *$", "", output, flags=re.MULTILINE)
-
-
 def test_launch_a_cluster_and_compare_and_set(reader):
-    output = reader.follow(section("README.md", "Launch a cluster"), without_node_state)
+    output = reader.follow(section("README.md", "Launch a cluster"))
 
-    roles = re.findall(r"^ n\d +\S+ +(\w+)", output, re.MULTILINE)
+    roles = re.findall(r"^ n\d +\S+ +(\w+)", reader.run("kvraft status"), re.MULTILINE)
     assert sorted(roles) == ["follower", "follower", "leader"]
     with closing(HTTPConnection(re.search(r"http://(\S+)/", output)[1])) as console:
         console.request("GET", "/")

@@ -60,10 +60,11 @@ class Reader:
 
     def with_own_ports(self, text: str) -> str:
         offset = self._base_port - CLIENT_PORT
-        return DEFAULT_PORT.sub(lambda port: str(int(port[0]) + offset), text)
+        text = DEFAULT_PORT.sub(lambda port: str(int(port[0]) + offset), text)
+        return re.sub(r"\b8474\b", str(self._base_port + PORT_STEP - 1), text)  # Toxiproxy's API
 
-    def run(self, command: str) -> str:
-        """Run a command that must succeed, and return what a terminal would show."""
+    def run(self, command: str, status: int = 0) -> str:
+        """Run a command that must exit with `status`, and return what a terminal would show."""
         # Linux shares the processors between sessions. In pytest's session, a chaos run would
         # compete with the other test workers, and its verdict could be "too busy".
         with subprocess.Popen(
@@ -75,9 +76,10 @@ class Reader:
             finally:
                 if shell.returncode is None:  # the test was interrupted
                     os.killpg(shell.pid, signal.SIGKILL)
-                for pid in filter(None, (node.pid() for node in self.cluster.nodes)):
+                processes = *self.cluster.nodes, self.cluster.proxy
+                for pid in filter(None, (each.pid() for each in processes)):
                     self._reaper.watch(pid)
-        assert shell.returncode == 0, f"$ {command}\n{output}"
+        assert shell.returncode == status, f"$ {command}\n{output}"
         return output
 
     def follow(self, text: str, mask: Callable[[str], str] = str) -> str:
@@ -91,7 +93,8 @@ class Reader:
                 (self.folder / SAVED.findall(prose)[-1]).write_text(block)
             for command, shown in COMMAND.findall(block):
                 if not command.startswith("pip install"):
-                    outputs.append(output := self.run(command))
+                    fails = shown.startswith("kvraft: error:") and "$?" not in command
+                    outputs.append(output := self.run(command, status=int(fails)))
                     assert shows(mask(shown), mask(output)), f"$ {command}\n{output}\n{shown=!s}"
         assert outputs, "the text has no command"
         return "".join(outputs)
