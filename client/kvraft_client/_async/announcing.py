@@ -10,6 +10,7 @@ from kvraft_client._async.leases import POLL_S, AsyncLease, LeaseKeeper
 from kvraft_client._backends import aio as backend
 from kvraft_client._process.pickling import ProcessLocal
 from kvraft_client._process.reentry import BlockGuard
+from kvraft_client._wire.interruptions import pass_identity
 from kvraft_client._wire.requests import Data, as_bytes, as_key, as_ttl_ms
 from kvraft_client.errors import ClientClosed, KvraftError
 
@@ -63,15 +64,19 @@ class AsyncAnnouncement(ProcessLocal):
     ) -> None:
         """Delete the key."""
         self._stopping.set()
-        if self._repeating is not None:
-            await self._repeating.stop()
-        lease = self._put_in_place(None)
-        if lease is not None:
-            lease.off_over(self._lease_over)
-            await _end(lease)
+        try:
+            if self._repeating is not None:
+                await self._repeating.stop()
+            lease = self._put_in_place(None)
+            if lease is not None:
+                lease.off_over(self._lease_over)
+                await _end(lease)
+        except BaseException as replacement:
+            pass_identity(error, replacement)
+            raise
 
     async def _announce(self) -> None:
-        lease = AsyncLease(self._caller, self._keeper, self._ttl)
+        lease = AsyncLease(self._caller, self._keeper, ttl_ms=as_ttl_ms(self._ttl))
         await lease.__aenter__()
         try:
             await self._write(lease)

@@ -11,12 +11,19 @@ from kvraft_client._async.keys import KeyMethods, cas_result
 from kvraft_client._async.locks import LockMethods
 from kvraft_client._backends import aio as backend
 from kvraft_client._policy.contention import KeyQueue, KeyQueues, Waiter, conflict_pause
+from kvraft_client._policy.margins import Margins
 from kvraft_client._results.keys import CasResult, Entry, ModifyResult
 from kvraft_client._wire.fences import FenceLike
 from kvraft_client._wire.requests import Data, as_bytes, as_key
 from kvraft_client._wire.responses import standing
 from kvraft_client._wire.rpc import COMPARE_AND_SET
-from kvraft_client.errors import Conflict, DeadlineExceeded, InvalidRequest, Unreachable
+from kvraft_client.errors import (
+    Conflict,
+    DeadlineExceeded,
+    InvalidRequest,
+    LockTimeout,
+    Unreachable,
+)
 
 Change = Callable[[bytes | None], Data | None]
 """A function that maps the current value (None if absent) to the new value, or to None to leave the
@@ -37,6 +44,7 @@ class ModifyMethods(LockMethods, KeyMethods):
     """Read-modify-write of one key."""
 
     _lines: KeyQueues
+    _margins: Margins
 
     async def modify(
         self,
@@ -67,6 +75,8 @@ class ModifyMethods(LockMethods, KeyMethods):
                 acquired yet. The call acquires the lock, keeps it across all attempts, fences the
                 write by it, and always releases it. `timeout` includes the wait for the lock. If a
                 lock object has its own `wait`, that applies, and `timeout` starts at the grant.
+                After a call has run out of time under a lock, this client's waits for that lock end
+                earlier for a while, by at most half of `timeout`.
             max_attempts: Maximum number of times to call `fn`.
             fence: A lock that you hold, a `(name, token)` pair, or a list of these. Unless all of
                 these locks are still held, the write raises `LockLost` and changes nothing.
@@ -108,7 +118,8 @@ class ModifyMethods(LockMethods, KeyMethods):
             with caller.lock:
                 call = Modification(self, caller, self._lines.enter(encoded), **options)
         else:
-            call = LockedModification(self, caller, CommitLock(self, lock, encoded), **options)
+            commit_lock = CommitLock(self, lock, encoded)
+            call = LockedModification(self, caller, commit_lock, self._margins, **options)
         try:
             return await call.run()
         finally:
@@ -317,7 +328,7 @@ class Modification:
     def _timed_out(self) -> DeadlineExceeded:
         return DeadlineExceeded(
             f"could not modify the contended key {self._key!r}: timed out before an attempt "
-            "succeeded"
+            "succeeded, so nothing was written"
         )
 
 
@@ -327,19 +338,55 @@ class LockedModification(Modification):
     """
 
     def __init__(
-        self, client: KeyMethods, caller: Caller, lock: CommitLock, **options: Any
+        self, client: KeyMethods, caller: Caller, lock: CommitLock, margins: Margins, **options: Any
     ) -> None:
         super().__init__(client, caller, KeyQueue(window_max=1), **options)
-        self._lock = lock
+        self._lock, self._margins = lock, margins
+        self._granted_at: float | None = None
 
     async def run(self) -> ModifyResult:
         """Acquire the lock, make the attempts, and release the lock."""
-        now = self._caller.now
-        begun, includes_wait = now(), self._lock.limit_wait(self._limit_s)
+        if self._lock.has_own_wait:
+            return await self._run_locked()
+        caller, names, limit_s = self._caller, self._lock.names, self._limit_s
+        with caller.lock:
+            margin_s = self._margins.margin_s(names, limit_s, caller.now())
+        self._lock.limit_wait(limit_s - margin_s)
+        try:
+            result = await self._run_locked()
+        except (LockTimeout, DeadlineExceeded) as error:
+            if self._granted_at is None:
+                error.args = (f"{error}; {_not_written(margin_s)}",)
+            elif isinstance(error, DeadlineExceeded):
+                with caller.lock:
+                    work_s = self._work_s(margin_s)
+                    self._margins.ran_out(names, limit_s, caller.now(), work_s=work_s)
+            raise
+        if margin_s:
+            with caller.lock:
+                self._margins.finished(
+                    names,
+                    limit_s,
+                    caller.now(),
+                    work_s=self._work_s(margin_s),
+                    waited_s=self.waited_s,
+                )
+        return result
+
+    def _work_s(self, margin_s: float) -> float:
+        """Return the time since the grant. If the grant arrived after the end of the wait, the
+        margin must cover that delay too.
+        """
+        assert self._granted_at is not None, "the lock was acquired"
+        return self._caller.now() - min(self._granted_at, self._deadline - margin_s)
+
+    async def _run_locked(self) -> ModifyResult:
+        begun = self._caller.now()
         async with self._lock:
-            self.waited_s += now() - begun
-            if not includes_wait:
-                self._deadline = now() + self._limit_s
+            self._granted_at = self._caller.now()
+            self.waited_s += self._granted_at - begun
+            if self._lock.has_own_wait:
+                self._deadline = self._granted_at + self._limit_s
             if granted := self._lock.take_entries():
                 self._entry, self._is_fresh = granted.entries[self._key], True
             return await super().run()
@@ -353,3 +400,12 @@ class LockedModification(Modification):
         send = self._lock.commit
         answer = await send(COMPARE_AND_SET, request, fence=self._fence, timeout=limit_s)
         return cas_result(answer.result, self._key, value)
+
+
+def _not_written(margin_s: float) -> str:
+    if not margin_s:
+        return "nothing was written"
+    return (
+        f"nothing was written. The call reserved {margin_s:.3g} s of its timeout for the change, "
+        "because an earlier call ran out of time under this lock"
+    )

@@ -31,6 +31,7 @@ from kvraft_client._records.run_records import (
 from kvraft_client._results.keys import Entry
 from kvraft_client._results.locks import JobState
 from kvraft_client._wire.fences import Fence, as_lock_name
+from kvraft_client._wire.interruptions import pass_identity
 from kvraft_client._wire.requests import Data, as_key
 from kvraft_client.access import Grant
 from kvraft_client.errors import (
@@ -171,9 +172,11 @@ class AsyncOnce(ProcessLocal):
             await self._look(found)
             return
         await self.lock.__aenter__()
+        hold = self.lock.current_hold
+        assert hold is not None, "the lock was acquired"
         try:
             # Only the body is cancelled, because a cancelled write would hide its outcome.
-            await self.lock.suspend_cancellation(None)
+            scope, hold.scope = hold.scope, None
             found = await self._persist(partial(self._client.get, self.marker))
             if await self._persist(partial(self._may_run, found)):
                 begun = self._client._new_run_record(self.lock.token)  # noqa: SLF001 - same module
@@ -182,7 +185,8 @@ class AsyncOnce(ProcessLocal):
                 # The response can be a replay or arrive late, after another client has taken the
                 # lock and finished the job.
                 await self._persist(self.lock.check)
-                self.lock.resume_cancellation()
+                _ = self.lock.fences  # Raises LockLost.
+                hold.scope = scope
                 self._due, self.state = True, "running"
         except BaseException as error:
             await self.lock.__aexit__(type(error), error, None)
@@ -258,9 +262,13 @@ class AsyncOnce(ProcessLocal):
         trace: TracebackType | None,
     ) -> None:
         try:
-            if await self.lock.suspend_cancellation(error):
+            if (hold := self.lock.current_hold) is not None and await hold.end_scope(error):
                 _ = self.lock.fences  # Raises LockLost.
             await self._record_end(error)
+        except BaseException as failure:
+            pass_identity(error, failure)
+            kind, error, trace = type(failure), failure, failure.__traceback__
+            raise
         finally:
             await self.lock.__aexit__(kind, error, trace)
 

@@ -11,6 +11,7 @@ from kvraft_client._sync.leases import POLL_S, Lease, LeaseKeeper
 from kvraft_client._backends import threads as backend
 from kvraft_client._process.pickling import ProcessLocal
 from kvraft_client._process.reentry import BlockGuard
+from kvraft_client._wire.interruptions import pass_identity
 from kvraft_client._wire.requests import Data, as_bytes, as_key, as_ttl_ms
 from kvraft_client.errors import ClientClosed, KvraftError
 
@@ -64,15 +65,19 @@ class Announcement(ProcessLocal):
     ) -> None:
         """Delete the key."""
         self._stopping.set()
-        if self._repeating is not None:
-            self._repeating.stop()
-        lease = self._put_in_place(None)
-        if lease is not None:
-            lease.off_over(self._lease_over)
-            _end(lease)
+        try:
+            if self._repeating is not None:
+                self._repeating.stop()
+            lease = self._put_in_place(None)
+            if lease is not None:
+                lease.off_over(self._lease_over)
+                _end(lease)
+        except BaseException as replacement:
+            pass_identity(error, replacement)
+            raise
 
     def _announce(self) -> None:
-        lease = Lease(self._caller, self._keeper, self._ttl)
+        lease = Lease(self._caller, self._keeper, ttl_ms=as_ttl_ms(self._ttl))
         lease.__enter__()
         try:
             self._write(lease)

@@ -4,7 +4,7 @@
 from collections.abc import Callable
 from itertools import count
 
-from kvraft_client._sync.caller import Caller
+from kvraft_client._sync.caller import Caller, Result
 from kvraft_client._backends import threads as backend
 from kvraft_client._config.connection import CLOSE_TIMEOUT_S
 from kvraft_client._policy.outage import CleanupDeadline
@@ -20,6 +20,8 @@ class Cleanup:
         self._deadline = CleanupDeadline(caller.config.timeout_s)
         self._numbers = count()
         self._open: dict[int, backend.Task | None] = {}
+        self._owed: dict[backend.Event, float] = {}
+        """The end and the deadline of each cleanup that `await_briefly` has started."""
         self._awaited: list[backend.Event] = []
         """One event for each thread or task that waits for all cleanup to finish. Waiters do not
         share an event, because Ctrl-C in one waiter could leave the event's internal lock held.
@@ -30,18 +32,18 @@ class Cleanup:
         with self._caller.lock:
             return self._deadline.left_s(self._caller.now(), self._caller.monitor.responses)
 
-    def attempt(self, send: Callable[[float], object]) -> bool:
-        """Call `send(timeout)` with the time that is left for cleanup, and raise its error.
+    def attempt(self, send: Callable[[float], Result]) -> Result | None:
+        """Call `send(timeout)` with the time that is left for cleanup, and return its result.
 
-        Return False without a call if earlier cleanup has used up that time in the present outage.
+        Return None without a call if earlier cleanup has used up that time in the present outage.
         """
         check_not_finalizing()  # No thread could continue the cleanup either.
         caller, begun, limit_s = self._caller, self._caller.now(), self.left_s()
         if limit_s <= 0:
-            return False
+            return None
         number = self._opened()
         try:
-            send(limit_s)
+            return send(limit_s)
         except KvraftError as error:
             if is_outage(error):
                 with caller.lock:
@@ -49,7 +51,29 @@ class Cleanup:
             raise
         finally:
             self._closed(number)
-        return True
+
+    def await_briefly(self, work: Callable[[], None], most_s: float) -> None:
+        """Run cleanup in the background, and wait for at most `most_s` seconds. `close` waits for
+        the rest.
+        """
+        if self._caller.config.simulated is not None:
+            backend.shielded(work)  # The race finder's replay strings count this call.
+            return
+        done = backend.Event()
+
+        def run() -> None:
+            try:
+                work()
+            finally:
+                del self._owed[done]
+                done.set()
+
+        self._owed[done] = self._caller.now() + self.left_s()
+        try:
+            self.later(run)
+        except KvraftError:  # The process cannot start another thread.
+            run()
+        backend.wait(done, most_s)
 
     def later(self, work: Callable[[], None]) -> None:
         """Run cleanup in the background."""
@@ -72,9 +96,8 @@ class Cleanup:
                 self._open[number] = task
 
     def _opened(self) -> int:
-        with self._caller.lock:
-            number = next(self._numbers)
-            self._open[number] = None
+        number = next(self._numbers)
+        self._open[number] = None
         return number
 
     def _closed(self, number: int) -> None:
@@ -102,4 +125,6 @@ class Cleanup:
 
     def close(self) -> None:
         """Wait briefly for pending cleanup."""
+        for done, deadline in self._owed.copy().items():
+            backend.wait(done, deadline - self._caller.now())
         self.settled(CLOSE_TIMEOUT_S)

@@ -15,10 +15,13 @@ from kvraft.v1 import kv_pb2
 from kvraft_client._arguments.conversions import plain_bytes
 from kvraft_client._arguments.misuse import warn
 from kvraft_client._sync.caller import Answered
+from kvraft_client._sync.lock_hold import LockHold
 from kvraft_client._sync.locks import Lock, LockMethods, Names
+from kvraft_client._policy.holds import Event
 from kvraft_client._results.keys import Entry
 from kvraft_client._wire.fences import FenceLike, fences_of, is_fence, with_fence
-from kvraft_client._wire.requests import Data, as_key, identity_from, note_cancelled
+from kvraft_client._wire.interruptions import note_identity
+from kvraft_client._wire.requests import Data, as_key, identity_from
 from kvraft_client._wire.responses import optional_entry
 from kvraft_client._wire.rpc import Method
 from kvraft_client.errors import NotApplied
@@ -66,20 +69,25 @@ class CommitLock:
         else:
             self._lock = client.lock(lock, wait=None if timeout is None else inf, timeout=timeout)
         self._lock.dedicate(self._caller)
-        self._wait_s: float | None = None
-        self._applied: kv_pb2.Identity | None = None
-        """The request ID of the commit, once that has been applied."""
+        self.names, self.has_own_wait = self._lock.names, self._lock.options.has_own_wait
+        self._sent: kv_pb2.TxnRequest | kv_pb2.CompareAndSetRequest | None = None
+        """The commit, unless it is known to have changed nothing."""
 
-    def limit_wait(self, wait_s: float) -> bool:
-        """Limit the wait for the lock. Return False instead if the lock has its own `wait`."""
-        if not self._lock.has_own_wait:
-            self._wait_s = wait_s
-        return not self._lock.has_own_wait
+    def limit_wait(self, wait_s: float) -> None:
+        """Replace the lock's `wait`."""
+        options = self._lock.options
+        patience_s = min(RESPONSE_S, options.patience_s)
+        self._lock.options = options._replace(wait_s=wait_s, patience_s=patience_s)
+
+    @property
+    def _hold(self) -> LockHold:
+        assert self._lock.current_hold is not None, "the lock was acquired"
+        return self._lock.current_hold
 
     def __enter__(self) -> Self:
         lock = self._lock
         lock.dedicate(self._caller)  # The program may have acquired the lock object meanwhile.
-        lock.prepare(self._reads, self._wait_s, RESPONSE_S)
+        lock.options = lock.options._replace(reads=self._reads)
         lock.__enter__()
         return self
 
@@ -92,15 +100,20 @@ class CommitLock:
         try:
             self._lock.__exit__(kind, error, trace)
         except BaseException as interruption:
-            # Without a request ID, a cancellation would mean that the write was never sent.
-            if self._applied is not None and (identity := identity_from(self._applied)):
-                note_cancelled(interruption, identity)
+            self._note_commit(interruption)
             raise
+        if error is not None:
+            self._note_commit(error)
+
+    def _note_commit(self, error: BaseException) -> None:
+        """Without a request ID, an interruption would mean that the write was never sent."""
+        if self._sent is not None:
+            note_identity(error, identity_from(self._sent.identity))
 
     def take_entries(self) -> GrantedEntries | None:
         """Return the entries of the grant, if it has any. They serve only the first attempt."""
         reads, self._reads = self._reads, ()
-        if not reads or not (grant := self._lock.grant).granted.results:
+        if not reads or not (grant := self._hold.request.response).granted.results:
             return None
         entries = [optional_entry(each, grant.header.cluster_id) for each in grant.granted.results]
         return GrantedEntries(dict(zip(reads, entries, strict=True)), grant.header)
@@ -116,19 +129,24 @@ class CommitLock:
         """Send a write under the lock, as `Mutations.send` does. A write that succeeds ends the
         hold. After any other outcome, the lock is kept for a retry or for the end of the block.
         """
-        lock = self._lock
+        lock, hold = self._lock, self._hold
         if fence is not None and not fences_of(fence):
             warn("fence= is empty, so only lock= protects this write: pass a lock that you hold")
         fence = with_fence(lock, fence)
-        request.release.CopyFrom(lock.commit_started())
+        request.release.lock, request.release.end_lease = self.names[0], hold.options.lease is None
+        hold.on(Event.SEND_COMMIT)
+        self._sent = request
         try:
             answer = self._mutations.send(method, request, fence=fence, **options)
         except NotApplied:
-            lock.commit_failed()
+            self._rejected()
             raise
         if answer.result.succeeded:
-            self._applied = request.identity
-            lock.commit_applied(released=answer.result.released)
+            hold.on(Event.APPLY_AND_FREE if answer.result.released else Event.APPLY_COMMIT)
         else:
-            lock.commit_failed()
+            self._rejected()
         return answer
+
+    def _rejected(self) -> None:
+        self._sent = None
+        self._hold.on(Event.REJECT_COMMIT)

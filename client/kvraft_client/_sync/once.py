@@ -32,6 +32,7 @@ from kvraft_client._records.run_records import (
 from kvraft_client._results.keys import Entry
 from kvraft_client._results.locks import JobState
 from kvraft_client._wire.fences import Fence, as_lock_name
+from kvraft_client._wire.interruptions import pass_identity
 from kvraft_client._wire.requests import Data, as_key
 from kvraft_client.access import Grant
 from kvraft_client.errors import (
@@ -172,9 +173,11 @@ class Once(ProcessLocal):
             self._look(found)
             return
         self.lock.__enter__()
+        hold = self.lock.current_hold
+        assert hold is not None, "the lock was acquired"
         try:
             # Only the body is cancelled, because a cancelled write would hide its outcome.
-            self.lock.suspend_cancellation(None)
+            scope, hold.scope = hold.scope, None
             found = self._persist(partial(self._client.get, self.marker))
             if self._persist(partial(self._may_run, found)):
                 begun = self._client._new_run_record(self.lock.token)  # noqa: SLF001 - same module
@@ -183,7 +186,8 @@ class Once(ProcessLocal):
                 # The response can be a replay or arrive late, after another client has taken the
                 # lock and finished the job.
                 self._persist(self.lock.check)
-                self.lock.resume_cancellation()
+                _ = self.lock.fences  # Raises LockLost.
+                hold.scope = scope
                 self._due, self.state = True, "running"
         except BaseException as error:
             self.lock.__exit__(type(error), error, None)
@@ -259,9 +263,13 @@ class Once(ProcessLocal):
         trace: TracebackType | None,
     ) -> None:
         try:
-            if self.lock.suspend_cancellation(error):
+            if (hold := self.lock.current_hold) is not None and hold.end_scope(error):
                 _ = self.lock.fences  # Raises LockLost.
             self._record_end(error)
+        except BaseException as failure:
+            pass_identity(error, failure)
+            kind, error, trace = type(failure), failure, failure.__traceback__
+            raise
         finally:
             self.lock.__exit__(kind, error, trace)
 

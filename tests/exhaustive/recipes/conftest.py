@@ -7,6 +7,7 @@ import pytest
 
 from kvraft_client.testing import find_races
 from kvraft_client.testing.races.faults import FaultName
+from tests.support.client.thread_starts import locked_thread_starts  # noqa: F401 - a fixture
 
 FAULTS = get_args(FaultName)
 

@@ -140,16 +140,16 @@ def test_a_grant_with_a_long_or_shared_lease_needs_a_confirmation():
     assert acquisition(own_ttl_s=None).needs_confirm
 
 
-def test_a_loss_is_reported_once_and_final():
+def test_a_loss_is_final():
     one = acquisition()
-    assert not one.lost()  # what was never held cannot be lost
+    one.lost()
+    assert one.phase is Phase.ASKING  # what was never held cannot be lost
     one.answered(GRANTED, 100.0)
 
-    assert one.lost()
-    assert not one.lost()
+    one.lost()
     one.confirmed()
     assert one.phase is Phase.LOST
-    assert not one.released()
+    one.released()
     assert one.phase is Phase.LOST
 
 
@@ -157,9 +157,8 @@ def test_a_released_lock_cannot_be_lost():
     one = acquisition()
     one.answered(GRANTED, 100.0)
 
-    assert one.released()
-    assert not one.released()
-    assert not one.lost()
+    one.released()
+    one.lost()
     assert one.phase is Phase.RELEASED
 
 

@@ -21,7 +21,7 @@ HOUR_S = 3_600.0
 @pytest.fixture(autouse=True)
 def started(monkeypatch):
     """The standby threads of this test. The threads of a long lease never wake by themselves."""
-    for module in "_sync.leases", "_sync.locks", "_async.leases":
+    for module in "_sync.leases", "_sync.lock_hold", "_async.leases":
         monkeypatch.setattr(f"kvraft_client.{module}.POLL_S", 600.0)
     threads, start, dismiss = [], standby.start, standby.dismiss_idle
 

@@ -55,7 +55,7 @@ def test_a_client_does_not_move_to_another_cluster(mixed, connect):
 
 def test_status_and_hash_name_the_endpoint_of_another_cluster(mixed, connect, monkeypatch):
     for kind in ("sync", "async"):
-        monkeypatch.setattr(f"kvraft_client._{kind}.client.STATUS_TIMEOUT_S", 20.0)
+        monkeypatch.setattr(f"kvraft_client._{kind}.cluster.STATUS_TIMEOUT_S", 20.0)
     first, _, staging = mixed
     kv = connect(staging, *mixed[:2])
     named = f"{staging.endpoint} is in a different cluster than {first.endpoint}"

@@ -1,0 +1,200 @@
+"""A granted lock, from its grant until its release. `_policy.holds` has the states."""
+# ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
+
+import logging
+from functools import partial
+
+from kvraft.v1 import lock_pb2
+from kvraft_client._async.acquiring import LockAcquirer, LockOptions
+from kvraft_client._async.caller import Caller
+from kvraft_client._async.leases import POLL_S, AsyncLease, LeaseKeeper
+from kvraft_client._backends import aio as backend
+from kvraft_client._policy.holds import HOLDING, TRANSITIONS, UNANSWERED, UNCOMMITTED, Event, State
+from kvraft_client._policy.leases import LeaseState
+from kvraft_client._policy.locks import Phase
+from kvraft_client._wire.fences import Fence, fence_protos
+from kvraft_client._wire.rpc import CHECK_FENCE
+from kvraft_client.errors import ClientClosed, KvraftError
+
+_LOG = logging.getLogger("kvraft_client")
+_RELEASED = "it was released"
+UNANSWERED_RELEASE_S = 1.0
+"""Maximum wait for the release after a cancelled or unanswered commit, whose caller has no time
+left. The release then continues in the background.
+"""
+
+
+class LockHold:
+    """Owns a granted lock: its state, its periodic checks, and its release."""
+
+    why = _RELEASED
+    """The reason why the lock is not held, once that is so."""
+    scope: backend.CancelScope | None = None
+    """The block that a loss cancels."""
+    _state = State.HELD
+    _fences: tuple[Fence, ...] = ()
+    _lease: AsyncLease | None = None
+    """The lease object that keeps the lock alive, until that lease is known to have ended."""
+    _checks: backend.Task | None = None
+
+    def __init__(
+        self,
+        caller: Caller,
+        keeper: LeaseKeeper,
+        request: LockAcquirer,
+        options: LockOptions,
+        lost: backend.Event,
+    ) -> None:
+        self._caller, self._keeper, self._lost = caller, keeper, lost
+        self.request, self.options = request, options
+        self._stopping = backend.Event()
+
+    def start(self) -> None:
+        """Start watching for the loss of the lock that the request was granted."""
+        request, interval_s = self.request, POLL_S
+        assert request.granted is not None, "the lock was acquired"
+        own, cluster_id = request.own_lease, request.cluster_id
+        lease = self._lease = self.options.shared_lease if own is None else own
+        self._fences = tuple(Fence(*each).of(cluster_id) for each in request.granted.fences)
+        if lease is not None:
+            lease.on_over(self._lease_over)
+            interval_s = lease.ttl / 2
+        if own is not None:
+            self._keeper.watchdog.keep(own)
+        poll = partial(self._poll, self._caller.now(), interval_s)
+        self._checks = backend.Task(poll, "kvraft-lock-check", min(interval_s, POLL_S))
+
+    def fences(self) -> tuple[Fence, ...]:
+        """Return the name and fencing token of each lock, or nothing if the lock is not held."""
+        if (lease := self._lease) is not None and lease.state is LeaseState.LOST:
+            self._lease_over()  # Another thread may not have reached the lease's callback yet.
+        return self._fences if self._state in HOLDING else ()
+
+    def on(self, event: Event, why: str = _RELEASED) -> State:
+        """Make one transition with all its local effects, and return the previous state."""
+        request = self.request
+        with self._caller.lock:
+            # No call separates the test from the assignment, so no signal handler runs in between.
+            before = self._state
+            if event not in TRANSITIONS[before]:
+                return before
+            state = self._state = TRANSITIONS[before][event]
+            if request.own_lease is not None:
+                request.own_lease.is_ending = state not in UNCOMMITTED
+            if state is State.LOST:
+                self._caller.metrics.locks_lost += 1
+            if event is Event.LOSE:
+                self.why = why
+                request.policy.lost()
+                self._lost.set()
+                self._stopping.set()
+            elif state in (State.COMMITTED, State.FREED):
+                self.why = why
+                request.policy.committed()
+        if state is State.CLOSED:
+            self._close()
+        elif state is State.LOST:
+            _LOG.warning("lock %s is lost: %s", self.options.label, self.why)
+            if self.scope is not None:
+                self.scope.cancel()
+        return before
+
+    def _close(self) -> None:
+        """End the checks and renewals. `release` repeats this after an interruption."""
+        self.request.policy.released()
+        self._lost.set()
+        self._stopping.set()
+        if self._checks is not None:
+            self._checks.forget()
+        if (lease := self._lease) is not None:
+            lease.off_over(self._lease_over)
+        self.request.end()
+
+    def _lease_over(self) -> None:
+        if self.on(Event.LOSE, "its lease has expired or was revoked") is not State.CLOSED:
+            self._lease = None
+
+    def stale(self) -> None:
+        """Record that the store has rejected the lock's fencing token."""
+        self.on(Event.LOSE, "the store reports that it was released or has expired")
+
+    async def verify(self, timeout: float | None = None) -> bool:
+        """Return whether the lock is held, both by the local clock and in the store."""
+        if not (fences := self.fences()):
+            return False
+        request = lock_pb2.CheckFenceRequest(fence=fence_protos(fences[:1])[0])
+        answer = (await self._caller.call(CHECK_FENCE, request, timeout=timeout)).result
+        if answer.held and answer.header.cluster_id == fences[0].cluster_id:
+            return True
+        self.stale()
+        return False
+
+    async def end_scope(self, error: BaseException | None) -> bool:
+        """Switch `cancel_on_loss` off. Return whether a loss has cancelled the block, which has
+        ended with `error`.
+        """
+        scope, self.scope = self.scope, None
+        if scope is None or not await scope.absorb(error):
+            return False
+        # A candidate may have caught the cancellation, and been elected again.
+        return error is not None or self.request.policy.phase is Phase.LOST
+
+    async def release(self, most_s: float | None = None) -> None:
+        """Release the lock, even if the caller is cancelled. Wait for at most `most_s` seconds."""
+        try:
+            before = self.on(Event.RELEASE)
+            if before is State.FREED:
+                if (shared := self.options.shared_lease) is not None:
+                    shared.foreign_locks.pop(self.request.key, None)
+            elif before is not State.CLOSED:
+                send = partial(self._send_release, before)
+                if before in UNANSWERED:
+                    most_s = UNANSWERED_RELEASE_S
+                if most_s is None:
+                    await backend.shielded(send)
+                else:
+                    await self._keeper.cleanup.await_briefly(send, most_s)
+        except backend.INTERRUPTS:
+            self.on(Event.RELEASE)
+            self._close()
+            self.request.cancel()
+            raise
+
+    async def _send_release(self, before: State) -> None:
+        if await self.request.release() is not False or before not in UNCOMMITTED:
+            return
+        # Another client has released the lock, so this release has not reached the lease's keys.
+        own = self.request.own_lease
+        if own is not None and own is self._lease and (renewed_at := own.renewed_at) is not None:
+            left_s = renewed_at + own.ttl - self._caller.now()
+            if left_s > 0:
+                await own.revoke_dropped(left_s)
+
+    async def _poll(self, granted_at: float, interval_s: float) -> None:
+        """Periodically ask the store whether the lock is still held.
+
+        Lease renewals are not enough, because another client can release the lock without revoking
+        its lease. If the application passed the lease as an ID, these polls are also the only way
+        to detect the lease's expiry, so they are more frequent.
+        """
+        wait_s, label = granted_at + interval_s - self._caller.now(), self.options.label
+        ended: str | None = None
+        while not await backend.wait(self._stopping, wait_s):
+            wait_s = interval_s
+            if not ended and (ended := self.request.taker.ended()):
+                _LOG.log(
+                    logging.DEBUG if self.options.is_of_process else logging.WARNING,
+                    "lock %s is still held, but thread %s, which acquired it, has exited: other "
+                    "clients cannot acquire the lock until you call lock.release() or close this "
+                    "client",
+                    label,
+                    ended,
+                )
+            try:
+                if not await self.verify():
+                    return
+            except ClientClosed:
+                self.on(Event.LOSE, "the client was closed")
+                return
+            except KvraftError as failed:
+                _LOG.debug("could not check whether lock %s is still held: %s", label, failed)
