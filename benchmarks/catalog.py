@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from benchmarks.size import churn, large_store, leases, overload, pairs, watches
+from benchmarks.size import churn, fleet, large_store, leases, overload, pairs, watches
 from benchmarks.speed import (
     access,
     checker,
@@ -35,6 +35,7 @@ _SPEED = {
 }
 _SIZE = {
     "watches": watches.PART,
+    "fleet": fleet.PART,
     "leases": leases.PART,
     "busy": leases.BUSY,
     "overload": overload.PART,

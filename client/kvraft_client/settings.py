@@ -302,7 +302,7 @@ class Settings(Mapping[str, str]):
 
         The value is 0 while the cache is up to date, and infinity if the settings were never
         loaded. The cache counts as stale during an outage, or if its background thread has stalled
-        for 5 s.
+        for 5 s. A silent node counts as an outage once its heartbeat is about 2 s late.
         """
         copy = self._copy if self._copy.watched_by == getpid() else self._prepared_copy()
         age_s = boot_time() - copy.fresh_at
@@ -570,7 +570,16 @@ class _WatchedCopy(_Copy):
     def _follow(self, watch: Watch, request: int) -> None:
         changes: list[Event] = []
         while request == self._requested and not self._is_closed:
-            event = watch.next(timeout=HEARTBEAT_S)
+            try:
+                event = watch.next(timeout=HEARTBEAT_S)
+            finally:
+                if stale_s := watch.stale_s:
+                    self.fresh_at = min(self.fresh_at, boot_time() - stale_s)
+            if stale_s and (outage := watch.outage) is not None:
+                self._failed(outage)
+                continue
+            if self.is_cut_off:  # The watch has recovered, but may still be catching up.
+                return
             if boot_time() - self.fresh_at > STALL_S:
                 # The watch thread has not run for several seconds, so the watch may have missed
                 # events. Reload all settings.

@@ -24,6 +24,7 @@ from kvraft.api.native.backlog import BacklogService
 from kvraft.api.native.backlog_index import BacklogIndex
 from kvraft.api.native.backups import Backups
 from kvraft.api.native.cluster import ClusterService, HostStatus
+from kvraft.api.native.heartbeats import Heartbeats
 from kvraft.api.native.keys import KeyValueService
 from kvraft.api.native.leases import LeaseService
 from kvraft.api.native.locks import LockService
@@ -130,7 +131,9 @@ class Services:
         self.capacity.add(self._usage)
         requests, slices = requests or RequestLimits(), SliceQueue(node.scheduler)
         self.calls = calls = Calls(self.gateway, requests, limits, self.buffers, slices)
-        self._leases, self.pipelines = LeaseService(calls), Pipelines(calls, self.traffic)
+        heartbeats = Heartbeats(node, limits, self.gateway)
+        self._leases = LeaseService(calls)
+        self.pipelines = Pipelines(calls, self.traffic, heartbeats)
         self.backups = Backups(calls, node)
         cluster = ClusterService(calls, node, self.host_status)
         self.member_watches = cluster.member_watches
@@ -141,11 +144,11 @@ class Services:
             keys=KeyValueService(calls),
             pipelines=self.pipelines,
             leases=self._leases,
-            locks=LockService(calls),
+            locks=LockService(calls, heartbeats),
             sessions=SessionService(calls),
             cluster=cluster,
             backups=self.backups,
-            watches=WatchService(calls, self.watch_gate),
+            watches=WatchService(calls, self.watch_gate, heartbeats),
             access=AccessService(calls, node, self.logins),
             backlog=BacklogService(calls, self.backlog),
         )

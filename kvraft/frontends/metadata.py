@@ -68,7 +68,7 @@ def context_of(  # noqa: PLR0917 - the parts of a call
         elif key in method.metadata_keys or key == FENCE_KEY:
             declared.append((str(key), str(value)))
     try:
-        if declared and not method.metadata_keys:
+        if declared and FENCE_KEY not in method.metadata_keys and FENCE_KEY in dict(declared):
             raise invalid(
                 f"{FENCE_KEY}: only for the etcd API; set `fences` in the request instead"
             )

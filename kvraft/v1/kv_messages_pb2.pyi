@@ -85,6 +85,16 @@ class ResponseHeader(_message.Message):
     filtered: bool
     def __init__(self, cluster_id: _Optional[int] = ..., node: _Optional[str] = ..., revision: _Optional[int] = ..., raft_term: _Optional[int] = ..., replayed: bool = ..., reply_omitted: bool = ..., age_ms: _Optional[int] = ..., filtered: bool = ...) -> None: ...
 
+class Heartbeat(_message.Message):
+    __slots__ = ("node", "raft_term", "interval_ms")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    RAFT_TERM_FIELD_NUMBER: _ClassVar[int]
+    INTERVAL_MS_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    raft_term: int
+    interval_ms: int
+    def __init__(self, node: _Optional[str] = ..., raft_term: _Optional[int] = ..., interval_ms: _Optional[int] = ...) -> None: ...
+
 class Entry(_message.Message):
     __slots__ = ("key", "value", "create_revision", "mod_revision", "version", "lease_id", "value_omitted")
     KEY_FIELD_NUMBER: _ClassVar[int]

@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 from kvraft.v1.kv_messages_pb2 import ResponseHeader as ResponseHeader
+from kvraft.v1.kv_messages_pb2 import Heartbeat as Heartbeat
 from kvraft.v1.kv_messages_pb2 import Entry as Entry
 from kvraft.v1.kv_messages_pb2 import Literal as Literal
 from kvraft.v1.kv_messages_pb2 import Clause as Clause
@@ -85,10 +86,12 @@ CONSISTENCY_LINEARIZABLE: _kv_messages_pb2.Consistency
 CONSISTENCY_SERIALIZABLE: _kv_messages_pb2.Consistency
 
 class PipelineRequest(_message.Message):
-    __slots__ = ("calls",)
+    __slots__ = ("calls", "ping")
     CALLS_FIELD_NUMBER: _ClassVar[int]
+    PING_FIELD_NUMBER: _ClassVar[int]
     calls: _containers.RepeatedCompositeFieldContainer[PipelineCall]
-    def __init__(self, calls: _Optional[_Iterable[_Union[PipelineCall, _Mapping]]] = ...) -> None: ...
+    ping: bool
+    def __init__(self, calls: _Optional[_Iterable[_Union[PipelineCall, _Mapping]]] = ..., ping: bool = ...) -> None: ...
 
 class PipelineCall(_message.Message):
     __slots__ = ("id", "timeout_ms", "get", "list", "put", "delete", "compare_and_set", "update", "txn", "grant", "revoke", "keep_alive", "open", "close", "resolve", "acquire", "confirm", "release", "check_fence")
@@ -133,10 +136,12 @@ class PipelineCall(_message.Message):
     def __init__(self, id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., get: _Optional[_Union[_kv_messages_pb2.GetRequest, _Mapping]] = ..., list: _Optional[_Union[_kv_messages_pb2.ListRequest, _Mapping]] = ..., put: _Optional[_Union[_kv_messages_pb2.PutRequest, _Mapping]] = ..., delete: _Optional[_Union[_kv_messages_pb2.DeleteRequest, _Mapping]] = ..., compare_and_set: _Optional[_Union[_kv_messages_pb2.CompareAndSetRequest, _Mapping]] = ..., update: _Optional[_Union[_kv_messages_pb2.UpdateRequest, _Mapping]] = ..., txn: _Optional[_Union[_kv_messages_pb2.TxnRequest, _Mapping]] = ..., grant: _Optional[_Union[_lease_pb2.GrantRequest, _Mapping]] = ..., revoke: _Optional[_Union[_lease_pb2.RevokeRequest, _Mapping]] = ..., keep_alive: _Optional[_Union[_lease_pb2.KeepAliveRequest, _Mapping]] = ..., open: _Optional[_Union[_session_pb2.OpenRequest, _Mapping]] = ..., close: _Optional[_Union[_session_pb2.CloseRequest, _Mapping]] = ..., resolve: _Optional[_Union[_session_pb2.ResolveRequest, _Mapping]] = ..., acquire: _Optional[_Union[_lock_pb2.AcquireRequest, _Mapping]] = ..., confirm: _Optional[_Union[_lock_pb2.ConfirmRequest, _Mapping]] = ..., release: _Optional[_Union[_lock_pb2.ReleaseRequest, _Mapping]] = ..., check_fence: _Optional[_Union[_lock_pb2.CheckFenceRequest, _Mapping]] = ...) -> None: ...
 
 class PipelineResponse(_message.Message):
-    __slots__ = ("replies",)
+    __slots__ = ("replies", "heartbeat")
     REPLIES_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     replies: _containers.RepeatedCompositeFieldContainer[PipelineReply]
-    def __init__(self, replies: _Optional[_Iterable[_Union[PipelineReply, _Mapping]]] = ...) -> None: ...
+    heartbeat: _kv_messages_pb2.Heartbeat
+    def __init__(self, replies: _Optional[_Iterable[_Union[PipelineReply, _Mapping]]] = ..., heartbeat: _Optional[_Union[_kv_messages_pb2.Heartbeat, _Mapping]] = ...) -> None: ...
 
 class PipelineReply(_message.Message):
     __slots__ = ("id", "more", "error", "get", "list", "put", "delete", "compare_and_set", "update", "txn", "grant", "revoke", "keep_alive", "open", "close", "resolve", "acquire", "confirm", "release", "check_fence")

@@ -60,16 +60,18 @@ class AcquireRequest(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., names: _Optional[_Iterable[bytes]] = ..., mode: _Optional[_Union[LockMode, str]] = ..., capacity: _Optional[int] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., max_hold_ms: _Optional[int] = ..., reads: _Optional[_Iterable[bytes]] = ..., must_understand: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AcquireResponse(_message.Message):
-    __slots__ = ("header", "queued", "granted", "ended")
+    __slots__ = ("header", "queued", "granted", "ended", "heartbeat")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     QUEUED_FIELD_NUMBER: _ClassVar[int]
     GRANTED_FIELD_NUMBER: _ClassVar[int]
     ENDED_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     queued: Queued
     granted: Granted
     ended: AcquisitionEnd
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., queued: _Optional[_Union[Queued, _Mapping]] = ..., granted: _Optional[_Union[Granted, _Mapping]] = ..., ended: _Optional[_Union[AcquisitionEnd, str]] = ...) -> None: ...
+    heartbeat: _kv_messages_pb2.Heartbeat
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., queued: _Optional[_Union[Queued, _Mapping]] = ..., granted: _Optional[_Union[Granted, _Mapping]] = ..., ended: _Optional[_Union[AcquisitionEnd, str]] = ..., heartbeat: _Optional[_Union[_kv_messages_pb2.Heartbeat, _Mapping]] = ...) -> None: ...
 
 class Queued(_message.Message):
     __slots__ = ("place", "position", "holders", "lease_id")

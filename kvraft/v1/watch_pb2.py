@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from kvraft.v1 import kv_messages_pb2 as kvraft_dot_v1_dot_kv__messages__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kvraft/v1/watch.proto\x12\tkvraft.v1\x1a\x1bkvraft/v1/kv_messages.proto\"\xf0\x01\n\x0cWatchRequest\x12\r\n\x03key\x18\x01 \x01(\x0cH\x00\x12\x10\n\x06prefix\x18\x02 \x01(\x0cH\x00\x12$\n\x05range\x18\x03 \x01(\x0b\x32\x13.kvraft.v1.KeyRangeH\x00\x12\x1b\n\x0estart_revision\x18\x04 \x01(\x03H\x01\x88\x01\x01\x12\x10\n\x08previous\x18\x05 \x01(\x08\x12\x0f\n\x07no_puts\x18\x06 \x01(\x08\x12\x12\n\nno_deletes\x18\x07 \x01(\x08\x12\x18\n\x0bprogress_ms\x18\x08 \x01(\x05H\x02\x88\x01\x01\x42\x08\n\x06targetB\x11\n\x0f_start_revisionB\x0e\n\x0c_progress_ms\"\xc2\x01\n\x05\x45vent\x12\"\n\x04type\x18\x01 \x01(\x0e\x32\x14.kvraft.v1.EventType\x12\x1f\n\x05\x63\x61use\x18\x02 \x01(\x0e\x32\x10.kvraft.v1.Cause\x12\x1f\n\x05\x65ntry\x18\x03 \x01(\x0b\x32\x10.kvraft.v1.Entry\x12\'\n\x08previous\x18\x04 \x01(\x0b\x32\x10.kvraft.v1.EntryH\x00\x88\x01\x01\x12\x0f\n\x07time_ms\x18\x05 \x01(\x03\x12\x0c\n\x04user\x18\x06 \x01(\tB\x0b\n\t_previous\"n\n\rWatchResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12 \n\x06\x65vents\x18\x02 \x03(\x0b\x32\x10.kvraft.v1.Event\x12\x10\n\x08revision\x18\x03 \x01(\x03\"\xce\x01\n\x0eHistoryRequest\x12#\n\x06ranges\x18\x01 \x03(\x0b\x32\x13.kvraft.v1.KeyRange\x12\x31\n\x08position\x18\x02 \x01(\x0b\x32\x1a.kvraft.v1.HistoryPositionH\x00\x88\x01\x01\x12\x16\n\x0e\x61\x66ter_revision\x18\x03 \x01(\x03\x12\r\n\x05limit\x18\x04 \x01(\x05\x12\x1c\n\x0fmax_value_bytes\x18\x05 \x01(\x05H\x01\x88\x01\x01\x42\x0b\n\t_positionB\x12\n\x10_max_value_bytes\"0\n\x0fHistoryPosition\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x0b\n\x03key\x18\x02 \x01(\x0c\"\xc7\x01\n\x0fHistoryResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12 \n\x06\x65vents\x18\x02 \x03(\x0b\x32\x10.kvraft.v1.Event\x12-\n\x04next\x18\x03 \x01(\x0b\x32\x1a.kvraft.v1.HistoryPositionH\x00\x88\x01\x01\x12\x17\n\x0foldest_revision\x18\x04 \x01(\x03\x12\x16\n\x0eoldest_time_ms\x18\x05 \x01(\x03\x42\x07\n\x05_next*R\n\tEventType\x12\x1a\n\x16\x45VENT_TYPE_UNSPECIFIED\x10\x00\x12\x12\n\x0e\x45VENT_TYPE_PUT\x10\x01\x12\x15\n\x11\x45VENT_TYPE_DELETE\x10\x02*i\n\x05\x43\x61use\x12\x15\n\x11\x43\x41USE_UNSPECIFIED\x10\x00\x12\x11\n\rCAUSE_REQUEST\x10\x01\x12\x11\n\rCAUSE_EXPIRED\x10\x02\x12\x11\n\rCAUSE_REVOKED\x10\x03\x12\x10\n\x0c\x43\x41USE_FENCED\x10\x04\x32\x8e\x01\n\x0cWatchService\x12<\n\x05Watch\x12\x17.kvraft.v1.WatchRequest\x1a\x18.kvraft.v1.WatchResponse0\x01\x12@\n\x07History\x12\x19.kvraft.v1.HistoryRequest\x1a\x1a.kvraft.v1.HistoryResponseB\x14Z\x12kvraft/v1;kvraftv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kvraft/v1/watch.proto\x12\tkvraft.v1\x1a\x1bkvraft/v1/kv_messages.proto\"\xf0\x01\n\x0cWatchRequest\x12\r\n\x03key\x18\x01 \x01(\x0cH\x00\x12\x10\n\x06prefix\x18\x02 \x01(\x0cH\x00\x12$\n\x05range\x18\x03 \x01(\x0b\x32\x13.kvraft.v1.KeyRangeH\x00\x12\x1b\n\x0estart_revision\x18\x04 \x01(\x03H\x01\x88\x01\x01\x12\x10\n\x08previous\x18\x05 \x01(\x08\x12\x0f\n\x07no_puts\x18\x06 \x01(\x08\x12\x12\n\nno_deletes\x18\x07 \x01(\x08\x12\x18\n\x0bprogress_ms\x18\x08 \x01(\x05H\x02\x88\x01\x01\x42\x08\n\x06targetB\x11\n\x0f_start_revisionB\x0e\n\x0c_progress_ms\"\xc2\x01\n\x05\x45vent\x12\"\n\x04type\x18\x01 \x01(\x0e\x32\x14.kvraft.v1.EventType\x12\x1f\n\x05\x63\x61use\x18\x02 \x01(\x0e\x32\x10.kvraft.v1.Cause\x12\x1f\n\x05\x65ntry\x18\x03 \x01(\x0b\x32\x10.kvraft.v1.Entry\x12\'\n\x08previous\x18\x04 \x01(\x0b\x32\x10.kvraft.v1.EntryH\x00\x88\x01\x01\x12\x0f\n\x07time_ms\x18\x05 \x01(\x03\x12\x0c\n\x04user\x18\x06 \x01(\tB\x0b\n\t_previous\"\x97\x01\n\rWatchResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12 \n\x06\x65vents\x18\x02 \x03(\x0b\x32\x10.kvraft.v1.Event\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\'\n\theartbeat\x18\x04 \x01(\x0b\x32\x14.kvraft.v1.Heartbeat\"\xce\x01\n\x0eHistoryRequest\x12#\n\x06ranges\x18\x01 \x03(\x0b\x32\x13.kvraft.v1.KeyRange\x12\x31\n\x08position\x18\x02 \x01(\x0b\x32\x1a.kvraft.v1.HistoryPositionH\x00\x88\x01\x01\x12\x16\n\x0e\x61\x66ter_revision\x18\x03 \x01(\x03\x12\r\n\x05limit\x18\x04 \x01(\x05\x12\x1c\n\x0fmax_value_bytes\x18\x05 \x01(\x05H\x01\x88\x01\x01\x42\x0b\n\t_positionB\x12\n\x10_max_value_bytes\"0\n\x0fHistoryPosition\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x0b\n\x03key\x18\x02 \x01(\x0c\"\xc7\x01\n\x0fHistoryResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12 \n\x06\x65vents\x18\x02 \x03(\x0b\x32\x10.kvraft.v1.Event\x12-\n\x04next\x18\x03 \x01(\x0b\x32\x1a.kvraft.v1.HistoryPositionH\x00\x88\x01\x01\x12\x17\n\x0foldest_revision\x18\x04 \x01(\x03\x12\x16\n\x0eoldest_time_ms\x18\x05 \x01(\x03\x42\x07\n\x05_next*R\n\tEventType\x12\x1a\n\x16\x45VENT_TYPE_UNSPECIFIED\x10\x00\x12\x12\n\x0e\x45VENT_TYPE_PUT\x10\x01\x12\x15\n\x11\x45VENT_TYPE_DELETE\x10\x02*i\n\x05\x43\x61use\x12\x15\n\x11\x43\x41USE_UNSPECIFIED\x10\x00\x12\x11\n\rCAUSE_REQUEST\x10\x01\x12\x11\n\rCAUSE_EXPIRED\x10\x02\x12\x11\n\rCAUSE_REVOKED\x10\x03\x12\x10\n\x0c\x43\x41USE_FENCED\x10\x04\x32\x8e\x01\n\x0cWatchService\x12<\n\x05Watch\x12\x17.kvraft.v1.WatchRequest\x1a\x18.kvraft.v1.WatchResponse0\x01\x12@\n\x07History\x12\x19.kvraft.v1.HistoryRequest\x1a\x1a.kvraft.v1.HistoryResponseB\x14Z\x12kvraft/v1;kvraftv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,22 +33,22 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'kvraft.v1.watch_pb2', _glob
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'Z\022kvraft/v1;kvraftv1'
-  _globals['_EVENTTYPE']._serialized_start=1078
-  _globals['_EVENTTYPE']._serialized_end=1160
-  _globals['_CAUSE']._serialized_start=1162
-  _globals['_CAUSE']._serialized_end=1267
+  _globals['_EVENTTYPE']._serialized_start=1120
+  _globals['_EVENTTYPE']._serialized_end=1202
+  _globals['_CAUSE']._serialized_start=1204
+  _globals['_CAUSE']._serialized_end=1309
   _globals['_WATCHREQUEST']._serialized_start=66
   _globals['_WATCHREQUEST']._serialized_end=306
   _globals['_EVENT']._serialized_start=309
   _globals['_EVENT']._serialized_end=503
-  _globals['_WATCHRESPONSE']._serialized_start=505
-  _globals['_WATCHRESPONSE']._serialized_end=615
-  _globals['_HISTORYREQUEST']._serialized_start=618
-  _globals['_HISTORYREQUEST']._serialized_end=824
-  _globals['_HISTORYPOSITION']._serialized_start=826
-  _globals['_HISTORYPOSITION']._serialized_end=874
-  _globals['_HISTORYRESPONSE']._serialized_start=877
-  _globals['_HISTORYRESPONSE']._serialized_end=1076
-  _globals['_WATCHSERVICE']._serialized_start=1270
-  _globals['_WATCHSERVICE']._serialized_end=1412
+  _globals['_WATCHRESPONSE']._serialized_start=506
+  _globals['_WATCHRESPONSE']._serialized_end=657
+  _globals['_HISTORYREQUEST']._serialized_start=660
+  _globals['_HISTORYREQUEST']._serialized_end=866
+  _globals['_HISTORYPOSITION']._serialized_start=868
+  _globals['_HISTORYPOSITION']._serialized_end=916
+  _globals['_HISTORYRESPONSE']._serialized_start=919
+  _globals['_HISTORYRESPONSE']._serialized_end=1118
+  _globals['_WATCHSERVICE']._serialized_start=1312
+  _globals['_WATCHSERVICE']._serialized_end=1454
 # @@protoc_insertion_point(module_scope)

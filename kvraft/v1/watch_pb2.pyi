@@ -66,14 +66,16 @@ class Event(_message.Message):
     def __init__(self, type: _Optional[_Union[EventType, str]] = ..., cause: _Optional[_Union[Cause, str]] = ..., entry: _Optional[_Union[_kv_messages_pb2.Entry, _Mapping]] = ..., previous: _Optional[_Union[_kv_messages_pb2.Entry, _Mapping]] = ..., time_ms: _Optional[int] = ..., user: _Optional[str] = ...) -> None: ...
 
 class WatchResponse(_message.Message):
-    __slots__ = ("header", "events", "revision")
+    __slots__ = ("header", "events", "revision", "heartbeat")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     events: _containers.RepeatedCompositeFieldContainer[Event]
     revision: int
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., revision: _Optional[int] = ...) -> None: ...
+    heartbeat: _kv_messages_pb2.Heartbeat
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., revision: _Optional[int] = ..., heartbeat: _Optional[_Union[_kv_messages_pb2.Heartbeat, _Mapping]] = ...) -> None: ...
 
 class HistoryRequest(_message.Message):
     __slots__ = ("ranges", "position", "after_revision", "limit", "max_value_bytes")

@@ -11,7 +11,7 @@ from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_client import KvraftError, NoQuorum, OutcomeUnknown
 from kvraft_client._policy.silence import OVERDUE_S, STATUS_DUE_S, UNREACHABLE_PAUSE_S
-from tests.support.client.simulated_cluster import shipped_cluster
+from tests.support.client.simulated_cluster import put, shipped_cluster, watching
 
 
 @pytest.fixture
@@ -31,23 +31,6 @@ def streams(monkeypatch):
 
     monkeypatch.setattr(SimulatedCall, "begin", noted)
     return opened
-
-
-def watching(cluster, process, kv):
-    """Start a watch, and return it with the list of the values that it receives."""
-    watch, seen = kv.watch("k"), []
-
-    async def follow():
-        async for event in watch:
-            seen.append(event.entry.value)  # noqa: PERF401 - the test reads the list meanwhile
-
-    cluster.result(process.begin(watch.__aenter__))
-    process.begin(follow)
-    return watch, seen
-
-
-def put(cluster, process, kv, value="", limit=10.0):
-    return cluster.result(process.begin(lambda: kv.put("k", value)), limit)
 
 
 @pytest.mark.parametrize("of_leader", [True, False], ids=["leader", "follower"])
@@ -72,9 +55,6 @@ def test_a_watch_leaves_a_silent_node_as_soon_as_a_heartbeat_is_due(cluster, str
     process, kv = cluster.connect(first="A")
     watching(cluster, process, kv)
     cluster.world.lead("B")
-    streams.clear()
-    cluster.world.until(lambda: ("A", "Status") in streams, 2.0)
-    cluster.world.run(0.05)
     cluster.world["A"].pause()
     streams.clear()
     cluster.world.until(lambda: ("A", "Status") in streams, 1.0)
@@ -116,27 +96,12 @@ def test_a_second_silent_node_does_not_delay_the_evidence():
         cluster.world.until(lambda: seen == [b"news"], 1.5)
 
 
-def test_an_idle_client_sends_one_message_a_second_and_only_while_it_watches(cluster, streams):
-    def sent_in(seconds):
-        streams.clear()
-        cluster.world.run(seconds)
-        return streams
-
-    process, kv = cluster.connect()
-    put(cluster, process, kv)
-    assert sent_in(2.0) == []
-    watches = [watching(cluster, process, kv)[0] for _ in range(2)]
-    cluster.world.lead("B")
-    put(cluster, process, kv)
-    cluster.world.run(0.2)
-    put(cluster, process, kv)
-    watches.append(watching(cluster, process, kv)[0])
-    sent = sent_in(3.95)
-    assert set(sent) == {("A", "Status"), ("B", "Status")}
-    assert 3 <= len(sent) <= 4
-    for each in watches:
-        process.loop.run(each.close)
-    assert sent_in(2.0) == []
+def test_a_slow_connection_is_used_while_the_next_endpoint_is_tried(cluster):
+    process, kv = cluster.connect(first="A", timeout=3.0)
+    for link in cluster.world.front.links.values():
+        link.delay = (0.7, 0.7) if link.node == "A" else (5.0, 5.0)
+    kv._caller.uniform = lambda: 0.0  # The first probe gets its shortest limit, 1 s.
+    assert cluster.result(process.begin(lambda: kv.get("k"))) is None
 
 
 def test_a_watch_leaves_a_node_that_only_this_client_cannot_reach_but_not_twice_in_a_row(cluster):

@@ -26,6 +26,12 @@ def attempt_failed(error: grpc.RpcError, address: str) -> AttemptError:
     return failed
 
 
+def no_node_responded(address: str) -> AttemptError:
+    """Return the error of a call that has stopped waiting for a probe or a login."""
+    text = "no node responded in time"
+    return AttemptError(Failure("DEADLINE_EXCEEDED", text, address, sent=False))
+
+
 def session_expired(address: str) -> AttemptError:
     """Return the error for a request whose session was opened before the cluster was restored or
     recreated.
@@ -99,8 +105,7 @@ class SharedAttempts:
 
     async def _wait_for(self, question: _PendingAttempt, address: str, limit_s: float) -> bool:
         if not await backend.wait(question.over, limit_s):
-            text = "no node responded in time"
-            raise AttemptError(Failure("DEADLINE_EXCEEDED", text, address, sent=False))
+            raise no_node_responded(address)
         error = question.error
         if error is None or question.limit_s < limit_s / 2:
             return question.answered

@@ -31,6 +31,9 @@ class Replies(Protocol):
 class Stream(Protocol):
     """The responses to a call with its own gRPC stream."""
 
+    def read_ahead(self) -> None:
+        """Begin the next read, which consumes heartbeats until a response arrives."""
+
     async def arrives(self, timeout_s: float) -> bool:
         """Wait up to `timeout_s` seconds for a response or an error. Return False on timeout."""
 

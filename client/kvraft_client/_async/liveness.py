@@ -6,40 +6,48 @@ This module does the I/O; `_policy.silence` makes the decisions.
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import count
 from math import inf
-from sys import is_finalizing
-from weakref import WeakMethod
+from typing import Any
 
 import grpc
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client._async.monitor import EndpointMonitor, Source
 from kvraft_client._async.optional_tasks import OptionalTasks
+from kvraft_client._async.routes import Route, Routes, Streams
+from kvraft_client._backends import aio as backend
 from kvraft_client._policy.failures import Failure
+from kvraft_client._policy.heartbeats import Origin
 from kvraft_client._policy.silence import (
+    BACKOFF_SHORT_S,
     BALANCER_DIAL_S,
-    HEARTBEAT_S,
+    IDLE_CHECK_S,
     OVERDUE_S,
+    POLL_S,
+    ROUND_FIRST_S,
     STATUS_DUE_S,
     STATUS_LIMIT_S,
     STREAM_DIAL_S,
+    STRETCH_MAX,
+    UNANSWERED_S,
     UNREACHABLE_PAUSE_S,
     Doubt,
+    Patience,
+    Report,
     Verdict,
 )
-from kvraft_client._process.uwsgi import is_uwsgi_master
 from kvraft_client._wire.responses import report_from
 from kvraft_client._wire.rpc import STATUS
+from kvraft_client.errors import KvraftError
 
 _LOG = logging.getLogger("kvraft_client")
 _REQUEST = cluster_pb2.StatusRequest()
 
 
 class Liveness:
-    """Checks the endpoints of overdue calls, and sends heartbeats for watches and lock waits.
+    """Checks the nodes of overdue calls, and of watches and lock waits that miss a heartbeat.
 
     A client whose calls are answered promptly, and which has no stream, runs no task here. The
     client's lock protects all attributes.
@@ -48,35 +56,50 @@ class Liveness:
     def __init__(self, monitor: EndpointMonitor) -> None:
         self._monitor, self._state, self._channels = monitor, monitor.state, monitor.channels
         self._pinned: Counter[str] = Counter()
-        self._streams: dict[int, tuple[str, WeakMethod[Callable[[], None]]]] = {}
-        self._numbers = count(1)
-        self._doubts: dict[str, Doubt] = {}
+        self._routes = Routes(self._state, self._channels)
+        self._doubts: dict[Route, Doubt] = {}
         self._asked_at: dict[str, float] = {}
-        """The send time of the status request in flight to each endpoint."""
+        """The send time of the latest status request to each endpoint, while it is in flight."""
         self._tasks = OptionalTasks(self._state, self._channels.nesting, "kvraft liveness")
-        self._heart: int | None = None
-        """Identifies the task that sends the heartbeats. None if there is no such task."""
+        self._listener: int | None = None
+        """Identifies the task that looks for missed heartbeats. None if there is no such task."""
+        self._stretch = 1.0
         self._unreachable_at = -inf
+        self._for_silent, self._for_unanswered = Patience(2.0), Patience(1.25)
 
-    def follow(self, address: str, interrupt: Callable[[], None]) -> int:
-        """Keep checking the endpoint of a stream, and return a number for `unfollow`.
+    def follow(
+        self,
+        address: str,
+        stream: backend.Replies | backend.Stream[Any],
+        interrupt: Callable[[], None],
+    ) -> int:
+        """Keep checking the node of a stream, and return a number for `unfollow`.
 
         `interrupt` is the stream's method that fails its read. It does not keep the stream alive.
         """
-        if not self._is_enabled():
+        if not self._is_enabled() or stream.origin is None:
             return 0
         with self._state.lock:
-            number = next(self._numbers)
-            self._streams[number] = address, WeakMethod(interrupt)
-            if self._heart is None:
-                self._heart = number
-                self._tasks.add(partial(self._beat, number), partial(self._end_beats, number))
+            number = self._routes.add(address, stream.origin, interrupt)
+            if self._listener is None:
+                self._listener = number
+                self._tasks.add(partial(self._listen, number), partial(self._end_listening, number))
+            if not (route := self._routes.of(address, stream.origin)).node:
+                self._doubt(route, stretch=self._stretch, after_s=UNANSWERED_S * self._stretch)
         self._tasks.start()
         return number
 
     def unfollow(self, number: int) -> None:
         """Record that a stream has ended. This method takes no lock, so any code may call it."""
-        self._streams.pop(number, None)
+        self._routes.remove(number)
+
+    def is_cut_off(self, address: str, origin: Origin) -> bool:
+        """Return whether a stream's node has been silent or without a leader for some time."""
+        with self._state.lock:
+            doubt = self._doubts.get(self._routes.of(address, origin))
+            if doubt is None or doubt.is_cleared(origin.pulse.heard_at):
+                return False
+            return doubt.is_outage(self._state.now())
 
     @contextmanager
     def pinned(self, address: str) -> Iterator[None]:
@@ -92,151 +115,242 @@ class Liveness:
                 self._pinned[address] -= 1
 
     def check(self, address: str) -> None:
-        """Check the endpoint of an overdue call."""
-        if self._is_enabled():
-            with self._state.lock:
-                self._doubt(address)
-            self._tasks.start()
+        """Check the node of an overdue call."""
+        if not self._is_enabled():
+            return
+        state, routes = self._state, self._routes
+        with state.lock:
+            pipeline = routes.pipeline(address)
+            route = routes.of(address, pipeline.origin if pipeline else None)
+            if route in self._doubts:
+                self._doubts[route].stretch = 1.0
+            if self._is_doubted(route):
+                return
+            due_at = self._due_at(route, routes.streams(route), OVERDUE_S, is_urgent=False)
+            self._doubt(route, after_s=0.0 if address in self._asked_at else due_at - state.now())
+        self._tasks.start()
+
+    def call_failed(self, failure: Failure) -> None:
+        """Keep the retries of a call out of a pipeline that a proxy has routed to an unfit node."""
+        state, address = self._state, failure.endpoint
+        if not (failure.sent and failure.is_node_unavailable and self._is_enabled()):
+            return
+        with state.lock:
+            pipeline = self._routes.pipeline(address)
+            if pipeline is None or not state.endpoints.is_shared(address):
+                return
+            if failure.reason is not None and state.now() >= pipeline.origin.opened_at + OVERDUE_S:
+                self._retire(pipeline, drains=True)
+        if failure.reason is None:  # The call's timeout may be shorter than `OVERDUE_S`.
+            self.check(address)
+        self._tasks.start()
 
     async def stop(self) -> None:
         """Wait briefly for the tasks of a closed client to exit."""
         await self._tasks.stop()
 
     def _is_enabled(self) -> bool:
-        """An in-memory store has no other node, and uWSGI's master must not run threads."""
-        config = self._state.config
-        is_real = config.memory is None and config.simulated is None
-        return is_real and not (self._state.is_closed or is_uwsgi_master() or is_finalizing())
+        return self._state.checks_in_background
 
-    def _followed(self) -> dict[str, dict[int, Callable[[], None]]]:
-        """Return the `interrupt` methods of the open streams, by endpoint and number."""
-        found: dict[str, dict[int, Callable[[], None]]] = {}
-        for number, (address, reference) in self._streams.copy().items():
-            if (interrupt := reference()) is None:
-                self.unfollow(number)
-            else:
-                found.setdefault(address, {})[number] = interrupt
-        return found
+    # -- Missed heartbeats
 
-    async def _beat(self, heart: int) -> None:
-        """Send the heartbeats, until the client has no stream."""
-        state, pause_s = self._state, 0.0
+    async def _listen(self, listener: int) -> None:
+        """Look for missed heartbeats, until the client has no stream."""
+        state, pause_s, has_stalled = self._state, ROUND_FIRST_S, False
+        wakes_at = state.now() + pause_s
         while await self._tasks.sleep(pause_s):
+            # After a stall of this process, the readers first need time for the arrived messages.
+            has_stalled = not has_stalled and state.now() > wakes_at + ROUND_FIRST_S
             with state.lock:
-                due = [(state.endpoints.check_at(it, HEARTBEAT_S), it) for it in self._followed()]
-                if not due or not self._is_enabled():
-                    self._end_beats(heart)  # Do so now, before another stream can be added.
+                routes = {key: it for key, it in self._routes.all().items() if it.followed}
+                if not routes or not self._is_enabled():
+                    self._end_listening(listener)  # Do so now, before another stream can be added.
                     return
-                due_at, address = min(due)
-                pause_s = min(due_at - state.now(), HEARTBEAT_S)
-                if pause_s > 0:
-                    continue
-                self._ask(address)
+                pause_s = ROUND_FIRST_S if has_stalled else self._doubt_the_quiet(routes)
             self._tasks.start()
-            if await self._tasks.sleep(STATUS_DUE_S):
-                with state.lock:
-                    if address in self._asked_at:
-                        self._doubt(address)
-                self._tasks.start()
-            pause_s = HEARTBEAT_S - STATUS_DUE_S
+            self._merge_heartbeats(routes)
+            del routes  # It would keep abandoned streams alive.
+            wakes_at = state.now() + pause_s
 
-    def _end_beats(self, heart: int) -> None:
-        if self._heart == heart:
-            self._heart = None
+    def _end_listening(self, listener: int) -> None:
+        if self._listener == listener:
+            self._listener = None
 
-    def _doubt(self, address: str) -> None:
-        """Begin the check of an endpoint, unless one is in progress."""
-        state = self._state
-        if address in self._doubts:
+    def _doubt_the_quiet(self, routes: dict[Route, Streams]) -> float:
+        """Check the nodes that have been quiet for too long. Return the time until the next is."""
+        now, pause_s = self._state.now(), POLL_S
+        for route, streams in routes.items():
+            pulse = streams.pulse
+            if pulse.node:
+                self._stretch = min(STRETCH_MAX, max(1.0, pulse.interval_s / POLL_S))
+            quiet_s = pulse.quiet_s if pulse.node else POLL_S * self._stretch
+            due_at = self._due_at(route, streams, quiet_s, is_urgent=pulse.interval_s > 0)
+            if due_at > now:
+                pause_s = min(pause_s, max(due_at - now, ROUND_FIRST_S / 10))
+            elif streams.is_awaited:
+                self._doubt(route, stretch=self._stretch)
+        return pause_s
+
+    def _merge_heartbeats(self, routes: dict[Route, Streams]) -> None:
+        """Open a pipeline beside several watches, because it gets one heartbeat for all of them."""
+        for route, streams in routes.items():
+            channel = self._channels.main.get(route.address)
+            if channel is not None and len(streams.followed) > 1 and streams.pulse.interval_s:
+                with suppress(KvraftError):  # The process cannot start another thread.
+                    channel.open_pipeline()
+
+    def _due_at(self, route: Route, streams: Streams, quiet_s: float, *, is_urgent: bool) -> float:
+        """Return when to ask a node that may be quiet for `quiet_s`, or later if it is busy."""
+        endpoints = self._state.endpoints
+        opened_at = min((each.opened_at for each in streams.origins), default=-inf)
+        heard_at = max(opened_at, self._routes.heard_at(route, streams))
+        due_at = endpoints.pace(route.address).due_at(heard_at, quiet_s)
+        if is_urgent or endpoints.is_shared(route.address):
+            return min(due_at, heard_at + quiet_s + BACKOFF_SHORT_S)
+        return due_at
+
+    # -- Questions
+
+    def _is_doubted(self, route: Route) -> bool:
+        return route in self._doubts and not self._doubts[route].is_cleared(-inf)
+
+    def _doubt(self, route: Route, *, stretch: float = 1.0, after_s: float = 0.0) -> None:
+        """Begin the check of a node, unless one is in progress."""
+        if self._is_doubted(route):
             return
+        state, streams = self._state, self._routes.streams(route)
         # During an outage, `Recovery` checks the endpoints for the calls, at a limited rate.
-        if self._monitor.recovery.outage.is_on(state.addresses) and address not in self._followed():
+        if self._monitor.recovery.outage.is_on(state.addresses) and not streams.followed:
             return
-        if (doubt := state.endpoints.doubt(address, state.now())) is None:
+        if (doubt := state.endpoints.doubt(*route, streams.pulse.term, state.now())) is None:
             return
-        doubt.asked(self._asked_at.get(address, inf))
-        self._tasks.add(
-            partial(self._examine, address, doubt), partial(self._doubts.pop, address, None)
-        )
-        self._doubts[address] = doubt
+        doubt.stretch = stretch
+        if not state.endpoints.is_shared(route.address):
+            doubt.asked(self._asked_at.get(route.address, inf))
+        examine = partial(self._examine, route, doubt, max(0.0, after_s))
+        self._tasks.add(examine, partial(_forget, self._doubts, route, doubt))
+        self._doubts[route] = doubt
 
-    async def _examine(self, address: str, doubt: Doubt) -> None:
-        """Ask an endpoint and the witnesses in rounds, until the doubt is settled."""
-        state, pause_s = self._state, 0.0
-        if address not in self._asked_at:
-            pause_s = max(0.0, state.endpoints.check_at(address, OVERDUE_S) - state.now())
+    async def _examine(self, route: Route, doubt: Doubt, pause_s: float) -> None:
+        """Ask a node and the witnesses in rounds, until the doubt is settled."""
+        state = self._state
         while True:
             wakes_at = state.now() + pause_s
             if not await self._tasks.sleep(pause_s):
                 return
             with state.lock:
                 doubt.overslept(state.now() - wakes_at)
-                if not self._is_open(address, doubt):
+                streams = self._routes.streams(route)
+                if not self._is_open(route, streams, doubt):
+                    doubt.clear()
                     return
-                self._ask_round(address, doubt)
+                self._ask_round(route, streams, doubt)
                 pause_s = doubt.pause_s(state.now())
+            if streams.pipeline is not None:
+                streams.pipeline.ping()
             self._tasks.start()
 
-    def _is_open(self, address: str, doubt: Doubt) -> bool:
-        """Return whether an endpoint is still in doubt, and anything waits for its response."""
-        if doubt.is_cleared(self._state.endpoints.heard_at(address)) or not self._is_enabled():
+    def _is_open(self, route: Route, streams: Streams, doubt: Doubt) -> bool:
+        """Return whether a node is still in doubt, and anything waits for its response."""
+        state, now = self._state, self._state.now()
+        if doubt.is_cleared(self._routes.heard_at(route, streams)) or not self._is_enabled():
             return False
-        channel = self._channels.main.get(address)
-        return (channel is not None and channel.has_calls) or address in self._followed()
+        if not route.node:
+            streams = streams.unanswered_since(now - STATUS_DUE_S)
+            if not streams.origins:
+                return False
+        channel = self._channels.main.get(route.address)
+        has_calls = channel is not None and channel.has_calls
+        if streams.is_awaited or not state.endpoints.is_shared(route.address):
+            return streams.is_awaited or has_calls
+        if streams.pipeline is None:
+            return has_calls and self._routes.pipeline(route.address) is None
+        return has_calls or doubt.age_s(now) < IDLE_CHECK_S
 
-    def _ask_round(self, address: str, doubt: Doubt) -> None:
-        now = self._state.now()
-        self._ask(address)
-        busy = {*self._doubts, *self._asked_at}
-        if witness := doubt.witness(now, self._state.endpoints.witnesses(busy)):
+    def _ask_round(self, route: Route, streams: Streams, doubt: Doubt) -> None:
+        now, endpoints = self._state.now(), self._state.endpoints
+        doubt.asked(now)
+        self._ask(route.address, doubt.repeat_s(now) if endpoints.is_shared(route.address) else inf)
+        busy = {*(each.address for each in self._doubts), *self._asked_at}
+        if witness := doubt.witness(now, endpoints.witnesses(busy)):
             self._ask(witness)
         is_alone = len(self._state.addresses) == 1
         after_s = BALANCER_DIAL_S if is_alone else STREAM_DIAL_S
-        if (is_alone or address in self._followed()) and doubt.starts_dial(now, after_s):
-            self._tasks.add(partial(self._dial, address, doubt), lambda: None)
+        if (is_alone or streams.followed) and doubt.starts_dial(now, after_s):
+            self._tasks.add(partial(self._dial, route, doubt), lambda: None)
 
-    def _ask(self, address: str) -> None:
-        """Send a status request, unless one is in flight."""
-        if address not in self._asked_at:
-            now = self._asked_at[address] = self._state.now()
-            self._tasks.add(partial(self._hear, address, now), partial(self._asked_at.pop, address))
-            if address in self._doubts:
-                self._doubts[address].asked(now)
+    def _ask(self, address: str, repeat_s: float = inf) -> None:
+        """Send a status request, unless one has been in flight for less than `repeat_s`."""
+        now = self._state.now()
+        if address not in self._asked_at or now >= self._asked_at[address] + repeat_s:
+            self._asked_at[address] = now
+            on_end = partial(_forget, self._asked_at, address, now)
+            self._tasks.add(partial(self._hear, address, now), on_end)
 
     async def _hear(self, address: str, sent_at: float) -> None:
         """Get the status of an endpoint, and judge it as evidence about every node in doubt."""
         state = self._state
         status = await self._monitor.ask(address, STATUS, _REQUEST, STATUS_LIMIT_S)
+        if isinstance(status, Failure):
+            self._monitor.failed(status, Source.CHECK)
+            return
         with state.lock:
-            if isinstance(status, Failure):
-                self._monitor.failed(status, Source.CHECK)
-                return
             if not self._monitor.status(address, status, sent_at, Source.CHECK):
                 return
-            report, now = report_from(status), state.now()
-            if report.leader is None and address in self._followed():
-                self._doubt(address)
-            verdicts = [
-                (each, doubt, (doubt.answered if each == address else doubt.testified))
-                for each, doubt in self._doubts.items()
+            report = report_from(status)
+            self._note_report(address, report)
+            judged = [
+                (route, doubt, self._judge(route, doubt, address, report, sent_at))
+                for route, doubt in list(self._doubts.items())
             ]
-            judged = [(each, doubt, judge(report, sent_at, now)) for each, doubt, judge in verdicts]
             if any(verdict for _, _, verdict in judged):
                 self._avoid_slower_than(sent_at)
         self._tasks.start()
-        for each, doubt, verdict in judged:
-            await self._leave(each, doubt, verdict)
+        for route, doubt, verdict in judged:
+            await self._leave(route, doubt, verdict, sent_at)
+
+    def _note_report(self, address: str, report: Report) -> None:
+        """Let a node's status vouch for its own streams, or cast doubt on them."""
+        own, unanswered = Route(address, report.node), Route(address, "")
+        streams = self._routes.streams(own)
+        if report.leader is not None:
+            for each in streams.origins:
+                if each.pulse.node:
+                    each.pulse.heard_at = self._state.now()
+        elif streams.is_awaited:
+            self._doubt(own)
+        if unanswered in self._routes.all():  # This status may be the first sign of a proxy.
+            self._doubt(unanswered)
+
+    def _judge(
+        self, route: Route, doubt: Doubt, address: str, report: Report, sent_at: float
+    ) -> Verdict | None:
+        """Judge the status from the endpoint `address` as evidence about the node of `route`."""
+        now = self._state.now()
+        if address != route.address:
+            return doubt.testified(report, sent_at, now)
+        if report.node == route.node:
+            return doubt.answered(report, sent_at, now)
+        if not route.node:
+            doubt.is_bypassed = True
+            return Verdict.BYPASSED if report.has_quorum else None
+        has_heartbeats = any(each.has_heartbeats for each in self._routes.streams(route).origins)
+        patience = self._for_silent.factor(now)
+        return doubt.bypassed(
+            report, sent_at, now, patience=patience, has_heartbeats=has_heartbeats
+        )
 
     def _avoid_slower_than(self, sent_at: float) -> None:
         """Keep the calls and streams that move now away from witnesses that may be silent too."""
+        doubted = {each.address for each in self._doubts}
         for address, asked_at in self._asked_at.items():
-            if asked_at < sent_at and address not in self._doubts:
+            if asked_at < sent_at and address not in doubted:
                 self._state.endpoints.failed(address, self._state.now(), 1.0)
 
-    async def _dial(self, address: str, doubt: Doubt) -> None:
+    async def _dial(self, route: Route, doubt: Doubt) -> None:
         """Ask a silent endpoint for its status on a new connection."""
         state, sent_at = self._state, self._state.now()
-        channel = self._channels.open_extra(address)
+        channel = self._channels.open_extra(route.address)
         try:
             status = await channel.unary(STATUS, _REQUEST, state.config.retry.probe_s)
         except grpc.RpcError:
@@ -248,34 +362,91 @@ class Liveness:
         with state.lock:
             if status.header.cluster_id != state.cluster_id:
                 return
+            state.endpoints.reached(route.address, status.header.node)
             doubt.dialed(status.header.node, state.now())
             verdict = doubt.testified(report_from(status), sent_at, state.now())
-        await self._leave(address, doubt, verdict)
+        await self._leave(route, doubt, verdict, sent_at)
 
-    async def _leave(self, address: str, doubt: Doubt, verdict: Verdict | None) -> None:
-        """Make the streams of an endpoint resume elsewhere, and the calls too if its node is
-        silent. A node without a leader answers its calls itself, with their exact outcomes.
+    # -- Leaving a node
+
+    async def _leave(
+        self, route: Route, doubt: Doubt, verdict: Verdict | None, asked_at: float
+    ) -> None:
+        """Make the streams of a node resume elsewhere, and the calls too if the node is silent. A
+        node without a leader answers its calls itself, with their exact outcomes.
         """
-        state = self._state
-        with state.lock:
-            now = state.now()
-            if verdict is None or doubt.is_cleared(state.endpoints.heard_at(address)):
+        if verdict is None:
+            return
+        with self._state.lock:
+            streams, channels = self._routes.streams(route), []
+            if doubt.is_cleared(self._routes.heard_at(route, streams)):
                 return
-            interrupts = self._followed().get(address, {})
-            if verdict is Verdict.UNREACHABLE:
-                if not interrupts or now < self._unreachable_at + UNREACHABLE_PAUSE_S:
-                    return
-                self._unreachable_at = now
-            state.endpoints.left(address, now)
-            channels = []
-            if verdict is not Verdict.SILENT:
-                doubt.clear()
-            elif not self._pinned[address]:
-                doubt.clear()
-                channels = self._channels.remove(address)
-        if interrupts or channels:
-            _LOG.info("leaving the node at %s, because %s", address, verdict.value)
-        for number, interrupt in interrupts.items():
-            self.unfollow(number)  # The program may not be reading the stream.
-            interrupt()
+            channel = self._channels.main.get(route.address)
+            if doubt.is_bypassed or (channel and channel.beating_nodes() - {route.node}):
+                streams = self._leave_route(route, streams, doubt, verdict, asked_at)
+            elif verdict is not Verdict.UNREACHABLE or self._may_leave_unreachable(streams):
+                streams.pipeline = None
+                channels = self._leave_endpoint(route.address, doubt, verdict)
+            else:
+                return
+        if streams.origins or channels:
+            _LOG.info("leaving the node at %s, because %s", route.address, verdict.value)
+        for each in streams.followed:
+            self.unfollow(each.number)  # The program may not be reading the stream.
+            each.interrupt()
+        self._tasks.start()
         await self._channels.close_removed(channels, "the node has stopped responding")
+
+    def _may_leave_unreachable(self, streams: Streams) -> bool:
+        now = self._state.now()
+        if not streams.followed or now < self._unreachable_at + UNREACHABLE_PAUSE_S:
+            return False
+        self._unreachable_at = now
+        return True
+
+    def _leave_endpoint(
+        self, address: str, doubt: Doubt, verdict: Verdict
+    ) -> list[backend.Channel]:
+        """Avoid an endpoint whose connection leads only to the unfit node. Return the channels to
+        close.
+        """
+        self._state.endpoints.left(address, self._state.now())
+        if verdict is Verdict.SILENT and self._pinned[address]:
+            return []
+        doubt.clear()
+        return self._channels.remove(address) if verdict is Verdict.SILENT else []
+
+    def _leave_route(
+        self, route: Route, streams: Streams, doubt: Doubt, verdict: Verdict, asked_at: float
+    ) -> Streams:
+        """Leave one node of a connection that also leads to others. Return the streams to end."""
+        now, patience = self._state.now(), self._for_silent if route.node else self._for_unanswered
+        if route.node:
+            doubt.clear()
+        else:
+            limit_s = UNANSWERED_S * patience.factor(now) * doubt.stretch
+            streams = streams.unanswered_since(asked_at - limit_s)
+        if verdict is Verdict.BYPASSED and streams.origins:
+            patience.exhausted(now)
+        if streams.pipeline is not None:
+            drains = verdict is Verdict.LEADERLESS or self._pinned[route.address] > 0
+            self._retire(streams.pipeline, drains=drains)
+        return streams
+
+    def _retire(self, pipeline: backend.PipelineStream, *, drains: bool) -> None:
+        """Give new calls a new stream. End the old one now, or with `drains` after its calls."""
+
+        async def end() -> None:
+            # The first pause covers a call that has chosen the stream, but has not entered it yet.
+            while drains and await self._tasks.sleep(OVERDUE_S) and pipeline.is_in_use:
+                pass
+            await pipeline.abort()
+
+        pipeline.is_retired = True
+        self._tasks.add(end, lambda: None)
+
+
+def _forget(records: dict[Any, Any], key: object, record: object) -> None:
+    """Remove a record, unless a newer one has replaced it."""
+    if records.get(key) is record:
+        del records[key]

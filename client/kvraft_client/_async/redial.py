@@ -17,6 +17,8 @@ from kvraft_client.errors import KvraftError
 
 DRAIN_POLL_S = 0.05
 """Interval at which the client checks whether a replaced connection still has calls in flight."""
+STREAMS_POLL_S = 0.25
+"""The same while it has only watches and lock waits, which can last for days."""
 
 
 @dataclass(slots=True)
@@ -42,7 +44,7 @@ class NodeSearch:
 
     The current connection is replaced only if a new connection reaches a healthier node. Even then,
     the calls in flight on the old connection may finish. Its watches and waiting lock requests
-    resume on the new connection afterwards.
+    resume on the new connection afterwards, unless a proxy has routed them to a healthy node.
     """
 
     def __init__(
@@ -140,11 +142,15 @@ class NodeSearch:
                 candidate.error = error
             self._news.set()
             await self._decided.wait()
-            while pool.is_extra(channel) and channel.has_calls:
-                await backend.sleep(DRAIN_POLL_S)
+            while pool.is_extra(channel) and _is_needed(channel):
+                await backend.sleep(DRAIN_POLL_S if channel.has_calls else STREAMS_POLL_S)
             await pool.close_extra(channel)
         finally:
             pool.end_call(before)
+
+
+def _is_needed(channel: backend.Channel) -> bool:
+    return channel.has_calls or (channel.is_in_use and bool(channel.beating_nodes()))
 
 
 async def _status(channel: backend.Channel, limit_s: float) -> cluster_pb2.StatusResponse:

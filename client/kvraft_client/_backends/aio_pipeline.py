@@ -15,9 +15,11 @@ from kvraft_client._config.connection import (
     CLOSE_TIMEOUT_S,
 )
 from kvraft_client._config.metadata import is_confirmed, names_cluster
+from kvraft_client._policy.heartbeats import Origin
 from kvraft_client._policy.silence import OVERDUE_S
 from kvraft_client._process.telemetry import start_rpc
 from kvraft_client._wire.pipeline import (
+    PING,
     CallFailed,
     PipelinedCall,
     Window,
@@ -63,7 +65,7 @@ class Pipeline:
     def stream(self) -> "PipelineStream":
         """Return the current stream, opening a new stream if necessary."""
         stream = self.current
-        if stream is None or stream.is_over:
+        if stream is None or stream.is_over or stream.is_retired:
             stream = self.current = PipelineStream(self._connect())
         return stream
 
@@ -100,7 +102,11 @@ class PipelineStream:
         multi: Any = connection.channel.stream_stream(
             PIPELINE.path, PIPELINE.request.SerializeToString, PIPELINE.response.FromString
         )
-        self._metadata = connection.metadata
+        self.origin = Origin(connection.pulses, connection.now)
+        self.is_retired = False
+        """Whether new calls use another stream. Its end then says nothing about the connection."""
+        self._is_ping_due = False
+        self._metadata = connection.stream_metadata
         self._call = start_rpc(multi, metadata=self._metadata)
         self._error: grpc.RpcError | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -167,6 +173,15 @@ class PipelineStream:
         """Stop tracking a call, because its caller is no longer waiting for the response."""
         self._window.leave(call)
 
+    def ping(self) -> None:
+        """Ask the stream's node for a heartbeat, if it sends any."""
+        self._is_ping_due = self.origin.has_heartbeats
+        self._tell_sender()
+
+    async def abort(self) -> None:
+        """Cancel the stream. Pending calls fail."""
+        await self.close(at_once=True)
+
     def _schedule_check(self, deadline: float) -> None:
         """Schedule the next timeout check. All calls share one timer, because most calls never time
         out.
@@ -203,6 +218,10 @@ class PipelineStream:
             while True:
                 while batch := self._window.take():
                     await self._call.write(request_of(batch, self._now()))
+                if self._is_ping_due:
+                    self._is_ping_due = False
+                    await self._call.write(PING)
+                    continue
                 if self._is_closing:
                     await self._call.done_writing()
                     return
@@ -221,6 +240,7 @@ class PipelineStream:
             async for message in self._call:
                 self.is_up = True
                 self._health.heard()
+                self.origin.received_replies(message)
                 settle_all(self._window, message)
                 if self._window.can_send:
                     self._tell_sender()
@@ -248,7 +268,8 @@ class PipelineStream:
             text = "the connection was closed during the call"
             self._error = CallFailed(grpc.StatusCode.CANCELLED, text)
         error = ended(self._error)
-        self._health.stream_ended(error)
+        if not self.is_retired:
+            self._health.stream_ended(error)
         settle_broken(self._window, error)
         self._sender.add_done_callback(self._forget_call)
 
@@ -285,6 +306,10 @@ class Replies:
     ) -> None:
         self._stream, self._call, self._came = stream, call, came
         self._until: float | None = None
+
+    @property
+    def origin(self) -> Origin:
+        return self._stream.origin
 
     @property
     def has_more(self) -> bool:

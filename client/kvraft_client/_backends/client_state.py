@@ -2,10 +2,12 @@
 
 import threading
 from math import inf
+from sys import is_finalizing
 
 from kvraft_client._config import redirection
 from kvraft_client._config.connection import ClientConfig
 from kvraft_client._policy.endpoints import Endpoints
+from kvraft_client._process.uwsgi import is_uwsgi_master
 from kvraft_client._results.metrics import Metrics
 
 
@@ -27,6 +29,14 @@ class ClientState:
         """Protects the state that concurrent calls share, here and in the rest of the client."""
         self.endpoints = Endpoints(config.endpoints, quiet_s)
         self.is_closed = False
+
+    @property
+    def checks_in_background(self) -> bool:
+        """Whether tasks may check the nodes. An in-memory store has no other node, and uWSGI's
+        master must not run threads.
+        """
+        is_real = self.config.memory is None and self.config.simulated is None
+        return is_real and not (self.is_closed or is_uwsgi_master() or is_finalizing())
 
     @property
     def cluster_id(self) -> int:

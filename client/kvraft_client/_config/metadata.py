@@ -1,6 +1,7 @@
 """The gRPC metadata of a client's calls: the expected cluster name, and the client's token."""
 
 from collections.abc import Iterable
+from os import urandom
 from typing import Any
 
 from kvraft_client._config.connection import ClientConfig
@@ -18,6 +19,11 @@ def metadata_of(config: ClientConfig, address: str) -> Metadata | None:
     if config.credential.token and not config.cleartext_problem(address):
         metadata += (("authorization", f"Bearer {config.credential.token}"),)
     return metadata or None
+
+
+def with_heartbeats(metadata: Metadata | None) -> Metadata:
+    """Add a request for heartbeats. A node treats the streams with this metadata as one group."""
+    return (*(metadata or ()), ("kvraft-heartbeats", urandom(8).hex()))
 
 
 def names_cluster(sent: Metadata | None) -> bool:

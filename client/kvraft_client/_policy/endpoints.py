@@ -27,6 +27,10 @@ class _EndpointState:
     """The node name, cluster ID and recent failures of one endpoint."""
 
     name: str | None = None
+    is_shared: bool = False
+    """Whether several nodes have responded at this address, as behind a proxy."""
+    named_at: float = float("-inf")
+    """The time of the latest response that has named the node."""
     term: int = 0
     """The Raft term in the endpoint's latest response."""
     pace: Pace = field(default_factory=Pace)
@@ -173,12 +177,27 @@ class Endpoints:
         known.heard_at, known.term = now, term
         self._current = address
         if node:
-            known.name = node
+            if node != known.name:
+                self.reached(address, node)
+            known.name, known.named_at = node, now
         if term > self._term:
             self._term = term
             self.leader = None
             for each in self._known.values():
                 each.asked_at = float("-inf")
+
+    def reached(self, address: str, node: str) -> None:
+        """Record the node that any connection to an endpoint has reached."""
+        known = self._known[address]
+        known.is_shared |= known.name not in (None, node)
+
+    def name(self, address: str) -> str | None:
+        """Return the node that has last responded at an endpoint."""
+        return self._known[address].name
+
+    def is_shared(self, address: str) -> bool:
+        """Return whether an endpoint is known to lead to several nodes."""
+        return self._known[address].is_shared
 
     def observed(self, address: str, node: str, term: int, now: float) -> None:
         """Like `answered`, for a background request, which must not attract the client's calls."""
@@ -190,28 +209,27 @@ class Endpoints:
         """Return the record of an endpoint's response times."""
         return self._known[address].pace
 
-    def check_at(self, address: str, quiet_s: float) -> float:
-        """Return when to ask an endpoint for its status, if it may be quiet for `quiet_s`."""
-        known = self._known[address]
-        return known.pace.due_at(known.heard_at, quiet_s)
-
     def expect_crowd(self, now: float) -> None:
         """Postpone the checks for silence, because all clients return together after an outage."""
         for each in self._known.values():
             each.pace.spare(now)
 
-    def heard_at(self, address: str) -> float:
-        """Return the time of an endpoint's latest response, or -inf if it has failed since."""
-        return self._known[address].heard_at
+    def heard_from(self, address: str, node: str) -> float:
+        """Return the time of an endpoint's latest response, or -inf unless it came from `node`."""
+        known = self._known[address]
+        if known.name != node:
+            return float("-inf")
+        return known.named_at if known.is_shared else known.heard_at  # An error names no node.
 
-    def doubt(self, address: str, now: float) -> Doubt | None:
-        """Return a new check of an endpoint. Return None if the name of its node is unknown,
-        because other nodes can then say nothing about it.
+    def doubt(self, address: str, node: str, term: int, now: float) -> Doubt | None:
+        """Return a new check of a node, by default of the endpoint's latest. Return None if its
+        name is unknown, because other nodes can then say nothing about it.
         """
-        known = self._known.get(address)
-        if known is None or known.name is None:
+        known = self._known[address]
+        if not (node := node or known.name or ""):
             return None
-        return Doubt(known.name, known.term, known.pace.due_s(now), now)
+        term = max(term, known.term) if node == known.name else term
+        return Doubt(node, term, known.pace.due_s(now), now)
 
     def witnesses(self, busy: Collection[str]) -> list[str]:
         """Return the endpoints to ask about a silent node. The leader alone knows enough."""

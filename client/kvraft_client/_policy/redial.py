@@ -1,8 +1,8 @@
 """Decides when the client opens another connection to an endpoint that fails to serve it.
 
 One address can lead to several nodes, as a Kubernetes service, a load balancer or a DNS name with
-several records does. An open connection always leads to the same node, so only a new connection can
-reach a different node.
+several records does. Unless a gRPC proxy routes each stream, an open connection always leads to the
+same node, so only a new connection can reach a different node.
 """
 
 from math import inf

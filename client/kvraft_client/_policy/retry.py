@@ -185,6 +185,11 @@ class Attempts:
         return Outcome.UNKNOWN if self._maybe_applied else Outcome.NOT_APPLIED
 
     @property
+    def unreached(self) -> list[str]:
+        """The endpoints to which this call has failed to connect."""
+        return list(self._unreached)
+
+    @property
     def is_futile(self) -> bool:
         """Whether a failed call would also have failed with more time: the request or the client's
         certificate was refused, or no endpoint fits the client's settings.

@@ -23,6 +23,7 @@ from kvraft_client._sync.attempts import (
     session_expired,
 )
 from kvraft_client._sync.channel_pool import ChannelPool, close_later
+from kvraft_client._sync.connecting import Connector
 from kvraft_client._sync.discovery import Discovery
 from kvraft_client._sync.liveness import Liveness
 from kvraft_client._sync.login import Login
@@ -71,6 +72,7 @@ class Caller(ClientState):
         self._login = Login(self, self.channels)
         self.monitor = EndpointMonitor(self, self.channels, self._login)
         self.recovery = self.monitor.recovery
+        self._connector = Connector(self.monitor)
         self.liveness = Liveness(self.monitor)
         self.channels.on_overdue = WeakMethod(self.liveness.check)
         self._spare: Caller | None = None
@@ -198,6 +200,7 @@ class Caller(ClientState):
             return Answered(result, begun)
         attempts = self._attempts_since(effect, begun, limit_s, settings)
         attempts.limit(begun)
+        self.liveness.call_failed(failed.failure)
         wait_s = self.retry_delay(failed, attempts)
         if wait_s > 0:
             backend.sleep(wait_s)
@@ -235,6 +238,7 @@ class Caller(ClientState):
             try:
                 return self._send(send, self.choose_endpoint(attempts), attempts)
             except AttemptError as failed:
+                self.liveness.call_failed(failed.failure)
                 wait_s = self.retry_delay(failed, attempts)
             if wait_s > 0:
                 backend.sleep(wait_s)
@@ -370,8 +374,14 @@ class Caller(ClientState):
                     return address
                 self.endpoints.probing(address, now)
                 limit_s = attempts.probe_limit(now, self.endpoints.patience(self.uniform()))
-            if self.monitor.probes.ask(address, limit_s):
+            if ready or len(self.addresses) == 1 or not self.checks_in_background:
+                reached = address if self.monitor.probes.ask(address, limit_s) else None
+            else:
+                reached = self._connector.reach(address, limit_s, attempts)
+            if reached == address:
                 asked.add(address)
+            elif reached is not None:
+                return reached
 
     def _send(
         self,
@@ -443,6 +453,7 @@ class Caller(ClientState):
             channel.close()
         if self.channels.inherited is None:
             self.liveness.stop()
+            self._connector.stop()
             self.recovery.stop()
             if self._discovery is not None:
                 self._discovery.stop()

@@ -31,6 +31,9 @@ class AioCall(ABC):
     def cancel(self) -> bool:
         """Cancel the call from the client's side."""
 
+    def done(self) -> bool:
+        return self.is_over
+
     def add_done_callback(self, callback: Callable[[Any], None]) -> None:
         """Ignore the callback. The client registers it only because a failed write in grpcio can
         overwrite the call's status, which cannot happen in a simulated call.

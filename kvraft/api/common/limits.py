@@ -83,6 +83,12 @@ class ServiceLimits:
     """Maximum number of gRPC health watches on a node, plus a sixteenth for connections with few of
     them. Further health watches fail with OVERLOAD.
     """
+    heartbeat_ms: int = 900
+    """Shortest interval between the heartbeats to a client that watches or waits for a lock."""
+    heartbeats_per_s: int = 800
+    """A node lengthens that interval to stay within this rate, which takes at most about a fifth of
+    its thread. Only lock waiters can exceed the rate.
+    """
     member_watches: int = 10_000
     """Maximum number of `ClusterService.WatchMembers` streams on a node, with the same reserve.
     Further streams fail with OVERLOAD, and their clients only poll the member list.

@@ -1,6 +1,8 @@
 """LockService: acquire, release and inspect locks."""
 
+import asyncio
 from collections.abc import Iterator
+from contextlib import closing
 from functools import partial
 from itertools import islice
 from typing import Any, Final, cast
@@ -17,6 +19,7 @@ from kvraft.api.common.requests import (
 from kvraft.api.common.requirements import Visibility
 from kvraft.api.execution.calls import Calls, Send
 from kvraft.api.execution.executor import AcquireCall, CommandCall, ReadCall
+from kvraft.api.native.heartbeats import Heartbeats
 from kvraft.api.native.keys import fill_entry
 from kvraft.core.checks.field_checks import name_refusal, not_within, too_large, too_many
 from kvraft.core.checks.rights import AccessDenial, Rights, lacks
@@ -163,7 +166,8 @@ def _visible_locks(
 
 
 class LockService:
-    def __init__(self, calls: Calls) -> None:
+    def __init__(self, calls: Calls, heartbeats: Heartbeats) -> None:
+        self._heartbeats = heartbeats
         self.calls, self._gateway = calls, calls.gateway
         self._limits = calls.requests
 
@@ -305,4 +309,16 @@ class LockService:
         self, request: lock_pb2.AcquireRequest, context: RequestContext, send: Send[Any]
     ) -> None:
         """Stream the state of a lock request until it is granted, times out or is cancelled."""
-        await self.calls.stream(context, self.acquire(request), lock_pb2.AcquireResponse, send)
+        work, news = self.acquire(request), asyncio.Event()
+        with (
+            closing(self.calls.start(context, work, lambda _: news.set())) as execution,
+            self._heartbeats.of_stream(context, news.set, awaits_lock=True) as beats,
+        ):
+            while execution.end is None:
+                if beats is not None and beats.is_due:
+                    await send(lock_pb2.AcquireResponse(heartbeat=self._heartbeats.take(beats)))
+                elif (response := execution.respond(lock_pb2.AcquireResponse())) is not None:
+                    await send(response)
+                else:
+                    await news.wait()
+                    news.clear()

@@ -28,6 +28,7 @@ from kvraft.api.native.access import AccessService
 from kvraft.api.native.backlog import BacklogService
 from kvraft.api.native.backups import Backups
 from kvraft.api.native.cluster import ClusterService
+from kvraft.api.native.heartbeats import HEARTBEATS_KEY
 from kvraft.api.native.keys import KeyValueService
 from kvraft.api.native.leases import LeaseService
 from kvraft.api.native.locks import LockService
@@ -82,6 +83,7 @@ def native_methods(
         return MethodSpec(method, *columns, sizes=sizes, http_paths=paths, **more)
 
     rare, write = partial(row, is_rare=True), partial(row, writes=True)
+    beating = partial(row, metadata_keys=(HEARTBEATS_KEY,))
     kv, lease, lock = descriptors(kv_pb2), descriptors(lease_pb2), descriptors(lock_pb2)
     session, admin = descriptors(session_pb2), descriptors(cluster_pb2)
     watch, auth, runs = descriptors(watch_pb2), descriptors(access_pb2), descriptors(backlog_pb2)
@@ -93,15 +95,15 @@ def native_methods(
         row(kv["CompareAndSet"], keys.compare_and_set, WRITE, PER_REQUEST, command=CompareAndSet),
         row(kv["Update"], keys.update, WRITE, PER_REQUEST, command=Update),
         row(kv["Txn"], keys.txn, WRITE, PER_REQUEST, command=Txn),
-        row(kv["Pipeline"], pipelines.serve, STREAM, PER_REQUEST),
+        beating(kv["Pipeline"], pipelines.serve, STREAM, PER_REQUEST),
         row(lease["Grant"], leases.grant, WRITE, PER_REQUEST, command=LeaseGrant),
         write(lease["KeepAlive"], leases.KeepAlive, STREAM, PER_REQUEST,
             ends=True, pipelined=leases.keep_alive, renews=True),
         row(lease["Revoke"], leases.revoke, WRITE, PER_REQUEST, command=LeaseRevoke),
         row(lease["Describe"], leases.describe, READ, PER_REQUEST),
         row(lease["List"], leases.list, READ, PER_REQUEST),
-        write(lock["Acquire"], locks.Acquire, STREAM, PER_REQUEST,
-            ends=True, pipelined=locks.acquire),
+        beating(lock["Acquire"], locks.Acquire, STREAM, PER_REQUEST,
+            writes=True, ends=True, pipelined=locks.acquire),
         row(lock["Confirm"], locks.confirm, WRITE, PER_REQUEST, command=Confirm),
         row(lock["Release"], locks.release, WRITE, PER_REQUEST, command=Release),
         row(lock["CheckFence"], locks.check_fence, READ, PER_REQUEST),
@@ -130,7 +132,7 @@ def native_methods(
         write(admin["SetLimits"], cluster.SetLimits, TASK, PER_REQUEST),
         write(admin["HoldUpgrade"], cluster.HoldUpgrade, TASK, OPERATE),
         write(admin["RaiseRevision"], cluster.RaiseRevision, TASK, PER_REQUEST),
-        row(watch["Watch"], watches.Watch, STREAM, PER_REQUEST, encode=bytes),
+        beating(watch["Watch"], watches.Watch, STREAM, PER_REQUEST, encode=bytes),
         rare(watch["History"], watches.History, TASK, PER_REQUEST),
         rare(auth["Login"], access.Login, TASK, PUBLIC),
         rare(auth["Logout"], access.Logout, TASK, ANY_USER, writes=True),

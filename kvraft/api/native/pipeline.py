@@ -43,6 +43,7 @@ from kvraft.api.execution.traffic import (
     SLOW_S,
     Traffic,
 )
+from kvraft.api.native.heartbeats import Heartbeats, Subscription
 from kvraft.core.checks.field_checks import not_within
 from kvraft.core.format.access_commands import Mode
 from kvraft.core.format.commands import Outcome, Reason
@@ -71,9 +72,9 @@ node runs a barrier before it refuses a read.
 
 
 class Pipelines(OpenStreams):
-    def __init__(self, calls: Calls, traffic: Traffic) -> None:
+    def __init__(self, calls: Calls, traffic: Traffic, heartbeats: Heartbeats) -> None:
         super().__init__()
-        self.calls, self.traffic = calls, traffic
+        self.calls, self.traffic, self.heartbeats = calls, traffic, heartbeats
         self.begin: dict[str, Begin] = {}
         """The handler for each type of pipelined call, keyed by the type's protobuf field name."""
         self.unanswered = 0
@@ -153,6 +154,8 @@ class PipelineStream:
         self._stall_timer: asyncio.TimerHandle | None = None
         """Detects a client that stops reading. All replies share one timer, to save CPU time."""
         self._is_stalled = False
+        self._beats: Subscription | None = None
+        self._is_beat_due = False
         self._is_stranger = False
         """Whether the client lacks a valid credential. Its calls then run one at a time, because
         each of them waits for a read barrier.
@@ -171,8 +174,10 @@ class PipelineStream:
             self._direct = requests
             requests.intercept(self._handle)
         try:
+            self._judge()
+            self._subscribe()
             while self._has_work(reader):
-                if self._ready or self._refused:
+                if self._ready or self._refused or self._is_beat_due:
                     await self._answer()
                     if self._ready:
                         await self._scheduler.pause()
@@ -186,6 +191,19 @@ class PipelineStream:
         finally:
             reader.cancel()
             self._close()
+
+    def _subscribe(self) -> None:
+        if self._beats is None:
+            self._beats = self._shared.heartbeats.of_pipeline(
+                self._context, self._beat, lambda: bool(self._followed)
+            )
+            if self._beats is not None:
+                self._beat()
+
+    def _beat(self) -> None:
+        if not self._is_beat_due:
+            self._is_beat_due = True
+            self._answer_soon()
 
     async def _idle(self) -> None:
         """Wait until the writing task is needed, and finish what a callback has left to it."""
@@ -202,6 +220,9 @@ class PipelineStream:
             self._direct.intercept(None)
         if self._stall_timer is not None:
             self._stall_timer.cancel()
+        if self._beats is not None:
+            self._shared.heartbeats.unsubscribe(self._beats)
+        self._beats, self._is_beat_due, self._is_stranger = None, False, False
         self._ready.clear()
         self._refused.clear()
         self._open.clear()
@@ -253,8 +274,11 @@ class PipelineStream:
         """Check whether access control refuses the client's credential, and store and return the
         result.
         """
-        self._is_stranger = self._gateway.access_controller.would_refuse(self._context, ANY_USER)
-        return self._is_stranger
+        is_stranger = self._gateway.access_controller.would_refuse(self._context, ANY_USER)
+        if self._is_stranger and not is_stranger:  # this node has caught up with a new login
+            self._subscribe()
+        self._is_stranger = is_stranger
+        return is_stranger
 
     async def _pause(self) -> None:
         """Let other work run in the middle of a message, and wait while the node is overloaded."""
@@ -285,7 +309,10 @@ class PipelineStream:
         """Start the calls of a message, and then wait until the stream has room for more."""
         if isinstance(message, Unreadable):
             raise message.error()
-        yield from self._begin_all(message)
+        if not message.ping or message.calls or self._beats is None:
+            yield from self._begin_all(message)
+        elif not self._judge():
+            self._shared.heartbeats.ping(self._beats)
         del message
         self._allowance()
         self._unanswered.update()
@@ -388,16 +415,16 @@ class PipelineStream:
         """Send one message of replies from a callback, and wake the writing task for the rest."""
         if not self._news.is_set() and direct.may_run():
             try:
-                if (response := self._replies()).replies:
+                if (response := self._replies()).replies or response.HasField("heartbeat"):
                     self._is_blocked = not direct.send_now(response)
             except Exception as error:  # noqa: BLE001 - `run` raises it
                 self._crash = error
         is_ending = self._crash is not None or self._reader is None or self._reader.done()
-        if self._ready or self._refused or self._is_blocked or is_ending:
+        if self._ready or self._refused or self._is_blocked or self._is_beat_due or is_ending:
             self._news.set()
 
     async def _answer(self) -> None:
-        if (response := self._replies()).replies:
+        if (response := self._replies()).replies or response.HasField("heartbeat"):
             await self._write(partial(self._send, response))
 
     def _replies(self) -> kv_pb2.PipelineResponse:
@@ -415,6 +442,9 @@ class PipelineStream:
                 checked_at = left
         if self._refused and left > 0:
             self._write_refused(response, left)
+        if self._is_beat_due and self._beats is not None:
+            self._is_beat_due = False
+            response.heartbeat.CopyFrom(self._shared.heartbeats.take(self._beats))
         self._allowance()
         self._room.set()
         return response
@@ -441,6 +471,8 @@ class PipelineStream:
         self._count(call, now)
         if call.end is None:
             reply.more = True
+            if self._beats is not None:
+                self._shared.heartbeats.update(self._beats)
         elif call_id in self._followed or call.long is not None:
             self._followed.pop(call_id, call).close()
             self._large.pop(call_id, None)

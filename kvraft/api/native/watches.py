@@ -5,6 +5,7 @@ therefore encoded once, and all watches reuse those bytes. The handler sends byt
 """
 
 import asyncio
+from contextlib import closing
 from math import inf
 from typing import Final
 
@@ -15,6 +16,7 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.common.requests import least, page_limit
 from kvraft.api.common.response_gate import ResponseGate
 from kvraft.api.execution.calls import Calls, Send
+from kvraft.api.native.heartbeats import Heartbeats
 from kvraft.api.native.key_sets import KeySet
 from kvraft.api.native.keys import fill_entry, span_of
 from kvraft.core.checks.field_checks import name_refusal
@@ -97,8 +99,9 @@ def _fill_event(
 
 
 class WatchService:
-    def __init__(self, calls: Calls, gate: ResponseGate) -> None:
+    def __init__(self, calls: Calls, gate: ResponseGate, heartbeats: Heartbeats) -> None:
         self.calls, self._gateway, self._gate = calls, calls.gateway, gate
+        self._heartbeats = heartbeats
 
     async def Watch(
         self, request: watch_pb2.WatchRequest, context: RequestContext, send: Send[bytes]
@@ -109,8 +112,11 @@ class WatchService:
         watcher = await self._gateway.watch(
             context, spec, start, progress_ms=pause_ms, notify=news.set
         )
-        try:
+        with closing(watcher), self._heartbeats.of_stream(context, news.set) as beats:
             while True:
+                if beats is not None and beats.is_due:
+                    beat = watch_pb2.WatchResponse(heartbeat=self._heartbeats.take(beats))
+                    await send(beat.SerializeToString())
                 if watcher.is_behind:  # thousands of streams can open at once, each with a task
                     await self._gateway.scheduler.turn(Priority.BULK)
                 message = watcher.take()
@@ -124,8 +130,6 @@ class WatchService:
                 elif not watcher.is_behind:
                     await news.wait()
                     news.clear()
-        finally:
-            watcher.close()
 
     async def History(
         self, request: watch_pb2.HistoryRequest, context: RequestContext

@@ -333,7 +333,7 @@ def test_a_channel_counts_as_in_use_while_a_finaliser_holds_its_lock(start, monk
         (channel,) = kv._caller.channels.all()
         answers = []
         asking = threading.Thread(target=lambda: answers.append(channel.is_in_use))
-        with (channel if owner == "channel" else channel._pipeline._stream)._lock:
+        with (channel if owner == "channel" else channel._pipeline.current)._lock:
             asking.start()
             asking.join(20)
         assert answers == [True]

@@ -19,11 +19,11 @@ REQUEST = lock_pb2.AcquireRequest()
 
 def test_no_reply_is_skipped_on_threads():
     class Connection:
-        health, metadata, now = ChannelHealth(boot_time), None, staticmethod(boot_time)
+        health, stream_metadata, now = ChannelHealth(boot_time), None, staticmethod(boot_time)
         on_overdue = staticmethod(lambda: None)
 
         def __init__(self):
-            self.channel = self
+            self.channel, self.pulses = self, {}
 
         def stream_stream(self, *_):
             def begin(requests, metadata):
@@ -61,11 +61,11 @@ def test_no_reply_is_skipped_on_an_event_loop():
             pass
 
     class Connection:
-        health, metadata, now = ChannelHealth(boot_time), None, staticmethod(boot_time)
+        health, stream_metadata, now = ChannelHealth(boot_time), None, staticmethod(boot_time)
         on_overdue = staticmethod(lambda: None)
 
         def __init__(self):
-            self.channel = self
+            self.channel, self.pulses = self, {}
 
         def stream_stream(self, *_):
             return lambda metadata: Call()

@@ -42,7 +42,7 @@ class RealClientProcess:
         random, except that the node `first` comes first.
         """
         names = self.chance.sample(sorted(self._world.nodes), len(self._world.nodes))
-        addresses = [f"{name}:1" for name in sorted(names, key=lambda name: name != first)]
+        addresses = self._world.addresses(sorted(names, key=lambda name: name != first))
         return (kind or _Client)(
             addresses,
             network=self.dial,

@@ -6,10 +6,11 @@ No connection closes, and no ping fails within the limits, so each client must f
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from kvraft_chaos.simulation.clients.real_client import RealClientProcess
+from kvraft_chaos.simulation.cluster.grpc_proxy import GrpcProxy
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import STEP, World
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
@@ -17,6 +18,8 @@ from kvraft_client import AsyncClient, KvraftError
 
 SHORT_TIMEOUT_S = 0.8
 """The timeout of a new client, which is shorter than the usual limit of one health check."""
+PROXY_LIMIT_S = 4.0
+"""The limit of every client behind a proxy, which needs time to notice the fault too."""
 LOCK_TTL_S = 60.0
 """Long enough that no renewal tells a waiter about the fault."""
 
@@ -29,7 +32,7 @@ class Silence:
     reaches_clients: bool
     call_s: float
     stream_s: float
-    """The limit for a grant or an event. It includes the interval of the client's heartbeats."""
+    """The limit for a grant or an event. It includes the interval of the node's heartbeats."""
 
 
 SILENCES = {
@@ -50,6 +53,7 @@ class SilenceTrial:
         self._served_at: dict[str, float] = {}
         self._go = {"caller": asyncio.Event(), "holder": asyncio.Event()}
         self._ready = 0
+        self._proxy = network if isinstance(network, GrpcProxy) else None
 
     def run(
         self,
@@ -67,6 +71,9 @@ class SilenceTrial:
         """
         world, silence = self._world, SILENCES[fault]
         victim = self._prepare(of_leader=of_leader)
+        if self._proxy is not None:
+            self._proxy.only = None
+            silence = replace(silence, call_s=PROXY_LIMIT_S, stream_s=PROXY_LIMIT_S)
         world.log.append(f"{world.now:9.4f} {victim} is {fault}")
         self._switch(victim, silence, on=True)
         world.until(lambda: any(world.leads(each) for each in world.nodes if each != victim))
@@ -84,6 +91,8 @@ class SilenceTrial:
         world = self._world
         victim = world.leader()
         assert victim is not None, "the cluster must be healthy"
+        if self._proxy is not None:
+            self._proxy.only = victim
         for count, (role, work) in enumerate(
             [("holder", self._hold), ("watcher", self._watch), ("caller", self._call_later)], 1
         ):
@@ -110,7 +119,8 @@ class SilenceTrial:
             process.begin(partial(self._timed, process.name, self._call, kv))
             limits[process.name] = silence.call_s
         if not silence.reaches_clients:
-            self._start("newcomer", self._call_once, first=victim, timeout=SHORT_TIMEOUT_S)
+            timeout_s = SHORT_TIMEOUT_S if self._proxy is None else PROXY_LIMIT_S
+            self._start("newcomer", self._call_once, first=victim, timeout=timeout_s)
             self._switch(victim, silence, on=True)
             limits["newcomer"] = silence.call_s
         return limits

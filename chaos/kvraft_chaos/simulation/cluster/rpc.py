@@ -54,6 +54,10 @@ class Grpc:
         between them. Otherwise all clients appear to share one connection.
         """
 
+    def addresses(self, names: list[str]) -> list[str]:
+        """Return the endpoints at which a client reaches these nodes."""
+        return [f"{name}:1" for name in names]
+
     def dial(self, client: str, address: str, loop: SimulatedLoop) -> "SimulatedChannel":
         """Return a client's channel to the node at `address`, which has the form `name:port`."""
         return SimulatedChannel(

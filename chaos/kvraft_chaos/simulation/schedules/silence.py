@@ -1,6 +1,7 @@
 """Schedules in which the node that real clients use falls silent."""
 
 from kvraft_chaos.simulation.clients.silence import SilenceTrial
+from kvraft_chaos.simulation.cluster.grpc_proxy import GrpcProxy
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
@@ -14,5 +15,15 @@ def clients_leave_a_frozen_leader(world: World) -> Findings:
     world.boot("A")
     network = Grpc(world.scheduler, world.front, world.nodes)
     SilenceTrial(world, network, RandomStream(0, "silence"), "trial").run("frozen", of_leader=True)
+    network.close()
+    return set()
+
+
+@schedule(settings=Settings(replica=True))
+def clients_leave_a_frozen_follower_behind_a_proxy(world: World) -> Findings:
+    """The streams move, although other nodes keep responding on the same connection."""
+    world.boot("A")
+    network = GrpcProxy(world, RandomStream(0, "proxy"))
+    SilenceTrial(world, network, RandomStream(0, "silence"), "trial").run("frozen", of_leader=False)
     network.close()
     return set()

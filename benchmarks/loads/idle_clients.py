@@ -1,0 +1,77 @@
+"""A program with many idle clients, each of which has its own connection.
+
+Its arguments are the API, the endpoints, the role and the number of clients. It prints a line when
+all clients wait, and then the time of each event. It runs on the client of any release.
+"""
+
+import asyncio
+import logging
+import sys
+import time
+from collections.abc import Callable
+
+import grpc.aio
+
+from kvraft.etcd import lease_pb2, lock_pb2, watch_pb2
+from kvraft.etcd.lease_pb2_grpc import LeaseStub
+from kvraft.etcd.lock_pb2_grpc import LockStub
+from kvraft.etcd.watch_pb2_grpc import WatchStub
+from kvraft_client import AsyncClient
+
+KEY = b"fleet"
+TTL_S = 3_600
+"""Long enough that no lease is renewed during a measurement."""
+PER_LOCK = 100
+"""This many clients request the same lock. The first holds it, and the others wait."""
+CONNECTING = 8
+ETCD_OPTIONS = (
+    ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.http2.max_pings_without_data", 0),
+)
+Ready = Callable[[], None]
+
+
+async def _native(endpoints: str, role: str, number: int, ready: Ready) -> None:
+    kv = AsyncClient(endpoints, timeout=60)
+    if role == "watchers":
+        async with kv.watch(KEY) as watch:
+            ready()
+            async for _ in watch:
+                print(time.monotonic(), flush=True)
+    else:
+        await kv.get(KEY)
+        ready()
+        async with kv.lock(f"fleet/{number // PER_LOCK}", ttl=TTL_S):
+            await asyncio.Event().wait()
+
+
+async def _etcd(endpoints: str, role: str, number: int, ready: Ready) -> None:
+    channel = grpc.aio.insecure_channel(endpoints.partition(",")[0], ETCD_OPTIONS)
+    if role == "watchers":
+        watch = WatchStub(channel).Watch()
+        await watch.write(watch_pb2.WatchRequest(create_request={"key": KEY}))
+        await watch.read()
+        ready()
+    else:
+        lease = await LeaseStub(channel).LeaseGrant(lease_pb2.LeaseGrantRequest(TTL=TTL_S))
+        ready()
+        request = lock_pb2.LockRequest(name=b"fleet/%d" % (number // PER_LOCK), lease=lease.ID)
+        await LockStub(channel).Lock(request)
+    await asyncio.Event().wait()
+
+
+async def _main(api: str, endpoints: str, role: str, count: str) -> None:
+    run, room = _etcd if api == "etcd" else _native, asyncio.Semaphore(CONNECTING)
+    async with asyncio.TaskGroup() as clients:
+        for number in range(int(count)):
+            await room.acquire()
+            clients.create_task(run(endpoints, role, number, room.release))
+        for _ in range(CONNECTING):
+            await room.acquire()
+        print("ready", flush=True)
+
+
+if __name__ == "__main__":
+    logging.disable(logging.WARNING)
+    asyncio.run(_main(*sys.argv[1:]))

@@ -1,0 +1,118 @@
+"""Measures what idle watchers and lock waiters cost the leader, and how a fleet fails over."""
+
+import resource
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from statistics import median
+
+import grpc
+
+from benchmarks.loads import idle_clients
+from benchmarks.part import READY_S, Figure, Part, Trial
+from benchmarks.process import process_s
+from kvraft.etcd import kv_pb2
+from kvraft.etcd.kv_pb2_grpc import KVStub
+from kvraft_client import Client
+from tests.harness.cluster import Cluster, Node
+from tests.harness.releases import environment_of
+from tests.harness.waiting import until
+
+EVENTS_S = 120.0
+"""An event that has not arrived after this time counts as missed."""
+
+
+@contextmanager
+def _fleet(trial: Trial, cluster: Cluster, role: str, count: int) -> Iterator[Path]:
+    """Run idle clients of the store's own release at the leader. Yield their output file."""
+    leader, output = cluster.leader(), cluster.folder / "fleet"
+    endpoints = ",".join(it.endpoint for it in sorted(cluster, key=lambda it: it is not leader))
+    api, env = "etcd" if cluster.is_etcd else "native", environment_of(trial.store.release)
+    command = [sys.executable, idle_clients.__file__, api, endpoints, role, str(count)]
+    with output.open("w") as file, subprocess.Popen(command, env=env, stdout=file) as process:
+        try:
+            until(lambda: output.read_text() or process.poll() is not None, READY_S)
+            time.sleep(trial.sizes["seconds"] / 2)
+            yield output
+            assert process.poll() is None, "an idle client has failed"
+        finally:
+            process.kill()
+
+
+def _load_ms(node: Node, trial: Trial) -> float:
+    """Return the node's processor time in each second."""
+    before, begun = process_s(node.pid), time.monotonic()
+    time.sleep(trial.sizes["seconds"])
+    return (process_s(node.pid) - before) / (time.monotonic() - begun) * 1_000
+
+
+def _cost(trial: Trial, cluster: Cluster, role: str) -> Iterator[Figure]:
+    leader, count = cluster.leader(), trial.sizes["few"]
+    idle_ms = _load_ms(leader, trial)
+    yield Figure("no clients: the leader's processor time, ms/s", idle_ms)
+    with _fleet(trial, cluster, role, count):
+        added_ms = _load_ms(leader, trial) - idle_ms
+    yield Figure(f"{count:,} idle {role}: added processor time, ms/s", added_ms)
+
+
+def _cas_rate(node: Node, key: bytes, trial: Trial) -> float:
+    """Return the rate of one caller. It uses etcd's API, which both stores have."""
+    with grpc.insecure_channel(node.endpoint) as channel:
+        stub, version, begun = KVStub(channel), 0, time.monotonic()
+        while (took_s := time.monotonic() - begun) < trial.sizes["seconds"]:
+            request = kv_pb2.TxnRequest(
+                compare=[{"key": key, "version": version}], success=[{"request_put": {"key": key}}]
+            )
+            version += stub.Txn(request, timeout=READY_S).succeeded
+    return version / took_s
+
+
+def _beside_cas(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
+    leader, count = cluster.leader(), trial.sizes["many"]
+    before = _cas_rate(leader, b"before", trial)
+    with _fleet(trial, cluster, "watchers", count):
+        beside = _cas_rate(leader, b"beside", trial)
+    alone = (before + _cas_rate(leader, b"after", trial)) / 2
+    yield Figure(f"{count:,} idle watchers: share of its rate that CAS keeps", beside / alone)
+
+
+def _failover(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
+    leader, count = cluster.leader(), trial.sizes["most"]
+    name, term = f"{count:,} idle watchers", leader.status().term
+    others = ",".join(each.endpoint for each in cluster if each is not leader)
+    with _fleet(trial, cluster, "watchers", count) as output:
+        yield Figure(f"{name}: the leader's processor time, ms/s", _load_ms(leader, trial))
+        yield Figure(f"{name}: elections", leader.status().term - term, is_fault=True)
+        leader.pause()
+        begun = time.monotonic()
+        with Client(others, timeout=READY_S) as kv:
+            kv.put(idle_clients.KEY, "")
+        while output.read_text().count("\n") <= count and time.monotonic() < begun + EVENTS_S:
+            time.sleep(0.2)
+        delays = [float(line) - begun for line in output.read_text().split()[1:]]
+    yield Figure(f"{name}: missed events", count - len(delays), is_fault=True)
+    for which, select in ("median", median), ("last", max):
+        yield Figure(f"{name}: {which} event after SIGSTOP, s", select(delays or [EVENTS_S]))
+
+
+def _measure(trial: Trial) -> Iterator[Figure]:
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    for case in trial.cases:
+        if not (case == "failover" and trial.store.etcd):
+            with trial.store.cluster() as cluster:
+                yield from CASES[case](trial, cluster.start())
+
+
+CASES: dict[str, Callable[[Trial, Cluster], Iterator[Figure]]] = {
+    "watchers": partial(_cost, role="watchers"),
+    "waiters": partial(_cost, role="waiters"),
+    "CAS": _beside_cas,
+    "failover": _failover,
+}
+SIZES = {"few": (240, 4), "many": (1_000, 5), "most": (5_000, 6), "seconds": (10.0, 0.3)}
+PART = Part(_measure, SIZES, CASES, rounds=1)
