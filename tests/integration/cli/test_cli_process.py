@@ -227,8 +227,8 @@ class Cycle:
     def __del__(self, write=os.write):
         write(2, self.name)
 
-def during_the_command(_frame, event, function):
-    if event == "c_call" and getattr(function, "__self__", None) in (sys.stdout, sys.stdout.buffer):
+def during_the_command(frame, *_):
+    if frame.f_code.co_name == "put" and "kvraft_client" in frame.f_code.co_filename:
         sys.setprofile(None)
         assert len(gc.get_objects()) < gc.get_freeze_count() / 5
         Cycle(b"collected,")
