@@ -32,7 +32,7 @@ nav:
       - guarantees.md
       - glossary.md
   - Guides:
-      - Features: [cas.md, conditions.md, leases.md, locks.md, watches.md]
+      - Features: [cas.md, conditions.md, leases.md, locks.md, watches.md, data-modelling.md]
       - Clients: [client.md, shell.md, http.md, other-languages.md]
       - Integrations: [frameworks.md, idempotency.md, middleware.md, schedulers.md, cron.md]
       - Migration: [etcd.md, patroni.md, moving-from-etcd.md, moving-to-etcd.md, coming-from.md]

@@ -113,7 +113,10 @@ def test_every_target_operator_and_action_has_an_example():
     parsed = [parse_condition(text, KEY) for text, _, _ in CONDITIONS]
     clauses = [each for each in map(leaves, parsed) for each in each]
 
-    assert {each.target for each in clauses} == set(conditions.Target)
+    # Only the commit of a transaction builds a digest, which has no text form and no builder.
+    assert set(conditions.Target) - {it.target for it in clauses} == {
+        conditions.Target.PREFIX_DIGEST
+    }
     assert {each.operator for each in clauses} == set(conditions.Operator)
     assert {parse_action(text).kind for text, *_ in ACTIONS} == set(actions.Kind)
 

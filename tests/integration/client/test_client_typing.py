@@ -6,6 +6,8 @@ from tests.harness.paths import ROOT
 
 def test_mypy_accepts_the_api_and_refuses_the_mistakes():
     """Each `type: ignore` there that nothing needs is an error."""
-    result = run_python("-m", "mypy", "--warn-unused-ignores", "tests/typing", cwd=ROOT)
+    result = run_python(
+        "-m", "mypy", "--warn-unused-ignores", "tests/typing", "docs/examples", cwd=ROOT
+    )
 
     assert result.returncode == 0, result.stdout
