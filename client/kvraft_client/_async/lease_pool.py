@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from kvraft_client._async.client import AsyncClient
 from kvraft_client._backends import aio as backend
+from kvraft_client._backends.runtime import managed_grant
 from kvraft_client._results.leases import LeaseGrant
 from kvraft_client.errors import InvalidRequest, LeaseNotFound, PermissionDenied, Unavailable
 
@@ -82,7 +83,8 @@ class AsyncLeasePool:
         try:
             lease, now = self._current.get(keep), self._now()
             if lease is None or lease.left <= 0 or now >= lease.filled_until:
-                granted = await self._grant(keep)
+                with managed_grant():
+                    granted = await self._grant(keep)
                 lease = self._current[keep] = _SharedLease(
                     granted.lease_id, now + keep * FILLED_FOR, now + granted.ttl_ms / 1_000, KEYS
                 )

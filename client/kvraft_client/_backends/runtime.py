@@ -5,7 +5,8 @@ They come from the operating system, except in code that the race finder runs.
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Protocol
 
@@ -60,6 +61,10 @@ class Simulation(Protocol):
 
 simulation: ContextVar[Simulation | None] = ContextVar("kvraft_simulation", default=None)
 """The simulation that controls the running thread or task. None in production."""
+lease_is_abandoned: ContextVar[Callable[[], bool] | None] = ContextVar(
+    "kvraft_lease_is_abandoned", default=None
+)
+"""The argument of the enclosing `managed_grant` block, or None outside such a block."""
 
 _id_clock = AscendingClock(time.time_ns)
 reset_in_child(_id_clock.reset_lock)
@@ -75,6 +80,18 @@ def notice_stall() -> None:
     """Mark a check that follows all of a lock's block, so that no stall in it goes unnoticed."""
     if (simulated := simulation.get()) is not None:
         simulated.notice_stall()
+
+
+@contextmanager
+def managed_grant(is_abandoned: Callable[[], bool] = lambda: False) -> Iterator[None]:
+    """Mark the grant of a lease whose lifetime the client manages until `is_abandoned()`. The race
+    finder does not let such a lease expire early.
+    """
+    token = lease_is_abandoned.set(is_abandoned)
+    try:
+        yield
+    finally:
+        lease_is_abandoned.reset(token)
 
 
 def random() -> float:

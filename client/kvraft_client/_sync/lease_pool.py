@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from kvraft_client._sync.client import Client
 from kvraft_client._backends import threads as backend
+from kvraft_client._backends.runtime import managed_grant
 from kvraft_client._results.leases import LeaseGrant
 from kvraft_client.errors import InvalidRequest, LeaseNotFound, PermissionDenied, Unavailable
 
@@ -83,7 +84,8 @@ class LeasePool:
         try:
             lease, now = self._current.get(keep), self._now()
             if lease is None or lease.left <= 0 or now >= lease.filled_until:
-                granted = self._grant(keep)
+                with managed_grant():
+                    granted = self._grant(keep)
                 lease = self._current[keep] = _SharedLease(
                     granted.lease_id, now + keep * FILLED_FOR, now + granted.ttl_ms / 1_000, KEYS
                 )

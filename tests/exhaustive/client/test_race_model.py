@@ -1,5 +1,6 @@
 """The race finder reaches exactly the outcomes of an independent model of its steps and faults."""
 
+from functools import cache
 from itertools import count
 
 import pytest
@@ -12,6 +13,7 @@ from tests.support.client.race_model import (
     Program,
     orders_of,
     outcomes_of,
+    program_with,
     random_program,
     scenario_of,
 )
@@ -136,3 +138,30 @@ def affordable_program(number):
 @pytest.mark.parametrize("number", range(1_000))
 def test_a_program_has_the_outcomes_of_the_model(number, monkeypatch):
     compare(affordable_program(number), monkeypatch)
+
+
+SUBJECTS = "transaction", "group", "lease", "lock"
+
+
+@cache
+def programs_with(subject):
+    """Return different programs, beginning with those whose full searches are cheapest."""
+    programs = dict.fromkeys(program_with(subject, seed) for seed in range(150))
+    return sorted(programs, key=orders_of)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("subject", SUBJECTS)
+@pytest.mark.parametrize("number", range(50))
+def test_a_program_with_a_subject_has_the_outcomes_of_the_model(subject, number, monkeypatch):
+    compare(programs_with(subject)[number], monkeypatch)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize("fault", ["stall", "late_request"])
+@pytest.mark.parametrize("search_kind", ["reduced", "full"])
+def test_a_contended_lock_has_the_outcomes_of_the_model(fault, search_kind):
+    functions = tuple((Op("lock"), Op("fenced", "x", value), Op("unlock")) for value in "01")
+    program = Program(functions, has_setup_key=False, faults=(fault,))
+    assert outcomes_by(program, reduce=search_kind == "reduced") == outcomes_of(program)

@@ -63,6 +63,8 @@ _AT_CALL = {
 }
 """The injections by their words in a replay."""
 BORROWED = "!stall+client"
+ANY_EXPIRY = "!expire:"
+"""The start of the words of the expiries that can fall before any call."""
 AFTER_CALL = ("!stall_after", "!crash_after")
 """The words of the injections that can also fall before the code that follows the call."""
 

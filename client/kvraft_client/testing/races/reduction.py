@@ -4,16 +4,28 @@ independent turns.
 The algorithm is source-set DPOR with sleep sets (Abdulla, Aronis, Jonsson and Sagonas, "Optimal
 Dynamic Partial Order Reduction", 2014). Each fault that a run without faults has offered gets a
 search of its own, in which the fault is a fixed part of its function.
+
+An expiry before any call depends on leases that the call does not name, so the runs without faults
+may never offer it. Each call therefore gets a search for such expiries, in which all turns that
+change the leases depend on that call and on each other.
 """
 
 from collections import Counter
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from enum import IntEnum
+from itertools import count
 from math import inf
 
-from kvraft_client.testing.races.faults import AFTER_CALL, BORROWED
-from kvraft_client.testing.races.footprints import EVERYTHING, Access, conflict, of_function
+from kvraft_client.testing.races import expiries
+from kvraft_client.testing.races.faults import AFTER_CALL, ANY_EXPIRY, BORROWED
+from kvraft_client.testing.races.footprints import (
+    EVERYTHING,
+    LIFETIMES,
+    Access,
+    conflict,
+    of_function,
+)
 from kvraft_client.testing.races.orders import Choice, Order, Point
 from kvraft_client.testing.races.steps import DELAY_MAX_S, IDLE_MAX_S, PAUSE, Racer, Steps
 
@@ -75,6 +87,7 @@ class _Guided(Order):
         self._sleepers: set[str] = set()
         self._started_at, self._end_s, self._slack_s = 0.0, 0.0, DELAY_MAX_S
         self._is_timed = self._has_near_timer = False
+        self._lifetimes: object = None
 
     def before_turn(self, steps: Steps) -> None:
         self.steps, now = steps, steps.scheduler.now
@@ -86,6 +99,7 @@ class _Guided(Order):
             if self._search.timing:
                 steps.footprints.add(EVERYTHING)
         self._times.append(now)
+        self._lifetimes = self._observe_lifetimes(steps)
         live = [each for each in steps.racers if each.has_started and not each.has_crashed]
         horizon, expiry = steps.horizon(), steps.next_expiry()
         timers = {
@@ -103,6 +117,18 @@ class _Guided(Order):
         leases = steps.store.leases().values() if is_waiting else ()
         is_expiring = any(not it.is_of_lock and it.deadline < now + IDLE_MAX_S for it in leases)
         self._is_timed |= is_expiring or expiry is not None
+
+    def after_turn(self, steps: Steps) -> None:
+        if self._observe_lifetimes(steps) != self._lifetimes:
+            steps.footprints.add(LIFETIMES)
+
+    def _observe_lifetimes(self, steps: Steps) -> object:
+        """Return the state that decides which leases the search's expiry ends, if it has one."""
+        leases, fault = expiries.expirable(steps.store), self._search.fault
+        self._search.can_expire |= bool(leases)
+        if fault is None or not fault[2].startswith(ANY_EXPIRY):
+            return None
+        return leases, [steps.store.expiry_group(each) for each in leases]
 
     def timing(self) -> Timing:
         """Return the timing that this run has shown."""
@@ -135,12 +161,16 @@ class _Guided(Order):
         if choice.point is not Point.RESUME:
             covered = (*AFTER_CALL, BORROWED)  # A stall or a crash at a later step does the same.
             self._search.offered |= {it: None for it in words if not it[2].startswith(covered)}
+        if choice.point is Point.CALL:
+            self._search.calls[position] = None
         if fault is None or fault[:2] != position or self.steps is None:
             return ""
         if choice.point is Point.GATE:
             return _pause(choice) if fault in words else ""
         if fault[2].startswith(("!stall", "!crash")):  # Whether it is offered depends on others.
             self.steps.depend_on_leases(choice.name)
+        elif fault[2].startswith(ANY_EXPIRY):
+            self.steps.footprints.add(LIFETIMES)
         return words.get(fault, "")
 
     def _extend(self, choice: Choice) -> None:
@@ -181,9 +211,12 @@ class _Search:
         self.fault, self.timing, self.runs_with = fault, timing, runs_with
         self.nodes: list[_Node] = []
         self.offered: dict[Fault, None] = {}
+        self.calls: dict[tuple[str, int], None] = {}
+        """The steps that were a call in some run, in the form of a fault without its word."""
+        self.can_expire = False
 
-    def orders(self) -> Generator[Order, None, Timing]:
-        """Yield the orders, and return the timing under which they were sufficient."""
+    def orders(self) -> Iterator[Order]:
+        """Yield the orders, and raise `timing` until they are sufficient."""
         while True:
             yield (order := _Guided(self))
             footprints = order.steps.footprints.turns if order.steps else []
@@ -196,7 +229,7 @@ class _Search:
             if not self.timing:
                 _reverse_races(order.turns, footprints)
             if not self._backtrack():
-                return self.timing
+                return
 
     def _backtrack(self) -> bool:
         """Take the next option at the last node that has one. Return False if no node has."""
@@ -238,12 +271,29 @@ def _reverse_races(turns: list[tuple[_Node, int]], footprints: list[set[Access]]
                 fork.todo.add(min(first))
 
 
-def reduced_orders() -> Iterator[Order]:
-    """Yield the orders that suffice if the functions share only the store. The caller must run each
+class Reduction:
+    """The orders that suffice if the functions share only the store. The caller must run each
     order, because the later orders depend on its footprints.
     """
-    runs_with = Counter[object]()
-    plain = _Search(None, Timing.NONE, runs_with)
-    timing = yield from plain.orders()
-    for fault in plain.offered:
-        yield from _Search(fault, timing, runs_with).orders()
+
+    def __init__(self) -> None:
+        self._plain = _Search(None, Timing.NONE, Counter())
+
+    def orders(self) -> Iterator[Order]:
+        """Yield all orders except those of `expiry_orders`."""
+        yield from self._plain.orders()
+        for fault in self._plain.offered:
+            if not fault[2].startswith(ANY_EXPIRY):
+                yield from self._search_with(fault).orders()
+
+    def expiry_orders(self) -> Iterator[Order]:
+        """After `orders`, yield the orders with the expiries that can fall before any call."""
+        for call in self._plain.calls if self._plain.can_expire else ():
+            for number in count(1):
+                search = self._search_with((*call, f"{ANY_EXPIRY}{number}"))
+                yield from search.orders()
+                if (*call, f"{ANY_EXPIRY}{number + 1}") not in search.offered:
+                    break
+
+    def _search_with(self, fault: Fault) -> _Search:
+        return _Search(fault, self._plain.timing, self._plain.runs_with)

@@ -23,14 +23,32 @@ def replacements(scheduler: Scheduler) -> Iterator[None]:
         wrap_future = partial(_wrap_future, asyncio.wrap_future, scheduler)
         stack.enter_context(patch.object(asyncio, "wrap_future", wrap_future))
         if (anyio := _anyio()) is not None:
-            run_sync = partial(_run_sync, anyio.to_thread.run_sync)
+            run_sync = partial(_run_sync, anyio.to_thread.run_sync, scheduler)
             stack.enter_context(patch.object(anyio.to_thread, "run_sync", run_sync))
+            for name in ("run", "run_sync"):  # Their caller may catch the error.
+                refusing = _refusing_from_thread(scheduler)(getattr(anyio.from_thread, name))
+                stack.enter_context(patch.object(anyio.from_thread, name, refusing))
         yield
+
+
+@contextmanager
+def _refusing_from_thread(scheduler: Scheduler) -> Iterator[None]:
+    """Turn the error that `anyio.from_thread` raises on a fiber into a refusal."""
+    try:
+        yield
+    except getattr(_anyio(), "NoEventLoopError", ()) as error:  # since AnyIO 4.11
+        if scheduler.actor() is None:
+            raise
+        raise scheduler.refuse(
+            "the race finder does not support anyio.from_thread, because it replaces AnyIO's "
+            "worker threads: make the calling function async, and await the coroutine directly"
+        ) from error
 
 
 @cache
 def _anyio() -> Any:
     try:
+        import_module("anyio.from_thread")
         import_module("anyio.to_thread")
     except ImportError:
         return None
@@ -54,7 +72,11 @@ def _wrap_future(
 
 
 async def _run_sync(
-    original: Callable[..., Any], func: Callable[..., Any], *args: Any, **options: Any
+    original: Callable[..., Any],
+    scheduler: Scheduler,
+    func: Callable[..., Any],
+    *args: Any,
+    **options: Any,
 ) -> Any:
     """Run a function on a fiber instead of one of anyio's threads, on which Starlette and FastAPI
     run regular dependencies and endpoints.
@@ -66,4 +88,4 @@ async def _run_sync(
             await stack.enter_async_context(limiter)
         is_abandoned = options.get("abandon_on_cancel") or options.get("cancellable")
         stack.enter_context(_anyio().CancelScope(shield=not is_abandoned))
-        return await asyncio.to_thread(func, *args)
+        return await asyncio.to_thread(_refusing_from_thread(scheduler)(func), *args)

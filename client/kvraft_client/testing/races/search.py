@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import count, islice
 from typing import NamedTuple, get_args
@@ -11,9 +11,10 @@ from unittest import SkipTest
 
 from kvraft_client._backends import runtime
 from kvraft_client.testing.races.errors import EndlessRun, RaceFound, SearchError
-from kvraft_client.testing.races.faults import FaultName
+from kvraft_client.testing.races.expiries import RETENTION_S
+from kvraft_client.testing.races.faults import ANY_EXPIRY, FaultName
 from kvraft_client.testing.races.orders import NOT_REPEATABLE, Choice, Kind, Loan, Order, Replay
-from kvraft_client.testing.races.reduction import reduced_orders
+from kvraft_client.testing.races.reduction import Reduction
 from kvraft_client.testing.races.report import cause_text, listing
 from kvraft_client.testing.races.run import Run
 from kvraft_client.testing.races.scenario import Race, play
@@ -36,13 +37,17 @@ class Search:
             `max_runs` has excluded an order, with `reduce`, and after a replay.
         faults: The number of runs with each requested fault. A stall needs a lock or a lease.
         is_complete_for_store: Whether the search was complete if the functions share only the
-            store. True after a complete search, and after a search with `reduce`.
+            store. True after a complete search, and after a search with `reduce` that has printed
+            no notice.
+        unexpired_ttls: The TTLs, in seconds, of the unrenewed keys and leases that expired in no
+            run. The search proves nothing about their expiry.
     """
 
     runs: int
     is_complete: bool
     faults: Mapping[str, int]
     is_complete_for_store: bool = False
+    unexpired_ttls: tuple[float, ...] = ()
 
     def __str__(self) -> str:
         faults = ", ".join(f"{runs} with {name}" for name, runs in self.faults.items())
@@ -50,7 +55,20 @@ class Search:
         if self.is_complete_for_store and not self.is_complete:
             extent = "complete if the functions share only the store"
         orders = f"{self.runs} order{'s' * (self.runs != 1)}"
-        return f"no failure in {orders}{faults and f' ({faults})'}; the search was {extent}"
+        result = f"no failure in {orders}{faults and f' ({faults})'}; the search was {extent}"
+        return "; ".join([result, *self._omissions()])
+
+    def _omissions(self) -> Iterator[str]:
+        for name, runs in self.faults.items():
+            if not runs:
+                yield f"the fault {name} was never injected"
+        if ttls := self.unexpired_ttls:
+            span = f"{ttls[0]:.10g}" + f" to {ttls[-1]:.10g}" * (len(ttls) > 1)
+            text = f"TTLs of {span} s were used, but never expired"
+            if ttls[0] >= RETENTION_S:
+                yield f"{text}: a day or more counts as a retention period"
+            else:
+                yield text if "expire" in self.faults else f'{text}: pass faults=["expire"]'
 
 
 def find_races(
@@ -66,8 +84,9 @@ def find_races(
     """Run a scenario once for every order of its functions' steps.
 
     The steps are a function's start, each call to the store, the code after a call, the end of a
-    sleep, and each expiry. Each run has an empty in-memory store, to which every client of the
-    process is redirected.
+    sleep, and each expiry during a sleep or a wait. If your program uses TTLs, pass
+    `faults=["expire"]`. Each run has an empty in-memory store, to which every client of the process
+    is redirected.
 
     Args:
         scenario: A function that takes a `Race`. It sets up the store, calls `race.run` with the
@@ -79,8 +98,8 @@ def find_races(
         max_switches: Run only the orders that interrupt functions at most this many times. By
             default, all orders are run. It cannot be combined with `reduce`.
         max_runs: The number of runs after which an unfinished search raises `SearchError`. If only
-            orders that separate a call from its neighboring code are left, the search prints a
-            notice instead, and returns an incomplete result.
+            orders that separate a call from its neighboring code or that have further expiries are
+            left, the search prints a notice instead, and returns an incomplete result.
         replay: Run only this order, which a failure has printed.
         timeout: Seconds of real time after which a function that neither returns nor calls the
             store counts as hanging. Pass None in a debugger.
@@ -108,8 +127,7 @@ def find_races(
             runner.check(Replay(replay))
             return runner.result(needs_fault=False)
         if reduce:
-            _search_reduced(runner, max_runs)
-            return runner.result(is_complete_for_store=True)
+            return runner.result(is_complete_for_store=_search_reduced(runner, max_runs))
         is_complete = _search_all(runner, max_switches, max_runs)
         return runner.result(is_complete=is_complete, is_complete_for_store=is_complete)
 
@@ -146,6 +164,8 @@ class _Runner:
     runs: int = 0
     has_calls: bool = False
     awaits_threads: bool = True
+    used_ttls: set[float] = field(default_factory=set)
+    expired_ttls: set[float] = field(default_factory=set)
 
     def execute(self, order: Order) -> Run:
         run = Run(order, self.rules, self.timeout)
@@ -161,6 +181,8 @@ class _Runner:
         if (error := run.scheduler.error) is not None:
             raise _verdict(error, run, self.runs, self.execute)
         self.has_calls |= run.has_calls
+        self.used_ttls |= run.steps.store.used_ttls
+        self.expired_ttls |= run.steps.store.expired_ttls
         if (fault := run.steps.fault) is not None:
             self.injected[fault] = self.injected.get(fault, 0) + 1
 
@@ -178,10 +200,11 @@ class _Runner:
         if needs_fault and self.injected and not any(self.injected.values()):
             raise SearchError(
                 "no fault could be injected: a stall needs a function whose client holds a lock or "
-                "a lease, a lost or late request needs a write, and an expiry needs a call that "
-                "names a key with a TTL of less than an hour"
+                "a lease, a lost or late request needs a write, and an expiry needs a call while "
+                "an unrenewed key or lease has a TTL of less than a day"
             )
-        return Search(self.runs, is_complete, self.injected, is_complete_for_store)
+        unexpired = tuple(sorted(self.used_ttls - self.expired_ttls))
+        return Search(self.runs, is_complete, self.injected, is_complete_for_store, unexpired)
 
 
 class _Branch(NamedTuple):
@@ -207,14 +230,16 @@ class _Frontier:
     orders branch off from its choices.
     """
 
-    def __init__(self, max_switches: int | None) -> None:
+    def __init__(self, max_switches: int | None, *, without: tuple[str, ...] = ()) -> None:
         self._max_switches, self._numbers = max_switches, count()
+        self._without = without
+        """The beginnings of the words to leave out."""
         self.branches: list[_Branch] = []
         self._loans: set[Loan | None] = {None}
         self._dormant: dict[Loan | None, list[_Branch]] = {}
         """The stalls with a client of the setup that no run has seen the function use yet."""
         self.is_cut = False
-        """Whether the bound has excluded an order."""
+        """Whether the bound or `without` has excluded an order."""
 
     def __iter__(self) -> Iterator[Order]:
         parent, order = _Branch(False, 0, False, 0, Kind.TURN, [], 0, ""), Order()
@@ -239,7 +264,8 @@ class _Frontier:
                 kind, switches = max(parent.kind, option.kind), parent.switches + option.switches
                 if word == order.choices[at].taken or self._is_needless(kind, switches):
                     continue
-                if self._max_switches is not None and switches > self._max_switches:
+                is_beyond = self._max_switches is not None and switches > self._max_switches
+                if is_beyond or word.startswith(self._without):
                     self.is_cut = True
                     continue
                 has_fault = parent.has_fault or bool(option.fault)
@@ -269,37 +295,62 @@ def _search_all(runner: _Runner, max_switches: int | None, max_runs: int) -> boo
         if left := [each.switches for each in frontier.branches if not each.splits_turns]:
             bound = f"pass max_switches={min(left) - 1}, " if min(left) > 1 else ""
             raise _too_many(max_runs, f"pass reduce=True{_instead(max_switches)}, {bound}")
-        print(  # noqa: T201 - a warning would fail a test under `-W error`
-            f"kvraft: the race finder has stopped after max_runs={max_runs} runs without a "
-            "failure. It has tried every order of the calls, but not every order of the code "
-            "between them, so the search is incomplete: pass "
-            f"reduce=True{_instead(max_switches)}, or raise max_runs",
-            file=sys.stderr,
-        )
+        untried = "order of the code between them"
+        if "expire" in runner.injected:
+            untried += " or every expiry"
+        _print_notice(max_runs, untried, f"pass reduce=True{_instead(max_switches)}")
         return False
     return not frontier.is_cut
+
+
+def _print_notice(runs: int, untried: str, advice: str) -> None:
+    print(  # noqa: T201 - a warning would fail a test under `-W error`
+        f"kvraft: the race finder has stopped after {runs} runs without a failure. It has tried "
+        f"every order of the calls, but not every {untried}, so the search is incomplete: "
+        f"{advice}, or raise max_runs",
+        file=sys.stderr,
+    )
 
 
 def _instead(max_switches: int | None) -> str:
     return "" if max_switches is None else " instead of the bound"
 
 
-def _search_reduced(runner: _Runner, max_runs: int) -> None:
-    """Run the first orders, and then the orders of the reduction unless no order is left."""
+def _search_reduced(runner: _Runner, max_runs: int) -> bool:
+    """Run the first orders, and then the orders of the reduction unless no order is left. Return
+    whether the search has tried every expiry too.
+    """
     __tracebackhide__ = True
-    first = iter(_Frontier(None))
+    frontier = _Frontier(None, without=(ANY_EXPIRY,))
+    first = iter(frontier)
     for order in islice(first, min(FIRST_RUNS, max_runs)):
         runner.check(order)
-    if next(first, None) is None:
-        return
-    advice = "replace reduce=True with max_switches=1 or more, which a function that polls needs, "
-    for order in reduced_orders():
+    has_more = next(first, None) is not None
+    if not has_more and not frontier.is_cut:
+        return True
+    advice = "replace reduce=True with max_switches=1 or more, which a function that polls needs"
+    reduction = Reduction()
+    is_done = _run_reduced(runner, reduction.orders(), max_runs)
+    if has_more and not is_done:
+        raise _too_many(runner.runs, f"{advice}, ")
+    if is_done and "expire" in runner.injected:
+        is_done = _run_reduced(runner, reduction.expiry_orders(), max_runs)
+    if not is_done:
+        _print_notice(runner.runs, "expiry", advice)
+    return is_done
+
+
+def _run_reduced(runner: _Runner, orders: Iterator[Order], max_runs: int) -> bool:
+    """Run orders of the reduction, and return whether all of them have run to their end."""
+    __tracebackhide__ = True
+    for order in orders:
         if runner.runs == max_runs:
-            raise _too_many(max_runs, advice)
+            return False
         try:
             runner.check(order)
         except EndlessRun:  # The reduction does not make a polling function yield.
-            raise _too_many(runner.runs, advice) from None
+            return False
+    return True
 
 
 def _verdict(

@@ -22,10 +22,10 @@ from kvraft_client._arguments.misuse import MisleadingUse
 from kvraft_client._policy.failures import Effect
 from kvraft_client._wire import rpc
 from kvraft_client.errors import KvraftError
-from kvraft_client.testing.races import faults
+from kvraft_client.testing.races import expiries, faults
 from kvraft_client.testing.races.channels import Link
 from kvraft_client.testing.races.errors import EndlessRun
-from kvraft_client.testing.races.footprints import EVERYTHING, Footprints, names_key, of_function
+from kvraft_client.testing.races.footprints import EVERYTHING, Footprints, of_function
 from kvraft_client.testing.races.orders import Kind, Option, Order, Point
 from kvraft_client.testing.races.report import Step, name_of, request_text, response_text
 from kvraft_client.testing.races.scheduler import Actor, Fiber, Scheduler
@@ -258,6 +258,7 @@ class Steps:
             self.note("", "the TTL keys of the crashed function expire")
             self.footprints.add(EVERYTHING)
             self._end_leases(leases & self.store.leases().keys())
+        self.order.after_turn(self)
 
     def _await_expiry(self) -> None:
         deadline, lease_id = self.next_expiry() or (0.0, 0)
@@ -343,24 +344,18 @@ class Steps:
     # -- Calls
 
     def _execute(self, racer: Racer, call: Call, situation: str) -> None:
-        injections: dict[str, faults.Injection] = {}
-        if self._may_fail() and call.method is not rpc.WATCH:
-            expiries = self._expiries_at(call) if "expire" in self._fault_names else []
-            injections = faults.before_call(
-                call.method.effect, self._holdings(racer.links), expiries
-            )
-        options = {"": Option()} | {
-            word: Option(0, Kind.STEP if each.is_variant else Kind.TURN, word)
-            for word, each in injections.items()
-            if each.name in self._fault_names
-        }
-        injection = injections.get(self.order.choose(Point.CALL, racer.name, situation, options))
+        options = {"": Option()}
+        injections = self._offer_call_faults(racer, call, options)
+        word = self.order.choose(Point.CALL, racer.name, situation, options)
+        injection, responses = injections.get(word), self._responses
         if injection is not None:
             self.fault = injection.name  # Gates that the call opens must offer no second fault.
         if injection is not None and injection.name == "expire":
             self._expire_keys(injection)
-            injection = None
-        responses = self._responses
+            if word.startswith(faults.ANY_EXPIRY) and responses != self._responses:
+                self._last = None  # A function that the expiry has woken can act before the call.
+                return
+            injection, responses = None, self._responses
         if injection is None or injection.is_applied:
             self._apply(racer, call, racer.calls[call])
         if injection is not None and injection.name in {"stall", "crash"}:
@@ -465,6 +460,31 @@ class Steps:
 
     # -- Faults
 
+    def _offer_call_faults(
+        self, racer: Racer, call: Call, options: dict[str, Option]
+    ) -> dict[str, faults.Injection]:
+        """Add the faults that can fall at a call to the options, and return them."""
+        if not self._may_fail():
+            return {}
+        found, may_expire = {}, "expire" in self._fault_names
+        if call.method is not rpc.WATCH:
+            named = expiries.of_named_keys(self.store, self.links, call) if may_expire else []
+            found = faults.before_call(call.method.effect, self._holdings(racer.links), named)
+        offered = set[faults.Injection]()
+        for word, each in found.items():
+            if each.name == "expire" and each in offered:  # The call names two keys of a group.
+                options[word] = Option(0, Kind.DUPLICATE, word)
+            elif each.name in self._fault_names:
+                options[word] = Option(0, Kind.STEP if each.is_variant else Kind.TURN, word)
+            offered.add(each)
+        is_awaited = any(it.reader for it in self.store.streams if it.is_open)
+        for at, leases in enumerate(expiries.before_any_call(self.store) if may_expire else (), 1):
+            word = f"{faults.ANY_EXPIRY}{at}"
+            found[word] = faults.Injection("expire", leases)
+            is_duplicate = found[word] in offered and not is_awaited
+            options[word] = Option(0, Kind.DUPLICATE if is_duplicate else Kind.STEP, word)
+        return found
+
     def _offer_faults(
         self, point: Point, racer: Racer, gate: Gate, options: dict[str, Option]
     ) -> dict[str, faults.Injection]:
@@ -515,23 +535,6 @@ class Steps:
         ttl_keys = frozenset(it for it in own if leases[it].is_of_key)
         return faults.Holdings(own, ttl_keys, of_setup, ending_within)
 
-    def _expiries_at(self, call: Call) -> list[frozenset[int]]:
-        """Return the leases that end with each TTL key that a call names. A key cannot outlive a
-        key that its client has written later and with a TTL that is at least as long.
-        """
-        leases = {key: each for key, each in self.store.leases().items() if each.is_of_key}
-        owners = {it: link for link in self.links for it in link.leases | link.setup_keys}
-        ids = sorted(leases.keys() & owners.keys())
-        return [
-            frozenset(
-                it
-                for it in ids[: at + 1]
-                if owners[it] is owners[last] and leases[it].ttl_s <= leases[last].ttl_s
-            )
-            for at, last in enumerate(ids)
-            if any(names_key(call, key) for key in self.store.keys(last))
-        ]
-
     def _begin_fault(self, name: str, injection: faults.Injection, text: str) -> None:
         self.fault = injection.name
         warnings.simplefilter("ignore", MisleadingUse)  # The client warns of each lost lock.
@@ -544,6 +547,9 @@ class Steps:
         self.footprints.add_leased(
             it for it in self.links if leases[0] in it.leases | it.setup_keys
         )
+        self.footprints.add_deleted(key for each in leases for key in self.store.keys(each))
+        if not all(self.store.leases()[each].is_of_key for each in leases):
+            self.footprints.add(EVERYTHING)  # Any key or lock can join a granted lease.
         self._end_leases(leases)
 
     def _fail_call(self, racer: Racer, call: Call, injection: faults.Injection) -> None:

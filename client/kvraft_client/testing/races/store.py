@@ -12,10 +12,12 @@ import grpc
 
 from kvraft.node.in_memory import MemoryNode, SimulatedEnvironment
 from kvraft.v1 import lock_pb2, watch_pb2
+from kvraft_client._backends import runtime
 from kvraft_client._process.telemetry import is_background
+from kvraft_client._records.run_records import MARKER_PREFIX
 from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client._wire.responses import shown
-from kvraft_client._wire.rpc import ACQUIRE, WATCH, Method
+from kvraft_client._wire.rpc import ACQUIRE, GRANT, KEEP_ALIVE, WATCH, Method
 from kvraft_client.testing.races.loop import Loop
 from kvraft_client.testing.races.scheduler import Actor, Scheduler
 from kvraft_client.testing.races.source import current_line
@@ -29,6 +31,7 @@ class Call:
         self.data: bytes = request.SerializeToString()
         self.request = method.request.FromString(self.data)  # The client reuses its message.
         self.line, self.is_background = current_line(), is_background()
+        self.lease_is_abandoned = runtime.lease_is_abandoned.get()
         self.ready_at = actor.scheduler.now
         self.inbox: deque[Any] = deque()
         """Responses, followed by a CallFailed, or by None at the regular end."""
@@ -94,6 +97,8 @@ class Lease(NamedTuple):
     is_of_key: bool
     """Whether a write with a TTL has created the lease."""
     is_of_lock: bool
+    start: int
+    """The index of the log at the lease's creation or last renewal."""
 
 
 class Store:
@@ -107,6 +112,15 @@ class Store:
         """The leases that `expire` has ended, which the node takes for revoked."""
         self._leases: tuple[int, dict[int, Lease]] = 0, {}
         """The result of `leases`, with the index of the log at which it was current."""
+        self.streams: list[Call] = []
+        """All watches and lock requests so far."""
+        self._starts: dict[int, int] = {}
+        self._groups: dict[int, frozenset[int]] = {}
+        """The results of `expiry_group`, which are current as long as `_leases` is."""
+        self._managed: dict[int, Callable[[], bool]] = {}
+        """For each lease that the client manages, a test of whether it has abandoned the lease."""
+        self.used_ttls, self.expired_ttls = set[float](), set[float]()
+        """The TTLs of all unmanaged leases so far, and of all leases that have expired."""
         self._loop.call_soon(self._start)
 
     def _start(self) -> None:
@@ -115,6 +129,8 @@ class Store:
     def send(self, call: Call) -> None:
         """Serve a call as soon as the running fiber waits."""
         call.served = self._loop.create_task(self._serve(call), context=Context())
+        if call.method in (WATCH, ACQUIRE):
+            self.streams.append(call)
 
     async def _serve(self, call: Call) -> None:
         lease_id = 0
@@ -129,6 +145,7 @@ class Store:
             for event in response.events if call.method is WATCH else ():
                 if event.entry.mod_revision in self._expiries:
                     event.cause = watch_pb2.CAUSE_EXPIRED
+            self._note_leases(call, response)
             call.receive(response)
 
         served = self._node.serve(call.method.path, answer, metadata=call.metadata)
@@ -137,11 +154,54 @@ class Store:
         end = await served.run()
         call.receive(end and CallFailed(end.code, end.details, end.trailer))
 
+    def _note_leases(self, call: Call, response: Any) -> None:
+        if call.method is GRANT and call.lease_is_abandoned:
+            self._managed[response.lease_id] = call.lease_is_abandoned
+        elif call.method is KEEP_ALIVE and call.request.lease_id in self.leases():
+            self._starts[call.request.lease_id] = self._node.log.index
+            self._refresh_leases()
+        self.used_ttls.update(each.ttl_s for each in self.unmanaged_leases().values())
+
+    def expect_revocation(self, lease_id: int) -> None:
+        """Note that a client has stopped renewing a lease only in order to revoke it."""
+        if lease_id in self._managed:
+            self._managed[lease_id] = lambda: False
+
+    def unmanaged_leases(self) -> dict[int, Lease]:
+        """Return the leases that no client renews, except for those of the records of jobs."""
+        return {
+            key: each
+            for key, each in self.leases().items()
+            if not each.is_of_lock and (key not in self._managed or self._managed[key]())
+        }
+
+    def expiry_group(self, lease_id: int) -> frozenset[int]:
+        """Return the leases that the store ends in the same log entry as a lease."""
+        leases = self.leases()
+        if lease_id not in self._groups:
+            # A renewal keeps the deadline if no simulated time has passed, but it changes `start`.
+            members, start = self._node.store.expiry_group(lease_id), leases[lease_id].start
+            group = frozenset(each for each in members if leases[each].start == start)
+            self._groups |= dict.fromkeys(group, group)
+        return self._groups[lease_id]
+
     def leases(self) -> dict[int, Lease]:
         """Return every lease, by ID."""
         if self._leases[0] != self._node.log.index:
-            self._leases = self._node.log.index, self._list_leases()
+            self._refresh_leases()
         return self._leases[1]
+
+    def _refresh_leases(self) -> None:
+        before, leases = self._leases[1], self._list_leases()
+        self._leases, self._groups = (self._node.log.index, leases), {}
+        self._starts = {key: each.start for key, each in leases.items()}
+        for new in leases.keys() - before.keys():
+            if any(key.startswith(MARKER_PREFIX) for key in self.keys(new)):
+                self._managed[new] = lambda: False
+        for gone in before.keys() - leases.keys():
+            has_expired = gone in self._expired or before[gone].deadline <= self._scheduler.now
+            if has_expired and not before[gone].is_of_lock:
+                self.expired_ttls.add(before[gone].ttl_s)
 
     def _list_leases(self) -> dict[int, Lease]:
         store = self._node.store
@@ -153,6 +213,7 @@ class Store:
                 store.leases.first_expiry_ms([each.lease_id]) / 1_000,
                 store.leases.is_implicit(each.lease_id) and each.lease_id not in of_locks,
                 each.lease_id in of_locks,
+                self._starts.get(each.lease_id, self._node.log.index),
             )
             for each in found
         }
