@@ -10,7 +10,7 @@ from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.date import DateTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 
-from kvraft_client._scheduling.arguments import stable_repr
+from kvraft_client._scheduling.arguments import may_vary, stable_repr
 from kvraft_client.errors import InvalidRequest
 
 
@@ -24,7 +24,9 @@ def name_of(job: Any) -> str:
 
     If the application gave the job an ID, that ID is the job's name. Otherwise, the name is built
     from the job's function, arguments and trigger, converted to text. A set in the arguments has
-    the same text in every process, unless its elements have a `__hash__` method of your own.
+    the same text in every process, also inside nested objects. The executor logs a warning that
+    asks for an ID if it cannot find a printed set within 10,000 objects, or cannot tell how the
+    set's elements are hashed.
 
     Give an ID to a `calendarinterval` job without `start_date`. Otherwise, processes that start on
     different days treat it as different jobs. A job that cannot be named, or whose name conflicts
@@ -57,6 +59,11 @@ def name_of(job: Any) -> str:
             "with add_job(..., id=NAME)"
         )
     return f"{where}{given} {job.trigger}"
+
+
+def has_unstable_name(job: Any) -> bool:
+    """Return whether a job's name contains a set whose order may differ between processes."""
+    return not has_id(job) and (may_vary(job.args) or may_vary(job.kwargs))
 
 
 def has_dated_name(job: Any) -> bool:

@@ -4,7 +4,13 @@ import logging
 from threading import RLock
 from typing import Any
 
-from kvraft_client._scheduling.identity import describe, has_dated_name, name_of, recurs
+from kvraft_client._scheduling.identity import (
+    describe,
+    has_dated_name,
+    has_unstable_name,
+    name_of,
+    recurs,
+)
 
 _LOG = logging.getLogger("kvraft_client")
 
@@ -41,6 +47,13 @@ class NameCheck:
             _LOG.warning(
                 "job %r shares the record %r with another job, so runs of both jobs can be lost: "
                 "give each job a unique ID with add_job(..., id=NAME)",
+                job.name,
+                name,
+            )
+        elif has_unstable_name(job):
+            _LOG.warning(
+                "job %r may run in every process, because its name %r contains a set whose order "
+                "can differ between processes: pass add_job(..., id=NAME)",
                 job.name,
                 name,
             )

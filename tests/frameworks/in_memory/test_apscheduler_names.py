@@ -5,6 +5,7 @@ import random
 import time
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from types import SimpleNamespace
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -16,6 +17,7 @@ from apscheduler.triggers.calendarinterval import CalendarIntervalTrigger
 from apscheduler.triggers.combining import OrTrigger
 from apscheduler.triggers.cron import CronTrigger
 
+from kvraft_client._scheduling.arguments import OBJECTS_MAX
 from kvraft_client._scheduling.batch import Permit
 from kvraft_client._scheduling.identity import describe
 from kvraft_client._scheduling.timeline import Timeline
@@ -41,8 +43,17 @@ from types import SimpleNamespace
 
 from apscheduler.schedulers.background import BackgroundScheduler
 from kvraft_client.apscheduler import name_of
+from pydantic import BaseModel
 
 def report(*given, **named): ...
+
+class Model(BaseModel, frozen=True, extra="allow"):
+    part: object
+
+class Slotted:
+    __slots__ = "part", "hidden"
+    def __init__(self, part): self.part, self.hidden = part, {Slotted.__new__(Slotted), 1}
+    def __repr__(self): return f"<Ann's {self.part}>"
 
 class Tags(set): ...
 
@@ -58,6 +69,8 @@ for value in (
     [{"a": (set(words),)}], {frozenset(words): 1}, defaultdict(set, a=set(words)),
     deque([set(words)]), namedtuple("Pair", "a")(set(words)), Shop(set(words)),
     SimpleNamespace(towns=[set(words)]),
+    Model(part=Model(part=[Model(part=set(words))])), Model(part=1, extra=set(Region)),
+    {Model(part=each) for each in words}, Slotted(Slotted(set(words))),
 ):
     for given in {"args": [value]}, {"kwargs": {"where": value}}:
         print(name_of(BackgroundScheduler().add_job(report, "cron", hour=3, **given)))
@@ -71,7 +84,7 @@ def test_a_job_with_a_set_has_one_name_whatever_the_hash_seed():
     )
     names = first.stdout.splitlines()
 
-    assert len(set(names)) == 38
+    assert len(set(names)) == 46
     assert [each.stdout.splitlines() for each in others] == [names, names]
 
 
@@ -88,6 +101,7 @@ def test_a_job_with_a_set_has_one_name_whatever_the_hash_seed():
         {datetime(2030, 1, day, tzinfo=UTC) for day in range(1, 12)},
         {"us": 1, "eu": 2},
         "{'us', 'eu'}",
+        SimpleNamespace(a=SimpleNamespace(b={8, 1, 10, 100, -3})),
     ],
     ids=lambda value: repr(value)[:20],
 )
@@ -153,6 +167,37 @@ def test_jobs_with_records_of_their_own_get_no_warning(scheduler, caplog):
     scheduler.add_job(report, args=[0], **NAMESAKES["zones"][0])
 
     assert requests_for_ids(caplog) == 0
+
+
+class Computed:
+    def __repr__(self):
+        return repr({"eu", "us"})
+
+
+class Hashed(SimpleNamespace):
+    def __hash__(self):
+        return hash(self.name.upper())
+
+
+def nested(value):
+    return SimpleNamespace(a=SimpleNamespace(b=value))
+
+
+@pytest.mark.parametrize(
+    ("value", "warnings"),
+    [
+        (Computed(), 1),
+        ({Hashed(name="eu"), Hashed(name="us")}, 1),
+        (nested([*([] for _ in range(OBJECTS_MAX)), {"eu", "us"}]), 1),
+        (nested([{"eu", "us"}, {1, 2}, {"a": 1, "b": 2}, "{a, b}"]), 0),
+    ],
+)
+def test_a_name_that_may_vary_gets_a_warning(scheduler, caplog, value, warnings):
+    scheduler.start(paused=True)
+    scheduler.add_job(report, "cron", hour=3, kwargs={"where": value})
+    scheduler.add_job(report, "cron", hour=3, args=[value], id="named")
+
+    assert requests_for_ids(caplog) == warnings
 
 
 def test_a_calendar_job_whose_name_changes_daily_gets_a_warning(scheduler, caplog):
