@@ -100,7 +100,11 @@ def holdings(calls: Sequence[TimedCall]) -> list[HoldPeriod]:
 
 def check_exclusion(events: Iterable[Event]) -> Finding:
     """Check that no two clients certainly held one lock at the same time."""
-    found = holdings(timed_calls(events))
+    return check_periods(holdings(timed_calls(events)))
+
+
+def check_periods(found: Sequence[HoldPeriod]) -> Finding:
+    """Check that no two periods of one lock overlap. The periods must be sorted by their start."""
     longest: dict[str, HoldPeriod] = {}
     for holding in found:
         other = longest.get(holding.name)

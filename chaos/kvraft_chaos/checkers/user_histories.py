@@ -30,6 +30,7 @@ from kvraft_chaos.checkers.probes import is_probe
 from kvraft_chaos.checkers.register import INITIAL, STEPS, Register, model_from
 from kvraft_chaos.checkers.replay import check_replay
 from kvraft_chaos.checkers.specification import Model, State, Step, complaint, yes_or_no
+from kvraft_chaos.checkers.user_locks import LOST, check_holders, check_tokens_of_each_lock
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history.events import (
     Event,
@@ -92,11 +93,12 @@ class IgnoredField(NamedTuple):
 def unread_fields(events: Iterable[Event], words: Collection[str]) -> list[Finding]:
     """Report each recorded field that the checker ignores.
 
-    Only the operations whose names are in `words` are examined.
+    Only the operations whose names are in `words` are examined. The probes of a chaos run are
+    exempt, because they also record the lock under which they access a register.
     """
     found: dict[IgnoredField, list[int]] = {}
     for event in events:
-        if event.f in words:
+        if event.f in words and not is_probe(event):
             for unread in _unread(event):
                 found.setdefault(unread, []).append(event.index)
     return [_finding(unread, indexes) for unread, indexes in found.items()]
@@ -452,8 +454,6 @@ BANK_MODEL = Model("bank", frozenset(), step_of, observes, placeable, shown=show
 
 
 RELEASES = "releases"
-LOST = "STALE_FENCE", "LOCK_LOST"
-"""The error reasons that the store and the client give for a write after a lock was lost."""
 Place = tuple[str | None, int | None]
 """A lock name and a fencing token of that lock."""
 
@@ -640,16 +640,20 @@ def _lock(events: Sequence[Event]) -> list[Finding]:
     objects(events, LOCK_OPERATIONS | LEASE_OPERATIONS, yes_or_no=("acquire", "release"))
     converter = LockEvents()
     converted = list(converter.convert(events))
-    findings = [check_exclusion(converted)]
+    if any(map(_is_of_a_chaos_run, events)):
+        findings = [check_exclusion(converted), check_tokens(converted)]
+    else:
+        findings = [check_holders(converted), *check_tokens_of_each_lock(converted)]
     if converter.ambiguous is not None:
         findings.append(converter.ambiguous)
-    grants = [event for event in converted if event.f == "acquire" and event.type == "ok"]
-    # Check the order of the fencing tokens only if the history records all of them.
-    if all(event.value["token"] >= 0 for event in grants):
-        findings.append(check_tokens(converted))
     if any(event.f == "fenced_put" for event in events):
         findings.append(check_fences(converted))
     return findings
+
+
+def _is_of_a_chaos_run(event: Event) -> bool:
+    """Return whether an event is a probe's call, or a workload's final read of the change log."""
+    return is_probe(event) or (event.f == "log" and isinstance(event.value, list))
 
 
 def _mutex(events: Sequence[Event]) -> list[Finding]:

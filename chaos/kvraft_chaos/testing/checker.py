@@ -41,11 +41,21 @@ def assert_linearizable(
     - `read`: `-> {"balances"}`
 
     The `lock` model treats each key as an exclusive lock. A client holds the lock from the moment
-    its `acquire` returns until it sends a `release` that succeeds.
+    its `acquire` returns until it sends a `release`, even if that release returns false. The
+    tokens of each lock must increase.
 
-    - `acquire`: `-> {"token"}`, or false
-    - `release`: `{"token"}`
+    - `acquire`: `{"ttl_ms"} -> {"token"}`, or false
+    - `release`: `{"token"} ->` true or false
     - `fenced_put`: `{"value", "token", "lock"} -> {"mod_revision"}`
+
+    Another client may get the lock earlier only if the history records one of these reasons:
+
+    - A loss: the `release` is recorded as `fail`, or follows a `fenced_put` that was refused.
+    - A crash: the `release` is recorded as `info`. Without a release, any call of the holder with
+      an unknown outcome counts as a crash.
+    - A TTL: `ttl_ms` has passed since the `acquire` was sent, and no release returns true.
+
+    Otherwise an overlap is invalid, or unknown if a holder never sends a release.
 
     The checker compares only the result fields that you record. It ignores fields and operations
     that the model does not define. It warns about each unknown field, and about each unknown

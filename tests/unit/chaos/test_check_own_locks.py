@@ -1,8 +1,10 @@
 """The checker of locks with histories that users recorded, where fields may be missing."""
 
+from dataclasses import replace
+
 import pytest
 
-from kvraft_chaos.checkers.user_histories import judge
+from kvraft_chaos.checkers.user_histories import judge, not_compared
 from kvraft_chaos.checkers.verdict import Verdict, worst
 from kvraft_chaos.history.events import Event, HistoryError
 from kvraft_client import StaleFence
@@ -38,14 +40,14 @@ WRITE = ("fenced_put", {"value": "v", "token": 1, "lock": "job"})
     [
         [(0, HAD, {"token": 1}), (1, HAD, False), (0, GIVEN_UP, None)],
         [(0, HAD, {"token": 1}), (1, HAD, {"acquired": False}), (0, GIVEN_UP, None)],
-        [*TWO_HOLD[:2], (0, GIVEN_UP, False)],
-        [*TWO_HOLD[:2], (0, GIVEN_UP, {"released": False})],
+        [*TWO_HOLD[:2], (0, GIVEN_UP, "LockLost")],
+        [*TWO_HOLD[:2], (0, GIVEN_UP, int)],
         [*TWO_HOLD[:2], (0, WRITE, "StaleFence (STALE_FENCE): no"), (0, GIVEN_UP, None)],
         [TWO_HOLD[0], (0, GIVEN_UP, None), TWO_HOLD[1], (0, GIVEN_UP, None)],
         [TWO_HOLD[0], (0, GIVEN_UP, int), TWO_HOLD[1], (2, ("release", {"token": 1}), None)],
         [(0, HAD, {"token": 2}), (0, GIVEN_UP, None), (1, HAD, None), (1, GIVEN_UP, None)],
     ],
-    ids=["not had", "told so", "lost", "told so too", "refused", "twice", "asked twice", "mixed"],
+    ids=["not had", "told so", "lost", "crashed", "refused", "twice", "asked twice", "mixed"],
 )
 def test_a_failed_acquisition_is_no_hold(calls):
     assert verdict(*calls) is VALID
@@ -111,3 +113,57 @@ def test_a_recorded_refusal_by_the_store_is_recognised():
         pass
     with pytest.raises(AssertionError, match="after event 3 showed that it was stale"):
         assert_linearizable(recorded, model="lock")
+
+
+@pytest.mark.parametrize("result", [False, {"released": False}, {"held": False, "released": False}])
+def test_a_release_that_returns_false_excuses_no_overlap(result):
+    finding, _ = judge(history(*TWO_HOLD[:2], (0, GIVEN_UP, result)), "lock")
+
+    assert finding.verdict is INVALID
+    assert all(each in finding.sentence for each in ("ttl_ms", "fail", "info"))
+    assert verdict(TWO_HOLD[0], (0, GIVEN_UP, result), TWO_HOLD[1]) is VALID
+    assert verdict(*TWO_HOLD[:2], (0, GIVEN_UP, "Unavailable"), (0, GIVEN_UP, result)) is VALID
+
+
+def test_an_overlap_without_a_release_needs_a_crash():
+    assert verdict(*TWO_HOLD[:2]) is UNKNOWN
+    assert verdict(TWO_HOLD[0], (0, ("put", None), int), TWO_HOLD[1]) is VALID
+    assert verdict(TWO_HOLD[0], (2, ("put", None), int), TWO_HOLD[1]) is UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("argument", "releases", "early"),
+    [
+        ({"ttl_ms": 5_000}, [], UNKNOWN),
+        ({"ttl_ms": 5_000}, [(0, GIVEN_UP, False)], INVALID),
+        ({"lease_id": 7}, [], INVALID),
+    ],
+)
+def test_a_ttl_allows_an_overlap_once_it_has_run_out(argument, releases, early):
+    grant = 0, ("grant", {"ttl_ms": 5_000}), {"lease_id": 7}
+    calls = grant, (0, ("acquire", argument), {"token": 1}), TWO_HOLD[1], *releases
+
+    assert verdict(*calls, times=[0] * 5 + [5 * 10**9] * 3) is VALID
+    assert verdict(*calls, times=[0] * 5 + [4 * 10**9] * 3) is early
+
+
+def test_a_reentrant_lock_without_tokens_is_valid():
+    assert verdict(*[(0, HAD, True)] * 2, *[(0, GIVEN_UP, True)] * 2, (1, HAD, True)) is VALID
+
+
+@pytest.mark.parametrize(
+    ("other", "expected"), [("other", VALID), ("job", INVALID), ("~probe/lock-0", INVALID)]
+)
+@pytest.mark.parametrize("token", [1, 101])
+def test_only_a_chaos_run_orders_the_tokens_of_different_locks(other, token, expected):
+    events = history((0, HAD, {"token": 101}), (0, GIVEN_UP, True), (0, HAD, {"token": token}))
+    events[4:] = [replace(each, key=other) for each in events[4:]]
+
+    assert worst(each.verdict for each in judge(events, "lock")) is expected
+
+
+def test_only_a_probe_may_record_a_lock_in_a_register_call():
+    events = history((0, ("get", {"lock": "job"}), {"value": None, "token": 1}))
+
+    assert len(not_compared(events, "register")) == 2
+    assert not not_compared([replace(each, key="~probe/0") for each in events], "register")
