@@ -1,6 +1,6 @@
 """Keeps a slow connection attempt running while its call tries the next endpoints."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from kvraft_client._async.attempts import AttemptError, no_node_responded
@@ -11,12 +11,17 @@ from kvraft_client._policy.retry import Attempts
 
 PROBE_LIMITS = 3
 """A connection attempt continues for this multiple of a probe's usual timeout."""
+START_S = 0.2
+"""Time after which a call stops waiting for its task to get the client's lock. A call from a signal
+handler or a finaliser may have interrupted the holder of that lock.
+"""
 
 
 @dataclass(slots=True)
 class _Dial:
     """The probe of an endpoint that has no connection yet."""
 
+    started: backend.Event = field(default_factory=backend.Event)
     is_over: bool = False
     has_succeeded: bool = False
     error: AttemptError | None = None
@@ -44,7 +49,7 @@ class Connector:
                 own = self._dials.get(address) or self._begin(address, limit_s)
                 dials = {it: self._dials[it] for it in attempts.unreached if it in self._dials}
             self._tasks.start()
-            while True:
+            while await backend.wait(own.started, min(START_S, limit_s / 2)):
                 news.clear()
                 is_over = own.is_over
                 for each, dial in ((address, own), *dials.items()):
@@ -71,12 +76,15 @@ class Connector:
         return self._dials.setdefault(address, dial)
 
     async def _run(self, address: str, dial: _Dial, limit_s: float) -> None:
+        with self._state.lock:
+            dial.started.set()
         try:
             dial.has_succeeded = await self._probes.ask(address, limit_s)
         except AttemptError as error:
             dial.error = error.with_traceback(None)
 
     def _end(self, address: str) -> None:
-        self._dials.pop(address).is_over = True
-        for each in list(self._waiting):
+        dial = self._dials.pop(address)
+        dial.is_over = True
+        for each in (dial.started, *self._waiting):
             each.set()

@@ -131,7 +131,7 @@ def test_a_nested_write_is_possible_before_a_stream_is_asked_for_its_first_messa
     begun = []
 
     def profile(frame, event, argument):
-        is_asked = frame.f_code.co_qualname == "_Stream.__next__" and event == "call"
+        is_asked = frame.f_code.co_qualname == "PipelineStream.__next__" and event == "call"
         if is_asked and not begun:
             begun.append(threading.get_ident())
             kv.delete("inner", timeout=5.0)
