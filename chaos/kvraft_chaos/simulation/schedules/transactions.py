@@ -1,6 +1,7 @@
 """Scripted tests of the client's optimistic transactions."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from kvraft.core.format.commands import Put, Txn
@@ -27,7 +28,7 @@ def a_large_listing_conflicts_with_every_change(world: World) -> Findings:
 
     async def run() -> None:
         async with process.client() as kv:
-            changes = {
+            changes: dict[str, Callable[[], Awaitable[object]]] = {
                 "outside": lambda: kv.put("p0", ""),
                 "change": lambda: kv.put("p/100", "changed"),
                 "insert": lambda: kv.put("p/new", ""),
