@@ -343,12 +343,13 @@ def test_two_processes_with_copies_of_one_disk_are_refused_by_name(machines):
     assert not double.status().quorum_reachable
 
 
-def test_who_was_away_while_a_copy_was_in_use_comes_back_by_itself(machines):
+def test_a_member_that_was_revoked_because_of_a_clone_rejoins_by_itself(machines):
     machines.start()
     until_recorded(machines["n1"])  # the upgrade that allows a rotation would wait for n3
     machines["n3"].stop()
     double = machines.add("new", "n1")
     machines["n1"].copy_to(double)
+    (double.data / "snapshots/location").unlink()  # like an undetectable block-level copy
     double.start()
     double.logged(
         "WARNING",

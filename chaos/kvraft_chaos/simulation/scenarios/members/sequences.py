@@ -114,7 +114,7 @@ def run_sequence(actions: Actions) -> dict[str, str]:
     the touched member fails, or afterwards.
     """
     has_stop = any(kind is Kind.STOP and name not in _touched(actions) for kind, name in actions)
-    found = {}
+    found: dict[str, str] = {}
     for returns_first in (False, True) if has_stop else (False,):
         with World(len(NAMES), settings=Settings(replica=True)) as world:
             _Run(world, actions).play(returns_first=returns_first)
