@@ -70,10 +70,10 @@ function backlog({ unfinished_runs: runs, dead_letters: letters }) {
   return text ? h("p.backlog", { key: "backlog" }, h("a", { href: linkTo("runs") }, text), verb, " attention.") : null;
 }
 
-/** Return the warnings that the nodes report, each prefixed with the node's name. */
+/** Return the warnings that the nodes report, each beginning with the node's name. */
 const problemsOf = ({ header, problems = [], peers = [] }) =>
   [{ name: header.node, problems }, ...peers].flatMap(({ name, problems: each = [] }) =>
-    each.map((text) => `${name}: ${text}`),
+    each.map((text) => (text.startsWith(`${name} `) ? text : `${name}: ${text}`)),
   );
 
 const evenVoters = ({ voters: { length } = [] }) =>
