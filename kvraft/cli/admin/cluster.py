@@ -110,7 +110,10 @@ def start(
         with spinner(label), local_cluster.claimed(cluster):
             # Another command may have started or stopped the proxies while this one waited.
             cluster = local_cluster.describe(directory, nodes, base_port)
+            running = cluster.running_nodes()
             cluster, started, cut = _start(cluster, restore, names_in(rejoin), proxied=proxied)
+        if proxied and (restarted := [node.name for node in running if node in started]):
+            typer.echo(f"stopped {', '.join(restarted)} to add proxies; the data stays", err=True)
         names = ", ".join(each.name for each in started) or "nothing (all nodes were running)"
         told = f"started {names} in {time.monotonic() - begun:.2f} s\n{_addresses(cluster)}"
         typer.echo(told, err=True)
@@ -150,8 +153,7 @@ def _start(
                 )
             cluster = stack.enter_context(local_proxy.starting(cluster))
             cut = local_proxy.faults(cluster).cut
-            if names := local_cluster.stop(unproxied):
-                note(f"restarting {', '.join(names)} with proxies; the data stays")
+            local_cluster.stop(unproxied)
         if backup is None:
             started = local_cluster.start(cluster, rejoin=rejoin, http=True)
         else:

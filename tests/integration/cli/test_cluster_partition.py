@@ -184,6 +184,35 @@ def test_the_faults_of_a_script_are_shown_and_healed(new_shell, server):
     assert api.show_all() == intact
 
 
+@release
+def test_restore_and_rejoin_work_through_the_proxies(new_shell, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    source, shell = new_shell(1), new_shell()
+    source.run("start")
+    for words in ("put", "seat", "alice"), ("snapshot", "save", "backup"):
+        assert kvraft(*words, "--endpoints", source.cluster.endpoints).exit_code == 0
+
+    shell.run("start --proxied --restore backup")
+    kill([shell.cluster.nodes[1]])
+    shell.run("start --rejoin n2")
+
+    assert not grants_a_lease(shell.json("partition n2")["minority"])
+    assert identity(shell)[0] == b"alice"
+
+
+@release
+def test_a_cluster_with_an_added_member_is_not_partitioned(new_shell):
+    shell = new_shell()
+    shell.run("start --proxied")
+    with shell.client() as kv:
+        kv.add_members({"n4": new_shell(1).cluster.nodes[0].peer})
+
+    refusal = shell.run("partition n1", 1)
+    assert shell.cut_links() == []
+    shell.follow_advice(refusal)
+    shell.run("partition n1")
+
+
 @contextmanager
 def paused(process):
     os.kill(pid := process.pid(), signal.SIGSTOP)
