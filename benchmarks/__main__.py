@@ -46,9 +46,10 @@ def _stores(part: Part, beside: list[str]) -> list[Store]:
 
 def _measure(name: str, options: Namespace, saved: dict[str, Any]) -> list[str]:
     """Run a part in rounds, and print, save and publish its results. Return its failures."""
-    part, is_published = PARTS[name], options.write and name in tables.published()
+    part = PARTS[name]
+    marker = tables.marker_of(name, machine.data_file_system()) if options.write else None
     count = options.rounds or (1 if options.quick else part.rounds)
-    count = max(count, PUBLISHED_ROUNDS) if is_published else count
+    count = max(count, PUBLISHED_ROUNDS) if marker else count
     sizes = sizes_of(name, is_quick=options.quick) | options.size
     stores, where = _stores(part, options.beside), machine.describe()
     results = rounds.run(
@@ -65,10 +66,10 @@ def _measure(name: str, options: Namespace, saved: dict[str, Any]) -> list[str]:
     saved[name] = {"machine": where, "sizes": sizes, **asdict(results)}
     options.json.parent.mkdir(parents=True, exist_ok=True)
     options.json.write_text(json.dumps(saved, indent=1) + "\n")
-    if is_published and results.errors:
+    if marker and results.errors:
         return [*results.failures(), "the page was not updated, because a round is incomplete"]
-    if is_published:
-        tables.publish(name, text)
+    if marker:
+        tables.publish(marker, text)
         summary.main()
     return results.failures()
 
@@ -87,8 +88,24 @@ def _run(name: str, options: Namespace, saved: dict[str, Any]) -> list[str]:
     return _measure(name, options_of(name, options), saved)
 
 
+def _wrong_file_system(options: Namespace) -> str | None:
+    """Return why the results cannot be published, before any time is spent on measuring them."""
+    found = machine.data_file_system()
+    for name in tables.published():
+        has_table = tables.marker_of(name, found) and not options.published
+        if name in options.parts and found != machine.JOURNALED and not has_table:
+            return (
+                f"cannot publish {name}: the stores would run on {found}; "
+                f"set TMPDIR to a directory on {machine.JOURNALED}"
+            )
+    return None
+
+
 def main(arguments: list[str] | None = None) -> int:
     options, saved, failures = parse(arguments), {}, []
+    if options.write and (problem := _wrong_file_system(options)):
+        print(problem, file=sys.stderr)
+        return 2
     with closing(one_loop):
         for name in options.parts:
             try:

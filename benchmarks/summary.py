@@ -14,7 +14,7 @@ PAGES = (ROOT / "README.md", ROOT / "docs" / "performance.md")
 ROW = re.compile(r"^\| ([^|\n]+) \| (?:[\d,.]+|-) \| (?:[\d,.]+|-) \|", re.MULTILINE)
 ORIGIN = "origin"
 """The name of the marker that receives the releases and the machine of a page's figures."""
-FSYNC = re.compile(r" with a median fdatasync of [\d.]+ ms")
+FSYNC = re.compile(r", a median fdatasync of [\d.]+ ms")
 """This part of a caption varies between the tables of one machine."""
 
 

@@ -4,12 +4,15 @@ import re
 from collections.abc import Sequence
 from statistics import median, quantiles
 
+from benchmarks.machine import JOURNALED, UNJOURNALED
 from benchmarks.part import Figure
 from benchmarks.rounds import Results
 from tests.harness.paths import ROOT
 
 PAGE = ROOT / "benchmarks" / "README.md"
 BLOCK = re.compile(r"(<!-- results: (\S+) -->)(.*?)(<!-- end of results -->)", re.DOTALL)
+NO_JOURNAL = "-without-journal"
+"""Suffix of the marker of a part's second table, which the users' pages do not show."""
 QUARTILE_ROUNDS = 10
 """From this number of rounds on, a table also has the quartiles of the ratios."""
 
@@ -76,6 +79,16 @@ def origin_of(text: str) -> tuple[str, str]:
 
 def published() -> dict[str, str]:
     """Return the table and caption of each part whose results are on the page."""
+    return {name: text for name, text in _blocks().items() if not name.endswith(NO_JOURNAL)}
+
+
+def marker_of(part: str, file_system: str) -> str | None:
+    """Return the marker of a part's table for a file system, or None if the page has none."""
+    name = {JOURNALED: part, UNJOURNALED: part + NO_JOURNAL}.get(file_system)
+    return name if name in _blocks() else None
+
+
+def _blocks() -> dict[str, str]:
     return {block[2]: block[3] for block in BLOCK.finditer(PAGE.read_text("utf-8"))}
 
 
@@ -84,6 +97,6 @@ def replaced(page: str, name: str, text: str) -> str:
     return BLOCK.sub(lambda it: f"{it[1]}\n\n{text}\n\n{it[4]}" if it[2] == name else it[0], page)
 
 
-def publish(part: str, text: str) -> None:
-    """Replace a part's table on the page."""
-    PAGE.write_text(replaced(PAGE.read_text("utf-8"), part, text), "utf-8")
+def publish(marker: str, text: str) -> None:
+    """Replace a table on the page."""
+    PAGE.write_text(replaced(PAGE.read_text("utf-8"), marker, text), "utf-8")

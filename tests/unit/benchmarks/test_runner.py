@@ -51,6 +51,7 @@ def run(monkeypatch, tmp_path, trials):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(runner, "_stores", lambda *_: [OWN, Store("etcd")])
     monkeypatch.setattr(machine, "describe", lambda: "M")
+    monkeypatch.setattr(machine, "data_file_system", lambda: machine.JOURNALED)
     monkeypatch.setattr(tables, "PAGE", tmp_path / "page.md")
     tables.PAGE.write_text(PAGE)
     monkeypatch.setattr(summary, "PAGES", [tmp_path / "summary.md"])
@@ -298,3 +299,31 @@ def test_a_file_system_in_memory_is_reported(monkeypatch, kind, warned):
     monkeypatch.setattr(machine, "FSYNCS", 1)
 
     assert ("TMPDIR" in machine.describe()) is warned
+
+
+@pytest.mark.parametrize(
+    ("task", "expected"),
+    [("<none>\n", machine.UNJOURNALED), ("312\n", machine.JOURNALED), (None, "journal unknown")],
+)
+def test_the_journal_of_ext4_is_reported(monkeypatch, tmp_path, task, expected):
+    monkeypatch.setattr(machine, "file_system", lambda _: "ext4")
+    monkeypatch.setattr(machine, "FSYNCS", 1)
+    monkeypatch.setattr(machine, "SYS", tmp_path)
+    if task:
+        (folder := tmp_path / "fs/ext4" / machine._device().name).mkdir(parents=True)
+        (folder / "journal_task").write_text(task)
+
+    assert expected in machine.describe()
+
+
+def test_results_without_a_journal_reach_only_their_own_table(run, trials, monkeypatch):
+    monkeypatch.setattr(machine, "data_file_system", lambda: machine.UNJOURNALED)
+    assert (run([7] * 3, [1] * 3, "--write"), trials) == (2, [])
+
+    page = PAGE.replace("\nold\n", OTHER)
+    tables.PAGE.write_text(f"{page}<!-- results: memory-without-journal -->{END}")
+    assert run([7] * 3, [1] * 3, "--write") == 0
+
+    assert tables.PAGE.read_text().startswith(page)
+    assert rows(tables.PAGE.read_text())[-1][:2] == ["rate", "7 (7 to 7)"]
+    assert "| rate | - | - |" in summary.PAGES[0].read_text()
