@@ -22,8 +22,8 @@ def describe() -> str:
     """Return the machine's hardware, Python version and fsync latency."""
     loop = " on a loop device" if (_device() / "loop").exists() else ""
     return (
-        f"{os.cpu_count()} cores of {_processor()}, {data_file_system()}{loop}, a median fdatasync of "
-        f"{_fsync_ms():.2f} ms, Python {platform.python_version()}"
+        f"{os.cpu_count()} cores of {_processor()}, {data_file_system()}{loop}, "
+        f"a median fdatasync of {_fsync_ms():.2f} ms, Python {platform.python_version()}"
     )
 
 
