@@ -11,6 +11,7 @@ from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_client import KvraftError, NoQuorum, OutcomeUnknown
 from kvraft_client._policy.silence import OVERDUE_S, STATUS_DUE_S, UNREACHABLE_PAUSE_S
+from kvraft_client._wire.rpc import STATUS
 from tests.support.client.simulated_cluster import put, shipped_cluster, watching
 
 
@@ -205,3 +206,11 @@ def test_a_slow_cluster_causes_no_more_node_changes_than_without_the_checks(slow
         retries_before, reopened_before = changes()
     assert retries <= retries_before
     assert reopened <= reopened_before
+
+
+def test_a_late_response_from_a_member_that_is_no_endpoint_is_only_a_timeout(cluster):
+    cluster.grpc.addresses = lambda _: ["A:1"]
+    process, kv = cluster.connect()
+    cluster.world["B"].pause()
+    asking = process.begin(lambda: kv._caller.ask("B:1", STATUS, STATUS.request(), 0.3))
+    assert cluster.result(asking).code == "DEADLINE_EXCEEDED"

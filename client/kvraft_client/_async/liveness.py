@@ -124,7 +124,7 @@ class Liveness:
             route = routes.of(address, pipeline.origin if pipeline else None)
             if route in self._doubts:
                 self._doubts[route].stretch = 1.0
-            if self._is_doubted(route):
+            if self._is_doubted(route) or state.endpoints.name(address) is None:
                 return
             due_at = self._due_at(route, routes.streams(route), OVERDUE_S, is_urgent=False)
             self._doubt(route, after_s=0.0 if address in self._asked_at else due_at - state.now())

@@ -177,9 +177,10 @@ class Endpoints:
         known.heard_at, known.term = now, term
         self._current = address
         if node:
+            known.named_at = now
             if node != known.name:
                 self.reached(address, node)
-            known.name, known.named_at = node, now
+                known.name = node
         if term > self._term:
             self._term = term
             self.leader = None
@@ -192,12 +193,12 @@ class Endpoints:
         known.is_shared |= known.name not in (None, node)
 
     def name(self, address: str) -> str | None:
-        """Return the node that has last responded at an endpoint."""
-        return self._known[address].name
+        """Return the node that has last responded at an address, which need not be an endpoint."""
+        return self._known[address].name if address in self._known else None
 
     def is_shared(self, address: str) -> bool:
         """Return whether an endpoint is known to lead to several nodes."""
-        return self._known[address].is_shared
+        return address in self._known and self._known[address].is_shared
 
     def observed(self, address: str, node: str, term: int, now: float) -> None:
         """Like `answered`, for a background request, which must not attract the client's calls."""

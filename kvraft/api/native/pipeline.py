@@ -174,6 +174,7 @@ class PipelineStream:
             self._direct = requests
             requests.intercept(self._handle)
         try:
+            self._news.set()  # this task sends the first heartbeat, so no callback may send yet
             self._judge()
             self._subscribe()
             while self._has_work(reader):
