@@ -5,6 +5,7 @@
 
 import _thread
 import gc
+import sys
 import threading
 import traceback
 import weakref
@@ -33,7 +34,9 @@ def locked_thread_starts():
 
     def check():
         # A finaliser may interrupt the lock's holder, but no other collection can begin meanwhile.
-        locks = [] if collector[0] == threading.get_ident() else [each() for each in clients]
+        # Tests imitate finalisers with a profile function.
+        is_finaliser = collector[0] == threading.get_ident() or sys.getprofile() is not None
+        locks = [] if is_finaliser else [each() for each in clients]
         if any(each is not None and each._is_owned() for each in locks):
             stacks.append("".join(traceback.format_stack(limit=12)))
 
