@@ -36,6 +36,10 @@ from kvraft.storage.snapshot_file import SnapshotEncoder, SnapshotFile
 from kvraft.v1.cluster_pb2 import SnapshotResponse
 
 ASK_IT = "omit --data-dir to use the running node, or stop the node first"
+READ_ANOTHER = (
+    "read another node's directory, or combine several directories in a backup: kvraft snapshot "
+    "save --data-dir A --data-dir B FILE"
+)
 CANNOT_READ = (StorageError, JournalError, RecordError, CodecError)
 """The exceptions which mean that a stopped node's data directory could not be read."""
 
@@ -108,9 +112,8 @@ def _state_before_gap(disk: Disk, path: str, gap: LogGap, before: int | None) ->
     if before is None:
         raise StorageError(
             gap.fact,
-            "add another node's data directory, or restore a backup. If this directory was copied "
-            f"from a running node, --before {stored.machine.store.index + 1} saves the writes "
-            "that precede the gap",
+            f"{READ_ANOTHER}. If this directory was copied from a running node, "
+            f"--before {stored.machine.store.index + 1} saves the writes that precede the gap",
         )
     return replace(stored, left_out=None)
 

@@ -34,10 +34,6 @@ DataDirs = Annotated[
         parser=path_of,
     ),
 ]
-ANOTHER = (
-    "read another node's directory, or combine several directories in a backup: kvraft snapshot "
-    "save --data-dir A --data-dir B FILE"
-)
 OUTDATED = (
     "a backup would lack acknowledged writes: back up a current member instead, or pass "
     "--allow-outdated if no newer copy exists"
@@ -85,7 +81,7 @@ def read_directories(
         raise typer.BadParameter(problem, param_hint="'--data-dir'") from error
     except offline.CANNOT_READ as error:
         if isinstance(error, AdvisedError) and error.needs_rejoin:
-            error.advice = ANOTHER
+            error.advice = offline.READ_ANOTHER
         raise typer.BadParameter(str(error), param_hint="'--data-dir'") from error
 
 
