@@ -11,6 +11,7 @@ import pytest
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.checkers.locks import check_fences
 from kvraft_chaos.checkers.probes import is_probe
+from kvraft_chaos.checkers.user_histories import OPERATIONS, judge, not_compared, not_judged
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.cluster.topology import NODES
 from kvraft_chaos.history.events import load
@@ -182,6 +183,16 @@ def test_scenario(scenario, proxies, progress, tmp_path):
     assert directory.timeline.exists()
     assert has_key_event(plan.workload, load(directory.history)), "nothing was tested"
     assert_played_alike(plan, load_marks(directory.faults))
+    if scenario in OPERATIONS:
+        assert_verified(load(directory.history), scenario)
+
+
+def assert_verified(events, model):
+    """`kvraft verify` finds the history valid too."""
+    findings = judge(events, model) + not_compared(events, model)
+
+    assert [each for each in findings if each.verdict is not Verdict.VALID] == []
+    assert not not_judged(events, model, on_judged_keys=True)
 
 
 def assert_played_alike(plan, marks):

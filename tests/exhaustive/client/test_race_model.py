@@ -143,6 +143,18 @@ def test_a_program_has_the_outcomes_of_the_model(number, monkeypatch):
 SUBJECTS = "transaction", "group", "lease", "lock"
 
 
+@pytest.mark.parametrize(
+    "ops",
+    [
+        (Op("begin", "y"), Op("read", "x"), Op("commit", "yx", "t", 3_700)),
+        (Op("grant", ms=3_700), Op("attach", "y", "a")),
+    ],
+    ids=["transaction", "lease"],
+)
+def test_an_expiry_has_the_outcomes_of_the_model(ops, monkeypatch):
+    compare(Program((ops, (Op("get", "y"),)), has_setup_key=True, faults=("expire",)), monkeypatch)
+
+
 @cache
 def programs_with(subject):
     """Return different programs, beginning with those whose full searches are cheapest."""

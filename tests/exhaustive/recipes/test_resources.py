@@ -157,13 +157,15 @@ def test_a_rate_limiter_admits_light_traffic_and_never_exceeds_its_limit(explore
     def scenario(race):
         admitted = []
 
-        def call(name):
+        def call():
             # A stall ends the TTLs below an hour at once, while the other caller's window goes on.
             limiter = RateLimiter(race.kv, "r", limit=5, window=DAY_S / 2, batch=batch)
-            admitted.extend(name for _ in range(4) if retried(race, limiter.take))
+            admitted.extend(race.fault for _ in range(4) if retried(race, limiter.take))
 
-        race.run(**each_of(call, "ann", "bob"))
-        assert len(admitted) <= 5
+        race.run(ann=call, bob=call)
+        later = admitted.count("expire")  # An expiry ends the first window.
+        assert len(admitted) - later <= 5
+        assert later <= 5
         assert race.fault or len(admitted) == 5
 
     explore(scenario)

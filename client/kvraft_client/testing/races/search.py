@@ -298,12 +298,13 @@ def _search_all(runner: _Runner, max_switches: int | None, max_runs: int) -> boo
         untried = "order of the code between them"
         if "expire" in runner.injected:
             untried += " or every expiry"
-        _print_notice(max_runs, untried, f"pass reduce=True{_instead(max_switches)}")
+        advice = f"pass reduce=True{_instead(max_switches)}"
+        _print_notice(f"max_runs={max_runs}", untried, advice)
         return False
     return not frontier.is_cut
 
 
-def _print_notice(runs: int, untried: str, advice: str) -> None:
+def _print_notice(runs: str, untried: str, advice: str) -> None:
     print(  # noqa: T201 - a warning would fail a test under `-W error`
         f"kvraft: the race finder has stopped after {runs} runs without a failure. It has tried "
         f"every order of the calls, but not every {untried}, so the search is incomplete: "
@@ -336,7 +337,7 @@ def _search_reduced(runner: _Runner, max_runs: int) -> bool:
     if is_done and "expire" in runner.injected:
         is_done = _run_reduced(runner, reduction.expiry_orders(), max_runs)
     if not is_done:
-        _print_notice(runner.runs, "expiry", advice)
+        _print_notice(str(runner.runs), "expiry", advice)
     return is_done
 
 
