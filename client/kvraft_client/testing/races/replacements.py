@@ -26,17 +26,20 @@ def replacements(scheduler: Scheduler) -> Iterator[None]:
             run_sync = partial(_run_sync, anyio.to_thread.run_sync, scheduler)
             stack.enter_context(patch.object(anyio.to_thread, "run_sync", run_sync))
             for name in ("run", "run_sync"):  # Their caller may catch the error.
-                refusing = _refusing_from_thread(scheduler)(getattr(anyio.from_thread, name))
+                original = getattr(anyio.from_thread, name)
+                refusing = _refusing_from_thread(scheduler, RuntimeError)(original)
                 stack.enter_context(patch.object(anyio.from_thread, name, refusing))
         yield
 
 
 @contextmanager
-def _refusing_from_thread(scheduler: Scheduler) -> Iterator[None]:
-    """Turn the error that `anyio.from_thread` raises on a fiber into a refusal."""
+def _refusing_from_thread(scheduler: Scheduler, *older: type[Exception]) -> Iterator[None]:
+    """Turn the error that `anyio.from_thread` raises on a fiber into a refusal. `older` has the
+    errors to catch before AnyIO 4.11, which has introduced a class for this error.
+    """
     try:
         yield
-    except getattr(_anyio(), "NoEventLoopError", ()) as error:  # since AnyIO 4.11
+    except getattr(_anyio(), "NoEventLoopError", older) as error:
         if scheduler.actor() is None:
             raise
         raise scheduler.refuse(
