@@ -235,3 +235,18 @@ def test_the_patience_of_an_idle_watch_counts_from_the_failure(cluster):
     cluster.world.crash("A", power=False)
     put(cluster, *cluster.connect(), "news")
     assert cluster.result(event).entry.value == b"news"
+
+
+@pytest.mark.parametrize(("role", "limit_s"), [("call", 2.0), ("watch", 14.0)])
+def test_a_stream_that_never_responds_moves_although_only_one_node_is_known(
+    cluster, proxy, role, limit_s
+):
+    process, kv = cluster.connect()
+    watching(cluster, process, kv)
+    cluster.world["C"].pause()
+    proxy.only = "C"
+    task = process.begin(kv.watch("k").__aenter__ if role == "watch" else lambda: kv.get("k"))
+    cluster.world.run(0.05)
+    proxy.only = "B"
+    cluster.world.until(task.done, limit_s)
+    assert task.exception() is None

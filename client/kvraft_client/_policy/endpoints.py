@@ -188,7 +188,7 @@ class Endpoints:
                 each.asked_at = float("-inf")
 
     def reached(self, address: str, node: str) -> None:
-        """Record the node that any connection to an endpoint has reached."""
+        """Record the node that any stream to an endpoint has reached; "" is an unknown one."""
         known = self._known[address]
         known.is_shared |= known.name not in (None, node)
 

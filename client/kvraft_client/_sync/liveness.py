@@ -25,6 +25,7 @@ from kvraft_client._policy.silence import (
     BACKOFF_SHORT_S,
     BALANCER_DIAL_S,
     IDLE_CHECK_S,
+    MISROUTED_S,
     OVERDUE_S,
     POLL_S,
     ROUND_FIRST_S,
@@ -138,11 +139,13 @@ class Liveness:
             return
         with state.lock:
             pipeline = self._routes.pipeline(address)
-            if pipeline is None or not state.endpoints.is_shared(address):
+            if pipeline is None:
                 return
-            if failure.reason is not None and state.now() >= pipeline.origin.opened_at + OVERDUE_S:
+            is_shared, origin = state.endpoints.is_shared(address), pipeline.origin
+            is_unfit = origin.pulse.heard_at == -inf if failure.reason is None else is_shared
+            if is_unfit and state.now() >= origin.opened_at + OVERDUE_S:
                 self._retire(pipeline, drains=True)
-        if failure.reason is None:  # The call's timeout may be shorter than `OVERDUE_S`.
+        if failure.reason is None and is_shared:  # The timeout may be shorter than `OVERDUE_S`.
             self.check(address)
         self._tasks.start()
 
@@ -184,6 +187,9 @@ class Liveness:
             pulse = streams.pulse
             if pulse.node:
                 self._stretch = min(STRETCH_MAX, max(1.0, pulse.interval_s / POLL_S))
+            lost = streams.unanswered_since(now - MISROUTED_S * self._stretch).followed
+            if lost and self._routes.heard_at(route, streams) > now - MISROUTED_S:
+                self._state.endpoints.reached(route.address, "")
             quiet_s = pulse.quiet_s if pulse.node else POLL_S * self._stretch
             due_at = self._due_at(route, streams, quiet_s, is_urgent=pulse.interval_s > 0)
             if due_at > now:

@@ -18,8 +18,8 @@ from kvraft_client import AsyncClient, KvraftError
 
 SHORT_TIMEOUT_S = 0.8
 """The timeout of a new client, which is shorter than the usual limit of one health check."""
-PROXY_LIMIT_S = 4.0
-"""The limit of every client behind a proxy, which needs time to notice the fault too."""
+PROXY_LIMIT_S = 5.0
+"""The manual's limit for clients behind a proxy, which needs time to notice the fault too."""
 LOCK_TTL_S = 60.0
 """Long enough that no renewal tells a waiter about the fault."""
 

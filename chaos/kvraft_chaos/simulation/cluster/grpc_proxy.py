@@ -10,7 +10,8 @@ from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.event_loop import SimulatedLoop
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 
-HEALTH_CHECK_S: Final = 1.5
+CHECK_INTERVAL_S: Final = 0.25
+HEALTH_CHECK_S: Final = 1.25
 """Time for which the proxy still sends new streams to a node that has failed."""
 
 
@@ -23,6 +24,7 @@ class GrpcProxy(Grpc):
         self._failed_at: dict[str, float] = {}
         self.only: str | None = None
         """The node that gets all new streams, instead of a random node."""
+        self._check_health()
 
     def addresses(self, names: list[str]) -> list[str]:
         del names
@@ -34,13 +36,17 @@ class GrpcProxy(Grpc):
         upstreams = {it: SimulatedChannel(self, links[client, it], loop) for it in self.nodes}
         return _ProxyChannel(upstreams, self._choose)
 
-    def _choose(self) -> str:
+    def _check_health(self) -> None:
         now = self.scheduler.now
         self._failed_at = {
             name: self._failed_at.get(name, now)
             for name, node in self.nodes.items()
             if node.process is None or node.paused or not node.engine().quorum_reachable()
         }
+        self.scheduler.after(CHECK_INTERVAL_S, self._check_health)
+
+    def _choose(self) -> str:
+        now = self.scheduler.now
         fit = [it for it in self.nodes if now < self._failed_at.get(it, now) + HEALTH_CHECK_S]
         return self.only or self._chance.pick(fit or list(self.nodes))
 
