@@ -20,7 +20,7 @@ from kvraft_client.recipes import (
     Seats,
     TokenPool,
 )
-from tests.support.client.recipe_races import DAY_S, each_of, history, retried, stored
+from tests.support.client.recipe_races import DAY_S, history, retried, stored
 
 
 def test_free_and_taken_seats_always_add_up(explore):
