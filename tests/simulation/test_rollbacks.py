@@ -14,13 +14,15 @@ def world():
         yield world
 
 
-def test_a_node_warns_once_and_waits_only_while_the_newer_voter_is_connected(world):
+@pytest.mark.parametrize(("informed", "other"), ["BA", "AB"], ids=["candidate", "voter"])
+def test_a_node_waits_only_while_the_newer_voter_is_connected(world, informed, other):
+    world.cut(other, "C")
     world.restart(*"ABC")
     world.hold_timers("C")
     term = world["B"].term
     world.run(2.0)
     assert world["B"].term == term
-    assert sum("waiting for C" in line for line in world["B"].process.events) == 1
+    assert sum("waiting for C" in line for line in world[informed].process.events) == 1
 
     world.crash("C")
 

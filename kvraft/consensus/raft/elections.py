@@ -382,6 +382,7 @@ class Elections:
             and self._is_up_to_date(message.last_index, message.last_term)
             and not self._shared.disk_stalled  # the real vote could not be stored
             and not self._waits_for_disk(self._shared.runtime.now())
+            and not self._yields_to_newer_voter(message.last_index, message.last_term)
         )
         self._links.send(peer, PreVoteAnswer(self._shared.term, message.round, granted))
 
@@ -395,35 +396,33 @@ class Elections:
             self._prevotes.add(peer)
             if self._shared.configuration.is_quorum(self._prevotes):
                 self._prevotes = None
-                if not self._yields_to_newer_voter():
+                journal = self._shared.journal
+                if not self._yields_to_newer_voter(journal.last_index, journal.last_term):
                     self._campaign()
 
-    def _yields_to_newer_voter(self) -> bool:
-        """Return whether to leave the election to a voter with a committed entry that we lack.
+    def _yields_to_newer_voter(self, index: int, term: int) -> bool:
+        """Return whether a connected voter has committed more than a log that ends at this entry.
 
-        A majority grants its pre-votes to such a log only if disks were rolled back, so this check
-        delays no legal election. As the leader, this node would stop itself and that voter.
+        Such a log can win only through rolled-back or cloned disks, so this check delays no legal
+        election. Its node would become a leader whose history stops the nodes permanently.
         """
-        newer = next(filter(self._is_newer_voter, self._shared.peers), None)
+        peers = self._shared.peers
+        newer = next((it for it in peers if self._is_newer_voter(it, index, term)), None)
         if newer is not None and newer != self._yielded_to:
-            self._shared.runtime.event(
-                f"waiting for {newer} to lead: it has committed entries that a majority lacks, so "
-                "data directories may have been rolled back",
-                warning=True,
-            )
+            text = f"waiting for {newer} to lead: it has committed entries that this node lacks"
+            self._shared.runtime.event(text)
         self._yielded_to = newer
         return newer is not None
 
-    def _is_newer_voter(self, peer: str) -> bool:
-        link, membership, journal = self._links[peer], self._membership, self._shared.journal
+    def _is_newer_voter(self, peer: str, index: int, term: int) -> bool:
+        link, membership = self._links[peer], self._membership
         hello = link.hello
         if not link.up or hello is None or hello.committed is None:
             return False
         is_voter = peer in self._shared.configuration.voters and membership.counts(peer)
         if not is_voter or hello.is_copy or hello.rejoining or membership.is_behind(hello):
             return False
-        theirs = hello.committed
-        return (theirs.term, theirs.log_index) > (journal.last_term, journal.last_index)
+        return (hello.committed.term, hello.committed.log_index) > (term, index)
 
     # -- vote
     def campaign_for_transfer(self) -> None:

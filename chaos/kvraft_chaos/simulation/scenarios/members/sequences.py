@@ -22,7 +22,6 @@ SETTLE_S: Final = 1.5
 """Time after an action. It covers an election, a status report and the retry of a refused dial."""
 WRITE_S: Final = 0.1
 REVOKED: Final = "untouched-voter-is-revoked"
-SECOND_MAJORITY: Final = frozenset(("election-safety", "leader-completeness"))
 
 
 class Kind(Enum):
@@ -88,23 +87,15 @@ def _is_possible(actions: Actions) -> bool:
 def known_limits(actions: Actions) -> set[str]:
     """Return the violations that "Known limits" in docs/membership-protocol.md allows.
 
-    Both limits need a block-level clone, and an untouched member that is stopped meanwhile.
+    A block-level clone that runs beside its source revokes the disk ID of a stopped member.
     """
-    allowed: set[str] = set()
-    missed: dict[str, set[Kind]] = {}  # the actions since each stopped, untouched member last ran
+    stopped: set[str] = set()
     for kind, name in actions:
-        if name in _touched(actions):
-            for kinds in missed.values():
-                kinds.add(kind)
-                if kind is Kind.RUN_CLONE:
-                    allowed.add(REVOKED)
-                elif kind is Kind.BOOT_OLD and Kind.MOVE_BY_CLONE in kinds:
-                    allowed |= SECOND_MAJORITY
-        elif kind is Kind.STOP:
-            missed[name] = set()
-        else:
-            del missed[name]
-    return allowed
+        if kind in (Kind.STOP, Kind.START):
+            stopped ^= {name}
+        elif kind is Kind.RUN_CLONE and stopped - {name}:
+            return {REVOKED}
+    return set()
 
 
 def run_sequence(actions: Actions) -> dict[str, str]:
