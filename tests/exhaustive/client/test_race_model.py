@@ -163,6 +163,7 @@ def programs_with(subject):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(3_600)
 @pytest.mark.parametrize("subject", SUBJECTS)
 @pytest.mark.parametrize("number", range(50))
 def test_a_program_with_a_subject_has_the_outcomes_of_the_model(subject, number, monkeypatch):
