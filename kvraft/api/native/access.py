@@ -24,7 +24,7 @@ from kvraft.api.native.access_messages import (
 )
 from kvraft.api.native.logins import Logins
 from kvraft.core.checks.access_validation import access_refusal
-from kvraft.core.checks.field_checks import not_within
+from kvraft.core.checks.field_checks import not_within, too_many
 from kvraft.core.checks.rights import described
 from kvraft.core.format.access_commands import (
     ROOT,
@@ -48,9 +48,10 @@ from kvraft.core.format.access_commands import (
     token_digest,
 )
 from kvraft.core.format.commands import Command, Outcome, Reason, Request
+from kvraft.core.format.limits import CREDENTIALS_PER_USER, ROLES_PER_USER
 from kvraft.core.format.results import AccessResult, RemovalResult, TokenResult
 from kvraft.core.format.versions import ACCESS_SINCE
-from kvraft.core.tables.access import BUILT_IN_ROLES, Access, User
+from kvraft.core.tables.access import BUILT_IN_ROLES, Access, User, administrators
 from kvraft.core.view import StoreView
 from kvraft.formats.tokens import new_token
 from kvraft.replica.interface import Node
@@ -126,7 +127,7 @@ class AccessService:
     # -- Users and tokens
 
     def add_user(self, request: pb.AddUserRequest) -> CommandCall[pb.AddUserResponse]:
-        roles, certificates = tuple(request.roles), tuple(request.certificate_names)
+        roles, certificates = _roles(request.roles), _certificates(request.certificate_names)
         return self._change(request, AddUser(request.name, roles, certificates))
 
     async def UpdateUser(
@@ -135,10 +136,10 @@ class AccessService:
         command = ChangeUser(
             request.name,
             enabled=request.enabled if request.HasField("enabled") else None,
-            grant_roles=tuple(request.add_roles),
-            revoke_roles=tuple(request.remove_roles),
-            add_certificates=tuple(request.add_certificate_names),
-            remove_certificates=tuple(request.remove_certificate_names),
+            grant_roles=_roles(request.add_roles),
+            revoke_roles=_roles(request.remove_roles),
+            add_certificates=_certificates(request.add_certificate_names),
+            remove_certificates=_certificates(request.remove_certificate_names),
         )
         return await self._reduce(context, _identified(request, command), pb.UpdateUserResponse())
 
@@ -292,11 +293,11 @@ class AccessService:
                 self._node.unix_ms(),
                 self._node.enforcement.expiries(),
             )
-            usable = (each for each in access.users.values() if each.is_usable(now))
+            admins = administrators(access.users, access.roles)
             response = pb.AccessStatusResponse(
                 mode=f"ACCESS_MODE_{access.mode.name}",
                 users=len(access.users),
-                admins=sorted(each.name for each in usable if access.rights_of(each).is_admin),
+                admins=sorted(each.name for each in admins if each.is_usable(now)),
                 obstacles=self._obstacles(context, store),
                 pending_members=self._node.enforcement.unconfirmed_members()
                 if access.mode is Mode.ON
@@ -419,6 +420,16 @@ def _fill_page(page: Any, items: Iterable[Item], convert: Callable[[Item], Messa
         page.append(message := convert(each))
         size += message.ByteSize()
     return False
+
+
+def _roles(names: Sequence[str]) -> tuple[str, ...]:
+    require(too_many("roles", len(names), ROLES_PER_USER))
+    return tuple(names)
+
+
+def _certificates(names: Sequence[str]) -> tuple[str, ...]:
+    require(too_many("certificate names", len(names), CREDENTIALS_PER_USER))
+    return tuple(names)
 
 
 def _new_grants(role: str, given: Sequence[pb.AccessGrant]) -> tuple[Grant, ...]:

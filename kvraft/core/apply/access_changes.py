@@ -29,7 +29,6 @@ from kvraft.core.format.access_commands import (
     SetAccess,
     SetLeaseQuota,
     SetRole,
-    Verb,
 )
 from kvraft.core.format.commands import Reason
 from kvraft.core.format.layouts import INT64_MAX
@@ -51,11 +50,10 @@ from kvraft.core.tables.access import (
     Credential,
     CredentialKind,
     User,
+    administrators,
     role_of_etcd,
 )
 from kvraft.core.tables.logins import Login
-
-_ADMIN = Grant(Verb.ADMIN)
 
 
 class _RefusedError(Exception):
@@ -218,10 +216,7 @@ class _Draft:
     def _has_admin(
         self, users: Mapping[str, User | None], roles: Mapping[str, tuple[Grant, ...] | None]
     ) -> bool:
-        known = {**BUILT_IN_ROLES, **roles}
-        powerful = {ROOT} | {name for name, grants in known.items() if _ADMIN in (grants or ())}
-        admins = (each for each in users.values() if each and not powerful.isdisjoint(each.roles))
-        return any(each.is_usable(self._unix_ms) for each in admins)
+        return any(each.is_usable(self._unix_ms) for each in administrators(users, roles))
 
     def commit(self) -> None:
         access = self._access

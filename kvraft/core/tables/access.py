@@ -4,9 +4,11 @@ The queries are pure and ignore the mode. Their callers enforce the answer if th
 report it if the mode is DRY_RUN.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import field
 from enum import IntEnum
+from itertools import chain
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from kvraft.core.checks.rights import (
@@ -175,6 +177,18 @@ _OF_RECOVERY = Rights(
 _RESERVED_NAMES = {caller.credential: caller.user for caller in (RECOVERY, NODE)}
 
 
+def administrators(
+    users: Mapping[str, User | None], roles: Mapping[str, tuple[Grant, ...] | None]
+) -> Iterator[User]:
+    """Return the users with the right ADMIN, including disabled ones, without compiling any rights.
+
+    None stands for a user or a role that is being removed.
+    """
+    admin, known = Grant(Verb.ADMIN), {**BUILT_IN_ROLES, **roles}
+    powerful = {ROOT} | {name for name, grants in known.items() if admin in (grants or ())}
+    return (each for each in users.values() if each and not powerful.isdisjoint(each.roles))
+
+
 class Access:
     """The replicated state of access control: users, roles, credentials and the mode.
 
@@ -219,7 +233,8 @@ class Access:
         self._by_id: dict[int, tuple[Caller, Credential]] = {}
         self._by_proof: dict[Proof, Caller] = {}
         self._rights: dict[int, Rights] = {}  # a cache, by credential ID
-        self._edges: dict[tuple[str, ...], Edges] = {}  # a cache, by the names of roles
+        self._edges: dict[tuple[str, ...], tuple[list[tuple[Grant, ...]], Edges]] = {}
+        """A cache, by the names of roles: the roles' grants, and their compiled form."""
 
     # -- authentication
     # A caller can be cached for the life of a connection, because `rights` judges it again.
@@ -293,11 +308,10 @@ class Access:
 
     def rights_of(self, user: User) -> Rights:
         """Return what a user's roles allow, even if the user is disabled."""
-        edges = self._edges.get(user.roles)
-        if edges is None:
-            grants = (grant for role in user.roles for grant in self.grants_of(role))
-            edges = self._edges[user.roles] = compile_grants(grants)
-        return Rights(user.name, user.user_id, edges)
+        grants, cached = [self.grants_of(role) for role in user.roles], self._edges.get(user.roles)
+        if cached is None or cached[0] != grants:
+            cached = self._edges[user.roles] = grants, compile_grants(chain.from_iterable(grants))
+        return Rights(user.name, user.user_id, cached[1])
 
     def grants_of(self, role: str) -> tuple[Grant, ...]:
         """Return what a role allows. An unknown role allows nothing."""
@@ -352,4 +366,6 @@ class Access:
     def end_change(self) -> None:
         """Increment the access revision, and clear the cached rights, which may now be stale."""
         self.revision += 1
-        self._rights, self._edges = {}, {}
+        self._rights = {}
+        for unused in self._edges.keys() - map(attrgetter("roles"), self.users.values()):
+            del self._edges[unused]

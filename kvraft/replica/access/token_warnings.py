@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from kvraft.core.format.access_commands import Mode
-from kvraft.core.tables.access import Access, Credential, User
+from kvraft.core.tables.access import Access, Credential, User, administrators
 from kvraft.formats.printable import printable_time
 from kvraft.problems import Code, Problem
 
@@ -46,7 +46,7 @@ class Expiries:
         """The expiring tokens of enabled users, the earliest first. A token is omitted if a newer
         token with the same label lasts at least as long.
         """
-        admins = (user for user in users if access.rights_of(user).is_admin)
+        admins = (user for user in administrators(access.users, access.roles) if user.enabled)
         ends = [each.expires_unix_ms for user in admins for each in user.credentials]
         self.has_permanent_admin = 0 in ends
         """Whether an enabled administrator has a credential that never expires."""
