@@ -1,6 +1,7 @@
 """Parts common to many requests: conditions, request IDs, fencing tokens and read options."""
 
 from collections.abc import Iterable, Sequence
+from itertools import filterfalse, islice
 from typing import Any, Final, Literal, NamedTuple, Protocol
 from urllib.parse import unquote_to_bytes
 
@@ -8,6 +9,7 @@ from google.protobuf.descriptor import EnumDescriptor
 
 from kvraft.api.common.errors import CallError, invalid, require
 from kvraft.core.checks.field_checks import at, below, not_within, too_many
+from kvraft.core.checks.validation import group_refusal
 from kvraft.core.format.commands import (
     Fence,
     KeyRequestId,
@@ -88,8 +90,8 @@ def page_limit(asked: int, most: int) -> int:
 
 # -- Conditions
 # Conditions are fully validated later, with their command. The conversion from protobuf only counts
-# clauses and operands, to reject an oversized condition early. The conversion can safely recurse,
-# because protobuf limits nesting to 100 levels.
+# clauses, operands and levels, to reject an oversized condition early. No group may be empty, so
+# these counts also bound the number of groups.
 
 
 TARGETS: Final = {each.value: each for each in Target}
@@ -105,26 +107,33 @@ class ConditionReader:
     """Converts the conditions of one command, and limits their total number of clauses."""
 
     def __init__(self, limits: RequestLimits) -> None:
-        self._most = limits.clauses
+        self._limits, self._most = limits, limits.clauses
         self._clauses = 0
         self._field = ""
 
     def read(self, given: kv_pb2.Condition, field: str) -> Condition:
         self._field = field
-        return self._read(given)
+        return self._read(given, 1)
 
-    def _read(self, given: kv_pb2.Condition) -> Condition:
+    def _read(self, given: kv_pb2.Condition, level: int) -> Condition:
         match given.WhichOneof("kind"):
             case "clause":
                 return self._clause(given.clause)
             case "not":
-                return Not(self._read(getattr(given, "not")))
+                return Not(*self._group("not", [getattr(given, "not")], level))
             case "all":
-                return All(tuple(map(self._read, given.all.parts)))
+                return All(self._group("all", given.all.parts, level))
             case "any":
-                return AnyOf(tuple(map(self._read, given.any.parts)))
+                return AnyOf(self._group("any", given.any.parts, level))
             case _:
                 raise invalid(f"{self._field}: one of `clause`, `all`, `any` or `not` must be set")
+
+    def _group(
+        self, kind: str, parts: Sequence[kv_pb2.Condition], level: int
+    ) -> tuple[Condition, ...]:
+        refused = group_refusal(kind, len(parts), level, self._limits)
+        require(refused and at(self._field, refused))
+        return tuple([self._read(each, level + 1) for each in parts])
 
     def _clause(self, given: kv_pb2.Clause) -> Clause:
         place = f"{self._field}: clause {self._clauses}"
@@ -233,9 +242,9 @@ in `must_understand`, so that an older server rejects the request instead of ign
 
 def require_understood(features: Sequence[str]) -> None:
     """Raise CallError if a request needs a feature that this version lacks."""
-    unknown = [feature for feature in features if feature not in UNDERSTOOD]
+    unknown = list(islice(filterfalse(UNDERSTOOD.__contains__, features), 4))
     if unknown:
-        named = ", ".join(feature[:64] for feature in unknown[:4])
+        named = ", ".join(feature[:64] for feature in unknown)
         raise invalid(f"the request requires features that this server does not support: {named}")
 
 

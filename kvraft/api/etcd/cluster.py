@@ -57,16 +57,16 @@ class MemberDirectory:
 def _address_of(urls: Sequence[str]) -> str:
     """Return the peer address that a request's URLs name."""
     found = set()
-    for url in urls:
-        scheme, _, address = url.strip().partition("://")
+    for url in dict.fromkeys(map(str.strip, urls)):
+        scheme, _, address = url.partition("://")
         try:
             found.add(str(read_address(address)))
         except ValueError:
             raise status_error(BAD_URLS) from None
         if scheme not in ("http", "https") or "/" in address:
             raise status_error(BAD_URLS)
-    if len(found) > 1:
-        raise unimplemented("a member has only one peer address; give a single peer URL")
+        if len(found) > 1:
+            raise unimplemented("a member has only one peer address; give a single peer URL")
     if not found:
         raise status_error(BAD_URLS)
     return found.pop()

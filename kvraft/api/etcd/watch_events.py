@@ -43,11 +43,12 @@ def creation_of(
         return "mvcc: watcher range is empty"
     if max(len(start), len(request.range_end)) > key_bytes + 1:
         return f"kvraft: the watched key is longer than the limit of {key_bytes} bytes"
+    filters = set(request.filters)
     spec = WatchSpec(
         *_keys(start, end),
         previous=request.prev_kv,
-        no_puts=request.NOPUT in request.filters,
-        no_deletes=request.NODELETE in request.filters,
+        no_puts=request.NOPUT in filters,
+        no_deletes=request.NODELETE in filters,
         whole_revisions=True,
         needs_leader=needs_leader,
     )

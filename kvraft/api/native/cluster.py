@@ -9,7 +9,7 @@ from typing import Final, Protocol, TypeVar
 
 from kvraft.api.access.audit import Audit
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, invalid
+from kvraft.api.common.errors import CallError, invalid, require
 from kvraft.api.common.requests import identified, page_limit, require_understood
 from kvraft.api.common.requirements import Visibility
 from kvraft.api.execution.calls import Calls, granted
@@ -17,7 +17,7 @@ from kvraft.api.native.locks import fill_lock_request
 from kvraft.api.native.member_watches import MemberWatches
 from kvraft.api.native.members import peer_addresses, reconfigure
 from kvraft.consensus.interface import Role
-from kvraft.core.checks.field_checks import shown
+from kvraft.core.checks.field_checks import not_within, shown, too_many
 from kvraft.core.checks.members import (
     admitted,
     removal_of,
@@ -26,6 +26,7 @@ from kvraft.core.checks.members import (
     with_learners,
     without,
 )
+from kvraft.core.checks.validation import CHANGED_LIMITS
 from kvraft.core.format.access_commands import Mode, Verb
 from kvraft.core.format.commands import (
     EMPTY_SLOT,
@@ -42,6 +43,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.limits import (
     CHANGEABLE,
     LIMITS_SINCE,
+    MEMBERS_MAX,
     ApplyLimits,
     RequestLimits,
     default_limits,
@@ -348,8 +350,10 @@ class ClusterService:
         self, request: cluster_pb2.BeginRequest, context: RequestContext
     ) -> cluster_pb2.BeginResponse:
         """Bootstrap the cluster without waiting for the missing members."""
-        with self._audited(context, "Bootstrap", without=list(request.without) or None):
-            if (refusal := self._node.bootstrap(request.without)) is not None:
+        without = list(dict.fromkeys(request.without))
+        require(too_many("members", len(without), MEMBERS_MAX))
+        with self._audited(context, "Bootstrap", without=without or None):
+            if (refusal := self._node.bootstrap(without)) is not None:
                 text = f"cannot bootstrap the cluster: {refusal}"
                 raise CallError(Reason.INVALID, Outcome.NOT_APPLIED, text)
         return self._with_header(cluster_pb2.BeginResponse())
@@ -392,6 +396,7 @@ class ClusterService:
     async def SetLimits(
         self, request: cluster_pb2.SetLimitsRequest, context: RequestContext
     ) -> cluster_pb2.SetLimitsResponse:
+        require(not_within("limits", len(request.limits), CHANGED_LIMITS))
         limits = tuple(Limit(*each) for each in sorted(request.limits.items()))
         answer = await self.calls.submit(context, SetLimits(limits))
         response = cluster_pb2.SetLimitsResponse()

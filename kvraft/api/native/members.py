@@ -5,13 +5,14 @@ from collections.abc import Callable, Container, Mapping
 from typing import Final
 
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import invalid, refused_error
+from kvraft.api.common.errors import invalid, refused_error, require
 from kvraft.api.execution.calls import Calls
 from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
 from kvraft.consensus.transport.framing import EVERY_ADDRESS, MAX_ADDRESS_BYTES, read_address
-from kvraft.core.checks.field_checks import shown
+from kvraft.core.checks.field_checks import shown, too_many
 from kvraft.core.checks.members import admitted
 from kvraft.core.format.commands import Configure, Reason
+from kvraft.core.format.limits import MEMBERS_MAX
 from kvraft.core.format.results import MemberResult, Refused
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
@@ -52,6 +53,7 @@ def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> di
     """
     if not given:
         raise invalid("peer_addresses: at least one name and address is required")
+    require(too_many("members", len(given), MEMBERS_MAX))
     found = {}
     for name, text in given.items():
         if not is_node_name(name) or name != name.strip() or {",", "="} & set(name):

@@ -121,14 +121,10 @@ class ConditionCheck:
                     return refused
                 continue
             parts = (part.part,) if isinstance(part, Not) else part.parts
-            refused = too_many(
-                "levels of nested conditions", depth + 1, self._limits.condition_depth
-            )
+            kind = "all" if isinstance(part, All) else "any"
+            refused = group_refusal(kind, len(parts), depth + 1, self._limits)
             if refused is not None:
                 return refused
-            if not parts:
-                kind = "all" if isinstance(part, All) else "any"
-                return invalid(f"the {kind!r} group must contain at least one condition")
             pending.extend((below, depth + 1) for below in reversed(parts))
         return None
 
@@ -153,6 +149,14 @@ class ConditionCheck:
                 return refused
             self.request_bytes += max(8, literal_bytes(operand))
         return None
+
+
+def group_refusal(kind: str, parts: int, level: int, limits: RequestLimits) -> Refused | None:
+    """Return an error if a group of conditions is nested too deeply, or is empty."""
+    refused = too_many("levels of nested conditions", level, limits.condition_depth)
+    if refused is None and not parts:
+        return invalid(f"the {kind!r} group must contain at least one condition")
+    return refused
 
 
 def pointer_refusal(pointer: str, limits: RequestLimits) -> Refused | None:
@@ -697,6 +701,7 @@ def _writes(txn: Txn, before: _Writes, location: str = "") -> Refused | None:
 
 
 _NAME_BYTES = 255  # a name's length must fit into one byte
+CHANGED_LIMITS = 255  # the number of limits in a `SetLimits` must fit into one byte
 _VERSION_MAX = (1 << 16) - 1  # a version must fit into two bytes
 _UNCONDITIONAL = (
     Txn | LeaseGrant | LeaseRevoke | SetInvariant | Release | GuardPrefix | EtcdCommand | ImportKeys
@@ -882,7 +887,7 @@ def _limits(command: SetLimits) -> Refused | None:
     names = [limit.name for limit in command.limits]
     if len(set(names)) != len(names):
         return invalid("limits: each limit may be given only once")
-    refused = not_within("limits", len(names), _NAME_BYTES)
+    refused = not_within("limits", len(names), CHANGED_LIMITS)
     for limit in command.limits:
         size = len(limit.name.encode(errors="surrogatepass"))
         refused = refused or not_within("limits.name", size, _NAME_BYTES, " bytes")

@@ -148,7 +148,7 @@ class ClosedNode:
         if frontend == "pipeline":
             return await self._piped(request, metadata)
         if frontend == "in-process":
-            return await self._in_process(path, request, metadata)
+            return await self.call_in_process(path, request, metadata)
         if frontend in ("http", "shared"):
             return await self._over_http(frontend, path, request, metadata)
         stream = await self.stream(frontend, path, request, metadata)
@@ -176,7 +176,7 @@ class ClosedNode:
     def in_process_call(self, path, receive, metadata) -> InProcessCall:
         return InProcessCall(self.services, path, receive, metadata=metadata)
 
-    async def _in_process(self, path, request, metadata) -> Reply:
+    async def call_in_process(self, path, request, metadata) -> Reply:
         responses = asyncio.Queue()
         call = self.in_process_call(path, responses.put_nowait, metadata.items())
         call.came(request.SerializeToString())
