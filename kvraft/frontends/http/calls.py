@@ -202,7 +202,8 @@ _encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).enc
 
 
 def to_json(content: object) -> bytes:
-    return _encode(content).encode()
+    # An error can quote a lone surrogate, for which Python's escape is also that of JSON.
+    return _encode(content).encode(errors="backslashreplace")
 
 
 def bytes_json(name: str, data: bytes) -> dict[str, str]:
@@ -309,7 +310,13 @@ class Rpcs:
         try:
             body = request.body or b"{}"
             given = await parsed(len(body), lambda: _parsed(method.request(), body))
-        except (json_format.ParseError, ValueError, TypeError, RecursionError) as error:
+        except (
+            json_format.ParseError,
+            ValueError,
+            TypeError,
+            OverflowError,
+            RecursionError,
+        ) as error:
             raise invalid(f"the body is not valid JSON for this method: {error}") from None
         _identify(request, method, given)
         handle = partial(_last_response, method) if method.streams_responses else method.handler
@@ -356,6 +363,7 @@ def _parsed(request: Message, body: bytes) -> Message:
     content = json.loads(body, object_pairs_hook=_object)
     if not isinstance(content, dict):
         raise TypeError(f"expected a JSON object, got {type(content).__name__}")
+    _encode(content).encode()  # rejects lone surrogates, on which protobuf's name lookups fail
     _require_base64(request.DESCRIPTOR, content)
     return json_format.ParseDict(content, request)
 

@@ -371,7 +371,8 @@ class Connection(asyncio.Protocol):
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             self._is_last = True
             target = "" if self._head is None else self._head.target.decode("ascii")
-            self._write_whole(self._refusal(status, why, target))
+            is_head = self._head is not None and self._head.method == b"HEAD"
+            self._write_whole(self._refusal(status, why, target), with_body=not is_head)
         # Closing at once while the client is still sending could discard the error response.
         self._is_refused = True
         self._end_after(self._limits.gone_s)

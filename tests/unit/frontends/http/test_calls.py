@@ -17,6 +17,7 @@ from kvraft.replica.outcomes import RequestFailure
 from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import access_pb2, cluster_pb2, error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 from kvraft_client._wire import rpc
+from tests.support.nodes.http_node import close
 
 pytestmark = [pytest.mark.tier("test"), pytest.mark.asyncio]
 
@@ -317,3 +318,32 @@ async def test_a_large_answer_is_converted_in_slices(http):
     answer = await http.json("KVService/List", {"prefix": ""})
     assert len(answer.json["entries"]) == 2_000
     assert http.node.scheduler.usage()[Priority.BULK].waits >= 2
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        r'{"\ud800": 1}',
+        r'{"\ud800": 1, "\ud800": 2}',
+        r'{"key": "\ud800"}',
+        r'{"consistency": "\ud800"}',
+        r'{"revision": "\ud800"}',
+        '{"consistency": 1e999}',
+        '{"consistency": NaN}',
+        '{"revision": 1e999}',
+        pytest.param(f'{{"revision": {"9" * 5_000}}}', id="digits"),
+    ],
+)
+async def test_surrogates_and_infinite_numbers_are_bad_requests(http, body):
+    path = "/kvraft.v1.KVService/Get"
+    answer = await http.ask("POST", path, body, Content_Type="application/json")
+    assert (answer.status, answer.json["reason"]) == (400, "INVALID")
+
+
+async def test_a_refused_head_request_gets_a_response_without_a_body(http):
+    reader, writer = await http.open()
+    writer.write(b"HEAD /v1/kv/a HTTP/1.1\r\nHost: a\r\nContent-Length: 99999999\r\n\r\n")
+    try:
+        assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 413")
+    finally:
+        await close(writer)

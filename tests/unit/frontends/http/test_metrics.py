@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -25,6 +24,7 @@ from kvraft.replica.streams.topics import WatchSpec
 from kvraft.replica.streams.watches import Kind as Watched
 from kvraft.v1 import kv_pb2
 from tests.harness.waiting import eventually
+from tests.support.counting import Lines
 from tests.support.nodes.grpc_wire import Wire
 from tests.support.nodes.http_node import HttpNode, serving
 from tests.support.nodes.lock_hub_harness import acquire
@@ -179,22 +179,11 @@ async def test_nodes_in_one_process_have_metrics_of_their_own(http):
 
 def steps(http: HttpNode) -> int:
     """Return how many lines of code one look at the node runs."""
-    count = 0
-
-    def trace(_frame, event, _argument):
-        nonlocal count
-        count += event == "line"
-        return trace
-
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
+    with Lines() as lines:
         look = NodeSample(http.grpc.services, (), {})
         for metric in METRICS:
             metric.read(look)
-    finally:
-        sys.settrace(before)
-    return count
+    return lines.count
 
 
 async def test_a_larger_store_takes_no_longer(http):
