@@ -261,6 +261,25 @@ def test_messages_that_are_replaced_together_during_a_drain_keep_their_order(kv)
     assert delivered == [("a", b"old"), ("a", b"new"), ("c", b"new")]
 
 
+def test_a_drainer_that_keeps_losing_races_lists_the_outbox_once(kv, monkeypatch):
+    outbox, delivered = Outbox(kv, "q"), []
+    kv.txn(then=[outbox.message(b"", f"{number}") for number in range(10)])
+    monkeypatch.setattr(outbox, "pending", iter([outbox.pending()]).__next__)
+
+    def deliver(message_id, _):
+        delivered.append(number := int(message_id))
+        kv.txn(then=[operations.delete(f"q/{each}") for each in (number, number + 1)])
+
+    assert (outbox.drain(deliver), delivered) == (0, [0, 2, 4, 6, 8])
+
+
+def test_the_log_escapes_the_id_of_a_failed_item(kv, caplog):
+    queue = queue_of(kv, 0)
+    kv.txn(then=[queue.item(b"", "a\x1b[2Jb")])
+    queue.work(fail)
+    assert r"a\x1b[2Jb" in caplog.messages[0]
+
+
 # -- Requests per item
 
 

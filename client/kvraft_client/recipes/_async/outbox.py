@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Awaitable, Callable
+from itertools import islice
 
 from kvraft_client import AsyncClient, Entry, operations
 from kvraft_client.conditions import mod_revision
@@ -60,20 +61,29 @@ class AsyncOutbox:
         Returns:
             The number of messages that this call removed.
         """
-        removed, is_outdated, messages = 0, False, deque(await self.pending())
+        removed, messages = 0, deque(await self.pending())
         while messages:
-            if is_outdated and await self._kv.get(messages[0].key) is None:
-                # Another process is ahead in the same list, so do not repeat its deliveries.
-                current = {each.key: each.mod_revision for each in await self.pending()}
-                messages = deque(it for it in messages if current.get(it.key) == it.mod_revision)
-                is_outdated = False
-                continue
             entry = messages.popleft()
             message_id = entry.key.decode().removeprefix(self._messages)
             check_has_run(deliver, await deliver(message_id, entry.value))
-            is_outdated = not await self.settle(entry)
-            removed += not is_outdated
+            if await self.settle(entry):
+                removed += 1
+            else:
+                await self._skip_outdated(messages)
         return removed
+
+    async def _skip_outdated(self, messages: deque[Entry]) -> None:
+        """Drop the leading messages that another process has removed or replaced.
+
+        Each read covers twice as many messages as the one before, so a long run takes few requests.
+        """
+        count = 1
+        while messages:
+            for current in await self._kv.get_many([it.key for it in islice(messages, count)]):
+                if current is not None and current.mod_revision == messages[0].mod_revision:
+                    return
+                messages.popleft()
+            count *= 2
 
     async def settle(self, message: Entry, *effects: Operation) -> bool:
         """Remove a message and apply operations in one transaction, so they apply exactly once.

@@ -134,7 +134,7 @@ class Attempt:
 
     def _fail(self, error: Exception) -> None:
         self.failure, prefix, tries = error, self._layout.prefix, self._layout.tries
-        text = "item %s of %s has failed in attempt %d of %d: %r"
+        text = "item %r of %s has failed in attempt %d of %d: %r"
         _LOG.warning(text, self.item_id, prefix, self.number, tries, error, exc_info=error)
 
     def _record_failure(self) -> None:
