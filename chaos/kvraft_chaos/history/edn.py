@@ -26,6 +26,8 @@ _INTEGER = re.compile(r"[+-]?[0-9]{1,1000}N?")
 _FLOAT = re.compile(r"[+-]?[0-9]+(\.[0-9]*)?([eE][+-]?[0-9]+)?M?")
 _ESCAPE = re.compile(r"\\(u[0-9a-fA-F]{4}|.)")
 _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
+_DEPTH_MAX = 200
+"""Maximum nesting. Printing or comparing a much deeper value exceeds Python's recursion limit."""
 _SHOWN = 20
 """Number of characters of invalid input that an error message shows."""
 
@@ -76,7 +78,7 @@ def values(text: str) -> Iterator[Any]:
             case "discard":
                 stack[-1].discards += 1
             case "open":
-                stack.append(_Collection(token["open"], token.start()))
+                stack.append(_opened(token, len(stack)))
             case "close":
                 closed = _closed(stack.pop(), token)
                 stack[-1].add(closed)
@@ -84,6 +86,12 @@ def values(text: str) -> Iterator[Any]:
             yield top.items.pop()
     if stack[-1] is not top:
         raise EdnError(f"truncated: {stack[-1].bracket} is never closed", text, stack[-1].position)
+
+
+def _opened(token: re.Match[str], depth: int) -> _Collection:
+    if depth > _DEPTH_MAX:
+        raise EdnError(f"nested more than {_DEPTH_MAX} levels deep", token.string, token.start())
+    return _Collection(token[0], token.start())
 
 
 def _closed(collection: _Collection, token: re.Match[str]) -> Any:

@@ -177,7 +177,7 @@ def load(path: Path) -> Failure:
         for name in ("plan", "shrunk"):
             content[name] = _plan(content[name])
         return Failure(**content)
-    except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
+    except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         raise FailureFileError(f"{path} is no failure file: {error!r}") from error
 
 

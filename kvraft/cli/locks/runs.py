@@ -58,7 +58,7 @@ def settle(
     """Mark an unfinished run as done. Later calls with its key return the value of --answer."""
     try:
         given = json.loads(answer)
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise typer.BadParameter(f"--answer is not valid JSON: {error}") from error
     with settings.client() as kv:
         runs = _runs(kv)

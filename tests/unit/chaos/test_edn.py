@@ -27,3 +27,9 @@ def test_text_after_the_requested_values_is_not_read():
     assert next(values) == [1, 2]
     with pytest.raises(edn.EdnError, match="no matching opening bracket"):
         list(values)
+
+
+def test_absurd_nesting_is_an_error_with_a_line():
+    with pytest.raises(edn.EdnError, match="levels deep") as raised:
+        list(edn.values("1\n{" + "[" * 1_500 + "]" * 1_500 + " 1}"))
+    assert raised.value.line == 2
