@@ -33,8 +33,12 @@ def _fleet(trial: Trial, cluster: Cluster, role: str, count: int) -> Iterator[Pa
     endpoints = ",".join(it.endpoint for it in sorted(cluster, key=lambda it: it is not leader))
     api, env = "etcd" if cluster.is_etcd else "native", environment_of(trial.store.release)
     command = [sys.executable, idle_clients.__file__, api, endpoints, role, str(count)]
-    with output.open("w") as file, subprocess.Popen(command, env=env, stdout=file) as process:
+    with (
+        output.open("w") as file,
+        subprocess.Popen(command, env=env, stdout=file, start_new_session=True) as process,
+    ):
         try:
+            cluster.reaper.watch(process.pid)
             until(lambda: output.read_text() or process.poll() is not None, READY_S)
             time.sleep(trial.sizes["seconds"] / 2)
             yield output

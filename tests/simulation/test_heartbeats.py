@@ -3,15 +3,18 @@
 import asyncio
 from collections import Counter
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
 from kvraft.api.common.limits import ServiceLimits
+from kvraft.v1.watch_pb2 import WatchResponse
 from kvraft_chaos.simulation.clients.silence import SILENCES, SilenceTrial
 from kvraft_chaos.simulation.cluster.grpc_proxy import GrpcProxy
 from kvraft_chaos.simulation.cluster.rpc import Grpc, SimulatedCall
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_client import KvraftError, OutcomeUnknown
+from kvraft_client._policy.heartbeats import Origin, Pulses
 from tests.support.client.simulated_cluster import put, shipped_cluster, watching
 
 pytestmark = pytest.mark.tier("slow")
@@ -250,3 +253,28 @@ def test_a_stream_that_never_responds_moves_although_only_one_node_is_known(
     proxy.only = "B"
     cluster.world.until(task.done, limit_s)
     assert task.exception() is None
+
+
+def test_a_client_asks_later_while_another_client_of_its_process_hears_the_node():
+    clock = [0.0]
+    now, beat = partial(clock.__getitem__, 0), {"node": "A", "interval_ms": 900}
+    own, other, foreign = (Origin(Pulses(it, now), now) for it in ("a:1", "a:1", "b:1"))
+
+    def backlog_s(origin, at):
+        clock[0] = at
+        origin.received(WatchResponse(heartbeat=beat))
+        return own.pulse.backlog_s
+
+    assert backlog_s(own, 0.0) == backlog_s(other, 0.8) == backlog_s(foreign, 1.0) == 0
+    assert 0 < backlog_s(other, 1.0) < backlog_s(other, 2.0) < backlog_s(other, 60.0) == 3
+
+
+def test_a_process_that_has_stalled_gets_time_to_read_its_heartbeats(cluster, traffic):
+    process, kv = cluster.connect()
+    watching(cluster, process, kv)
+    cluster.world.front.links[process.name, "A"].mute = True
+    process.loop.pause()
+    cluster.world.run(1.5)
+    process.loop.resume()
+    assert traffic(1.0)["begin", "Status"] == 0
+    assert traffic(2.0)["begin", "Status"] > 0

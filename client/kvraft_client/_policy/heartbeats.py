@@ -5,14 +5,33 @@ nodes. The threads that read the streams write these records without a lock.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import Any
+from weakref import WeakValueDictionary
 
 from kvraft_client._policy.silence import POLL_S
 
 GRACE_SHARE = 0.12
 """A heartbeat counts as missed when it is late by this part of its interval."""
+BACKLOG_FACTOR = 4
+"""A backlog may grow to this multiple of the delay that has been observed so far."""
+BACKLOG_MAX_S = 3.0
+"""Longest further wait for a heartbeat in an overloaded process."""
+STALL_S = 0.1
+"""A timer that is this late shows that the process has stalled."""
+
+
+class _InProcess:
+    """What the clients of this process know together about one node's heartbeats."""
+
+    beat_at = -inf
+    caught_up_at = -inf
+    """The time by which the process should have read the heartbeats of its latest stall."""
+
+
+_in_process: WeakValueDictionary[tuple[int, str, str], _InProcess] = WeakValueDictionary()
+"""The key is the clock's ID, the endpoint and the node."""
 
 
 @dataclass(slots=True)
@@ -24,6 +43,22 @@ class Pulse:
     heard_at: float = -inf
     interval_s: float = 0.0
     """The interval that the node has announced, or 0 if it sends no heartbeats."""
+    in_process: _InProcess = field(default_factory=_InProcess)
+
+    @property
+    def backlog_s(self) -> float:
+        """The further time to wait for a late heartbeat. After a stall, or if later ones have
+        reached other clients, the process is probably overloaded, and checks would make that worse.
+        """
+        shared, due_at = self.in_process, self.heard_at + self.interval_s
+        needed_s = max(BACKLOG_FACTOR * (shared.beat_at - due_at), shared.caught_up_at - due_at)
+        return min(BACKLOG_MAX_S, max(0.0, needed_s))
+
+    def overslept(self, late_s: float, now: float) -> None:
+        """Record how late a timer of this process was."""
+        if late_s > STALL_S:
+            until = now + min(BACKLOG_MAX_S, BACKLOG_FACTOR * late_s)
+            self.in_process.caught_up_at = max(self.in_process.caught_up_at, until)
 
     @property
     def quiet_s(self) -> float:
@@ -35,11 +70,21 @@ class Pulse:
         return self.interval_s > 0 and now < self.heard_at + self.quiet_s
 
 
+class Pulses(dict[str, Pulse]):
+    """The records of one connection, by node name."""
+
+    def __init__(self, address: str, now: Callable[[], float]) -> None:
+        self._key = id(now), address
+
+    def __missing__(self, node: str) -> Pulse:
+        shared = _in_process.setdefault((*self._key, node), _InProcess())
+        return self.setdefault(node, Pulse(node, in_process=shared))
+
+
 class Origin:
     """The node at the other end of one stream."""
 
-    def __init__(self, pulses: dict[str, Pulse], now: Callable[[], float]) -> None:
-        """`pulses` are the records of the stream's connection, by node name."""
+    def __init__(self, pulses: Pulses, now: Callable[[], float]) -> None:
         self._pulses, self._now = pulses, now
         self.opened_at = now()
         self.pulse = Pulse()
@@ -70,9 +115,10 @@ class Origin:
 
     def _beat(self, heartbeat: Any) -> None:
         self._identify(heartbeat)
+        self.pulse.in_process.beat_at = self._now()
         self.pulse.interval_s, self.has_heartbeats = heartbeat.interval_ms / 1_000, True
 
     def _identify(self, sender: Any) -> None:
         if sender.node != self.pulse.node:
-            self.pulse = self._pulses.setdefault(sender.node, Pulse(sender.node))
+            self.pulse = self._pulses[sender.node]
         self.pulse.term = sender.raft_term

@@ -160,17 +160,15 @@ class Liveness:
 
     def _listen(self, listener: int) -> None:
         """Look for missed heartbeats, until the client has no stream."""
-        state, pause_s, has_stalled = self._state, ROUND_FIRST_S, False
+        state, pause_s = self._state, ROUND_FIRST_S
         wakes_at = state.now() + pause_s
         while self._tasks.sleep(pause_s):
-            # After a stall of this process, the readers first need time for the arrived messages.
-            has_stalled = not has_stalled and state.now() > wakes_at + ROUND_FIRST_S
             with state.lock:
                 routes = {key: it for key, it in self._routes.all().items() if it.followed}
                 if not routes or not self._is_enabled():
                     self._end_listening(listener)  # Do so now, before another stream can be added.
                     return
-                pause_s = ROUND_FIRST_S if has_stalled else self._doubt_the_quiet(routes)
+                pause_s = self._doubt_the_quiet(routes, wakes_at)
             self._tasks.start()
             self._merge_heartbeats(routes)
             del routes  # It would keep abandoned streams alive.
@@ -180,17 +178,18 @@ class Liveness:
         if self._listener == listener:
             self._listener = None
 
-    def _doubt_the_quiet(self, routes: dict[Route, Streams]) -> float:
+    def _doubt_the_quiet(self, routes: dict[Route, Streams], wakes_at: float) -> float:
         """Check the nodes that have been quiet for too long. Return the time until the next is."""
         now, pause_s = self._state.now(), POLL_S
         for route, streams in routes.items():
             pulse = streams.pulse
+            pulse.overslept(now - wakes_at, now)
             if pulse.node:
                 self._stretch = min(STRETCH_MAX, max(1.0, pulse.interval_s / POLL_S))
             lost = streams.unanswered_since(now - MISROUTED_S * self._stretch).followed
             if lost and self._routes.heard_at(route, streams) > now - MISROUTED_S:
                 self._state.endpoints.reached(route.address, "")
-            quiet_s = pulse.quiet_s if pulse.node else POLL_S * self._stretch
+            quiet_s = pulse.quiet_s + pulse.backlog_s if pulse.node else POLL_S * self._stretch
             due_at = self._due_at(route, streams, quiet_s, is_urgent=pulse.interval_s > 0)
             if due_at > now:
                 pause_s = min(pause_s, max(due_at - now, ROUND_FIRST_S / 10))
