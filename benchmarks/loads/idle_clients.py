@@ -5,6 +5,7 @@ all clients wait, and then the time of each event. It runs on the client of any 
 """
 
 import asyncio
+import gc
 import logging
 import sys
 import time
@@ -73,5 +74,6 @@ async def _main(api: str, endpoints: str, role: str, count: str) -> None:
 
 
 if __name__ == "__main__":
+    gc.disable()  # A collection would stall all clients at once, unlike in a real fleet.
     logging.disable(logging.WARNING)
     asyncio.run(_main(*sys.argv[1:]))
