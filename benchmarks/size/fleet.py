@@ -22,7 +22,7 @@ from tests.harness.cluster import Cluster, Node
 from tests.harness.releases import environment_of
 from tests.harness.waiting import until
 
-EVENTS_S = 120.0
+EVENTS_S = 45.0
 """An event that has not arrived after this time counts as missed."""
 
 
@@ -84,13 +84,20 @@ def _beside_cas(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
     yield Figure(f"{count:,} idle watchers: share of its rate that CAS keeps", beside / alone)
 
 
-def _failover(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
+def _crowd(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
     leader, count = cluster.leader(), trial.sizes["most"]
     name, term = f"{count:,} idle watchers", leader.status().term
-    others = ",".join(each.endpoint for each in cluster if each is not leader)
-    with _fleet(trial, cluster, "watchers", count) as output:
+    with _fleet(trial, cluster, "watchers", count):
         yield Figure(f"{name}: the leader's processor time, ms/s", _load_ms(leader, trial))
         yield Figure(f"{name}: elections", leader.status().term - term, is_fault=True)
+
+
+def _failover(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
+    """One process cannot reconnect thousands of clients within their time limits."""
+    leader, count = cluster.leader(), trial.sizes["moving"]
+    name = f"{count:,} idle watchers"
+    others = ",".join(each.endpoint for each in cluster if each is not leader)
+    with _fleet(trial, cluster, "watchers", count) as output:
         leader.pause()
         begun = time.monotonic()
         with Client(others, timeout=READY_S) as kv:
@@ -107,7 +114,7 @@ def _measure(trial: Trial) -> Iterator[Figure]:
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     for case in trial.cases:
-        if not (case == "failover" and trial.store.etcd):
+        if not (case in ("crowd", "failover") and trial.store.etcd):
             with trial.store.cluster() as cluster:
                 yield from CASES[case](trial, cluster.start())
 
@@ -116,7 +123,14 @@ CASES: dict[str, Callable[[Trial, Cluster], Iterator[Figure]]] = {
     "watchers": partial(_cost, role="watchers"),
     "waiters": partial(_cost, role="waiters"),
     "CAS": _beside_cas,
+    "crowd": _crowd,
     "failover": _failover,
 }
-SIZES = {"few": (240, 4), "many": (1_000, 5), "most": (5_000, 6), "seconds": (10.0, 0.3)}
+SIZES = {
+    "few": (240, 4),
+    "many": (1_000, 5),
+    "most": (5_000, 6),
+    "moving": (500, 3),
+    "seconds": (10.0, 0.3),
+}
 PART = Part(_measure, SIZES, CASES, rounds=1)

@@ -64,11 +64,11 @@ def older_nodes(monkeypatch):
 
 
 def crowd(cluster, size):
-    """Return what each of `size` watchers sees, on nodes that send one heartbeat a second."""
+    """Return what each of `size` watchers sees, on nodes limited to one heartbeat a second."""
     world, limits = cluster.world, ServiceLimits(heartbeats_per_s=1)
     cluster.grpc = Grpc(world.scheduler, world.front, world.nodes, limits=limits)
     seen = [watching(cluster, *cluster.connect(first="A"))[1] for _ in range(size)]
-    world.run(size)
+    world.run(size + 1)
     return seen
 
 
@@ -122,10 +122,11 @@ def test_an_unread_watch_is_not_silent_and_heartbeats_do_not_delay_its_events(cl
 
 def test_a_crowd_gets_fewer_heartbeats_and_fails_over_with_few_probes(cluster, traffic):
     seen = crowd(cluster, 5)
-    assert traffic(4.95) == {("answer", "Watch"): 5}
+    cluster.world.run(5.0)  # past the progress notifications, which come every 10 s
+    assert traffic(5.85) == {("answer", "Watch"): 5}
     cluster.world["A"].pause()
     # A client asks the silent node, a witness and the new leader.
-    assert traffic(7.0)["begin", "Status"] <= 3 * len(seen)
+    assert traffic(8.0)["begin", "Status"] <= 3 * len(seen)
     put(cluster, *cluster.connect(first="B"), "news")
     cluster.world.until(lambda: all(seen), 0.2)
 
@@ -266,7 +267,7 @@ def test_a_client_asks_later_while_another_client_of_its_process_hears_the_node(
         return own.pulse.backlog_s
 
     assert backlog_s(own, 0.0) == backlog_s(other, 0.8) == backlog_s(foreign, 1.0) == 0
-    assert 0 < backlog_s(other, 1.0) < backlog_s(other, 2.0) < backlog_s(other, 60.0) == 3
+    assert 0 < backlog_s(other, 1.0) < backlog_s(other, 1.5) < backlog_s(other, 60.0) == 3
 
 
 def test_a_process_that_has_stalled_gets_time_to_read_its_heartbeats(cluster, traffic):

@@ -145,9 +145,9 @@ class Heartbeats:
         return max(SHORTEST_S, self._gateway.apply_limits.attach_ms / 1000 * ATTACH_SHARE)
 
     def _interval_s(self, *, awaits_lock: bool) -> float:
-        """Return the interval at which all groups together stay within the heartbeat rate."""
+        """Return the interval. Each heartbeat lengthens it, so the rate only nears its limit."""
         rate, watchers, waiters = (self._limits.heartbeats_per_s, *self._weights.values())
-        even_s = max(self._limits.heartbeat_ms / 1000, (watchers + waiters) / rate)
+        even_s = self._limits.heartbeat_ms / 1000 + (watchers + waiters) / rate
         for_locks_s = min(even_s, self._longest_for_locks_s())
         if awaits_lock:
             return for_locks_s
