@@ -284,8 +284,11 @@ def _require_proxies(cluster: LocalCluster, action: str) -> None:
         command = f"kvraft cluster start --proxied{other} --base-port {port}"
     elif is_running:
         reason, goal = "it runs without proxies", "restart it with proxies and the same data"
-    else:
+    elif (cluster.directory / "cluster.json").exists():
         reason, goal = "it is not running", "start it with proxies"
+    else:
+        reason = "it does not exist; if your cluster is in another directory, pass --dir"
+        goal = "create a new cluster with proxies"
     lines = [f"kvraft cluster: cannot {action} the cluster in {cluster.directory}: {reason}"]
     if advice := _extra_advice():
         lines.append(f"to install the extra `chaos`, {advice}")
@@ -359,7 +362,8 @@ def _http(cluster: LocalCluster) -> str:
 def _existing(directory: Path) -> LocalCluster:
     if not (directory / "cluster.json").exists():
         raise ClusterError(
-            f"there is no cluster in {directory}; run kvraft cluster start{dir_option(directory)}"
+            f"there is no cluster in {directory}; name your cluster's directory with --dir, or "
+            f"run kvraft cluster start{dir_option(directory)}"
         )
     return local_cluster.describe(directory, None, None)
 
