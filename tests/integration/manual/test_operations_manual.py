@@ -51,6 +51,7 @@ ELSEWHERE = {
     "Scheduling backups",
     "Local cluster",
     "Local cluster in Docker",
+    "Splitting by prefix",
 }
 """Sections whose commands other tests run, such as `test_recovery_manual.py`."""
 PLAYED = set()
