@@ -40,12 +40,12 @@ class Case(NamedTuple):
 
 
 _WITH_LOCK = partial(Case, processes=16, increments=True, has_lock_option=True)
-_CHANGE = "modify with a lock and 3 ms of work"
+_CHANGE = "`modify(lock=)` and 3 ms of work"
 CASES = {
     "CAS, 1 sync client": Case("cas", 1),
     "CAS, 16 sync clients": Case("cas", 16),
     "lock and unlock, 1 sync client": Case("lock", 1),
-    "locked change with 3 ms of work, 16 sync clients": Case("locked-work", 16, increments=True),
+    "`with kv.lock()` and 3 ms of work, 16 sync clients": Case("locked-work", 16, increments=True),
     f"{_CHANGE}, 16 sync clients": _WITH_LOCK("modify-locked-work"),
     f"{_CHANGE}, beside etcd's short form": _WITH_LOCK("shortest-work"),
     f"round trip of 20 ms: {_CHANGE}, 16 sync clients": _WITH_LOCK(
@@ -56,8 +56,10 @@ CASES = {
     ),
     "hot key by update, 16 sync clients": Case("update", 16, increments=True, is_hot=True),
     "hot key by modify, 16 sync clients": Case("modify", 16, increments=True, is_hot=True),
-    "hot key by a lock, 16 sync clients": Case("locked", 16, increments=True, is_hot=True),
-    "hot key by modify with a lock, 16 sync clients": _WITH_LOCK("modify-locked", is_hot=True),
+    "hot key by `with kv.lock()`, 16 sync clients": Case(
+        "locked", 16, increments=True, is_hot=True
+    ),
+    "hot key by `modify(lock=)`, 16 sync clients": _WITH_LOCK("modify-locked", is_hot=True),
 }
 
 
