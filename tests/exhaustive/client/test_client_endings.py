@@ -273,6 +273,23 @@ async def test_cancel_on_loss_covers_a_second_leadership(store, kv, resigns, is_
     assert asyncio.current_task().cancelling() == 0
 
 
+async def test_a_leader_that_has_undone_the_cancellation_for_a_loss_can_be_cancelled(store, kv):
+    async def lead(own):
+        async with own.election("l", ttl=TTL_S, cancel_on_loss=True) as election:
+            try:
+                await depose(election, kv)
+            except asyncio.CancelledError:
+                leader.uncancel()
+            await election.campaign()
+            leader.cancel()
+            await asyncio.sleep(0)
+
+    async with AsyncClient(store.endpoints) as own:
+        leader = asyncio.create_task(lead(own))
+        with pytest.raises(asyncio.CancelledError):
+            await leader
+
+
 async def test_the_members_that_earlier_releases_made_public_still_work(kv):
     lock = kv.lock("l")
     assert (lock.is_looked_after, lock.is_of_process) == (False, False)
