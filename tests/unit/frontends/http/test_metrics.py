@@ -20,8 +20,8 @@ from kvraft.frontends.http import metrics
 from kvraft.frontends.http.metrics import METRICS, PREFIX, Kind, NodeSample
 from kvraft.problems import Code
 from kvraft.replica.outcomes import RequestFailure
+from kvraft.replica.streams.topics import Kind as Watched
 from kvraft.replica.streams.topics import WatchSpec
-from kvraft.replica.streams.watches import Kind as Watched
 from kvraft.v1 import kv_pb2
 from tests.harness.waiting import eventually
 from tests.support.counting import Lines
