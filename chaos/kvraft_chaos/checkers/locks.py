@@ -128,7 +128,12 @@ def check_periods(found: Sequence[HoldPeriod]) -> Finding:
 
 def check_tokens(events: Iterable[Event]) -> Finding:
     """Check that fencing tokens are unique and increase in real time."""
-    grants = [call for call in timed_calls(events) if call.f == "acquire" and call.is_ok]
+    calls = timed_calls(events)
+    return check_grants([call for call in calls if call.f == "acquire" and call.is_ok])
+
+
+def check_grants(grants: Sequence[TimedCall]) -> Finding:
+    """Check the fencing tokens of successful acquires, which must be sorted by invocation."""
     if not grants:
         return Finding(TOKENS, Verdict.UNKNOWN, "no lock was granted")
     for first, second in pairwise(sorted(grants, key=_token)):

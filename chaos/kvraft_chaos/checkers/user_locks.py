@@ -4,6 +4,7 @@ A chaos workload records proofs that it held a lock. A user's program need not, 
 a lock until it sends a release, unless the history records why the hold may have ended earlier.
 """
 
+from bisect import bisect
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -13,8 +14,8 @@ from kvraft_chaos.checkers.locks import (
     TOKENS,
     HoldPeriod,
     Place,
+    check_grants,
     check_periods,
-    check_tokens,
     holdings,
 )
 from kvraft_chaos.checkers.store_log import TimedCall, timed_calls
@@ -50,18 +51,15 @@ def check_holders(events: Sequence[Event]) -> Finding:
 
 
 def check_tokens_of_each_lock(events: Iterable[Event]) -> list[Finding]:
-    """Check the order of the tokens of each lock for which the history records all tokens."""
-    by_lock: dict[str | None, list[Event]] = defaultdict(list)
-    for event in events:
-        if event.f == "acquire":
-            by_lock[event.key].append(event)
-    checked = 0
-    for acquires in by_lock.values():
-        tokens = [each.value["token"] for each in acquires if each.type == "ok"]
-        if tokens and min(tokens) >= 0:
-            if (finding := check_tokens(acquires)).verdict is not Verdict.VALID:
-                return [finding]
-            checked += len(tokens)
+    """Check the order of each lock's recorded tokens. A negative token is a placeholder."""
+    by_lock: dict[str, list[TimedCall]] = defaultdict(list)
+    for call in timed_calls(events):
+        if call.f == "acquire" and call.is_ok and call.result["token"] >= 0:
+            by_lock[call.key].append(call)
+    for grants in by_lock.values():
+        if (finding := check_grants(grants)).verdict is not Verdict.VALID:
+            return [finding]
+    checked = sum(map(len, by_lock.values()))
     sentence = f"{checked} tokens, each larger than earlier ones of its lock"
     return [Finding(TOKENS, Verdict.VALID, sentence)] if checked else []
 
@@ -76,13 +74,19 @@ class _HoldEnds:
         self._lost: set[Place] = set()
         """The holds whose fenced write was refused before their release."""
         self._last_releases: dict[tuple[int, str], int] = {}
-        """The index of the last release, by process and lock."""
+        """The time of the last release, by process and lock."""
+        self._changes: dict[tuple[int, str], list[int]] = defaultdict(list)
+        """The times of the grants and releases in ascending order, by process and lock."""
         self._crashes = {it.invoke.process: it.sent_ns for it in calls if it.is_unknown}
         self._lease_ends: dict[int | None, list[int]] = defaultdict(list)
         for call in calls:
-            if call.f == "release":
+            holder = call.invoke.process, call.key
+            if call.f == "acquire" and call.is_ok:
+                self._changes[holder].append(call.ended_ns)
+            elif call.f == "release":
                 self._releases.setdefault((call.key, call.argument["token"]), call)
-                self._last_releases[call.invoke.process, call.key] = call.invoke.index
+                self._last_releases[holder] = call.sent_ns
+                self._changes[holder].append(call.sent_ns)
             elif call.f == "fenced_put" and any(map(call.failed_with, LOST)):
                 place = call.argument.get("lock", call.key), call.argument["token"]
                 if place not in self._releases:
@@ -101,12 +105,15 @@ class _HoldEnds:
 
     def without_release(self, hold: HoldPeriod) -> HoldPeriod:
         """Extend a hold that has no release to the history's end, unless its holder has crashed."""
-        process = hold.acquire.invoke.process
-        # Without tokens, the releases of a reentrant lock all refer to its innermost grant.
-        last_release = self._last_releases.get((process, hold.name), -1)
-        is_reentered = hold.token < 0 and last_release > hold.acquire.ended_index
-        if is_reentered or (hold.name, hold.token) in self._releases:
+        if (hold.name, hold.token) in self._releases:
             return hold
+        process = hold.acquire.invoke.process
+        holder = process, hold.name
+        if hold.token < 0 and self._last_releases.get(holder, hold.from_ns) > hold.from_ns:
+            # Without tokens, the releases of a reentrant lock all refer to its innermost grant.
+            # The outer hold therefore lasts until its process next acquires or releases the lock.
+            changes = self._changes[holder]
+            return self._extended(hold, changes[bisect(changes, hold.from_ns)], hold.witness)
         has_crashed = self._crashes.get(process, hold.from_ns) > hold.from_ns
         return hold if has_crashed else self._extended(hold, self._end_ns, hold.witness)
 

@@ -53,7 +53,9 @@ def assert_linearizable(
     - A loss: the `release` is recorded as `fail`, or follows a `fenced_put` that was refused.
     - A crash: the `release` is recorded as `info`. Without a release, any call of the holder with
       an unknown outcome counts as a crash.
-    - A TTL: `ttl_ms` has passed since the `acquire` was sent, and no release returns true.
+    - A TTL: `ttl_ms` has passed since the `acquire` was sent, and no release returns true. An
+      `acquire` with a `lease_id` in its argument has the TTL of that lease's `grant`. If the
+      history lacks the `grant`, the lease may expire at any time.
 
     Otherwise an overlap is invalid, or unknown if a holder never sends a release.
 

@@ -151,6 +151,28 @@ def test_a_reentrant_lock_without_tokens_is_valid():
     assert verdict(*[(0, HAD, True)] * 2, *[(0, GIVEN_UP, True)] * 2, (1, HAD, True)) is VALID
 
 
+def test_a_later_grant_to_the_holder_excuses_no_overlap():
+    anns_turn, bobs_turn = ([(process, HAD, True), (process, GIVEN_UP, True)] for process in (0, 1))
+
+    assert verdict((0, HAD, True), *bobs_turn, *anns_turn) is UNKNOWN
+    assert verdict((0, HAD, True), *anns_turn, *bobs_turn) is VALID
+
+
+def test_a_hold_ends_at_its_release_if_only_the_release_records_a_token():
+    release = 0, ("release", {"token": 1}), True
+
+    assert verdict((0, HAD, True), (1, HAD, True), release) is UNKNOWN
+    assert verdict((0, HAD, True), release, (1, HAD, True)) is VALID
+
+
+@pytest.mark.parametrize(("token", "expected"), [(1, INVALID), (3, VALID)])
+def test_a_grant_without_a_token_does_not_hide_the_order_of_the_others(token, expected):
+    grants = {"token": 2}, True, {"token": token}
+    calls = [call for grant in grants for call in ((0, HAD, grant), (0, GIVEN_UP, True))]
+
+    assert verdict(*calls) is expected
+
+
 @pytest.mark.parametrize(
     ("other", "expected"), [("other", VALID), ("job", INVALID), ("~probe/lock-0", INVALID)]
 )
