@@ -201,6 +201,7 @@ class Access:
         "_edges",
         "_names",
         "_rights",
+        "compiled_grants",
         "lease_quotas",
         "logins",
         "mode",
@@ -235,6 +236,8 @@ class Access:
         self._rights: dict[int, Rights] = {}  # a cache, by credential ID
         self._edges: dict[tuple[str, ...], tuple[list[tuple[Grant, ...]], Edges]] = {}
         """A cache, by the names of roles: the roles' grants, and their compiled form."""
+        self.compiled_grants = 0
+        """The number of grants that this node has compiled. It is not part of the state."""
 
     # -- authentication
     # A caller can be cached for the life of a connection, because `rights` judges it again.
@@ -311,6 +314,7 @@ class Access:
         grants, cached = [self.grants_of(role) for role in user.roles], self._edges.get(user.roles)
         if cached is None or cached[0] != grants:
             cached = self._edges[user.roles] = grants, compile_grants(chain.from_iterable(grants))
+            self.compiled_grants += sum(map(len, grants))
         return Rights(user.name, user.user_id, cached[1])
 
     def grants_of(self, role: str) -> tuple[Grant, ...]:

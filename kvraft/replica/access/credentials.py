@@ -26,6 +26,9 @@ UnixClock = Callable[[], int]
 """Returns the wall-clock time in milliseconds, or 0 if the node has no wall clock."""
 T = TypeVar("T")
 
+GRANTS_AT_ONCE: Final = 10_000
+"""Number of grants that a review of streams compiles (about 10 ms) before it defers the rest."""
+
 UNKNOWN_TOKEN: Final = AccessDenial(
     Refused(
         Reason.UNAUTHENTICATED,
@@ -281,8 +284,9 @@ class Permits(Generic[T]):
     def review(self, store: StoreView, most: int | None = None) -> bool:
         """End the streams whose clients are no longer authorized. Cheap if nothing has changed.
 
-        After a change of rights, checks at most `most` streams, and puts the rest into `unchecked`.
-        Returns True if this call has deferred any checks in that way.
+        After a change of rights, checks at most `most` streams, or fewer if their rights are costly
+        to compile, and puts the rest into `unchecked`. Without `most`, checks all streams.
+        Returns True if this call has deferred any checks.
         """
         access, expires = store.access, self.expires_unix_ms
         if access.revision == self._checked and not (expires and expires <= self._unix_ms()):
@@ -293,8 +297,11 @@ class Permits(Generic[T]):
         if access.mode is not Mode.DRY_RUN:
             self._reported.clear()
         self.unchecked = {} if access.mode is Mode.OFF else dict.fromkeys(self._streams)
+        enough = access.compiled_grants + GRANTS_AT_ONCE
         for stream in list(islice(self.unchecked, most)):
             self.check_now(stream, store)
+            if most is not None and access.compiled_grants >= enough:
+                break
         return bool(self.unchecked)
 
     def check_now(self, stream: T, store: StoreView) -> None:
