@@ -150,7 +150,7 @@ def _verdict(directory: RunDirectory) -> Mapping[str, Any]:
         return {}
     try:
         given = json.loads(directory.verdict.read_text(encoding="utf-8"))
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise HistoryError(f"{directory.verdict}: not JSON: {error}") from error
     if not isinstance(given, dict):
         raise HistoryError(f"{directory.verdict}: the verdict must be a JSON object")

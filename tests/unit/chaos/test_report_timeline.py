@@ -186,6 +186,7 @@ def test_a_large_run_shows_the_operations_around_the_contradiction(tmp_path, mon
         ("history", '{"index": 0', "truncated"),
         ("faults", '{"time_ns": 1, "type": "storm", "name": "x"}\n', "unknown record type"),
         ("verdict", "{", "not JSON"),
+        pytest.param("verdict", "[" * 100_000, "not JSON", id="nesting"),
         ("verdict", "[]", "the verdict must be a JSON object"),
     ],
 )
