@@ -241,15 +241,19 @@ def test_the_patience_of_an_idle_watch_counts_from_the_failure(cluster):
     assert cluster.result(event).entry.value == b"news"
 
 
-@pytest.mark.parametrize(("role", "limit_s"), [("call", 2.0), ("watch", 14.0)])
+@pytest.mark.parametrize(
+    ("role", "limit_s"), [("call", 2.0), ("watch", 4.5), ("watch at older nodes", 14.0)]
+)
 def test_a_stream_that_never_responds_moves_although_only_one_node_is_known(
-    cluster, proxy, role, limit_s
+    cluster, proxy, request, role, limit_s
 ):
+    if "older" in role:
+        request.getfixturevalue("older_nodes")
     process, kv = cluster.connect()
     watching(cluster, process, kv)
     cluster.world["C"].pause()
     proxy.only = "C"
-    task = process.begin(kv.watch("k").__aenter__ if role == "watch" else lambda: kv.get("k"))
+    task = process.begin(kv.watch("k").__aenter__ if "watch" in role else lambda: kv.get("k"))
     cluster.world.run(0.05)
     proxy.only = "B"
     cluster.world.until(task.done, limit_s)

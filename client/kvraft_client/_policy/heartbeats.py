@@ -10,7 +10,7 @@ from math import inf
 from typing import Any
 from weakref import WeakValueDictionary
 
-from kvraft_client._policy.silence import POLL_S
+from kvraft_client._policy.silence import POLL_S, STRETCH_MAX
 
 GRACE_SHARE = 0.12
 """A heartbeat counts as missed when it is late by this part of its interval."""
@@ -64,6 +64,11 @@ class Pulse:
     def quiet_s(self) -> float:
         """The time for which the node may be quiet before the client asks for its status."""
         return self.interval_s * (1 + GRACE_SHARE) or POLL_S
+
+    @property
+    def stretch(self) -> float:
+        """The factor by which a check of this node is slowed down; see `STRETCH_MAX`."""
+        return min(STRETCH_MAX, max(1.0, self.interval_s / POLL_S))
 
     def is_beating(self, now: float) -> bool:
         """Return whether the node sends heartbeats, and has missed none."""

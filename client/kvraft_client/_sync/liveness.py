@@ -25,6 +25,7 @@ from kvraft_client._policy.silence import (
     BACKOFF_SHORT_S,
     BALANCER_DIAL_S,
     IDLE_CHECK_S,
+    MISROUTED_OLD_S,
     MISROUTED_S,
     OVERDUE_S,
     POLL_S,
@@ -32,7 +33,6 @@ from kvraft_client._policy.silence import (
     STATUS_DUE_S,
     STATUS_LIMIT_S,
     STREAM_DIAL_S,
-    STRETCH_MAX,
     UNANSWERED_S,
     UNREACHABLE_PAUSE_S,
     Doubt,
@@ -185,9 +185,9 @@ class Liveness:
             pulse = streams.pulse
             pulse.overslept(now - wakes_at, now)
             if pulse.node:
-                self._stretch = min(STRETCH_MAX, max(1.0, pulse.interval_s / POLL_S))
-            lost = streams.unanswered_since(now - MISROUTED_S * self._stretch).followed
-            if lost and self._routes.heard_at(route, streams) > now - MISROUTED_S:
+                self._stretch = pulse.stretch
+            limit_s = (MISROUTED_S if pulse.interval_s else MISROUTED_OLD_S) * self._stretch
+            if streams.unanswered_since(self._routes.heard_at(route, streams) - limit_s).followed:
                 self._state.endpoints.reached(route.address, "")
             quiet_s = pulse.quiet_s + pulse.backlog_s if pulse.node else POLL_S * self._stretch
             due_at = self._due_at(route, streams, quiet_s, is_urgent=pulse.interval_s > 0)
