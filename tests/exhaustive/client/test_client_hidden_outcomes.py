@@ -3,12 +3,14 @@
 import asyncio
 import signal
 import threading
+from contextlib import asynccontextmanager
 
 import anyio
 import grpc
 import pytest
 
 from kvraft_client import Applied, AsyncClient, Client, LockLost, OutcomeUnknown
+from kvraft_client.recipes import AsyncPartitions, AsyncQueue, AsyncWorkQueue
 from tests.harness.waiting import eventually
 from tests.support.client.fake_node import bare, lost
 from tests.support.client.locked_changes import change
@@ -47,6 +49,70 @@ async def test_anyio_cancels_the_cleanup_too(start, block, writes):
         assert hasattr(raised.value, "identity") == writes
         if writes:
             assert (await kv.outcome(raised.value.identity)).result.entry.value == b"7"
+        await eventually(lambda: not node.store.lock_requests)
+
+
+@asynccontextmanager
+async def ending_with(end):
+    try:
+        yield
+    finally:
+        await end()
+
+
+async def release(kv, write):
+    async with ending_with((await kv.try_lock("l")).release):
+        await write()
+
+
+async def resign(kv, write):
+    async with ending_with((await kv.election("l").campaign()).resign):
+        await write()
+
+
+async def close(kv, write):
+    async with ending_with(kv.close):
+        await write()
+
+
+async def leave_partitions(kv, write):
+    async with AsyncPartitions(kv, "p", 1) as member:
+        await member.rebalance()
+        await write()
+
+
+async def drain_work_queue(kv, write):
+    queue = AsyncWorkQueue(kv, "q")
+    await queue.add("key", b"item")
+    await queue.work(write)
+
+
+async def drain_queue(kv, write):
+    queue = AsyncQueue(kv, "q")
+    await queue.add(b"item")
+    await queue.work(write)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    "program", [release, resign, close, leave_partitions, drain_work_queue, drain_queue]
+)
+async def test_anyio_cancels_the_cleanup_in_a_finally_clause(start, program):
+    node, loop, scope = start(), asyncio.get_running_loop(), anyio.CancelScope()
+
+    def cancel(request, context):
+        loop.call_soon_threadsafe(scope.cancel)
+        node.hang(request, context)
+
+    async def write(*_):
+        node.script["Update"] = [lost(cancel)]
+        await kv.update("k", "value += 7")
+
+    async with AsyncClient(node.endpoint) as kv, AsyncClient(node.endpoint) as other:
+        with scope, pytest.raises(asyncio.CancelledError) as raised:
+            await program(kv, write)
+
+        assert (await other.outcome(raised.value.identity)).result.entry.value == b"7"
         await eventually(lambda: not node.store.lock_requests)
 
 

@@ -1,5 +1,6 @@
 """The loop of a queue worker, which also works while the store or a quota is full."""
 
+import sys
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -75,7 +76,7 @@ class AsyncWorker:
             finally:
                 if lease is not None:
                     _ = lease.lost  # a lost lease needs no warning, because commits check ownership
-                    await lease.__aexit__(None, None, None)
+                    await lease.__aexit__(*sys.exc_info())
         return self._done
 
     def _must_stop(self) -> bool:

@@ -1,6 +1,7 @@
 # Generated from _async/queue_worker.py by scripts/generate_sync_client.py: do not edit.
 """The loop of a queue worker, which also works while the store or a quota is full."""
 
+import sys
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -76,7 +77,7 @@ class Worker:
             finally:
                 if lease is not None:
                     _ = lease.lost  # a lost lease needs no warning, because commits check ownership
-                    lease.__exit__(None, None, None)
+                    lease.__exit__(*sys.exc_info())
         return self._done
 
     def _must_stop(self) -> bool:
