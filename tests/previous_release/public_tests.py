@@ -18,8 +18,10 @@ from types import ModuleType
 
 import pytest
 
-PRIVATE_PATH = re.compile(r"kvraft_client[\w.]*\.(_[a-z]|$)")
+PRIVATE_PATH = re.compile(r"kvraft_client[\w.]*\.(_[a-z]|_?$)")
 """The path of a private module, or the beginning of a formatted string with one."""
+PRIVATE_METHOD = re.compile(r"_[A-Z]\w*\.\w+")
+"""The qualified name of a private class's method, by which a test can recognize a frame."""
 SERVER_PATH = re.compile(r"kvraft\.(?!(v1|etcd|pytest_plugin)\b)")
 """A path in the server's package, except for the gRPC stubs and the pytest plugin."""
 OUTDATED_ERRORS = (AttributeError, ImportError, NameError, TypeError)
@@ -35,7 +37,7 @@ def is_private(node):
         case ast.Attribute(attr=name):
             return re.match("_[a-z]", name, re.IGNORECASE) is not None
         case ast.Constant(value=str(text)):
-            return PRIVATE_PATH.search(text) is not None
+            return bool(PRIVATE_PATH.search(text) or PRIVATE_METHOD.fullmatch(text))
     return _imports(node, PRIVATE_PATH)
 
 
