@@ -41,8 +41,9 @@ def voter_problem(
 ) -> str | None:
     """Return why some voter other than `leaving` is not healthy, or None if all of them are.
 
-    A healthy voter responds, has a quorum, has caught up, and is connected to the other voters.
-    Connections are checked because a member may still be dialling a restarted peer's old address.
+    A healthy voter responds, has a quorum and a working disk, has caught up, and is connected to
+    the other voters. Connections are checked because a member may still be dialling a restarted
+    peer's old address.
     `nodes` are the statuses of all members, and `connect` opens a client for one endpoint.
     """
     informed = members_told(nodes)
@@ -59,6 +60,9 @@ def voter_problem(
         node = up[name]
         if node.role == "rejoining" or not node.quorum_reachable:
             return f"{name} is not part of a quorum{because}"
+        # A node with a hung disk still answers heartbeats, but cannot help to commit.
+        if hung := next((it for it in node.warnings if it.code == Code.DISK_HUNG.name), None):
+            return f"{name} cannot store entries: {hung.fact}"
         connected = {name, *(peer.name for peer in node.peers if peer.connected)}
         if missing := [each for each in voters if each not in connected]:
             return f"{name} is not connected to {', '.join(missing)}{because}"

@@ -15,7 +15,8 @@ def lacking(names: AbstractSet[str], health: Health) -> str | None:
         return None
     return (
         f"after the change, the voters ({', '.join(sorted(names))}) would lack a quorum, because "
-        f"these members are unreachable or lagging: {', '.join(sorted(names - health.current))}"
+        "these members are unreachable, lagging or unable to write to their disks: "
+        f"{', '.join(sorted(names - health.current))}"
     )
 
 
@@ -54,7 +55,7 @@ def paused(present: Configure, new: str, health: Health) -> Problem | None:
 def goes_first(present: Configure, new: str, health: Health) -> str | None:
     """Return the voter that `new` replaces, if it must be removed before `new` is promoted.
 
-    That applies to a voter that is unreachable or lagging. Otherwise the result is None.
+    That applies to a voter that is lagging or stores no entries. Otherwise the result is None.
     """
     names = voters(present)
     old = next((each.old for each in leaving(present).values() if each.new == new), None)

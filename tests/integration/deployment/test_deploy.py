@@ -18,7 +18,7 @@ from kvraft.cli.deploy.restore import stage
 from kvraft.cli.deploy.site import DeployError
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
-from kvraft_client._results.cluster import NodeStatus, PeerStatus
+from kvraft_client._results.cluster import NodeStatus, NodeWarning, PeerStatus
 from kvraft_client.errors import KvraftError
 from tests.harness.paths import ROOT
 from tests.harness.releases import text_of
@@ -327,6 +327,9 @@ def voter(name, peers="abc", **fields):
     return NodeStatus(name, name=name, peers=links, **usual | fields)
 
 
+HUNG = NodeWarning("DISK_HUNG", "its disk hangs", "check the disk", {})
+
+
 @pytest.mark.parametrize(
     ("last", "problem"),
     [
@@ -335,6 +338,7 @@ def voter(name, peers="abc", **fields):
         (voter("c", cluster_id=0), "these voters do not respond, or have no data: c"),
         (voter("c", role="rejoining"), "c is not part of a quorum"),
         (voter("c", peers="a"), "c is not connected to b"),
+        (voter("c", warnings=(HUNG,)), "c cannot store entries: its disk hangs"),
     ],
 )
 def test_a_node_may_stop_only_while_the_other_voters_are_whole(last, problem):
