@@ -58,17 +58,24 @@ def voter_problem(
         return f"these voters {state}: {', '.join(down)}{because}"
     for name in voters:
         node = up[name]
-        if node.role == "rejoining" or not node.quorum_reachable:
-            return f"{name} is not part of a quorum{because}"
-        # A node with a hung disk still answers heartbeats, but cannot help to commit.
-        if hung := next((it for it in node.warnings if it.code == Code.DISK_HUNG.name), None):
-            return f"{name} cannot store entries: {hung.fact}"
-        connected = {name, *(peer.name for peer in node.peers if peer.connected)}
-        if missing := [each for each in voters if each not in connected]:
-            return f"{name} is not connected to {', '.join(missing)}{because}"
+        if problem := _status_problem(node, voters):
+            return problem + because
         try:
             with connect(node.endpoint) as kv:
                 kv.limits(timeout=READ_S)  # a linearizable read that needs no grant
         except KvraftError as error:
             return f"{name} has not caught up: {error}"
     return None
+
+
+def _status_problem(node: NodeStatus, voters: Iterable[str]) -> str | None:
+    """Return why a voter cannot help the other `voters` to commit, judged by its status."""
+    name = node.name
+    if node.role == "rejoining" or not node.quorum_reachable:
+        return f"{name} is not part of a quorum"
+    # In a quiet cluster, a node with a hung disk still has a quorum and completes reads.
+    if hung := next((it for it in node.warnings if it.code == Code.DISK_HUNG.name), None):
+        return f"{name} cannot store entries: {hung.fact}"
+    connected = {name, *(peer.name for peer in node.peers if peer.connected)}
+    missing = [each for each in voters if each not in connected]
+    return f"{name} is not connected to {', '.join(missing)}" if missing else None
