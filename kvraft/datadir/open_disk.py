@@ -338,6 +338,7 @@ def restore(opened: OpenDisk, path: str) -> None:
         raise WrongDirectory(
             f"--restore: {error.fact}", f"{error.advice}; nothing was restored"
         ) from error
+    revision = state.store.revision
     machine = restored(state, index=RESTORED_INDEX)
     writer = opened.snapshots.create(RESTORED_INDEX, 0, b"")
     frozen = machine.freeze()
@@ -346,7 +347,7 @@ def restore(opened: OpenDisk, path: str) -> None:
     frozen.release()
     writer.commit()
     opened.directory.save_identity(dataclasses.replace(identity, origin=_origin_of(backup)))
-    keys, revision, mode = len(machine.store.keys), machine.store.revision, described_mode(machine)
+    keys, mode = len(machine.store.keys), described_mode(machine)
     level = logging.INFO if machine.store.access.mode is Mode.ON else logging.WARNING
     logger.log(level, "restored %d keys, revision %d, from %s; %s", keys, revision, path, mode)
     if backup.meta == INCOMPLETE:

@@ -1,5 +1,6 @@
 """A restore that is interrupted at any step never leaves an empty store, and can be repeated."""
 
+import logging
 from contextlib import closing, suppress
 from functools import cache
 from itertools import count
@@ -13,7 +14,7 @@ from kvraft.storage.record import write_new
 from kvraft_chaos.simulation.runtime.disk import Crash, SimulatedDisk, crash_at
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from tests.support.core.backup_files import backup_of
-from tests.support.core.states import full
+from tests.support.core.states import full, upgraded
 
 RESTORE = ("--restore", "/backup")
 KEYS = len(full().store.keys)
@@ -95,3 +96,12 @@ def test_a_failed_restore_does_not_become_an_empty_store(start, disk, file):
     with pytest.raises(WrongDirectory, match="--restore again"):
         start(disk)
     assert start(disk, *RESTORE) == KEYS
+
+
+def test_a_restore_logs_the_revision_of_the_backup(start, disk, caplog):
+    """The cluster's own revision is unknown until the bootstrap."""
+    old = upgraded(9)
+    write_new(disk, "/old", backup_of(old))
+    with caplog.at_level(logging.INFO):
+        start(disk, "--restore", "/old")
+    assert f"revision {old.store.revision}," in caplog.text
