@@ -4,12 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.core.format.commands import BootstrapRestored, Put, Reason
+from kvraft.core.format.commands import BootstrapRestored, MemberDisk, Put, Reason
 from kvraft.core.format.limits import REVISION_LEAP, ApplyLimits
 from kvraft.core.format.restored_counters import clock_count
+from kvraft.core.format.versions import HELD
 from kvraft.core.snapshot import restored
 from kvraft.problems import Code
 from kvraft.replica.cluster.restores import WARNING_S
+from kvraft.replica.cluster.upgrades import is_held
 from tests.support.core.states import MEMBERS, apply, install, upgraded
 
 NOW_S, YEAR_S = 1_800_000_000, 365 * 86_400
@@ -39,6 +41,14 @@ def test_the_first_entry_sets_the_counters(make_rig, version, members):
     store = bootstrap(rig := make_rig(), upgraded(version), NOW_S, members)
     assert store.revision == store.next_token == clock_count(NOW_S * 1_000)
     assert (store.version, warnings(rig)) == (10, [])
+
+
+def test_a_hold_in_the_backup_does_not_block_the_clock(make_rig):
+    backup = upgraded(9)
+    apply(backup, MemberDisk(replace(MEMBERS[0], command_version=10 | HELD)))
+    assert is_held(backup.store.members)
+    store = bootstrap(make_rig(), backup, NOW_S)
+    assert (store.version, store.next_token) == (10, clock_count(NOW_S * 1_000))
 
 
 @pytest.mark.parametrize(
