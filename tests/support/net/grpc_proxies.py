@@ -46,7 +46,7 @@ def _caddy(nodes, folder, port, tls):
         text = text.replace("versions h2c", f"versions 2\n{secure}")
     (folder / "Caddyfile").write_text(text)
     env = os.environ | dict.fromkeys(("XDG_CONFIG_HOME", "XDG_DATA_HOME"), str(folder))
-    with subprocess.Popen([tools.require("caddy"), "run"], cwd=folder, env=env) as process:
+    with subprocess.Popen([tools.caddy(), "run"], cwd=folder, env=env) as process:
         try:
             until(lambda: nginx.is_open(port) or process.poll() is not None)
             assert process.poll() is None, "Caddy has refused its configuration"
