@@ -30,3 +30,19 @@ def test_a_revocation_for_a_detected_copy_is_found_and_not_excused():
     actions = Action(Kind.STOP, "B"), Action(Kind.RUN_COPY, "C")
     with MUTANTS["copy_revokes_an_absent_voter"].apply():
         assert run_sequence(actions).keys() - known_limits(actions) == {REVOKED}
+
+
+@pytest.mark.parametrize(
+    ("words", "is_excused"),
+    [
+        ("stop B, run-clone C", True),
+        ("stop B, run-clone C, stop C", True),
+        ("stop B, run-clone C, start B", False),
+        ("stop B, stop C, run-clone C", False),
+        ("stop A, stop B, run-clone C", False),
+        ("run-clone C, stop B", False),
+    ],
+)
+def test_only_the_documented_revocation_is_excused(words, is_excused):
+    actions = [Action(Kind(kind), name) for kind, name in map(str.split, words.split(","))]
+    assert bool(known_limits(tuple(actions))) is is_excused

@@ -87,15 +87,17 @@ def _is_possible(actions: Actions) -> bool:
 def known_limits(actions: Actions) -> set[str]:
     """Return the violations that "Known limits" in docs/membership-protocol.md allows.
 
-    A block-level clone that runs beside its source revokes the disk ID of a stopped member.
+    A block-level clone that runs beside its source revokes the disk ID of a stopped member, if the
+    source and the third member form a quorum. A member that returns to them registers a new ID.
     """
     stopped: set[str] = set()
+    revoked: set[str] = set()
     for kind, name in actions:
         if kind in (Kind.STOP, Kind.START):
             stopped ^= {name}
-        elif kind is Kind.RUN_CLONE and stopped - {name}:
-            return {REVOKED}
-    return set()
+        elif kind is Kind.RUN_CLONE and len(stopped) == 1:
+            revoked |= stopped - {name}
+    return {REVOKED} if revoked & stopped else set()
 
 
 def run_sequence(actions: Actions) -> dict[str, str]:
