@@ -9,7 +9,8 @@ import gc
 import logging
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from functools import partial
 
 import grpc.aio
 
@@ -62,12 +63,13 @@ async def _etcd(endpoints: str, role: str, number: int, ready: Ready) -> None:
     await asyncio.Event().wait()
 
 
-async def _main(api: str, endpoints: str, role: str, count: str) -> None:
-    run, room = _etcd if api == "etcd" else _native, asyncio.Semaphore(CONNECTING)
+async def run_all(run: Callable[[int, Ready], Coroutine[None, None, None]], count: int) -> None:
+    """Start the clients, a few at a time, and keep them running."""
+    room = asyncio.Semaphore(CONNECTING)
     async with asyncio.TaskGroup() as clients:
-        for number in range(int(count)):
+        for number in range(count):
             await room.acquire()
-            clients.create_task(run(endpoints, role, number, room.release))
+            clients.create_task(run(number, room.release))
         for _ in range(CONNECTING):
             await room.acquire()
         print("ready", flush=True)
@@ -76,4 +78,5 @@ async def _main(api: str, endpoints: str, role: str, count: str) -> None:
 if __name__ == "__main__":
     gc.disable()  # A collection would stall all clients at once, unlike in a real fleet.
     logging.disable(logging.WARNING)
-    asyncio.run(_main(*sys.argv[1:]))
+    client = partial(_etcd if sys.argv[1] == "etcd" else _native, *sys.argv[2:4])
+    asyncio.run(run_all(client, int(sys.argv[4])))

@@ -12,7 +12,7 @@ from statistics import median
 
 import grpc
 
-from benchmarks.loads import idle_clients
+from benchmarks.loads import emulated_watchers, idle_clients
 from benchmarks.part import READY_S, Figure, Part, Trial
 from benchmarks.process import process_s
 from kvraft.etcd import kv_pb2
@@ -22,17 +22,21 @@ from tests.harness.cluster import Cluster, Node
 from tests.harness.releases import environment_of
 from tests.harness.waiting import until
 
-EVENTS_S = 45.0
+EVENTS_S = 60.0
 """An event that has not arrived after this time counts as missed."""
+EMULATIONS = {None: "heartbeats", "0.7": "pings"}
+"""The releases whose watchers can be emulated, and how each finds a silent node."""
+
+
+def _endpoints(cluster: Cluster) -> str:
+    leader = cluster.leader()
+    return ",".join(it.endpoint for it in sorted(cluster, key=lambda it: it is not leader))
 
 
 @contextmanager
-def _fleet(trial: Trial, cluster: Cluster, role: str, count: int) -> Iterator[Path]:
-    """Run idle clients of the store's own release at the leader. Yield their output file."""
-    leader, output = cluster.leader(), cluster.folder / "fleet"
-    endpoints = ",".join(it.endpoint for it in sorted(cluster, key=lambda it: it is not leader))
-    api, env = "etcd" if cluster.is_etcd else "native", environment_of(trial.store.release)
-    command = [sys.executable, idle_clients.__file__, api, endpoints, role, str(count)]
+def _running(cluster: Cluster, output: Path, release: str | None, *words: object) -> Iterator[Path]:
+    """Run a program of idle clients, and yield its output file when all of them wait."""
+    command, env = [sys.executable, *map(str, words)], environment_of(release)
     with (
         output.open("w") as file,
         subprocess.Popen(command, env=env, stdout=file, start_new_session=True) as process,
@@ -40,11 +44,20 @@ def _fleet(trial: Trial, cluster: Cluster, role: str, count: int) -> Iterator[Pa
         try:
             cluster.reaper.watch(process.pid)
             until(lambda: output.read_text() or process.poll() is not None, READY_S)
-            time.sleep(trial.sizes["seconds"] / 2)
             yield output
             assert process.poll() is None, "an idle client has failed"
         finally:
             process.kill()
+
+
+@contextmanager
+def _fleet(trial: Trial, cluster: Cluster, role: str, count: int) -> Iterator[Path]:
+    """Run real clients of the store's own release at the leader, and let their start subside."""
+    api = "etcd" if cluster.is_etcd else "native"
+    words = idle_clients.__file__, api, _endpoints(cluster), role, count
+    with _running(cluster, cluster.folder / "real", trial.store.release, *words) as output:
+        time.sleep(trial.sizes["seconds"] / 2)
+        yield output
 
 
 def _load_ms(node: Node, trial: Trial) -> float:
@@ -84,37 +97,42 @@ def _beside_cas(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
     yield Figure(f"{count:,} idle watchers: share of its rate that CAS keeps", beside / alone)
 
 
+def _delays(output: Path, count: int, begun: float) -> list[float]:
+    """Wait for the clients' events, and return the time after `begun` of each that has arrived."""
+    while output.read_text().count("\n") <= count and time.monotonic() < begun + EVENTS_S:
+        time.sleep(0.2)
+    return [float(line) - begun for line in output.read_text().split()[1:]]
+
+
 def _crowd(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
-    leader, count = cluster.leader(), trial.sizes["most"]
-    name, term = f"{count:,} idle watchers", leader.status().term
-    with _fleet(trial, cluster, "watchers", count):
+    """Freeze the leader of many emulated watchers. A few real ones show that they behave alike."""
+    mode = EMULATIONS[trial.store.release]
+    leader, most, real = cluster.leader(), trial.sizes["most"], trial.sizes["real"]
+    name, term = f"{most:,} emulated watchers", leader.status().term
+    others = ",".join(each.endpoint for each in cluster if each is not leader)
+    words = "-m", emulated_watchers.__name__, _endpoints(cluster), mode, most
+    with (
+        _running(cluster, cluster.folder / "emulated", None, *words) as emulated,
+        _fleet(trial, cluster, "watchers", real) as sample,
+    ):
         yield Figure(f"{name}: the leader's processor time, ms/s", _load_ms(leader, trial))
         yield Figure(f"{name}: elections", leader.status().term - term, is_fault=True)
-
-
-def _failover(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
-    """One process cannot reconnect thousands of clients within their time limits."""
-    leader, count = cluster.leader(), trial.sizes["moving"]
-    name = f"{count:,} idle watchers"
-    others = ",".join(each.endpoint for each in cluster if each is not leader)
-    with _fleet(trial, cluster, "watchers", count) as output:
         leader.pause()
         begun = time.monotonic()
         with Client(others, timeout=READY_S) as kv:
             kv.put(idle_clients.KEY, "")
-        while output.read_text().count("\n") <= count and time.monotonic() < begun + EVENTS_S:
-            time.sleep(0.2)
-        delays = [float(line) - begun for line in output.read_text().split()[1:]]
-    yield Figure(f"{name}: missed events", count - len(delays), is_fault=True)
-    for which, select in ("median", median), ("last", max):
-        yield Figure(f"{name}: {which} event after SIGSTOP, s", select(delays or [EVENTS_S]))
+        for who, output, count in (name, emulated, most), (f"{real} real among them", sample, real):
+            delays = _delays(output, count, begun)
+            yield Figure(f"{who}: missed events", count - len(delays), is_fault=True)
+            for which, select in ("median", median), ("last", max):
+                yield Figure(f"{who}: {which} event after SIGSTOP, s", select(delays or [EVENTS_S]))
 
 
 def _measure(trial: Trial) -> Iterator[Figure]:
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     for case in trial.cases:
-        if not (case in ("crowd", "failover") and trial.store.etcd):
+        if case != "crowd" or (trial.store.release in EMULATIONS and not trial.store.etcd):
             with trial.store.cluster() as cluster:
                 yield from CASES[case](trial, cluster.start())
 
@@ -124,13 +142,12 @@ CASES: dict[str, Callable[[Trial, Cluster], Iterator[Figure]]] = {
     "waiters": partial(_cost, role="waiters"),
     "CAS": _beside_cas,
     "crowd": _crowd,
-    "failover": _failover,
 }
 SIZES = {
     "few": (240, 4),
     "many": (1_000, 5),
     "most": (5_000, 6),
-    "moving": (500, 3),
+    "real": (50, 2),
     "seconds": (10.0, 0.3),
 }
 PART = Part(_measure, SIZES, CASES, rounds=1)

@@ -1,0 +1,194 @@
+"""A program with thousands of emulated watchers, which prints the same lines as `idle_clients`.
+
+Real clients need too much processor time to fail over together in one process. An emulated watcher
+takes its decisions from the client's own `_policy`, and replaces only the I/O around them. It
+stands for a process with one client and one watch, without a proxy.
+
+The arguments are the endpoints, `heartbeats` or `pings`, and the number of watchers. With `pings`,
+only gRPC's ping finds a silent node, as in release 0.7.
+"""
+
+import asyncio
+import gc
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from itertools import cycle
+from random import random, sample
+from secrets import token_hex
+from time import monotonic as now
+
+import uvloop
+
+from benchmarks.loads.idle_clients import KEY, run_all
+from benchmarks.loads.light_grpc import Connection, RefusedError
+from kvraft.v1 import cluster_pb2, watch_pb2
+from kvraft_client._async.connecting import PROBE_LIMITS
+from kvraft_client._async.recovery import PROBE_PATIENCE
+from kvraft_client._backends.aio import QUIET_S
+from kvraft_client._policy.endpoints import Endpoints
+from kvraft_client._policy.failures import Effect, Failure
+from kvraft_client._policy.heartbeats import Origin, Pulses
+from kvraft_client._policy.outage import TURN_MAX_S, Outage
+from kvraft_client._policy.retry import Attempts
+from kvraft_client._policy.silence import BACKOFF_SHORT_S, POLL_S, STATUS_LIMIT_S, Doubt
+from kvraft_client._policy.watches import OUTAGE_S, WATCH_RETRY
+from kvraft_client._wire.responses import report_from
+from kvraft_client._wire.rpc import STATUS, WATCH
+
+FAILURES = (RefusedError, ConnectionError, TimeoutError)
+
+
+class Watcher:
+    def __init__(self, addresses: list[str], *, has_heartbeats: bool) -> None:
+        self._endpoints, self._has_heartbeats = Endpoints(addresses, QUIET_S), has_heartbeats
+        self._connections: dict[str, Connection] = {}
+        self._probes: dict[str, asyncio.Task[bool]] = {}
+        self._questions: dict[str, asyncio.Task[None]] = {}
+        self._request, self._stretch = watch_pb2.WatchRequest(key=KEY), 1.0
+        self._attempts, self._outage = self._new_attempts(), Outage()
+
+    def _new_attempts(self) -> Attempts:
+        return Attempts(Effect.READ, now(), OUTAGE_S, WATCH_RETRY)
+
+    def _connection(self, address: str) -> Connection:
+        if address not in self._connections or self._connections[address].is_closed:
+            self._connections[address] = Connection(address)
+        return self._connections[address]
+
+    async def run(self, ready: Callable[[], None]) -> None:
+        endpoints, asked = self._endpoints, set()
+        while True:
+            await self._await_recovery()
+            address = self._attempts.endpoint(endpoints, now())
+            is_ready = self._connection(address).is_ready
+            try:
+                if address not in asked and endpoints.wants_probe(
+                    address, now(), ready=is_ready, mutation=False
+                ):
+                    if (reached := await self._reach(address)) == address:
+                        asked.add(address)
+                        continue
+                    address = reached
+                await self._watch(address, ready)
+            except FAILURES as error:
+                asked.clear()
+                reason = "OVERLOAD" if isinstance(error, RefusedError) else None
+                failure = Failure("UNAVAILABLE", "", address, sent=False, reason=reason)
+                self._outage.failed(failure, now())
+                endpoints.attempt_failed(failure, now(), random)
+                await asyncio.sleep(self._attempts.failed(failure, endpoints, now(), random) or 0)
+
+    async def _await_recovery(self) -> None:
+        """During an outage, probe one endpoint at a time."""
+        addresses = self._endpoints.addresses
+        turns = cycle(sample(addresses, len(addresses)))
+        while self._outage.is_on(addresses):
+            if await self._probe(next(turns), WATCH_RETRY.probe_s * PROBE_PATIENCE):
+                self._endpoints.expect_crowd(now())
+            else:
+                await asyncio.sleep(TURN_MAX_S * random())
+
+    async def _status(self, address: str, limit_s: float) -> cluster_pb2.StatusResponse:
+        endpoints, sent_at, limit = self._endpoints, now(), f"{limit_s * 1_000:.0f}m"
+        with self._connection(address).call(STATUS, b"", grpc_timeout=limit) as call:
+            async with asyncio.timeout(limit_s):
+                status: cluster_pb2.StatusResponse = await call.read()
+        endpoints.observed(address, status.header.node, status.header.raft_term, now())
+        endpoints.pace(address).measured(sent_at, now())
+        self._outage.failures.clear()
+        endpoints.leader_is(status.leader or None, status.header.raft_term, status.leader_endpoint)
+        return status
+
+    async def _probe(self, address: str, limit_s: float) -> bool:
+        try:
+            await self._status(address, limit_s)
+        except FAILURES:
+            return False
+        self._endpoints.redials(address).trust()
+        return True
+
+    async def _reach(self, address: str) -> str:
+        """Probe an endpoint, and return it or an earlier one, whichever responds first."""
+        self._endpoints.probing(address, now())
+        limit_s = self._attempts.probe_limit(now(), self._endpoints.patience(random()))
+        self._probes = {key: it for key, it in self._probes.items() if not it.done()}
+        if address not in self._probes:
+            continues = self._has_heartbeats and not self._connection(address).is_ready
+            own_s = PROBE_LIMITS * WATCH_RETRY.probe_s if continues else limit_s
+            self._probes[address] = asyncio.create_task(self._probe(address, own_s))
+        async with asyncio.timeout(limit_s):
+            while not self._probes[address].done():
+                running = [it for it in self._probes.values() if not it.done()]
+                await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+                for each, probe in self._probes.items():
+                    if probe.done() and probe.result():
+                        return each
+        raise TimeoutError
+
+    async def _watch(self, address: str, ready: Callable[[], None]) -> None:
+        origin, check = Origin(Pulses(address, now), now), None
+        metadata = {"kvraft_heartbeats": token_hex(8)} if self._has_heartbeats else {}
+        try:
+            if self._has_heartbeats:
+                check = asyncio.create_task(self._listen(address, origin))
+            with self._connection(address).call(WATCH, self._request, **metadata) as call:
+                while True:
+                    if origin.received(response := await call.read()):
+                        continue
+                    if not self._request.HasField("start_revision"):
+                        ready()
+                    self._request.start_revision = response.revision + 1
+                    self._attempts = self._new_attempts()
+                    if response.events:
+                        print(now(), flush=True)
+                    for each in self._connections.keys() - {address}:  # gRPC's idle timeout
+                        self._connections.pop(each).close()
+        finally:
+            if check is not None:
+                check.cancel()
+
+    async def _listen(self, address: str, origin: Origin) -> None:
+        """Ask the node and the witnesses whenever a heartbeat is missed."""
+        endpoints = self._endpoints
+        while True:
+            pulse, heard_at = origin.pulse, max(origin.opened_at, origin.pulse.heard_at)
+            if pulse.node:
+                self._stretch = pulse.stretch
+            quiet_s = pulse.quiet_s if pulse.node else POLL_S * self._stretch
+            due_at = endpoints.pace(address).due_at(heard_at, quiet_s)
+            due_at = min(due_at, heard_at + quiet_s + BACKOFF_SHORT_S)
+            if due_at > now() or not (doubt := endpoints.doubt(address, "", pulse.term, now())):
+                await asyncio.sleep(max(due_at - now(), 0.01))
+                continue
+            doubt.stretch = self._stretch
+            while not doubt.is_cleared(origin.pulse.heard_at):
+                doubt.asked(now())
+                busy = {key for key, it in self._questions.items() if not it.done()}
+                witness = doubt.witness(now(), endpoints.witnesses({address, *busy}))
+                for each in {address, witness or address} - busy:
+                    hear = self._hear(each, address, origin, doubt)
+                    self._questions[each] = asyncio.create_task(hear)
+                await asyncio.sleep(doubt.pause_s(now()))
+
+    async def _hear(self, asked: str, address: str, origin: Origin, doubt: Doubt) -> None:
+        sent_at = now()
+        with suppress(*FAILURES):
+            report = report_from(await self._status(asked, STATUS_LIMIT_S))
+            judge = doubt.answered if asked == address else doubt.testified
+            if asked == address and report.leader is not None:
+                origin.pulse.heard_at = now()
+            if judge(report, sent_at, now()) and not doubt.is_cleared(origin.pulse.heard_at):
+                doubt.clear()
+                self._endpoints.left(address, now())
+                self._connection(address).close()
+
+
+async def _run(endpoints: str, mode: str, _number: int, ready: Callable[[], None]) -> None:
+    await Watcher(endpoints.split(","), has_heartbeats=mode == "heartbeats").run(ready)
+
+
+if __name__ == "__main__":
+    gc.disable()  # A collection would stall all watchers at once, unlike in a real fleet.
+    uvloop.run(run_all(partial(_run, *sys.argv[1:3]), int(sys.argv[3])))
