@@ -243,12 +243,12 @@ class Locks(State):
         Only the leases next to the end of `expiring` count, as many as one command can create.
         """
         deadline_ms = self.leases[expiring[-1]].deadline_ms
-        same = {
-            it for it, of in self.leases.items() if of.implicit and of.deadline_ms == deadline_ms
-        }
+        same = {it for it, of in self.leases.items() if of.deadline_ms == deadline_ms}
+        before = sorted(same & {*expiring})[-JOINT_EXPIRY_KEYS:]
+        after = sorted(same - {*expiring})[:JOINT_EXPIRY_KEYS]
         written = {it.lease_id: it.mod_revision for it in self.entries.values()}
-        begun = {written[it] for it in sorted(same & {*expiring})[-JOINT_EXPIRY_KEYS:]}
-        return [it for it in sorted(same - {*expiring})[:JOINT_EXPIRY_KEYS] if written[it] in begun]
+        begun = {written[it] for it in before if self.leases[it].implicit}
+        return [it for it in after if self.leases[it].implicit and written[it] in begun]
 
     def weight_of(self, lease_id: int) -> int:
         """Return the cost of removing a lease. The total cost per log entry is limited."""

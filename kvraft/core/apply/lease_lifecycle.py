@@ -175,9 +175,9 @@ class Lifetimes:
 
         def revisions(lease_ids: Iterator[int]) -> dict[int, int]:
             found: dict[int, int] = {}
-            for lease_id in lease_ids:
+            for lease_id in islice(lease_ids, JOINT_EXPIRY_KEYS):
                 lease = live(lease_id)
-                if lease.deadline_ms != deadline_ms or len(found) == JOINT_EXPIRY_KEYS:
+                if lease.deadline_ms != deadline_ms:
                     break
                 if lease.key is not None and (entry := entry_of(lease.key)):
                     found[lease_id] = entry.mod_revision

@@ -5,7 +5,8 @@ import pytest
 from kvraft.core.format.commands import LeaseGrant, LeaseKeepAlive, Put, Txn, Upgrade
 from kvraft.core.format.limits import JOINT_EXPIRY_KEYS, ApplyLimits, RequestLimits
 from tests.support.core.pair import Pair
-from tests.support.core.states import knowing, last_entry
+from tests.support.core.states import apply, knowing, last_entry, upgraded
+from tests.support.counting import Lines
 
 TTL_MS = 5_000
 
@@ -83,3 +84,15 @@ def test_an_entry_exceeds_its_limit_by_less_than_the_largest_command():
     pair = store()
     pair.apply([hold(map(chr, range(first, first + size))) for first in (1_000, 2_000)])
     assert list(map(len, expiries(pair))) == [size, size]
+
+
+def test_the_search_for_a_group_does_not_visit_all_leases_of_its_deadline():
+    def lines(granted):
+        machine = upgraded(10, expiries_per_entry=1)
+        apply(machine, put("a"), *[LeaseGrant(TTL_MS)] * granted, at=0)
+        with Lines() as counted:
+            apply(machine, put("b"), at=2 * TTL_MS)
+        assert machine.store.keys.entry(b"a") is None
+        return counted.count
+
+    assert lines(3 * JOINT_EXPIRY_KEYS) - lines(2 * JOINT_EXPIRY_KEYS) < JOINT_EXPIRY_KEYS
