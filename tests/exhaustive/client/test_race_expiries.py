@@ -7,6 +7,8 @@ import pytest
 from kvraft_client import AsyncClient, operations
 from kvraft_client.idempotency import idempotent
 from kvraft_client.testing import RaceFound, SearchError, find_races
+from kvraft_client.testing.races import expiries
+from tests.support.counting import Lines
 
 DAY_S = 86_400
 
@@ -170,3 +172,21 @@ def test_too_many_expiries_make_a_search_incomplete_instead_of_refused(reduce, c
     assert not found.is_complete_for_store
     assert "every expiry" in capsys.readouterr().err
     assert find_races(reader, faults=["expire"], reduce=reduce).is_complete_for_store
+
+
+def test_the_expiries_of_a_large_group_do_not_take_cubic_work(monkeypatch):
+    size, counts, plain = 100, [], expiries.of_named_keys
+
+    def counted(*arguments):
+        with Lines() as lines:
+            found = plain(*arguments)
+        counts.append(lines.count)
+        return found
+
+    def scenario(race):
+        race.kv.txn(then=[operations.put(f"seat/{it}", "", ttl=60) for it in range(size)])
+        race.run(app=lambda: race.kv.count("seat/"))
+
+    monkeypatch.setattr(expiries, "of_named_keys", counted)
+    assert find_races(scenario, faults=["expire"]).faults == {"expire": 1}
+    assert max(counts) < 20 * size**2

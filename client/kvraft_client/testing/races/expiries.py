@@ -5,9 +5,10 @@ to be due first. Nor does it expire without the leases that the store ends in th
 """
 
 from collections.abc import Collection
+from itertools import chain
 
 from kvraft_client.testing.races.channels import Link
-from kvraft_client.testing.races.footprints import names_key
+from kvraft_client.testing.races.footprints import named_keys
 from kvraft_client.testing.races.store import Call, Lease, Store
 
 RETENTION_S = 86_400.0
@@ -43,13 +44,14 @@ def of_named_keys(store: Store, links: Collection[Link], call: Call) -> list[fro
     leases = {key: each for key, each in store.leases().items() if each.is_of_key}
     owners = {it: link for link in links for it in link.leases | link.setup_keys}
     ids = sorted(leases.keys() & owners.keys())
-    return [
-        frozenset(
-            member
+    named = named_keys(call, (key for it in ids for key in store.keys(it)))
+
+    def ended_with(at: int, last: int) -> frozenset[int]:
+        groups = {
+            store.expiry_group(it)
             for it in ids[: at + 1]
             if owners[it] is owners[last] and leases[it].ttl_s <= leases[last].ttl_s
-            for member in store.expiry_group(it)
-        )
-        for at, last in enumerate(ids)
-        if any(names_key(call, key) for key in store.keys(last))
-    ]
+        }
+        return frozenset(chain.from_iterable(groups))
+
+    return [ended_with(at, it) for at, it in enumerate(ids) if named.intersection(store.keys(it))]
