@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from kvraft_client import Client, InvalidRequest, PermissionDenied, RevisionUnavailable
+from kvraft_client.recipes import Bookings
 from tests.support.client.many_keys import fill, keys_of, numbered
 from tests.support.nodes.access_node import closed_node, open_node  # noqa: F401 - fixtures
 
@@ -124,3 +125,12 @@ def test_reads_need_the_right_to_all_their_keys(closed_node):  # noqa: F811 - th
                 kv.count("p", revision=revision)
             with pytest.raises(PermissionDenied):
                 next(kv.list(end="p0", limit=1, reverse=True, revision=revision))
+
+
+@pytest.mark.tier("slow")
+def test_bookings_count_their_seats_without_listing_them(connect, start):
+    node = start()
+    hall = Bookings(connect(node), "hall", capacity=5)
+    assert hall.hold("ann", 3, ttl=60)
+    assert hall.free() == 2
+    assert [each.count_only for each in node.named("List")] == [True]

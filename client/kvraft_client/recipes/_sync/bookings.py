@@ -87,8 +87,7 @@ class Bookings:
 
     def free(self) -> int:
         """Return the number of free seats."""
-        taken = [each for each in self._kv.list(f"{self._prefix}/", keys_only=True)]
-        return self._capacity - len(taken)
+        return self._capacity - self._kv.count(f"{self._prefix}/")
 
     def _check(self, order: str, places: int) -> bool:
         """Return whether an order has already booked its seats. Raises KeyReused if the existing
