@@ -26,7 +26,8 @@ def name_of(job: Any) -> str:
     from the job's function, arguments and trigger, converted to text. A set in the arguments has
     the same text in every process, also inside nested objects. The executor logs a warning that
     asks for an ID if it cannot find a printed set within 10,000 objects, or cannot tell how the
-    set's elements are hashed.
+    set's elements are hashed. A `repr` that prints a set as a list or as joined text gets no
+    warning, so give such a job an ID.
 
     Give an ID to a `calendarinterval` job without `start_date`. Otherwise, processes that start on
     different days treat it as different jobs. A job that cannot be named, or whose name conflicts

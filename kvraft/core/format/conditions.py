@@ -141,6 +141,7 @@ def prefix_digest(mod_revisions: Sequence[int]) -> bytes:
     """Return the digest of the keys below a prefix, given their mod_revisions in key order.
 
     The keys need not be hashed: a write adds a new revision, and a delete shortens the sequence.
+    Only `ImportKeys` adds old revisions, which can conceal the delete of a key that had one.
     """
     return sha256(pack(f">{len(mod_revisions)}q", *mod_revisions)).digest()
 
