@@ -214,7 +214,9 @@ class OsDisk:
 
     def append(self, path: str) -> "OsFile":
         with _explained("open", path):
-            return OsFile(path, os.open(path, os.O_WRONLY))
+            fd = os.open(path, os.O_WRONLY)  # with O_APPEND, writes would follow the padding
+            os.lseek(fd, 0, os.SEEK_END)
+            return OsFile(path, fd)
 
     def rewrite(self, path: str, offset: int, data: bytes, *, sync: bool = True) -> None:
         with _explained("rewrite", path), Path(path).open("r+b", buffering=0) as file:
@@ -295,7 +297,7 @@ class OsFile:
     def __init__(self, path: str, fd: int) -> None:
         self._path = path
         self._fd = fd
-        self._size = os.lseek(fd, 0, os.SEEK_END)
+        self._size = os.fstat(fd).st_size
 
     @property
     def size(self) -> int:
