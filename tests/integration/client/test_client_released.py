@@ -13,6 +13,15 @@ from tests.support.client import signatures
 
 INNER = {".operations.attach", ".operations.id_of", ".operations.Held.check"}
 """Internal functions of released clients, which are not public despite their names."""
+INNER_OF_LOCKS = {
+    f".{lock}.{method}"
+    for lock in ("Lock", "AsyncLock")
+    for method in (
+        *("suspend_cancellation", "resume_cancellation", "prepare"),
+        *("commit_started", "commit_applied", "commit_failed"),
+    )
+}
+"""Every release that had these methods marked them as internal, and no recipe or page used them."""
 PUBLIC_MODULES = {"kvraft_client.errors", *(name for _, names in PAGES.values() for name in names)}
 
 
@@ -49,7 +58,7 @@ def test_each_function_takes_what_it_took(release):
     assert asked.returncode == 0, asked.stderr
     before, now = json.loads(asked.stdout), signatures.signatures()
 
-    assert before.keys() - now.keys() <= INNER
+    assert before.keys() - now.keys() <= INNER | INNER_OF_LOCKS
     assert len(before) > 200
     for name in before.keys() & now.keys():
         parameters = before[name]
