@@ -14,7 +14,7 @@ from kvraft.core.format.etcd_commands import (
     EtcdTxn,
 )
 from kvraft.core.tables import etcd_reads, history
-from kvraft.core.tables.etcd_reads import RangeRead, steps
+from kvraft.core.tables.etcd_reads import PageRead, RangeRead, growth_since, steps
 from kvraft.core.tables.history import HistoryPoint
 from tests.support.core.states import apply, encoding, last_entry, loaded, upgraded
 
@@ -119,3 +119,29 @@ def test_a_count_at_a_past_revision_visits_no_key(monkeypatch):
     apply(machine, EtcdDelete(b"a", b"e"), EtcdPut(b"b", b""), EtcdPut(b"bb", b""))
     monkeypatch.setattr("kvraft.core.tables.keyspace.Keyspace.between", None)
     assert (machine.store.read_range(read, 0), read.count) == ([], 9)
+
+
+@pytest.mark.parametrize(("end", "growth"), [(b"k", -1), (None, 0)])
+def test_the_growth_of_a_range_counts_its_creations_and_deletions(monkeypatch, end, growth):
+    monkeypatch.setattr(etcd_reads, "RANGE_READ_EVENTS", 2)
+    machine = upgraded(5)
+    apply(machine, *[EtcdPut(key, b"") for key in KEYS])
+    point, total = HistoryPoint(machine.store.revision), 0
+    apply(
+        machine, EtcdDelete(b"a", b"e"), *[EtcdPut(key, b"") for key in (b"b", b"bb", b"f", b"z")]
+    )
+    while point is not None:
+        part, point = growth_since(machine.store.history, point, b"b", end)
+        total += part
+    assert total == growth
+
+
+@pytest.mark.parametrize(("reverse", "keys"), [(False, [b"a", b"z"]), (True, [b"z", b"a"])])
+def test_a_past_page_continues_beyond_windows_of_newer_keys(reverse, keys):
+    machine = upgraded(5)
+    apply(machine, EtcdPut(b"a", b""), EtcdPut(b"z", b""))
+    read = PageRead(b"a", None, machine.store.revision, limit=2, max_bytes=100, reverse=reverse)
+    apply(machine, *[EtcdPut(key, b"") for key in KEYS])
+    while not read.read(machine.store.history, machine.store.keys, machine.store.revision):
+        pass
+    assert ([each.key for each in read.entries], read.more) == (keys, False)
