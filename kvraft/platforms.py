@@ -14,7 +14,7 @@ import socket
 import struct
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -255,3 +255,16 @@ def limit_unsent_data(sock: socket.socket, size: int) -> None:
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):
         with suppress(OSError):  # macOS rejects all options once the peer has reset the connection
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size)
+
+
+def hung_up(descriptors: Iterable[int]) -> list[int]:
+    """Return the sockets whose peer has closed its side, even if they have unread data.
+
+    Only Linux can tell, so the result is empty on other systems.
+    """
+    if sys.platform != "linux":
+        return []
+    poll = select.poll()
+    for descriptor in descriptors:
+        poll.register(descriptor, select.POLLRDHUP)
+    return [descriptor for descriptor, _ in poll.poll(0)]

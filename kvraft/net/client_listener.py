@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol, cast
 
 from kvraft import platforms
+from kvraft.net.connection_queue import ConnectionQueue
 from kvraft.net.handshake_queue import HandshakeQueue
 from kvraft.net.listener import BindError, Listener, open_sockets
 from kvraft.net.revocation import Revocable, close_when_revoked
@@ -147,6 +148,7 @@ class ClientListener:
         self._ordinary_queue = HandshakeQueue(scheduler, Priority.HANDSHAKE)
         self._returning_queue = HandshakeQueue(scheduler, Priority.HANDSHAKE)
         self._over_share_queue = HandshakeQueue(scheduler, Priority.STRANGER)
+        self._plain_queue = ConnectionQueue(scheduler, self._start)
         self._reviewing: asyncio.Task[None] | None = None
         self._sockets: set[_Socket] = set()
         self._evicted: set[_Socket] = set()
@@ -193,6 +195,7 @@ class ClientListener:
             self._listener.close()
         if self._reviewing is not None:
             self._reviewing.cancel()
+        self._plain_queue.close()
         if self._attaching:
             await asyncio.wait(self._attaching)
         if self._acceptor is not None:
@@ -215,9 +218,15 @@ class ClientListener:
                 "idle clients, or raise the node's limit on open files",
             )
             return
+        self._sockets.add(sock)
+        if self._acceptor is None:
+            self._plain_queue.add(sock)
+        else:
+            self._start(sock)
+
+    def _start(self, sock: _Socket) -> None:
         platforms.limit_unsent_data(sock, UNSENT_BYTES)
         platforms.keep_alive(sock, KEEPALIVE_S, KEEPALIVE_PROBES)
-        self._sockets.add(sock)
         task = asyncio.create_task(self._attach(sock))
         self._attaching.add(task)
         task.add_done_callback(self._attaching.discard)
@@ -239,6 +248,8 @@ class ClientListener:
             self._evicted.add(sock)
             if sock.transport is not None:
                 sock.transport.abort()
+            else:
+                self._plain_queue.drop(sock)
 
     def _choose_queue(self, sock: _Socket) -> HandshakeQueue:
         """Return the queue for the next step of a TLS handshake.

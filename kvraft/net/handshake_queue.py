@@ -6,8 +6,10 @@ from typing import Final
 
 from kvraft.scheduling.scheduler import Job, Priority, Scheduler, Step
 
-OVERLOAD_S: Final = 2.0
-"""If a new handshake has waited this long, the newest handshakes are served first."""
+OVERLOAD_S: Final = 0.5
+"""If a new handshake has waited this long, the newest handshakes are served first. The Python
+client abandons a connection attempt after a second.
+"""
 
 
 class HandshakeQueue:

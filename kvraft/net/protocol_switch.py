@@ -25,6 +25,11 @@ HTTP_DISABLED: Final = (
 Connect = Callable[[], asyncio.BaseProtocol]
 
 
+def is_http1(start: bytes) -> bool:
+    """Return whether the first bytes of a connection begin an HTTP/1.1 request."""
+    return start != HTTP2_START and HTTP1_START.fullmatch(start) is not None
+
+
 class ProtocolSwitch:
     """Creates the protocols of the client port."""
 
@@ -49,8 +54,7 @@ class ProtocolSwitch:
 
         A port without HTTP treats such input the same way.
         """
-        is_http = start != HTTP2_START and HTTP1_START.fullmatch(start)
-        return self._http() if is_http else self._grpc()
+        return self._http() if is_http1(start) else self._grpc()
 
 
 class _Undecided(asyncio.BufferedProtocol):

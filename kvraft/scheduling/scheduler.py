@@ -40,7 +40,9 @@ class Priority(IntEnum):
     BULK = 4
     """Long responses, past events for watches, and large JSON conversions."""
     HANDSHAKE = 5
-    """TLS handshakes, and HTTP requests on connections that have shown no credential yet."""
+    """TLS handshakes, new connections of a busy node, and HTTP requests on connections that have
+    shown no credential yet.
+    """
     STRANGER = 6
     """Callers without a valid credential, when many of them share an address."""
     BACKGROUND = 7

@@ -443,6 +443,20 @@ async def test_under_overload_clients_that_can_still_succeed_come_first(monkeypa
     assert done[3:] == ["newest", "d", "c"]
 
 
+async def test_a_busy_listener_delays_connections_and_closes_them_if_evicted_or_closed(monkeypatch):
+    scheduler, admission = ManualLoop().scheduler, Mock(Admission)
+    monkeypatch.setattr(scheduler, "has_time", lambda: False)
+    async with listening(scheduler=scheduler, admission=admission) as port:
+        evicted, waiting = port.dial(), port.dial()
+        await eventually(lambda: port.listener.connections == 2)
+        _, _, evict = admission.admit.call_args_list[0].args
+        evict()
+        assert await receive(evicted) == b""
+        await port.listener.close()
+        assert await receive(waiting) == b""
+        assert (port.protocols, admission.forget.call_count) == ([], 2)
+
+
 async def test_a_protocol_that_fails_ends_only_its_own_connection(tls, caplog):
     async with listening(tls, kind=lambda: 1 / 0) as port:
         failing = await TlsClient(port).shake()
