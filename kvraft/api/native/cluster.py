@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from functools import partial
+from math import inf
 from typing import Final, Protocol, TypeVar
 
 from kvraft.api.access.audit import Audit
@@ -177,6 +178,8 @@ class HasHeader(Protocol):
 
 
 Response = TypeVar("Response", bound=HasHeader)
+STATUS_SHARED_S: Final = 0.05
+"""Maximum age of a status that several requests share."""
 ROLES: Final = {
     Role.LEADER: cluster_pb2.ROLE_LEADER,
     Role.FOLLOWER: cluster_pb2.ROLE_FOLLOWER,
@@ -208,6 +211,7 @@ class ClusterService:
         self.calls, self._gateway = calls, calls.gateway
         self._host_status, self._audited = host_status, calls.gateway.access_controller.audited
         self._node = node
+        self._status, self._status_at = cluster_pb2.StatusResponse(), -inf
         self.member_watches = MemberWatches(node, calls.limits, calls.gateway)
         self.WatchMembers = self.member_watches.serve
 
@@ -218,8 +222,18 @@ class ClusterService:
     async def Status(
         self, request: cluster_pb2.StatusRequest, context: RequestContext
     ) -> cluster_pb2.StatusResponse:
-        """Return this node's status. Works without a quorum."""
-        del request, context
+        """Return this node's status. Works without a quorum.
+
+        A status is costly, and every client asks for it in a failover. Requests that have waited
+        together therefore share one response, which was built after all of them had arrived.
+        """
+        del request
+        now, built_at = self._gateway.now(), self._status_at
+        if built_at <= context.received_at or now - built_at > STATUS_SHARED_S:
+            self._status, self._status_at = self._build_status(), now
+        return self._status
+
+    def _build_status(self) -> cluster_pb2.StatusResponse:
         node = self._node
         status = node.status()
         seen = status.consensus

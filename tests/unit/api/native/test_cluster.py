@@ -3,13 +3,15 @@
 import asyncio
 from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import count
 
 import grpc
 import pytest
 
+from kvraft.api.common.context import RequestContext
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution.gateway import future_of
-from kvraft.api.native.cluster import HostStatus
+from kvraft.api.native.cluster import STATUS_SHARED_S, ClusterService, HostStatus
 from kvraft.api.services import Services
 from kvraft.core.format.commands import Member, MemberDisk, Outcome, Reason, Upgrade
 from kvraft.core.format.limits import ApplyLimits, RequestLimits
@@ -99,6 +101,24 @@ async def test_status_shows_what_the_node_needs_beside_its_state(
     await server.stop(0)
 
     assert (seen.disk_free_bytes, seen.certificate_end_s) == (5 << 30, end.timestamp())
+
+
+async def test_requests_share_only_a_recent_status_that_was_built_after_their_arrival(
+    node: ScriptedNode,
+) -> None:
+    now, builds = 10.0, count(1)
+    node.clock, services = lambda: now, Services(node)
+    service = ClusterService(services.calls, node, HostStatus(lambda: next(builds)))
+
+    async def build_for(context: RequestContext) -> int:
+        return (await service.Status(cluster_pb2.StatusRequest(), context)).disk_free_bytes
+
+    waiting = services.gateway.context("", None, None)
+    now += STATUS_SHARED_S
+    assert [await build_for(waiting), await build_for(waiting)] == [1, 1]
+    assert await build_for(services.gateway.context("", None, None)) == 2
+    now += 2 * STATUS_SHARED_S
+    assert await build_for(waiting) == 3
 
 
 async def test_members_with_the_endpoints_that_are_known(wire: Wire) -> None:
