@@ -39,6 +39,8 @@ WATCH_ENDS = (
 """All reasons for which a watch can be closed."""
 WAKE_S = 1e-4
 """Estimate of the time that a woken handler needs to send a message."""
+FEW_WATCHES = 16
+"""A round of up to this many watches needs no slices, which saves it a loop iteration."""
 BUSY_SHARE = 0.5
 """Events are batched only if the node has worked for this share of the time since it last woke its
 watches.
@@ -121,7 +123,12 @@ class Deliveries:
             if len(topic) > 1:
                 self._topics.shrink(topic)
         self._news.clear()
-        self.to_wake.extend(chain.from_iterable(by_connection.values()))
+        readers = chain.from_iterable(by_connection.values())
+        if woken > FEW_WATCHES:
+            self.to_wake.extend(readers)
+        else:
+            for reader in readers:
+                self._wake(reader)
         self._longest_pause_s = min(limits.watch_gather_ms, woken * limits.watch_pause_ms) / 1000
 
     def _wake(self, watcher: Reader) -> None:
@@ -323,7 +330,7 @@ class WatchHub:
         self.rights.review()
         self._progress.on_applied()
         if buffers.news:
-            self._alarm.wake()
+            self._deliveries.flush_if_due(self.now())
 
     def replaced(self) -> None:
         """Bring the watches up to date after a snapshot is installed."""

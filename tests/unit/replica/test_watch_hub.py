@@ -16,6 +16,7 @@ from kvraft.replica.outcomes import RequestFailure
 from kvraft.replica.streams.topics import Kind, WatchSpec
 from kvraft.replica.streams.watch_buffers import AT_ONCE
 from kvraft.replica.streams.watcher import Message, WatchEnd, Watcher
+from kvraft.replica.streams.watches import FEW_WATCHES
 from kvraft.scheduling.scheduler import Handler, Origin
 from tests.support.nodes.watch_hub_harness import (
     ALL,
@@ -370,11 +371,21 @@ def delivered_once() -> tuple[WatchHubHarness, list[Watcher]]:
     for watcher in watchers:
         drain(watcher)
     harness.write(put(b"a"))
-    assert harness.woken
-    harness.tick()
+    harness.loop.iterate()
     assert len(harness.called) == 50
     assert [keys(drain(watcher)) for watcher in watchers] == [[b"a"]] * 50
     return harness, watchers
+
+
+@pytest.mark.parametrize(("count", "at_once"), [(FEW_WATCHES, FEW_WATCHES), (FEW_WATCHES + 1, 0)])
+def test_only_a_few_watches_are_woken_without_a_loop_iteration(count, at_once) -> None:
+    harness = WatchHubHarness(replace(SMALL, watches=500))
+    for _ in range(count):
+        drain(harness.open())
+    harness.write(put(b"a"))
+    assert len(harness.called) == at_once
+    harness.loop.iterate()
+    assert len(harness.called) == count
 
 
 def test_events_leave_at_once_when_the_node_has_time() -> None:

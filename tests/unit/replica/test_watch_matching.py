@@ -39,9 +39,10 @@ def test_a_watch_of_other_keys_does_not_wait_for_the_deferred_matching():
     harness = WatchHubHarness(ReplicaLimits())
     cursors(harness)
     other = harness.open(WatchSpec(Kind.PREFIX, b"other/"))
+    drain(other)
     harness.write(*map(put, KEYS))
     harness.write(put(b"other/a"))
-    assert list(harness.hub.buffers.news) == [other.topic]
+    assert list(harness.called) == [other]
 
 
 def test_watches_read_the_history_if_writes_outpace_the_matching():
