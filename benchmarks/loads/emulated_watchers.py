@@ -14,8 +14,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from itertools import cycle
-from random import random, sample
+from random import random
 from secrets import token_hex
 from time import monotonic as now
 
@@ -26,11 +25,11 @@ from benchmarks.loads.light_grpc import Connection, RefusedError
 from kvraft.v1 import cluster_pb2, watch_pb2
 from kvraft_client._async.connecting import PROBE_LIMITS
 from kvraft_client._async.recovery import PROBE_PATIENCE
-from kvraft_client._backends.aio import QUIET_S
+from kvraft_client._backends.aio import QUIET_S, is_port_down
 from kvraft_client._policy.endpoints import Endpoints
 from kvraft_client._policy.failures import Effect, Failure
 from kvraft_client._policy.heartbeats import Origin, Pulses
-from kvraft_client._policy.outage import TURN_MAX_S, Outage
+from kvraft_client._policy.outage import Finding, Outage, Turn, Turns
 from kvraft_client._policy.retry import Attempts
 from kvraft_client._policy.silence import BACKOFF_SHORT_S, POLL_S, STATUS_LIMIT_S, Doubt
 from kvraft_client._policy.watches import OUTAGE_S, WATCH_RETRY
@@ -81,14 +80,22 @@ class Watcher:
                 await asyncio.sleep(self._attempts.failed(failure, endpoints, now(), random) or 0)
 
     async def _await_recovery(self) -> None:
-        """During an outage, probe one endpoint at a time."""
-        addresses = self._endpoints.addresses
-        turns = cycle(sample(addresses, len(addresses)))
-        while self._outage.is_on(addresses):
-            if await self._probe(next(turns), WATCH_RETRY.probe_s * PROBE_PATIENCE):
-                self._endpoints.expect_crowd(now())
-            else:
-                await asyncio.sleep(TURN_MAX_S * random())
+        """During an outage, check one endpoint at a time."""
+        outage, addresses, turns = self._outage, self._endpoints.addresses, Turns(self._outage)
+        while outage.is_on(addresses):
+            if turn := turns.take(now(), addresses, outage.unreached(addresses)):
+                turns.found(turn.address, await self._check(turn), now())
+                turns.finish(turn)
+            if outage.failures:
+                await asyncio.sleep(turns.pause_s(now(), random()))
+
+    async def _check(self, turn: Turn) -> Finding:
+        if turn.checks_port and await is_port_down(turn.address, WATCH_RETRY.probe_s, tls=False):
+            return Finding.DOWN
+        if not await self._probe(turn.address, WATCH_RETRY.probe_s * PROBE_PATIENCE):
+            return Finding.FAILED
+        self._endpoints.expect_crowd(now())
+        return Finding.SERVING
 
     async def _status(self, address: str, limit_s: float) -> cluster_pb2.StatusResponse:
         endpoints, sent_at, limit = self._endpoints, now(), f"{limit_s * 1_000:.0f}m"
@@ -185,8 +192,11 @@ class Watcher:
                 self._connection(address).close()
 
 
-async def _run(endpoints: str, mode: str, _number: int, ready: Callable[[], None]) -> None:
-    await Watcher(endpoints.split(","), has_heartbeats=mode == "heartbeats").run(ready)
+async def _run(endpoints: str, mode: str, number: int, ready: Callable[[], None]) -> None:
+    """Vary the order of the followers, so that the result does not depend on the next election."""
+    leader, *followers = endpoints.split(",")
+    addresses = [leader, *(reversed(followers) if number % 2 else followers)]
+    await Watcher(addresses, has_heartbeats=mode == "heartbeats").run(ready)
 
 
 if __name__ == "__main__":
