@@ -85,7 +85,7 @@ class ServiceLimits:
     """
     heartbeat_ms: int = 900
     """Shortest interval between the heartbeats to a client that watches or waits for a lock."""
-    heartbeats_per_s: int = 800
+    heartbeats_per_s: int = 650
     """A node lengthens that interval to stay within this rate, which takes at most about a fifth of
     its thread. Only lock waiters can exceed the rate.
     """
