@@ -281,11 +281,11 @@ class Permits(Generic[T]):
         self._reported.discard(stream)
         self.unchecked.pop(stream, None)
 
-    def review(self, store: StoreView, most: int | None = None) -> bool:
+    def review(self, store: StoreView, most: int) -> bool:
         """End the streams whose clients are no longer authorized. Cheap if nothing has changed.
 
         After a change of rights, checks at most `most` streams, or fewer if their rights are costly
-        to compile, and puts the rest into `unchecked`. Without `most`, checks all streams.
+        to compile, and puts the rest into `unchecked`.
         Returns True if this call has deferred any checks.
         """
         access, expires = store.access, self.expires_unix_ms
@@ -300,7 +300,7 @@ class Permits(Generic[T]):
         enough = access.compiled_grants + GRANTS_AT_ONCE
         for stream in list(islice(self.unchecked, most)):
             self.check_now(stream, store)
-            if most is not None and access.compiled_grants >= enough:
+            if access.compiled_grants >= enough:
                 break
         return bool(self.unchecked)
 

@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import islice, takewhile
 from math import inf
 
 from kvraft.core.format.access_commands import Grant, Verb
@@ -23,7 +23,9 @@ from kvraft.replica.access.credentials import (
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Deadlines, Done, RequestFailure
 from kvraft.replica.streams.alarm import Alarm
+from kvraft.replica.streams.watch_buffers import AT_ONCE
 from kvraft.scheduling.reserve import Reserve
+from kvraft.scheduling.scheduler import Job, Priority
 
 # -- One stream
 #
@@ -298,6 +300,7 @@ class LockHub:
         self._reserve = Reserve()
         self._by_key: dict[bytes, list[Waiter]] = {}
         self._permits: Permits[Waiter] = Permits(unix_ms, self._revoke)
+        self._checking = Job(alarm.scheduler, Priority.BULK, self._check_some)
         self._position_checks: Deadlines[Waiter] = Deadlines()
         self._to_wake: deque[Waiter] = deque()
         self._wakes_left = limits.lock_wakes
@@ -348,7 +351,7 @@ class LockHub:
             return
         store = self._store
         if applied.rights_changed:
-            self._permits.review(store)
+            self._review_rights()
         for command in applied.commands:
             if isinstance(command, Acquire):
                 self._on_asked(command.key, store.index)
@@ -388,7 +391,7 @@ class LockHub:
             )
             return
         if self._permits.expires_unix_ms:
-            self._permits.review(self._store)
+            self._review_rights()
         self._check_positions(now)
         if now >= self._attach_at:
             self._attach(now)
@@ -484,6 +487,7 @@ class LockHub:
         store = self._store
         if not waiter.index or store.index < waiter.index:
             return
+        self._permits.check_now(waiter, store)
         if not waiter.is_tracked and waiter.is_queued:
             self._track(waiter)
         standing = store.acquisition(waiter.key)
@@ -501,6 +505,20 @@ class LockHub:
         )
         waiter.is_tracked = True
         self._permits.add(waiter, waiter.permit, requirement, self._store)
+
+    def _review_rights(self) -> None:
+        """Recheck a few streams now, and the others in slices. The delay is safe, because the store
+        itself checks the rights before it grants a lock.
+        """
+        if self._permits.review(self._store, AT_ONCE):
+            self._checking.wake()
+
+    def _check_some(self) -> bool:
+        for waiter in list(islice(self._permits.unchecked, AT_ONCE)):
+            self._permits.check_now(waiter, self._store)
+            if self._alarm.scheduler.should_yield():
+                break
+        return bool(self._permits.unchecked)
 
     def _revoke(self, waiter: Waiter, refused: Refused) -> None:
         """End the stream of a client that is no longer authorized, unless it holds the lock.

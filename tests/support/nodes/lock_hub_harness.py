@@ -32,7 +32,8 @@ class LockHubHarness:
         self.waiting: list[tuple[Command, float, Done]] = []
         self.probes: list[Done] = []
         self.calls: list[int] = []
-        self.scheduler = ManualLoop().scheduler
+        self.loop = ManualLoop()
+        self.scheduler = self.loop.scheduler
         self.hub = LockHub(self, limits, self.machine.store, self.submit)
 
     # -- doors
