@@ -257,14 +257,14 @@ def limit_unsent_data(sock: socket.socket, size: int) -> None:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size)
 
 
-def hung_up(descriptors: Iterable[int]) -> list[int]:
+def hung_up(descriptors: Iterable[int]) -> set[int]:
     """Return the sockets whose peer has closed its side, even if they have unread data.
 
     Only Linux can tell, so the result is empty on other systems.
     """
     if sys.platform != "linux":
-        return []
+        return set()
     poll = select.poll()
     for descriptor in descriptors:
         poll.register(descriptor, select.POLLRDHUP)
-    return [descriptor for descriptor, _ in poll.poll(0)]
+    return {descriptor for descriptor, _ in poll.poll(0)}

@@ -66,7 +66,7 @@ class Admission(Protocol):
     def is_over_share(self, descriptor: int) -> bool:
         """Return whether the client is one of many without a valid credential at its address.
 
-        The TLS handshake of such a client waits for those of other clients.
+        A busy node serves the connections of other clients first.
         """
 
     def is_returning(self, descriptor: int) -> bool:
@@ -148,7 +148,11 @@ class ClientListener:
         self._ordinary_queue = HandshakeQueue(scheduler, Priority.HANDSHAKE)
         self._returning_queue = HandshakeQueue(scheduler, Priority.HANDSHAKE)
         self._over_share_queue = HandshakeQueue(scheduler, Priority.STRANGER)
-        self._plain_queue = ConnectionQueue(scheduler, self._start)
+        self._plain_queues = {
+            is_over_share: ConnectionQueue(scheduler, priority, self._start, handshake_s)
+            for is_over_share, priority in ((False, Priority.HANDSHAKE), (True, Priority.STRANGER))
+        }
+        """The connections without TLS that wait for time, by `Admission.is_over_share`."""
         self._reviewing: asyncio.Task[None] | None = None
         self._sockets: set[_Socket] = set()
         self._evicted: set[_Socket] = set()
@@ -195,7 +199,8 @@ class ClientListener:
             self._listener.close()
         if self._reviewing is not None:
             self._reviewing.cancel()
-        self._plain_queue.close()
+        for queue in self._plain_queues.values():
+            queue.close()
         if self._attaching:
             await asyncio.wait(self._attaching)
         if self._acceptor is not None:
@@ -220,7 +225,9 @@ class ClientListener:
             return
         self._sockets.add(sock)
         if self._acceptor is None:
-            self._plain_queue.add(sock)
+            admission = self._admission
+            is_over_share = admission is not None and admission.is_over_share(sock.fileno())
+            self._plain_queues[is_over_share].add(sock)
         else:
             self._start(sock)
 
@@ -248,8 +255,8 @@ class ClientListener:
             self._evicted.add(sock)
             if sock.transport is not None:
                 sock.transport.abort()
-            else:
-                self._plain_queue.drop(sock)
+            for queue in self._plain_queues.values():
+                queue.drop(sock)
 
     def _choose_queue(self, sock: _Socket) -> HandshakeQueue:
         """Return the queue for the next step of a TLS handshake.

@@ -5,6 +5,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
+from time import monotonic
 from typing import Final, Generic, TypeVar
 
 from kvraft import platforms
@@ -14,11 +15,11 @@ from kvraft.scheduling.scheduler import Job, Priority, Scheduler
 S = TypeVar("S", bound=socket.socket)
 
 MANY: Final = 32
-"""Number of connections that a loop iteration starts if no client's call is waiting for time."""
+"""Number of connections that a loop iteration starts if no light call is waiting for time."""
 FEW: Final = 4
 """Number of connections that any other loop iteration starts."""
 LONG_QUEUE: Final = 64
-"""A longer queue is served from its newest end. `FEW` works off this length in half a second."""
+"""A longer queue is served from its newest end. A busy node starts this many in half a second."""
 POLLED: Final = 256
 """Number of the oldest connections that a loop iteration checks for clients that have left."""
 
@@ -28,29 +29,34 @@ class ConnectionQueue(Generic[S]):
 
     When thousands of clients fail over together, a node that served all of them at once, or in
     their order of arrival, would respond to each only after it has given up and connected again.
-    A long queue is therefore served from its newest end, without the clients that have left.
+    A long queue is therefore served from its newest end, and on Linux without the clients that have
+    left.
     """
 
-    def __init__(self, scheduler: Scheduler, start: Callable[[S], None]) -> None:
-        self._scheduler, self._start = scheduler, start
-        self._job = Job(scheduler, Priority.HANDSHAKE, self._run)
-        self._waiting: OrderedDict[int, S] = OrderedDict()
+    def __init__(
+        self, scheduler: Scheduler, priority: Priority, start: Callable[[S], None], limit_s: float
+    ) -> None:
+        """A long queue closes the connections that have waited for more than `limit_s`."""
+        self._scheduler, self._start, self._limit_s = scheduler, start, limit_s
+        self._job = Job(scheduler, priority, self._run)
+        self._waiting: OrderedDict[int, tuple[S, float]] = OrderedDict()
+        """The connections by file descriptor, with the times at which they were queued."""
 
     def add(self, sock: S) -> None:
         """Start a connection now if the node has time, and otherwise in a later iteration."""
         if not self._waiting and self._scheduler.has_time():
             self._start(sock)
             return
-        self._waiting[sock.fileno()] = sock
+        self._waiting[sock.fileno()] = sock, monotonic()
         self._job.wake()
 
     def drop(self, sock: S) -> None:
         """Close a connection if it is still waiting."""
-        if sock.fileno() in self._waiting:
-            self._waiting.pop(sock.fileno()).close()
+        if self._waiting.pop(sock.fileno(), None):
+            sock.close()
 
     def close(self) -> None:
-        for sock in list(self._waiting.values()):
+        for sock, _ in list(self._waiting.values()):
             self.drop(sock)
 
     def _run(self) -> bool:
@@ -58,13 +64,15 @@ class ConnectionQueue(Generic[S]):
         if len(waiting) > LONG_QUEUE:
             self._drop_abandoned()
         for _ in range(min(count, len(waiting))):
-            self._start(waiting.popitem(last=len(waiting) > LONG_QUEUE)[1])
+            _, (sock, _) = waiting.popitem(last=len(waiting) > LONG_QUEUE)
+            self._start(sock)
         return bool(waiting)
 
     def _drop_abandoned(self) -> None:
-        waiting = self._waiting
-        for descriptor in platforms.hung_up(islice(waiting, POLLED)):
-            if not _may_await_response(sock := waiting[descriptor]):
+        oldest = dict(islice(self._waiting.items(), POLLED))
+        hung_up, expired_at = platforms.hung_up(oldest), monotonic() - self._limit_s
+        for descriptor, (sock, queued_at) in oldest.items():
+            if queued_at < expired_at or (descriptor in hung_up and not _may_await_response(sock)):
                 self.drop(sock)
 
 

@@ -40,7 +40,7 @@ WATCH_ENDS = (
 WAKE_S = 1e-4
 """Estimate of the time that a woken handler needs to send a message."""
 FEW_WATCHES = 16
-"""A round of up to this many watches needs no slices, which saves it a loop iteration."""
+"""Up to this many watches are woken directly, which saves a loop iteration."""
 BUSY_SHARE = 0.5
 """Events are batched only if the node has worked for this share of the time since it last woke its
 watches.

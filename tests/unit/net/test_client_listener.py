@@ -14,6 +14,7 @@ import trustme
 
 from kvraft.net import client_listener, handshake_queue
 from kvraft.net.client_listener import Admission, ClientListener
+from kvraft.net.connection_queue import FEW
 from kvraft.net.handshake_queue import HandshakeQueue
 from kvraft.net.protocol_switch import ALPN, ProtocolSwitch
 from kvraft.net.tls import Certificates, ClientAuth, TlsFiles
@@ -446,6 +447,7 @@ async def test_under_overload_clients_that_can_still_succeed_come_first(monkeypa
 async def test_a_busy_listener_delays_connections_and_closes_them_if_evicted_or_closed(monkeypatch):
     scheduler, admission = ManualLoop().scheduler, Mock(Admission)
     monkeypatch.setattr(scheduler, "has_time", lambda: False)
+    admission.is_over_share.return_value = False
     async with listening(scheduler=scheduler, admission=admission) as port:
         evicted, waiting = port.dial(), port.dial()
         await eventually(lambda: port.listener.connections == 2)
@@ -455,6 +457,19 @@ async def test_a_busy_listener_delays_connections_and_closes_them_if_evicted_or_
         await port.listener.close()
         assert await receive(waiting) == b""
         assert (port.protocols, admission.forget.call_count) == ([], 2)
+
+
+async def test_a_new_client_does_not_wait_for_the_connections_of_a_crowded_address(monkeypatch):
+    loop, admission = ManualLoop(), Mock(Admission)
+    monkeypatch.setattr(loop.scheduler, "has_time", lambda: False)
+    admission.is_over_share.side_effect = [*[True] * 2 * FEW, False]
+    async with listening(scheduler=loop.scheduler, admission=admission) as port:
+        for _ in range(2 * FEW):
+            port.dial()
+        port.dial().send(b"user")
+        await eventually(lambda: port.listener.connections == 2 * FEW + 1)
+        loop.iterate()
+        await eventually(lambda: b"user" in [each.received for each in port.protocols])
 
 
 async def test_a_protocol_that_fails_ends_only_its_own_connection(tls, caplog):

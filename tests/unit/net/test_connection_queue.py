@@ -6,10 +6,13 @@ from contextlib import ExitStack
 
 import pytest
 
+from kvraft.net import connection_queue
 from kvraft.net.connection_queue import FEW, LONG_QUEUE, MANY, ConnectionQueue
+from kvraft.scheduling.scheduler import Priority
 from tests.support.frameworks.scheduling import ManualLoop
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+LIMIT_S = 10.0
 
 
 class Busy:
@@ -19,7 +22,7 @@ class Busy:
         self.stack, self.loop, self.has_time = stack, ManualLoop(), False
         self.loop.scheduler.has_time = lambda: self.has_time
         self.accepted, self.started = [], []
-        self.queue = ConnectionQueue(self.loop.scheduler, self._start)
+        self.queue = ConnectionQueue(self.loop.scheduler, Priority.HANDSHAKE, self._start, LIMIT_S)
 
     def _start(self, sock):
         self.started.append(self.accepted.index(sock))
@@ -39,9 +42,11 @@ class Busy:
 
 
 @pytest.fixture
-def node():
+def node(monkeypatch):
     with ExitStack() as stack:
-        yield Busy(stack)
+        busy = Busy(stack)
+        monkeypatch.setattr(connection_queue, "monotonic", lambda: busy.loop.now)
+        yield busy
 
 
 def test_a_node_with_time_starts_a_connection_at_once(node):
@@ -80,6 +85,15 @@ def test_a_long_queue_drops_the_clients_that_have_left_but_not_a_half_closed_htt
         node.loop.iterate()
     assert node.closed == [0, 1]
     assert sorted(node.started) == list(range(2, LONG_QUEUE + 3))
+
+
+def test_a_long_queue_drops_the_connections_that_have_waited_too_long(node):
+    node.connect(sending=b"PUT /v1/kv/a HTTP/1.1\r\n").close()
+    node.connect()
+    node.loop.now += LIMIT_S + 1
+    node.connect(LONG_QUEUE)
+    node.loop.iterate()
+    assert node.closed == [0, 1]
 
 
 def test_only_waiting_connections_are_dropped_or_closed(node):
