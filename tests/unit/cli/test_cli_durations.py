@@ -2,6 +2,7 @@
 
 import json
 import shlex
+from contextlib import suppress
 
 import pytest
 import typer
@@ -10,6 +11,8 @@ from typer.main import get_command
 from kvraft.cli.app import app
 from kvraft.cli.ui.durations import TIME, at_least, period_s
 from kvraft_client._sync.leases import Leases
+
+ROOT_COMMAND = get_command(app)
 
 
 @pytest.mark.parametrize(
@@ -48,14 +51,20 @@ def parameters(command):
         yield from parameters(command.get_command(context, name))
 
 
+def parsed(parameter, text):
+    with suppress(Exception):  # the classes of typer's errors differ between its versions
+        return parameter.process_value(typer.Context(ROOT_COMMAND), text)
+    return None
+
+
 def test_every_duration_option_takes_units():
-    every = [*parameters(get_command(app))]
+    every = [*parameters(ROOT_COMMAND)]
     times = [each for each in every if each.metavar == TIME]
 
-    assert {each.metavar for each in every if "float" in each.type.name} == {"SHARE"}
+    assert {each.metavar for each in every if parsed(each, "0.5") == 0.5} == {"SHARE", TIME}
     assert {each.name for each in times} >= {"timeout", "ttl", "wait", "max_age", "duration"}
     for each in times:
-        assert [each.type.convert(it, each, None) for it in ("2m", "120")] == [120, 120]
+        assert [parsed(each, it) for it in ("2m", "120")] == [120, 120]
 
 
 def shown(kvraft):
