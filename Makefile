@@ -55,6 +55,7 @@ lint-imports:
 # because several runs at once would starve each other. The tests of FRAMEWORKS follow them, so that the
 # number of processes stays the same until the end.
 FRAMEWORKS := tests/frameworks
+SLOW = $(BIN)/pytest -q --tier slow --junitxml=build/slow/$@.xml
 slow: ## run the tests that CI adds to `make test`: real processes, other programs, and the chaos suite
 	@scripts/bootstrap.sh dev,frameworks
 	@$(MAKE) $(RUN_ALL) -j1 slow-exclusive slow-parallel
@@ -63,13 +64,13 @@ slow-parallel:
 slow-serial:
 	@$(MAKE) $(RUN_ALL) -j1 slow-chaos slow-frameworks
 slow-chaos:
-	@$(BIN)/pytest -q --tier slow -m "not exclusive" chaos
+	@$(SLOW) -m "not exclusive" chaos
 slow-frameworks:
-	@$(BIN)/pytest -q --tier slow -m "not exclusive" $(FRAMEWORKS)
+	@$(SLOW) -m "not exclusive" $(FRAMEWORKS)
 slow-tests:
-	@$(BIN)/pytest -q --tier slow -m "not exclusive" -n 3 --dist loadfile --no-loadscope-reorder --durations 20 tests --ignore $(FRAMEWORKS)
+	@$(SLOW) -m "not exclusive" -n 3 --dist loadfile --no-loadscope-reorder --durations 20 tests --ignore $(FRAMEWORKS)
 slow-exclusive:
-	@$(BIN)/pytest -q --tier slow -m exclusive chaos tests
+	@$(SLOW) -m exclusive chaos tests
 
 frameworks: ## test the integrations against real web servers, PostgreSQL and workers of the last release
 	@scripts/bootstrap.sh dev,frameworks
