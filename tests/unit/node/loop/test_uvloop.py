@@ -50,6 +50,9 @@ class OldestFirst:
         self.most_files = max(self.most_files, open_files())
         return True
 
+    def is_over_share(self, _descriptor):
+        return False
+
     def forget(self, descriptor):
         del self.evict[descriptor]
 
