@@ -106,6 +106,7 @@ def test_a_lagging_node_and_one_without_its_disk_cannot_elect_a_leader(world, ne
 
 def test_a_full_disk_stops_the_node_and_it_comes_back(world, nemesis):
     nemesis.schedule(fault("disk_full", "B", "A", seconds=4.0))
+    world.write("A", "1" * SETTINGS.segment_bytes)  # It arrives before B has measured its disk.
     world.until(lambda: world["B"].process is None, 4.0)
     assert "disk full" in world["B"].refusal
     world.run(5.0)
