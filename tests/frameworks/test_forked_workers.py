@@ -196,6 +196,7 @@ def test_a_replaced_worker_never_passes_old_settings_off_as_fresh(server, kv):
         server.ask_both(accept=is_fresh(turn))
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("server", ["uwsgi", "gunicorn-preload"], indirect=True)
 def test_a_worker_that_starts_during_an_outage_says_that_its_settings_are_old(server, kv, cluster):
     old = [each["pid"] for each in server.ask_both()]
@@ -217,6 +218,7 @@ def test_the_master_of_uwsgi_holds_no_lock(tmp_path):
             assert list(kv.list_locks()) == []
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("name", ["uwsgi", "uwsgi-no-master", "uwsgi-fork-hooks"])
 def test_a_thread_that_starts_at_import_does_not_break_the_workers(name, kv, cluster, tmp_path):
     kv.put("shop/checkout", "on")

@@ -83,6 +83,7 @@ def test_each_version_replays_what_the_other_recorded(workers, key, function, fi
     assert workers[second].call(function, key) == result
 
 
+@pytest.mark.tier("release")
 def test_no_call_runs_twice_when_both_versions_race(workers, effects):
     calls = [(function, uuid4().hex) for _, function in product(range(20), REPLAYED_BY_BOTH)]
     for function, key in calls:

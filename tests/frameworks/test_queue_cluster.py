@@ -163,6 +163,7 @@ def old(cluster, release, tmp_path):
         yield evaluate
 
 
+@pytest.mark.tier("release")
 def test_workers_of_both_releases_share_a_queue(cluster, kv, old):
     attempts = []
     queue = Queue(kv, "mails", tries=20, pause=1.0, ttl=60.0)

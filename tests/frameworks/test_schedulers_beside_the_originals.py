@@ -11,6 +11,7 @@ SEEDS, GROUP = 500, 20
 GROUPS = [range(first, first + GROUP) for first in range(0, SEEDS, GROUP)]
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize(
     "seeds", [range(8), *long_cases(GROUPS)], ids=lambda it: f"{it[0]}-{it[-1]}"
 )

@@ -149,6 +149,7 @@ class Settling(AsyncClient):
         return await super().outcome(identity, timeout=timeout)
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize(
     ("f", "argument", "arrives", "kind", "result"),
     [

@@ -244,6 +244,7 @@ def test_a_wrong_program_is_convicted_and_its_failure_replays(program, faults, r
         assert steps_of(failure_of(wrong, replay=found.replay)) == steps_of(found)
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("is_bounded", [True, pytest.param(False, marks=pytest.mark.long)])
 @pytest.mark.parametrize(("program", "faults"), PROGRAMS)
 def test_a_corrected_program_passes(program, faults, is_bounded):
@@ -296,6 +297,7 @@ def two_puts(race):
     return [race.kv.put("key", "1"), race.kv.put("key", "2")]
 
 
+@pytest.mark.tier("release")
 def test_the_90_orders_of_whole_turns_come_first_and_suffice_for_a_pass_with_a_notice(capsys):
     search, orders = orders_of(two_puts, "abc", max_runs=90)
     assert (search.runs, search.is_complete, search.is_complete_for_store) == (90, False, False)
@@ -455,6 +457,7 @@ def test_a_wait_for_a_lock_times_out_and_a_ttl_expires_in_simulated_time():
     assert find_races(scenario).is_complete
 
 
+@pytest.mark.tier("release")
 def test_polling_functions_let_the_others_run():
     def scenario(race):
         def poll():

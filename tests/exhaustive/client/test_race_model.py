@@ -8,6 +8,7 @@ import pytest
 from kvraft_client.testing import SearchError, find_races
 from kvraft_client.testing.races import search
 from kvraft_client.testing.races.orders import Kind, Replay
+from tests.harness.tiers import sampled
 from tests.support.client.race_model import (
     Op,
     Program,
@@ -49,11 +50,12 @@ def compare(program, monkeypatch):
         assert outcomes_by(program, reduce=True) == expected
 
 
-@pytest.mark.parametrize("seed", SHORT)
+@pytest.mark.parametrize("seed", sampled(SHORT, 7, 26, 29, 41, 48, 65, 73))
 def test_a_small_program_has_the_outcomes_of_the_model(seed, monkeypatch):
     compare(random_program(seed, size=2), monkeypatch)
 
 
+@pytest.mark.tier("release")
 def test_a_crash_at_the_moment_at_which_another_function_wakes(monkeypatch):
     sleep = Op("sleep", ms=5_300)
     functions = (sleep, Op("create", "y", "2", ms=3_700)), (sleep,)
@@ -72,6 +74,7 @@ def test_a_stall_between_the_call_and_the_code_of_another_function(monkeypatch):
     compare(Program(functions, has_setup_key=False, faults=("stall",)), monkeypatch)
 
 
+@pytest.mark.tier("release")
 def test_a_crash_after_a_release_is_the_only_fault_of_its_run():
     function, outcomes = (Op("lock"), Op("unlock")), set()
     program = Program((function, function), has_setup_key=False, faults=("crash",))

@@ -30,6 +30,7 @@ def abort(_key):
     raise Abort
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize(
     ("last", "effects"),
     [

@@ -186,6 +186,7 @@ def test_an_item_in_place_has_its_effect_once_when_space_appears(explore):
     explore(scenario)
 
 
+@pytest.mark.tier("release")
 def test_only_the_latest_attempt_can_write_with_its_fence(explore):
     def scenario(race):
         def handle(item):
@@ -203,6 +204,7 @@ def test_only_the_latest_attempt_can_write_with_its_fence(explore):
     explore(scenario, "stall")
 
 
+@pytest.mark.tier("release")
 def test_a_lost_message_before_the_handler_costs_no_attempt(explore):
     def scenario(race):
         handled = []
@@ -235,6 +237,7 @@ def test_an_item_that_was_taken_survives_another_item_with_its_id(explore, tries
     explore(scenario)
 
 
+@pytest.mark.tier("release")
 def test_a_slow_sweep_does_not_replace_a_later_item_with_the_same_id(explore):
     def scenario(race):
         def complete_and_reuse():
@@ -251,6 +254,7 @@ def test_a_slow_sweep_does_not_replace_a_later_item_with_the_same_id(explore):
     explore(scenario)
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("discards", [False, True])
 def test_reviving_a_dead_letter_destroys_no_other_item(explore, discards):
     def scenario(race):

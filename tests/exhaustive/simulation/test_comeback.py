@@ -97,6 +97,7 @@ class Client:
                 await asyncio.sleep(0.1)
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("seed", [0, 3])
 def test_a_thousand_clients_come_back_without_a_second_outage(seed):
     with World(3, seed, Settings(replica=True)) as world:

@@ -37,6 +37,7 @@ def test_a_failure_survives_saving_and_loading(failure, path):
     assert path.name == f"{MUTANT}-{failure.seed}.json"
 
 
+@pytest.mark.tier("release")
 def test_the_shrunk_plan_is_a_part_of_the_plan_and_still_fails(failure):
     assert len(failure.shrunk) < len(failure.plan)
     assert [fault for fault in failure.plan if fault in failure.shrunk] == failure.shrunk

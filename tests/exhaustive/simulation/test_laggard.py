@@ -232,6 +232,7 @@ def test_a_node_that_cannot_get_nearer_slows_nobody_and_holds_nothing_for_long(c
     assert cluster.status().counters["writes_slowed"] == 0
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("fate", ["crash", "pause"])
 def test_a_node_that_dies_on_its_way_holds_nothing_for_long(cluster, fate):
     world = cluster.world
@@ -251,6 +252,7 @@ def test_a_node_that_dies_on_its_way_holds_nothing_for_long(cluster, fate):
     world.until(lambda: kept not in cluster.segments(), 0.1)
 
 
+@pytest.mark.tier("release")
 def test_the_log_waits_for_a_node_that_restarts_to_load_its_snapshot(cluster):
     world = cluster.world
     cluster.link("C", 2)

@@ -155,6 +155,7 @@ def test_every_block_of_the_security_page_has_a_test():
     assert PAGE.untested() + RULES.untested() == []
 
 
+@pytest.mark.tier("release")
 def test_the_guide_enables_tls_and_access_control_and_disables_both(machines, tmp_path):
     shell = Shell(tmp_path, addresses_of(each.endpoint for each in machines))
     shell.places["-o kvraft"] = f"-o {os.getuid()}"
@@ -216,6 +217,7 @@ def assert_closed(shell, cluster):
         kv.get("item/1")
 
 
+@pytest.mark.tier("release")
 def test_the_security_page_then_a_restart_and_a_restore(dev_cluster, tmp_path):
     start(cluster := dev_cluster)
     wait_until_closable(cluster.endpoints)

@@ -411,6 +411,7 @@ def test_every_alert_has_a_test() -> None:
     assert set(map(alert_of, CASES)) == rules().keys()
 
 
+@pytest.mark.tier("release")
 def test_nothing_fires_where_all_is_well(tmp_path: Path) -> None:
     for number, series in enumerate(QUIET.values()):
         looks = [

@@ -222,6 +222,7 @@ def site(tmp_path, monkeypatch):
         yield Site(cluster)
 
 
+@pytest.mark.tier("release")
 def test_a_cluster_begins_without_a_member_and_a_lost_disk_rejoins(site):
     site.start("12")
     until(lambda: "not connected yet: n3; for a new store, run" in site.log("1"))
@@ -352,6 +353,7 @@ def test_damage_is_healed_while_a_node_runs_and_set_aside_at_its_start(site):
     assert not (site.data("1") / "damaged-1").exists()
 
 
+@pytest.mark.tier("release")
 def test_two_damaged_directories_stay_and_together_have_every_write(site):
     site.start()
     site.begin()
@@ -391,6 +393,7 @@ Keys.write = fails
 FAILED = re.compile(r"entry (\d+) of term \d+ cannot be applied: ZeroDivisionError: .*'order-7'")
 
 
+@pytest.mark.tier("release")
 def test_what_was_before_a_command_that_stops_all_nodes_is_restored(site):
     (site.folder / "sitecustomize.py").write_text(BUG)
     site.cluster.allows_tracebacks = True

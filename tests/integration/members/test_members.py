@@ -44,6 +44,7 @@ def remove(kv, machine):
     assert machine.exit_status() == 4
 
 
+@pytest.mark.tier("release")
 def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(machines):
     """With `-s` it prints the longest gap between two writes."""
     begin_alone(machines["n1"])

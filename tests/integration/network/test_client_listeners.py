@@ -91,6 +91,7 @@ def is_refused(endpoint, files):
     pytest.fail("the node has served the client")
 
 
+@pytest.mark.tier("release")
 @needs_curl
 @pytest.mark.parametrize(
     ("server", "auth", "served"),

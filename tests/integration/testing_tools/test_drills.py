@@ -123,6 +123,7 @@ def played(drill, environment, text=None):
     return run(drill, Output(text or StringIO()), lambda: contextlib.nullcontext(environment))
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("drill", DRILLS.values(), ids=DRILLS)
 def test_a_drill_shows_the_naive_program_and_the_store(drill, environment):
     for is_last in False, False, True:  # where the machine halts, the store does not answer in time

@@ -126,6 +126,7 @@ def test_an_old_python_is_named_as_the_cause(checkout: Path, has_environment: bo
     assert (found.returncode, "3.11 or newer is needed" in found.stderr) == (1, True)
 
 
+@pytest.mark.tier("release")
 def test_a_users_files_replace_no_standard_module(checkout: Path, monkeypatch) -> None:
     """A real Python adds pip, which then rejects the incomplete pyproject.toml."""
     venv.create(checkout / ".venv", symlinks=True)

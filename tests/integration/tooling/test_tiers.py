@@ -105,6 +105,7 @@ def test_a_marker_with_which_no_tier_would_run_the_test_is_refused(collect, tmp_
     assert (done.returncode, "test_d.py" in done.stderr) == (pytest.ExitCode.USAGE_ERROR, True)
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize(
     ("missing", "arguments", "is_refused"),
     [("toxiproxy", [], True), ("hypothesis", [], True), ("hypothesis", ["chaos"], False)],
@@ -148,7 +149,7 @@ def test_make_orders_selects_its_long_test():
 def selector(arguments):
     """Return a function that tells whether a command line of pytest selects a test."""
     parser = argparse.ArgumentParser(allow_abbrev=False)
-    for option in "--tier", "-m", "-n", "--dist", "--durations":
+    for option in "--tier", "-m", "-n", "--dist", "--durations", "--junitxml":
         parser.add_argument(option)
     for flag in "-q", "-v", "--no-loadscope-reorder":
         parser.add_argument(flag, action="store_true")
