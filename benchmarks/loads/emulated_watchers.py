@@ -193,7 +193,7 @@ class Watcher:
 
 
 async def _run(endpoints: str, mode: str, number: int, ready: Callable[[], None]) -> None:
-    """Vary the order of the followers, so that the result does not depend on the next election."""
+    # Vary the order of the followers, so that the result does not depend on the next election.
     leader, *followers = endpoints.split(",")
     addresses = [leader, *(reversed(followers) if number % 2 else followers)]
     await Watcher(addresses, has_heartbeats=mode == "heartbeats").run(ready)

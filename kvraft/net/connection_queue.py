@@ -17,9 +17,9 @@ S = TypeVar("S", bound=socket.socket)
 MANY: Final = 32
 """Number of connections that a loop iteration starts if no light call is waiting for time."""
 FEW: Final = 4
-"""Number of connections that any other loop iteration starts."""
+"""Number of connections that a loop iteration starts while light calls are waiting."""
 LONG_QUEUE: Final = 64
-"""A longer queue is served from its newest end. A busy node starts this many in half a second."""
+"""A longer queue uses LIFO order. A busy node starts this many connections in half a second."""
 POLLED: Final = 256
 """Number of the oldest connections that a loop iteration checks for clients that have left."""
 
@@ -27,10 +27,9 @@ POLLED: Final = 256
 class ConnectionQueue(Generic[S]):
     """Delays accepted connections, so that the calls of connected clients finish first.
 
-    When thousands of clients fail over together, a node that served all of them at once, or in
-    their order of arrival, would respond to each only after it has given up and connected again.
-    A long queue is therefore served from its newest end, and on Linux without the clients that have
-    left.
+    When thousands of clients fail over together, FIFO order would serve each connection only after
+    its client has timed out. A long queue therefore uses LIFO order. On Linux, it also drops the
+    connections that their clients have closed.
     """
 
     def __init__(
