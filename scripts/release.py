@@ -25,6 +25,8 @@ from scripts.parts import (
 
 SUMMARY = Path("build/release/summary")
 SEEDS_PER_VERSION = 10_000
+LAST_CLIENT = "tests/previous_release"
+"""A few long tests in one file. With `--dist=loadfile`, they would start last and run serially."""
 
 
 def first_seed(version: str) -> int:
@@ -35,12 +37,13 @@ def first_seed(version: str) -> int:
 
 def parts_of(version: str) -> dict[str, Part]:
     """Return all parts. The campaigns come first, because they most often require a fix."""
-    suites = "tests", "chaos", f"--ignore={CONTAINERS}"
+    suites = "tests", "chaos", f"--ignore={CONTAINERS}", f"--ignore={LAST_CLIENT}"
     in_parallel = "-n", "4", "--dist=loadfile", "--durations=20"
     return {
         **campaigns(first_seed(version)),
         "suites": pytest_part("release", "-m", "not exclusive", *in_parallel, *suites),
         "suites-exclusive": pytest_part("release", "-m", "exclusive", *suites),
+        "suites-last-client": pytest_part("release", "-n", "4", "--durations=6", LAST_CLIENT),
         "platforms": Part(["make", "platforms"]),
         "versions": Part(["scripts/versions.sh"], {"CI": "true"}),
         "containers": pytest_part("release", "-v", CONTAINERS),
