@@ -1,6 +1,7 @@
 """These tests run programs written for etcd against kvraft."""
 
 import os
+import threading
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -59,6 +60,12 @@ def start_cluster(new_cluster):
         yield lambda *given, **named: stack.enter_context(new_cluster(*given, **named))
 
 
+@pytest.fixture
+def outage_lock():
+    """While a test holds this lock, all nodes of `store` run."""
+    return threading.Lock()
+
+
 @pytest.fixture(
     params=[
         pytest.param("closed", marks=pytest.mark.long),
@@ -66,7 +73,7 @@ def start_cluster(new_cluster):
         "both",
     ]
 )
-def store(request, start_cluster, access):
+def store(request, start_cluster, access, outage_lock):
     """A kvraft cluster that the test's fixture `access` has closed, or whose leader is killed every
     10 seconds, or both. A test may also ask for "open", which is neither.
     """
@@ -78,7 +85,7 @@ def store(request, start_cluster, access):
     if request.param in ("open", "closed"):
         yield cluster
         return
-    with leaders_killed(cluster, every_s=10) as kills:
+    with leaders_killed(cluster, every_s=10, outage_lock=outage_lock) as kills:
         yield cluster
     print(f"leaders killed: {len(kills)}")
     assert len(kills) >= 2

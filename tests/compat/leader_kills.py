@@ -4,7 +4,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import NamedTuple
 
 from tests.harness.cluster import Cluster, Node
@@ -23,12 +23,15 @@ class Kill(NamedTuple):
 
 @contextmanager
 def leaders_killed(
-    cluster: Cluster, every_s: float, kill: Callable[[Node], None] = Node.kill
+    cluster: Cluster,
+    every_s: float,
+    kill: Callable[[Node], None] = Node.kill,
+    outage_lock: AbstractContextManager[object] | None = None,
 ) -> Iterator[list[Kill]]:
     """Kill the leader every `every_s` seconds, and restart it `DOWN_S` seconds later.
 
-    A kill waits until the previous victim is ready, so that the cluster always has a quorum. The
-    yielded list is complete after the block.
+    A kill waits until the previous victim is ready, so that the cluster always has a quorum. Each
+    outage holds `outage_lock`. The yielded list is complete after the block.
     """
     kills: list[Kill] = []
     is_over = threading.Event()
@@ -36,10 +39,11 @@ def leaders_killed(
     def kill_leaders():
         killed_at = time.time()
         while not is_over.wait(killed_at + every_s - time.time()):
-            node, killed_at = cluster.leader(), time.time()
-            kill(node)
-            is_over.wait(DOWN_S)
-            cluster.start()
+            with outage_lock or nullcontext():
+                node, killed_at = cluster.leader(), time.time()
+                kill(node)
+                is_over.wait(DOWN_S)
+                cluster.start()
             kills.append(Kill(cluster.nodes.index(node), killed_at, time.time()))
 
     with in_background(kill_leaders, is_over):

@@ -98,16 +98,23 @@ def start_again_without_keys(shell, primary, replica):
     replica.start()
 
 
-def test_a_pair_survives_a_switchover_a_shutdown_and_a_crash(members, store, request, tmp_path):
+def test_a_pair_survives_a_switchover_a_shutdown_and_a_crash(
+    members, store, outage_lock, request, tmp_path
+):
+    """Patroni retries neither the write of a switchover request nor the deletion of its leader key.
+    If its node dies just then, the switchover fails, or the replica waits for the lease to expire.
+    """
     first = until(lambda: next(filter(Member.is_primary, members), None), LIMIT_S)
     (second,) = set(members) - {first}
     until(lambda: second.query("select 1"), LIMIT_S)
     replicate_a_row(first, second, 1)
 
-    first.control("switchover", "--leader", first.name, "--candidate", second.name, "--force")
+    with outage_lock:
+        first.control("switchover", "--leader", first.name, "--candidate", second.name, "--force")
     replicate_a_row(second, first, 2)
 
-    after_shutdown = seconds_to_take_over(first, second.process.terminate)
+    with outage_lock:
+        after_shutdown = seconds_to_take_over(first, second.process.terminate)
     second.process.wait(LIMIT_S)
     second.start()
     replicate_a_row(first, second, 3)
