@@ -5,6 +5,7 @@ from itertools import pairwise
 
 import pytest
 
+from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients, with_history
@@ -128,6 +129,39 @@ def test_an_outage_is_a_violation_only_while_a_quorum_is_healthy(down, violation
         assert check.suspends_faults is bool(violations)
         world.run(LIMIT_S)
         assert world.violations == violations
+
+
+@pytest.mark.parametrize(
+    ("known", "is_campaigning", "serves", "violations"),
+    [
+        ("A", True, False, []),
+        ("AC", True, True, []),
+        ("AC", False, False, ["quorum-does-not-serve"]),
+    ],
+    ids=["unknown-addresses", "one-known-address", "outage-despite-a-known-address"],
+)
+def test_a_moved_quorum_must_serve_if_its_nodes_can_find_each_other(
+    known, is_campaigning, serves, violations
+):
+    """All nodes move, and A stays down. C knows only A's new address."""
+    with World(3, 1, Settings(replica=True)) as world:
+        cluster = Cluster(world, "ABC")
+        cluster.boot()
+        world.lead("A")
+        check = AvailabilityCheck(cluster)
+        check.poll()
+        world.run(1.0)
+        world.crash(*"ABC")
+        moved = {name: cluster.new_address(name) for name in "ABC"}
+        world["B"].addresses = Addresses(moved["B"], {name: moved[name] for name in known})
+        world["C"].addresses = Addresses(moved["C"], join=moved["A"])
+        world["B"].start()
+        world["C"].start()
+        if not is_campaigning:
+            world.hold_timers("B", "C")
+        world.run(LIMIT_S + SUSPEND_S)
+
+        assert (world.leader() is not None, world.violations) == (serves, violations)
 
 
 @pytest.mark.long

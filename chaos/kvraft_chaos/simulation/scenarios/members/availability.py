@@ -134,4 +134,24 @@ class AvailabilityCheck:
         world = self._world
         links = (world.network.links[a.machine, b.machine] for a, b in permutations(group, 2))
         usual = (world.settings.delay, UNLIMITED)
-        return all(not it.cut and (it.delay, it.bytes_per_second) == usual for it in links)
+        is_intact = all(not it.cut and (it.delay, it.bytes_per_second) == usual for it in links)
+        return is_intact and self._can_find_each_other(group)
+
+    def _can_find_each_other(self, group: Sequence[SimulatedNode]) -> bool:
+        """Return whether a chain of known addresses links all machines of a group.
+
+        After all members have moved, a group may know only the address of a machine outside it.
+        """
+        found = [group[0]]
+        for one in found:
+            others = [it for it in group if it not in found]
+            found += [it for it in others if self._knows(one, it) or self._knows(it, one)]
+        return len(found) == len(group)
+
+    def _knows(self, node: SimulatedNode, peer: SimulatedNode) -> bool:
+        """Return whether the log, or a node's settings or connection, has a peer's address."""
+        return peer.addresses.own in (
+            *(it.address for it in self._cluster.listed.peers),
+            *node.addresses.given.values(),
+            self._world.network.dialled(node.machine, peer.name),
+        )
