@@ -153,7 +153,7 @@ def test_a_moved_quorum_must_serve_if_its_nodes_can_find_each_other(
         world.run(1.0)
         world.crash(*"ABC")
         moved = {name: cluster.new_address(name) for name in "ABC"}
-        world["B"].addresses = Addresses(moved["B"], {name: moved[name] for name in known})
+        world["B"].addresses = Addresses(moved["B"], join=",".join(moved[name] for name in known))
         world["C"].addresses = Addresses(moved["C"], join=moved["A"])
         world["B"].start()
         world["C"].start()

@@ -149,9 +149,9 @@ class AvailabilityCheck:
         return len(found) == len(group)
 
     def _knows(self, node: SimulatedNode, peer: SimulatedNode) -> bool:
-        """Return whether the log, or a node's settings or connection, has a peer's address."""
+        """Return whether a node dials a peer's address, or has it in its settings or the log."""
         return peer.addresses.own in (
             *(it.address for it in self._cluster.listed.peers),
             *node.addresses.given.values(),
-            self._world.network.dialled(node.machine, peer.name),
+            node.address_of(peer.name),
         )
