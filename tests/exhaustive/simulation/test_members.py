@@ -12,7 +12,7 @@ from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients, wit
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runs import run_seed, run_seeds
-from kvraft_chaos.simulation.runtime.disk import SimulatedDisk
+from kvraft_chaos.simulation.runtime.disk import SimulatedDisk, crash_at
 from kvraft_chaos.simulation.scenarios.campaign import draw_settings
 from kvraft_chaos.simulation.scenarios.members.availability import (
     LIMIT_S,
@@ -162,6 +162,20 @@ def test_a_moved_quorum_must_serve_if_its_nodes_can_find_each_other(
         world.run(LIMIT_S + SUSPEND_S)
 
         assert (world.leader() is not None, world.violations) == (serves, violations)
+
+
+def test_healing_also_repairs_the_disk_of_a_member_that_stays_off():
+    with World(3, 1, Settings(replica=True)) as world:
+        cluster = Cluster(world, "ABC")
+        cluster.boot()
+        nemesis = OldMachineNemesis(world, cluster, 1)
+        world.crash("C")
+        world["C"].disk.on_step = crash_at(0, written=0)
+        cluster.in_use.remove("C")
+
+        nemesis.heal_everything()
+        assert world["C"].process is None
+        assert world["C"].start()
 
 
 @pytest.mark.long

@@ -241,17 +241,21 @@ class Nemesis:
         for link in world.network.links.values():
             link.delay, link.bytes_per_second = self._delay, UNLIMITED
         for node in world.nodes.values():
-            node.resume()
-            node.clock.set_rate(1.0)
-            node.speed.extra = 0.0
-            node.disk.on_step = None
-            node.disk.capacity_bytes = self._disk_size(node.name)
+            self._repair(node)
             if node.process in self._stopping:
                 self._crash(node, power=False)
             if node.wiped and not node.rejoin:
                 self._rejoin(node)
             elif node.process is None:
                 node.start()
+
+    def _repair(self, node: SimulatedNode) -> None:
+        """Remove the faults of one machine, without starting its node."""
+        node.resume()
+        node.clock.set_rate(1.0)
+        node.speed.extra = 0.0
+        node.disk.on_step = None
+        node.disk.capacity_bytes = self._disk_size(node.name)
 
     def _disk_size(self, name: str) -> int:
         """Return the capacity of a node's disk when no fault fills it."""

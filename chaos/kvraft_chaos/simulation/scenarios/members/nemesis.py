@@ -285,6 +285,9 @@ class MemberNemesis(Nemesis):
     def heal_everything(self) -> None:
         """Remove all faults. Machines that are not in use stay off."""
         self.availability.stop()
+        for node in self._world.machines():
+            if node.process is None:  # the operator may start it later, or reuse its disk
+                self._repair(node)
         for name in self._machines.keys() - self._cluster.in_use:
             del self._world.nodes[name]
         super().heal_everything()
