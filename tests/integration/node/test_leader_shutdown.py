@@ -1,17 +1,24 @@
 """A leader that shuts down responds to every write that a follower has forwarded to it."""
 
 import json
+import signal
 import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 
+import pytest
+
+from kvraft_client import KvraftError
 from tests.harness.cluster import Cluster
 from tests.harness.relay import Relay
 from tests.harness.waiting import LIMIT_S, until
 
+pytestmark = pytest.mark.exclusive
+PATIENT = ("--election-timeout-ms", "5000")
+"""With this setting, a former leader responds to its peers for 2.5 s."""
 DELAY_S = 0.015
 """The delay of each peer message, during which a follower still forwards to the former leader."""
 WRITERS = 16
@@ -35,7 +42,7 @@ def write_until(is_over, node, outcomes):
 def test_no_forwarded_write_gets_an_unknown_outcome(tmp_path):
     outcomes, is_over = [], threading.Event()
     with ExitStack() as stack:
-        cluster = stack.enter_context(Cluster(tmp_path, http=True))
+        cluster = stack.enter_context(Cluster(tmp_path, http=True, options=PATIENT))
         for node in cluster:
             relay = stack.enter_context(Relay(node.peer))
             relay.mangle, node.relay = delayed, relay.endpoint
@@ -57,3 +64,17 @@ def test_no_forwarded_write_gets_an_unknown_outcome(tmp_path):
             writer.result()
 
     assert "UNKNOWN" not in outcomes, Counter(outcomes)
+
+
+def test_a_stopping_node_that_is_made_leader_again_hands_over_again(tmp_path):
+    with Cluster(tmp_path, options=PATIENT) as cluster:
+        stopping = cluster.start().leader()
+        stopping.send_signal(signal.SIGTERM)
+        successor = cluster.leader([node for node in cluster if node is not stopping])
+        before = stopping.log.count("transferring leadership")
+        # The call fails if it sees only the result of the second handover.
+        with successor.client(timeout=2.0) as kv, suppress(KvraftError):
+            kv.transfer_leadership(stopping.name)
+
+        assert stopping.exit_status() == 0
+        assert stopping.log.count("transferring leadership") == before + 1
