@@ -84,7 +84,13 @@ def grants_a_lease(side):
 
 def identity(shell):
     with shell.client() as kv:
-        members = [(it.name, it.peer_address, it.endpoint) for it in kv.members()]
+
+        def complete_list():
+            members = [(it.name, it.peer_address, it.endpoint) for it in kv.members()]
+            return all(map(all, members)) and members
+
+        # A cluster serves requests before its leader has recorded the members' addresses.
+        members = until(complete_list)
         return kv.get("seat").value, kv.status()[0].cluster_id, members
 
 
