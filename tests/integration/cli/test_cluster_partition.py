@@ -203,7 +203,8 @@ def test_restore_and_rejoin_work_through_the_proxies(new_shell, tmp_path, monkey
     shell.run("start --rejoin n2")
 
     assert not grants_a_lease(shell.json("partition n2")["minority"])
-    assert identity(shell)[0] == b"alice"
+    with shell.client() as kv:
+        assert kv.get("seat").value == b"alice"
 
 
 @release
