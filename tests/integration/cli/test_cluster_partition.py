@@ -23,6 +23,7 @@ from scripts import compose_proxies
 from tests.harness.waiting import until
 from tests.support.processes.command_line import kvraft
 from tests.support.processes.dev_clusters import TOXIPROXY_SERVERS, choosing, kill
+from tests.support.processes.registration import until_addresses_recorded
 
 release = pytest.mark.tier("release")
 
@@ -84,13 +85,9 @@ def grants_a_lease(side):
 
 def identity(shell):
     with shell.client() as kv:
-
-        def complete_list():
-            members = [(it.name, it.peer_address, it.endpoint) for it in kv.members()]
-            return all(map(all, members)) and members
-
-        # A cluster serves requests before its leader has recorded the members' addresses.
-        members = until(complete_list)
+        until_addresses_recorded(kv)
+        until(lambda: all(it.endpoint for it in kv.members()))
+        members = [(it.name, it.peer_address, it.endpoint) for it in kv.members()]
         return kv.get("seat").value, kv.status()[0].cluster_id, members
 
 

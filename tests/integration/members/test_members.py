@@ -10,6 +10,7 @@ import trustme
 from kvraft_client import Client, InvalidRequest, KvraftError
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.consensus.peer_plane import free_addresses
+from tests.support.processes.registration import until_addresses_recorded
 from tests.support.processes.traffic import Traffic
 
 
@@ -139,7 +140,8 @@ def test_wrong_requests_are_refused_at_every_node(machines):
     n1, free = machines["n1"], str(free_addresses(1)[0])
     for machine in machines:
         with machine.client() as kv:
-            until(lambda: all(it.peer_address and it.endpoint for it in kv.members()))
+            until_addresses_recorded(kv)
+            until(lambda: all(it.endpoint for it in kv.members()))
     wrong = [
         ({"n1": free}, f"n1 is already a member, at {n1.peer}"),
         ({"n4": n1.peer}, "is already the address of n1"),
@@ -175,7 +177,7 @@ def test_with_dial_no_other_address_is_tried(machines):
     machines.start()
     n1, n2 = machines.of("n1 n2")
     with n1.client() as kv:
-        until(lambda: all(each.peer_address for each in kv.members()))
+        until_addresses_recorded(kv)
     nowhere = free_addresses(1)[0]
     n1.stop()
     n1.start("--dial", f"n2={nowhere}")

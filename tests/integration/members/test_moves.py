@@ -10,12 +10,14 @@ from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client, KvraftError
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.processes.command_line import kvraft
+from tests.support.processes.registration import until_addresses_recorded
 
 
 @pytest.fixture
 def machines(machines):
     machines.start()
-    until(lambda: all(each.peer_address for each in members(machines["n1"])))
+    with machines["n1"].client() as kv:
+        until_addresses_recorded(kv)
     return machines
 
 

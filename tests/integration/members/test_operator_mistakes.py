@@ -10,7 +10,7 @@ from kvraft_client import Client, KvraftError
 from tests.harness.cluster import Cluster
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.processes.command_line import kvraft
-from tests.support.processes.registration import until_registered
+from tests.support.processes.registration import until_addresses_recorded, until_registered
 
 
 def put(machine, key, value="x"):
@@ -228,7 +228,7 @@ def test_changed_names_in_peers_change_nothing_and_the_node_says_so(machines, na
 def until_recorded(machine):
     """Wait until the log has the members."""
     with machine.client() as kv:
-        until(lambda: all(each.peer_address for each in kv.members()))
+        until_addresses_recorded(kv)
 
 
 def test_wrong_names_accepted_by_version_0_1_can_be_corrected(machines):

@@ -9,13 +9,14 @@ import pytest
 from kvraft.problems import DNS_CACHE
 from tests.harness.commands import captured
 from tests.harness.waiting import until
+from tests.support.processes.registration import until_addresses_recorded
 
 
 def begin(machines):
     """Start the cluster, and wait for the upgrade that allows membership changes."""
     machines.start()
     with machines["n1"].client() as kv:
-        until(lambda: all(each.peer_address for each in kv.members()))
+        until_addresses_recorded(kv)
 
 
 def add(kv, machine):

@@ -10,6 +10,7 @@ from typer.testing import CliRunner
 from kvraft.cli.app import app
 from kvraft.core.format.versions import NEWEST_VERSION
 from tests.harness.waiting import LIMIT_S, until
+from tests.support.processes.registration import until_addresses_recorded
 
 
 def begin(machines, version=NEWEST_VERSION):
@@ -18,7 +19,7 @@ def begin(machines, version=NEWEST_VERSION):
     for machine in machines:
         with machine.client() as kv:
             until(lambda: kv.status()[0].command_version == version)
-            until(lambda: all(each.peer_address for each in kv.members()))
+            until_addresses_recorded(kv)
     new = machines.add("n4")
     return new, f"n4={new.peer}"
 

@@ -8,6 +8,7 @@ from typer.testing import CliRunner
 from kvraft.cli.app import app
 from kvraft_client import InvalidRequest
 from tests.harness.waiting import LIMIT_S, until
+from tests.support.processes.registration import until_addresses_recorded
 
 
 @pytest.fixture
@@ -139,7 +140,7 @@ def test_a_restore_overrides_the_old_settings_which_still_work_afterwards(machin
 
     for machine in machines:
         with machine.client() as kv:
-            until(lambda: all(each.peer_address for each in kv.members()))
+            until_addresses_recorded(kv)
         machine.stop()
         machine.serve("--config", str(settings[machine]))
         assert value(machine) == b"old"
@@ -149,7 +150,7 @@ def test_after_shrinking_only_the_last_member_is_treated_as_current(machines, tm
     machines.start()
     n1, n2, n3 = machines
     with n1.client() as kv:
-        until(lambda: all(each.peer_address for each in kv.members()))
+        until_addresses_recorded(kv)
         for machine in (n3, n2):
             kv.remove_member(machine.name, allow_single=True)
             assert machine.exit_status() == 4

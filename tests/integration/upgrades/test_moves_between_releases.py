@@ -6,6 +6,7 @@ import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.waiting import until
+from tests.support.processes.registration import until_addresses_recorded
 from tests.support.processes.upgrades import install
 
 
@@ -14,7 +15,7 @@ def machines(tmp_path):
     """Start a cluster of release 0.3.0, and upgrade only n3."""
     with Cluster(tmp_path, release="0.3") as cluster:
         with cluster.start()["n1"].client() as kv:
-            until(lambda: all(each.peer_address for each in kv.members()))
+            until_addresses_recorded(kv)
             kv.put("k", "v")
         install(None, cluster["n3"])
         cluster.wait_ready()

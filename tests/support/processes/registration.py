@@ -1,4 +1,4 @@
-"""Waits for the cluster to register the disk of a member."""
+"""Waits for the cluster to register the disks and peer addresses of its members."""
 
 from tests.harness.waiting import until
 
@@ -12,3 +12,8 @@ def until_registered(machine, partner):
     with partner.client() as kv:
         until(lambda: all(each.disk_id for each in kv.members()))
     until(lambda: machine.is_ready() and machine.status().quorum_reachable)
+
+
+def until_addresses_recorded(kv):
+    """Wait until the log has every member's peer address. A new cluster serves requests earlier."""
+    until(lambda: all(each.peer_address for each in kv.members()))
