@@ -13,7 +13,7 @@ from functools import cache
 import grpc
 import pytest
 
-from kvraft.node.in_memory import MemoryNode
+from kvraft.node.in_memory import InMemoryEnvironment, MemoryNode, SimulatedEnvironment
 from tests.harness.paths import DATA
 from tests.recorded.observers import Observer
 from tests.recorded.script import SCRIPTS
@@ -30,12 +30,34 @@ VOLATILE = re.compile(
 """The fields that depend on the time, on random numbers or on the machine."""
 RANDOM_LEASES = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign")
 """Without a lease in the request, these methods choose one, and name a key after it."""
+STEP_S = 0.002
+"""The time that passes on the node's clock before each call."""
 LONGEST = 1_500
 """A longer observation is recorded as its beginning and its digest."""
 
 
+class SteppedEnvironment(InMemoryEnvironment):
+    """An environment whose clock advances only between calls.
+
+    With a real clock, the speed of the machine would change the responses: they round a lease's
+    remaining time to seconds, and omit an age of 0 ms.
+    """
+
+    limits = SimulatedEnvironment.limits
+    time_s = 0.0
+
+    def now(self):
+        return self.time_s
+
+    def on_submit(self):
+        self.wake()
+
+
 class FailingNode(MemoryNode):
     failure = None
+
+    def __init__(self):
+        super().__init__(SteppedEnvironment)
 
     def submit(self, command, deadline, done, connection=""):
         if self.failure is None:
@@ -91,6 +113,7 @@ async def observations(script, frontend):
                 "http": observer.over_http,
             }.get(frontend, observer.over_grpc)
             for call in script():
+                closed.node.environment.time_s += STEP_S
                 closed.node.failure = call.failure
                 is_served = call.label and closed.serves(frontend, call.path)
                 if frontend == "pipeline" and isinstance(call.request, bytes):
