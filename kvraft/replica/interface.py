@@ -132,6 +132,10 @@ class Node(Protocol):
         """Return the client address of each known node, including this node."""
         ...
 
+    def peer_addresses(self) -> Mapping[str, str]:
+        """Return each member's peer address as this node knows it; "" if it is unknown."""
+        ...
+
     def now(self) -> float:
         """Return the monotonic time in seconds. All `deadline` arguments use this clock."""
         ...

@@ -2,18 +2,22 @@
 
 import asyncio
 from collections.abc import Callable, Container, Mapping
+from functools import partial
 from typing import Final
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import invalid, refused_error, require
 from kvraft.api.execution.calls import Calls
+from kvraft.api.execution.gateway import Gateway
 from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
 from kvraft.consensus.transport.framing import EVERY_ADDRESS, MAX_ADDRESS_BYTES, read_address
 from kvraft.core.checks.field_checks import shown, too_many
-from kvraft.core.checks.members import admitted
-from kvraft.core.format.commands import Configure, Reason
+from kvraft.core.checks.members import admitted, successor, with_addresses
+from kvraft.core.format.commands import Configure, Reason, version_of
 from kvraft.core.format.limits import MEMBERS_MAX
 from kvraft.core.format.results import MemberResult, Refused
+from kvraft.core.format.versions import known_version
+from kvraft.core.view import StoreView
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
 
@@ -82,17 +86,36 @@ async def reconfigure(
     retry, gateway = Retry(calls, context, TRANSIENT, RETRY_FOR_S), calls.gateway
     with gateway.access_controller.audited(context, "ChangeMembers") as details:
         while True:
-            before = await calls.view(context, lambda store: admitted(store.configuration))
+            recorded, before = await calls.view(context, partial(_configurations, gateway))
             wanted = change(before)
             if isinstance(wanted, Refused):
                 raise refused_error(wanted)
-            if wanted == before:
+            if wanted == recorded:
                 return
+            if wanted == before:  # the caller may expect these addresses in the member list
+                wanted = successor(before, before.peers)
             details.update(_difference(before, wanted))
             answer = await calls.submit(context, wanted)
             if not await retry.wait_after(answer):
                 calls.result_of(kv_pb2.ResponseHeader(), answer, MemberResult)
                 return
+
+
+def _configurations(gateway: Gateway, store: StoreView) -> tuple[Configure, Configure]:
+    """Return the recorded configuration, and a copy with the addresses that it does not have yet.
+
+    A new cluster serves requests before it has recorded the addresses, which the checks of a change
+    compare. A member that is too old to record an address gets none. If such a member is absent, it
+    blocks the upgrade, so a replacement under its own name and address must still remove it.
+    """
+    recorded, known = admitted(store.configuration), gateway.peer_addresses()
+    missing = {
+        peer.name: known.get(peer.name, "")
+        for peer in recorded.peers
+        if not peer.address
+        and known_version(store.members[peer.name].command_version) >= version_of(recorded)
+    }
+    return recorded, with_addresses(recorded, missing)
 
 
 def _difference(before: Configure, after: Configure) -> dict[str, list[str] | None]:

@@ -19,6 +19,12 @@ def successor(present: Configure, peers: Iterable[Peer]) -> Configure:
     return replace(present, generation=present.generation + 1, peers=listed)
 
 
+def with_addresses(configuration: Configure, addresses: Mapping[str, str]) -> Configure:
+    """Return the configuration with these peer addresses. Other members keep their addresses."""
+    peers = (replace(it, address=addresses.get(it.name, it.address)) for it in configuration.peers)
+    return replace(configuration, peers=tuple(peers))
+
+
 def voters(configuration: Configure) -> set[str]:
     return {peer.name for peer in configuration.peers if not peer.is_learner}
 
