@@ -133,7 +133,11 @@ class Node(Protocol):
         ...
 
     def peer_addresses(self) -> Mapping[str, str]:
-        """Return each member's peer address as this node knows it; "" if it is unknown."""
+        """Return the members' peer addresses as this node knows them; "" if one is unknown.
+
+        While the cluster version cannot record addresses, absent members are omitted. They block
+        the upgrade, so a replacement under their own name and address must still remove them.
+        """
         ...
 
     def now(self) -> float:

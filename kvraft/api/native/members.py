@@ -13,10 +13,9 @@ from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
 from kvraft.consensus.transport.framing import EVERY_ADDRESS, MAX_ADDRESS_BYTES, read_address
 from kvraft.core.checks.field_checks import shown, too_many
 from kvraft.core.checks.members import admitted, successor, with_addresses
-from kvraft.core.format.commands import Configure, Reason, version_of
+from kvraft.core.format.commands import Configure, Reason
 from kvraft.core.format.limits import MEMBERS_MAX
 from kvraft.core.format.results import MemberResult, Refused
-from kvraft.core.format.versions import known_version
 from kvraft.core.view import StoreView
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
@@ -105,16 +104,10 @@ def _configurations(gateway: Gateway, store: StoreView) -> tuple[Configure, Conf
     """Return the recorded configuration, and a copy with the addresses that it does not have yet.
 
     A new cluster serves requests before it has recorded the addresses, which the checks of a change
-    compare. A member that is too old to record an address gets none. If such a member is absent, it
-    blocks the upgrade, so a replacement under its own name and address must still remove it.
+    compare.
     """
     recorded, known = admitted(store.configuration), gateway.peer_addresses()
-    missing = {
-        peer.name: known.get(peer.name, "")
-        for peer in recorded.peers
-        if not peer.address
-        and known_version(store.members[peer.name].command_version) >= version_of(recorded)
-    }
+    missing = {peer.name: known.get(peer.name, "") for peer in recorded.peers if not peer.address}
     return recorded, with_addresses(recorded, missing)
 
 

@@ -21,14 +21,17 @@ def lacking(names: AbstractSet[str], health: Health) -> str | None:
 
 
 def address_in_use(wanted: Configure, addresses: Mapping[str, str]) -> str | None:
-    """Return an error message if a replacement gives its new member the address of a third member.
+    """Return an error message if a new member gets the address of a member that stays.
 
-    Before version 4 the log has no addresses, so `core.checks.members` cannot detect it.
+    Until the log has the addresses, `core.checks.members` may be unable to detect it.
     """
-    for each in wanted.replacements:
-        for name, address in addresses.items():
-            if address == each.address and name not in (each.old, each.new):
-                return f"cannot add {each.new}: {address} is already the address of {name}"
+    old_of = {each.new: each.old for each in wanted.replacements}
+    new = {peer.name: peer.address for peer in wanted.peers if peer.is_learner}
+    new |= {each.new: each.address for each in wanted.replacements}
+    for name, address in new.items():
+        for owner, taken in addresses.items():
+            if taken == address and owner not in (name, old_of.get(name)):
+                return f"cannot add {name}: {address} is already the address of {owner}"
     return None
 
 

@@ -82,6 +82,21 @@ def test_a_dead_member_is_replaced(released, release, name, is_moved):
         assert (kv.get("k").value, in_use(new)) == (b"v", NEWEST_VERSION)
 
 
+def test_a_member_that_died_after_its_upgrade_is_replaced_at_its_own_address(released):
+    machines = released("0.2")
+    n1, n2, dead = machines.of("n1 n2 n3")
+    install(None, dead, n1)
+    with n1.client() as kv:
+        until(lambda: {it.name: it.command_version for it in kv.members()}["n3"] == NEWEST_VERSION)
+    dead.kill()
+    install(None, n2)
+
+    with n1.client() as kv:
+        kv.replace_member("n3", "n3", dead.peer)
+
+    assert roles(n1) == {"n1": "voter", "n2": "voter", "n3": "learner"}
+
+
 @pytest.mark.parametrize("release", ["0.1", "0.2", "0.3"])
 def test_a_dead_member_is_removed_and_stays_out(released, release):
     machines = released(release)

@@ -274,6 +274,28 @@ def test_a_replacement_at_the_address_of_a_third_member_upgrades_nothing(rig, mo
     assert rig.settle(MemberDisk | Upgrade) == []
 
 
+def test_the_leader_checks_a_change_that_was_derived_without_the_addresses(rig, monkeypatch):
+    run(rig)
+    rig.settle(MemberDisk | Upgrade)
+    monkeypatch.setattr(rig.consensus, "addresses", lambda: {"n1": "h:1", "n2": "h:2", "n3": "h:3"})
+    present = rig.replica.store.configuration
+
+    (added,) = rig.submit(with_learners(present, {"n4": "h:2"}))
+    (replaced,) = rig.submit(replacing(present, "n2", "n2", "h:2"))
+
+    assert added.message == "cannot add n4: h:2 is already the address of n2"
+    assert replaced.reason is Reason.OVERLOAD
+
+
+def test_before_the_upgrade_an_absent_member_is_replaced_at_its_own_address(rig, monkeypatch):
+    monkeypatch.setattr(rig.consensus, "addresses", lambda: {"n1": "h:1", "n2": "h:2", "n3": "h:3"})
+    lose_n3(rig)
+    assert rig.replica.peer_addresses() == {"n1": "h:1", "n2": "h:2"}
+
+    rig.submit(replacing(rig.replica.store.configuration, "n3", "n3", "h:3"))
+    assert rig.settle(MemberDisk | Upgrade) == [Upgrade(NEWEST_VERSION, ("n3",))]
+
+
 def put_on_hold(rig) -> None:
     hold(rig, held=True)
     rig.settle(MemberDisk | Upgrade)

@@ -2,12 +2,9 @@
 
 import pytest
 
-from kvraft.core.format.commands import Bootstrap, Member, MemberDisk, Upgrade
-from kvraft.core.format.limits import ApplyLimits
-from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.v1 import cluster_pb2
 from tests.support.nodes.grpc_wire import failing
-from tests.support.nodes.scripted_node import CLUSTER_ID, ScriptedNode
+from tests.support.nodes.scripted_node import ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 
@@ -15,16 +12,10 @@ ADDRESSES = {"n1": "a:4380", "n2": "b:4380", "n3": "c:4380"}
 VOTERS = {name: (address, False) for name, address in ADDRESSES.items()}
 
 
-@pytest.fixture(params=["before the upgrade", "after the upgrade"])
-def node(request):
-    """A new cluster starts at the first cluster version, and then upgrades itself."""
-    node = ScriptedNode()
+@pytest.fixture
+def node():
+    node = ScriptedNode().form()
     node.addresses = dict(ADDRESSES)
-    members = tuple(Member(f"n{number}", number, NEWEST_VERSION) for number in (1, 2, 3))
-    node.apply(Bootstrap(CLUSTER_ID, members, ApplyLimits()))
-    if request.param == "after the upgrade":
-        node.apply(Upgrade(NEWEST_VERSION))
-    node.serving.on_barrier()
     return node
 
 
@@ -66,13 +57,5 @@ async def test_a_new_member_cannot_take_the_address_of_another_member(wire):
 
 async def test_a_member_is_removed_before_a_new_member_takes_its_address(wire):
     await replace(wire, "n3", "n4", "c:4380")
-
-    assert proposed(wire).keys() == {"n1", "n2"}
-
-
-@pytest.mark.parametrize("node", ["before the upgrade"], indirect=True)
-async def test_a_member_of_an_old_release_can_be_replaced_under_its_name_and_address(wire):
-    wire.node.apply(MemberDisk(Member("n3", 3, FIRST_VERSION)))
-    await replace(wire, "n3", "n3", "c:4380")
 
     assert proposed(wire).keys() == {"n1", "n2"}
