@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.core.checks.members import successor, with_learners, without
+from kvraft.core.checks.members import successor, with_addresses, with_learners, without
 from kvraft.core.checks.validation import validate
 from kvraft.core.format.commands import EMPTY_SLOT, Configure, Member, Peer, Reason, version_of
 from kvraft.core.format.layouts import CodecError
@@ -12,6 +12,12 @@ from tests.support.core.states import MEMBERS, apply, bootstrapped, digest, enco
 
 THREE = Configure(4, tuple(Peer(f"n{number}", f"h:{number}") for number in (1, 2, 3)))
 LEARNER = Peer("n0", "h:0", is_learner=True)
+
+
+def test_addresses_are_set_only_for_the_named_members():
+    changed = with_addresses(THREE, {"n2": "other:2", "n9": "h:9"})
+
+    assert changed == Configure(4, (THREE.peers[0], Peer("n2", "other:2"), THREE.peers[2]))
 
 
 def test_new_members_are_learners_and_adding_them_again_changes_nothing():
