@@ -35,11 +35,10 @@ class Descendant(NamedTuple):
 def descendants_of(pid: int, *, excluding: Collection[Descendant] = ()) -> list[Descendant]:
     """Return a process's descendants, parents first, without the subtrees of `excluding`."""
     children: dict[int, list[Descendant]] = {}
-    for path in _PROCESSES.glob("[0-9]*"):
-        if (status := _status_of(int(path.name))) is not None:
-            process = Descendant(int(path.name), status.started_at)
-            if process not in excluding:
-                children.setdefault(status.parent, []).append(process)
+    for number, status in _all_statuses().items():
+        process = Descendant(number, status.started_at)
+        if process not in excluding:
+            children.setdefault(status.parent, []).append(process)
     found = children.pop(pid, [])
     for each in found:  # breadth-first: the list grows during the loop
         found.extend(children.pop(each.pid, []))
@@ -73,6 +72,23 @@ class _Status(NamedTuple):
     parent: int
     group: int
     started_at: int
+
+
+def _all_statuses() -> dict[int, _Status]:
+    """Read the status of every live process, although processes start and exit during the scan."""
+    found: dict[int, _Status] = {}
+    for _ in range(2):  # a listed process can fork and exit before it is read
+        for pid in [int(path.name) for path in _PROCESSES.glob("[0-9]*")]:
+            if pid not in found and (status := _status_of(pid)) is not None:
+                found[pid] = status
+    # A process may have been read just before its parent exited. It then has a new parent by now.
+    for pid in list(found):
+        while (parent := found[pid].parent) not in found:
+            status = _status_of(pid)
+            if status is None or status.parent == parent:
+                break
+            found[pid] = status
+    return found
 
 
 def _status_of(pid: int) -> _Status | None:
