@@ -7,6 +7,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 _PROCESSES = Path("/proc")
+_LISTINGS_MAX = 8
+"""Limit of the listings of /proc in one scan, because processes on a busy machine keep exiting."""
 _PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
 """From <linux/prctl.h>."""
 
@@ -75,20 +77,21 @@ class _Status(NamedTuple):
 
 
 def _all_statuses() -> dict[int, _Status]:
-    """Read the status of every live process, although processes start and exit during the scan."""
-    found: dict[int, _Status] = {}
-    for _ in range(2):  # a listed process can fork and exit before it is read
-        for pid in [int(path.name) for path in _PROCESSES.glob("[0-9]*")]:
-            if pid not in found and (status := _status_of(pid)) is not None:
-                found[pid] = status
+    """Read the status of the live processes, although some start and exit during the scan."""
+    read: dict[int, _Status | None] = {}
+    for _ in range(_LISTINGS_MAX):
+        listed = [int(path.name) for path in _PROCESSES.glob("[0-9]*")]
+        new = {pid: _status_of(pid) for pid in listed if pid not in read}
+        read |= new
+        if all(new.values()):  # otherwise a process has exited, and may have forked before that
+            break
     # A process may have been read just before its parent exited. It then has a new parent by now.
-    for pid in list(found):
-        while (parent := found[pid].parent) not in found:
-            status = _status_of(pid)
-            if status is None or status.parent == parent:
-                break
-            found[pid] = status
-    return found
+    while True:
+        live = {pid: status for pid, status in read.items() if status is not None}
+        orphans = {pid: _status_of(pid) for pid, it in live.items() if it.parent not in live}
+        if all(status and status.parent == live[pid].parent for pid, status in orphans.items()):
+            return live
+        read |= orphans
 
 
 def _status_of(pid: int) -> _Status | None:

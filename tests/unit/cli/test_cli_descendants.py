@@ -13,17 +13,18 @@ SUPERVISOR = 100
 
 @pytest.fixture
 def processes(monkeypatch):
-    """`processes(parents, exiting, forks)` scripts /proc: `exiting` exits when it is first read.
+    """`processes(parents, steps)` scripts /proc, where the supervisor adopts all orphans.
 
-    It forks the processes `forks` before that, and the supervisor adopts all its children.
+    `steps` maps a process to the processes that exit just before it is first read, each with the
+    children that it forks before it exits.
     """
 
-    def script(parents, exiting, forks=()):
+    def script(parents, steps):
         def status_of(pid):
-            if pid == exiting and pid in parents:
-                parents.update(dict.fromkeys(forks, pid))
-                del parents[pid]
-                parents.update({it: SUPERVISOR for it in parents if parents[it] == pid})
+            for exiting, forks in steps.pop(pid, {}).items():
+                parents.update(dict.fromkeys(forks, exiting))
+                del parents[exiting]
+                parents.update({it: SUPERVISOR for it in parents if parents[it] == exiting})
             return descendants._Status(parents[pid], pid, 0) if pid in parents else None
 
         directory = SimpleNamespace(glob=lambda _: [Path(str(pid)) for pid in sorted(parents)])
@@ -39,12 +40,18 @@ def found():
 
 def test_a_process_that_is_read_before_its_exiting_parent_is_found(processes):
     """A child has a lower ID than its parent once the process IDs have wrapped around."""
-    processes({SUPERVISOR: 0, 200: 900, 201: 200, 900: SUPERVISOR}, exiting=900)
+    processes({SUPERVISOR: 0, 200: 900, 201: 200, 900: SUPERVISOR}, {900: {900: []}})
 
     assert found() == [200, 201]
 
 
-def test_a_daemon_that_starts_during_the_scan_is_found(processes):
-    processes({SUPERVISOR: 0, 200: SUPERVISOR}, exiting=200, forks=[201])
+def test_a_process_is_found_although_its_parent_and_grandparent_exit_together(processes):
+    processes({SUPERVISOR: 0, 200: 900, 201: 200, 900: SUPERVISOR}, {900: {900: [], 200: []}})
 
     assert found() == [201]
+
+
+def test_a_daemon_that_forks_twice_during_the_scan_is_found(processes):
+    processes({SUPERVISOR: 0, 200: SUPERVISOR}, {200: {200: [201]}, 201: {201: [202]}})
+
+    assert found() == [202]
