@@ -135,8 +135,9 @@ class Node(Protocol):
     def peer_addresses(self) -> Mapping[str, str]:
         """Return the members' peer addresses as this node knows them; "" if one is unknown.
 
-        While the cluster version cannot record addresses, absent members are omitted. They block
-        the upgrade, so a replacement under their own name and address must still remove them.
+        The result omits disconnected members while the cluster version cannot record addresses.
+        Such a member blocks the upgrade, so its replacement under the same name and address must
+        remove it instead of having no effect.
         """
         ...
 

@@ -91,7 +91,7 @@ async def reconfigure(
                 raise refused_error(wanted)
             if wanted == recorded:
                 return
-            if wanted == before:  # the caller may expect these addresses in the member list
+            if wanted == before:  # no change, but the CLI next looks for the address in the list
                 wanted = successor(before, before.peers)
             details.update(_difference(before, wanted))
             answer = await calls.submit(context, wanted)
@@ -101,10 +101,10 @@ async def reconfigure(
 
 
 def _configurations(gateway: Gateway, store: StoreView) -> tuple[Configure, Configure]:
-    """Return the recorded configuration, and a copy with the addresses that it does not have yet.
+    """Return the recorded configuration, and a copy with the missing peer addresses filled in.
 
-    A new cluster serves requests before it has recorded the addresses, which the checks of a change
-    compare.
+    The checks of a membership change compare peer addresses, but a new cluster serves requests
+    before its leader has recorded them.
     """
     recorded, known = admitted(store.configuration), gateway.peer_addresses()
     missing = {peer.name: known.get(peer.name, "") for peer in recorded.peers if not peer.address}

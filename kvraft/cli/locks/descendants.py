@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 _PROCESSES = Path("/proc")
 _LISTINGS_MAX = 8
-"""Limit of the listings of /proc in one scan, because processes on a busy machine keep exiting."""
+"""Maximum number of times that one scan lists /proc. A busy machine could prolong it forever."""
 _PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
 """From <linux/prctl.h>."""
 
@@ -77,7 +77,7 @@ class _Status(NamedTuple):
 
 
 def _all_statuses() -> dict[int, _Status]:
-    """Read the status of the live processes, although some start and exit during the scan."""
+    """Return the status of each live process, allowing for forks and exits during the scan."""
     read: dict[int, _Status | None] = {}
     for _ in range(_LISTINGS_MAX):
         listed = [int(path.name) for path in _PROCESSES.glob("[0-9]*")]
@@ -85,7 +85,7 @@ def _all_statuses() -> dict[int, _Status]:
         read |= new
         if all(new.values()):  # otherwise a process has exited, and may have forked before that
             break
-    # A process may have been read just before its parent exited. It then has a new parent by now.
+    # Read a process again if its parent has exited, because the kernel has reparented it.
     while True:
         live = {pid: status for pid, status in read.items() if status is not None}
         orphans = {pid: _status_of(pid) for pid, it in live.items() if it.parent not in live}

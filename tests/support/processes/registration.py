@@ -15,5 +15,5 @@ def until_registered(machine, partner):
 
 
 def until_addresses_recorded(kv):
-    """Wait until the log has every member's peer address. A new cluster serves requests earlier."""
+    """Wait until the log has every member's peer address, which a new cluster lacks at first."""
     until(lambda: all(each.peer_address for each in kv.members()))
