@@ -5,7 +5,7 @@ from collections.abc import Callable
 from kvraft.consensus.interface import Consensus
 from kvraft.core.format.commands import NameCluster, version_of
 from kvraft.core.view import StoreView
-from kvraft.replica.cluster.upgrades import present
+from kvraft.replica.cluster.upgrades import connected_members
 from kvraft.replica.outcomes import Answer, RequestFailure
 
 Submit = Callable[[NameCluster, Callable[[Answer | RequestFailure], None]], None]
@@ -21,7 +21,7 @@ class ClusterNameProposer:
         """Propose a cluster name, if none is stored yet and all members are configured with it."""
         if store.cluster_name or self._submitted:
             return
-        hellos = present(self._consensus)
+        hellos = connected_members(self._consensus)
         names = {hello.cluster_name for hello in hellos.values()}
         if hellos.keys() != store.members.keys() or len(names) != 1 or not all(names):
             return  # wait until all members are connected and report the same cluster name

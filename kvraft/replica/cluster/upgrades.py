@@ -66,7 +66,7 @@ class Upgrades:
         self.poll_at = now + self._pause_s
         if self._is_busy:
             return
-        hellos = present(self._consensus)
+        hellos = connected_members(self._consensus)
         too_late = self._too_late(store) if self._hold else None
         if too_late is not None:
             self._settle(too_late)
@@ -99,7 +99,7 @@ class Upgrades:
             else:  # the membership change was not proposed, whatever happened to the upgrade
                 done(pending([outcome.message] if isinstance(outcome, RequestFailure) else []))
 
-        upgrade = self._possible(store, present(self._consensus), wanted)
+        upgrade = self._possible(store, connected_members(self._consensus), wanted)
         if upgrade is None or self._is_busy or self._hold is not None:
             done(pending(waits_for(self._consensus, store, version_of(wanted), wanted)))
         else:
@@ -168,7 +168,7 @@ class Upgrades:
     def _too_late(self, store: StoreView) -> RequestFailure | None:
         """Return an error if no upgrade is pending, so that there is nothing to pause."""
         known = [known_version(each.command_version) for each in store.members.values()]
-        known += [hello.command_version for hello in present(self._consensus).values()]
+        known += [hello.command_version for hello in connected_members(self._consensus).values()]
         if store.version < max(known):
             return None
         text = f"no upgrade is pending: the cluster uses the newest version, {store.version}"
@@ -196,7 +196,8 @@ class Upgrades:
 
 def too_early(consensus: Consensus, store: StoreView, command: Command) -> RequestFailure | None:
     """Refuse a command that needs a newer cluster version, unless the leader can upgrade first."""
-    waits, hellos = waits_for(consensus, store, version_of(command), command), present(consensus)
+    waits = waits_for(consensus, store, version_of(command), command)
+    hellos = connected_members(consensus)
     if not waits and _drops_absent_voter(store, hellos, command):
         return None
     absent = store.members.keys() - hellos.keys()
@@ -225,7 +226,7 @@ def waits_for(
     """
     if store.version >= version or not store.cluster_id:
         return []
-    heard = {name: hello.command_version for name, hello in present(consensus).items()}
+    heard = {name: hello.command_version for name, hello in connected_members(consensus).items()}
     without = skipped(store, heard, command)
     needed = max(version, SKIPS_MEMBERS_SINCE) if without else version
     away = [name for name in store.members if name not in heard and name not in without]
@@ -257,7 +258,7 @@ def _drops_absent_voter(
     return bool(absent - voters(command) or absent & leaving(command).keys())
 
 
-def present(consensus: Consensus) -> dict[str, Hello]:
+def connected_members(consensus: Consensus) -> dict[str, Hello]:
     """Return the handshake message of each connected member, and of this node."""
     status = consensus.status()
     there = {status.name, *(peer.name for peer in status.peers if peer.connected)}

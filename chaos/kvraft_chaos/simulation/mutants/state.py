@@ -531,14 +531,14 @@ def upgrade_without_the_last_node() -> Patch:
     def all_know(*_: object) -> list[str]:
         return []
 
-    present = upgrades.present
+    connected_members = upgrades.connected_members
 
     def as_new_as_this(consensus: Consensus) -> dict[str, Hello]:
-        told = present(consensus)
+        told = connected_members(consensus)
         return {name: replace(each, command_version=NEWEST_VERSION) for name, each in told.items()}
 
     return together(
-        replaced(upgrades, "present", as_new_as_this),
+        replaced(upgrades, "connected_members", as_new_as_this),
         replaced(upgrades, "obstacles", all_know),
         replaced(core_machine, "members_behind", all_know),
     )
