@@ -100,6 +100,7 @@ def _status_of(pid: int) -> _Status | None:
         fields = (_PROCESSES / str(pid) / "stat").read_bytes().rpartition(b")")[2].split()
     except OSError:
         return None
-    if not fields or fields[0] in b"ZX":
+    # The state is that of the main thread, which can exit before the process's other threads.
+    if not fields or (fields[0] in b"ZX" and int(fields[17]) <= 1):
         return None
     return _Status(int(fields[1]), int(fields[2]), int(fields[19]))
