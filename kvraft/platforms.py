@@ -60,8 +60,8 @@ def signals_named(*names: str) -> tuple[signal.Signals, ...]:
 def can_find_descendants() -> bool:
     """Return whether a process can find all its descendants, even those whose parent has exited."""
     if IS_UNIX and sys.platform == "linux":
-        with suppress(OSError):
-            return bool(Path("/proc/self/stat").read_bytes())
+        with suppress(OSError):  # the /proc of another PID namespace shows other process IDs
+            return Path("/proc/self/stat").read_bytes().startswith(b"%d " % os.getpid())
     return False
 
 

@@ -35,7 +35,10 @@ class Child:
         """Start the command, or raise OSError."""
         has_group = not _has_terminal()
         self._unrelated = frozenset(descendants_of(os.getpid()))
-        """Child processes that existed before the command started. They are never signalled."""
+        """Child processes that existed before the command started. They are never signalled.
+
+        An orphan that one of them leaves later cannot be told from an orphan of the command.
+        """
         self._process = subprocess.Popen(  # noqa: S603 - runs the user's command
             command,
             env=environment,

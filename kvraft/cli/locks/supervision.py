@@ -32,8 +32,8 @@ def require_supervision() -> None:
     if not can_find_descendants():
         raise failure(
             "cannot run a command under a lock on this system, because kvraft could not stop the "
-            "command's descendants if the lock were lost: use Linux with /proc, as in WSL or a "
-            "container, or take the lock in Python",
+            "command's descendants if the lock were lost: use Linux with the /proc of kvraft's own "
+            "PID namespace, as in WSL or a container, or take the lock in Python",
             NOT_STARTED,
         )
 

@@ -1,6 +1,7 @@
 """What `lock` runs: a shell and what that runs, on a terminal, under nohup."""
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -142,3 +143,13 @@ def test_an_inherited_child_is_not_stopped_with_the_command(begin, node):
     assert process.wait(60) == 76
     assert Path(f"/proc/{inherited}/stat").read_text().split()[2] == "S"
     os.kill(inherited, signal.SIGKILL)
+
+
+@pytest.mark.parametrize(("options", "status"), [([], 126), (["--mount-proc"], 7)])
+def test_a_pid_namespace_needs_its_own_proc(begin, options, status):
+    """The /proc of an outer namespace lists the descendants under other process IDs."""
+    by = ["unshare", "--map-root-user", "--pid", "--fork", *options]
+    if not shutil.which("unshare") or subprocess.run([*by, "true"], check=False).returncode:
+        pytest.skip("needs user and PID namespaces")
+
+    assert begin("lock", "a", "--", "sh", "-c", "exit 7", by=by).wait(60) == status
