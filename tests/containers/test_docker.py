@@ -295,7 +295,7 @@ class TestClosedCluster:
         with writer.undisturbed("upgrade"):
             shop.type(shown.UPGRADE)
         images = shop.run("docker compose ps --format '{{.Image}}' n1 n2 n3").split()
-        assert images == len(NODES) * [shop.renamed("kvraft:0.10")]
+        assert images == len(NODES) * [shop.renamed("kvraft:1.1")]
 
         containers = shop.run("docker compose ps --quiet n1 n2 n3")
         shop.type(shown.CLOSED_START)
