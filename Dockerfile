@@ -23,6 +23,9 @@ RUN printf '#!/bin/sh\nexec python -P -m kvraft.cli.deploy "$@"\n' >/opt/kvraft/
 
 # Runtime stage: contains no compiler or source tree, and runs as an unprivileged user.
 FROM python:3.11-slim-bookworm
+# The base image has no bytecode for the standard library, so every process would compile the modules that it imports.
+RUN python -m compileall -q -x '/(idlelib|lib2to3|site-packages|test|tkinter|turtledemo)/' \
+    "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 RUN groupadd --system --gid 10001 kvraft \
     && useradd --system --uid 10001 --gid kvraft --no-create-home --shell /usr/sbin/nologin kvraft \
     && install -d -o kvraft -g kvraft -m 0750 /var/lib/kvraft

@@ -404,6 +404,17 @@ def test_the_image_runs_a_trial_store_on_a_volume(sandbox):
         sandbox.run(f"docker rm --force {sandbox.name}")
 
 
+def test_a_node_and_a_command_of_the_image_compile_no_module(sandbox, image):
+    sandbox.type(f"docker run --detach --name kvraft --env PYTHONVERBOSE=1 {image}")
+
+    command = sandbox.run(f"docker exec {sandbox.name} kvraft --timeout {LIMIT_S} put seat/14C bob")
+
+    for output in (command, sandbox.run(f"docker logs {sandbox.name}")):
+        loaded = re.findall(r"# code object from '?([^'\s]+)", output)
+        assert any("/kvraft/" in file for file in loaded)
+        assert [file for file in loaded if not file.endswith(".pyc")] == []
+
+
 @pytest.mark.parametrize(
     ("options", "code"),
     [
