@@ -23,6 +23,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 from kvraft import platforms
+from kvraft.cli.process_status import PROCESSES, status_of
 from kvraft.config import CLIENT_PORT, HTTP_PORT, MEMBER_COUNTS, PEER_PORT, PORT_STEP, PREFIX
 from kvraft.storage.directory import DataDirectory, identity_of
 from kvraft.storage.disk import OsDisk
@@ -41,13 +42,8 @@ PROXY_OPTIONS = ("--host", HOST, "--port")
 """The options of both Toxiproxy servers, which the API's port follows."""
 LINK_OFFSET = 3
 """Offset from a node's client port to the first of its proxied links, of which it has up to six."""
-PROCESSES = Path("/proc")
 RESTORING = "restoring"
 """Name of the file that holds the backup's path until the restore has finished."""
-KERNEL_THREAD = 0x200000
-"""The kernel thread flag (PF_KTHREAD) in `/proc/PID/stat`. The flag distinguishes a kernel thread
-from a node that is still starting, because both have an empty command line.
-"""
 PER_NODE_VARIABLES = tuple(
     f"{PREFIX}{option}"
     for option in ("ADVERTISE", "DIAL", "JOIN", "PEER_ADVERTISE", "REJOIN", "RESTORE", "SINGLE")
@@ -87,15 +83,15 @@ class LocalProcess(ABC):
         return pid if words is None or self._matches(words, None) else None
 
     def _runs_as(self, process: Path) -> bool:
-        try:
-            stat = (process / "stat").read_text().rpartition(")")[2].split()
-            words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
-        except OSError:
+        status = status_of(process)
+        if status is None or status.is_kernel_thread:
             return False
-        if stat[0] == "Z" or int(stat[6]) & KERNEL_THREAD:
-            return False
-        # During exec, the process's arguments are not visible yet.
-        return words == [""] or self._matches(words, process / "cwd")
+        # A thread that has exited has no command line, even if it is the main thread.
+        with contextlib.suppress(OSError):
+            for thread in (process / "task").iterdir() if status.state == "Z" else [process]:
+                if line := (thread / "cmdline").read_bytes():
+                    return self._matches(os.fsdecode(line).split("\0"), thread / "cwd")
+        return status_of(process) is not None  # it is in the middle of exec, or of its exit
 
     @abstractmethod
     def _matches(self, words: Sequence[str], cwd: Path | None) -> bool:

@@ -5,7 +5,6 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib.metadata import version
-from pathlib import Path
 
 import grpc
 
@@ -19,6 +18,7 @@ from kvraft.cli.admin.local_cluster import (
     stop,
     stopped_on_failure,
 )
+from kvraft.cli.process_status import PROCESSES, status_of
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.problems import Code
 from kvraft.storage.errors import REJOIN_TAG
@@ -248,9 +248,7 @@ def _work(node: LocalNode, answer: NodeStatus) -> Mapping[str, float]:
 
 def _processor_s(pid: int | None) -> float:
     """Return a process's CPU time in seconds, or 0 if the system does not provide it."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except OSError:
+    if (status := status_of(PROCESSES / str(pid))) is None:
         return 0.0
     platforms.require_unix()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    return status.processor_ticks / os.sysconf("SC_CLK_TCK")

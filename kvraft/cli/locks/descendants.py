@@ -3,10 +3,10 @@
 import os
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
-from pathlib import Path
 from typing import NamedTuple
 
-_PROCESSES = Path("/proc")
+from kvraft.cli.process_status import PROCESSES, ProcessStatus, status_of
+
 _LISTINGS_MAX = 8
 """Maximum number of times that one scan lists /proc. A busy machine could prolong it forever."""
 _PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
@@ -29,8 +29,8 @@ class Descendant(NamedTuple):
     def is_alive(self) -> bool:
         return self._status() is not None
 
-    def _status(self) -> "_Status | None":
-        found = _status_of(self.pid)
+    def _status(self) -> ProcessStatus | None:
+        found = status_of(PROCESSES / str(self.pid))
         return found if found is not None and found.started_at == self.started_at else None
 
 
@@ -70,37 +70,23 @@ def _swap_subreaper(flag: int) -> int:
     return 0
 
 
-class _Status(NamedTuple):
-    parent: int
-    group: int
-    started_at: int
-
-
-def _all_statuses() -> dict[int, _Status]:
+def _all_statuses() -> dict[int, ProcessStatus]:
     """Return the status of each live process, allowing for forks and exits during the scan."""
-    read: dict[int, _Status | None] = {}
+    read: dict[int, ProcessStatus | None] = {}
     for _ in range(_LISTINGS_MAX):
-        listed = [int(path.name) for path in _PROCESSES.glob("[0-9]*")]
-        new = {pid: _status_of(pid) for pid in listed if pid not in read}
+        listed = [int(path.name) for path in PROCESSES.glob("[0-9]*")]
+        new = {pid: status_of(PROCESSES / str(pid)) for pid in listed if pid not in read}
         read |= new
         if all(new.values()):  # otherwise a process has exited, and may have forked before that
             break
     # Read a process again if its parent has exited, because the kernel has reparented it.
     while True:
         live = {pid: status for pid, status in read.items() if status is not None}
-        orphans = {pid: _status_of(pid) for pid, it in live.items() if it.parent not in live}
+        orphans = {
+            pid: status_of(PROCESSES / str(pid))
+            for pid, it in live.items()
+            if it.parent not in live
+        }
         if all(status and status.parent == live[pid].parent for pid, status in orphans.items()):
             return live
         read |= orphans
-
-
-def _status_of(pid: int) -> _Status | None:
-    """Read a process's status from /proc, or return None if the process has exited."""
-    try:
-        fields = (_PROCESSES / str(pid) / "stat").read_bytes().rpartition(b")")[2].split()
-    except OSError:
-        return None
-    # The state is that of the main thread, which can exit before the process's other threads.
-    if not fields or (fields[0] in b"ZX" and int(fields[17]) <= 1):
-        return None
-    return _Status(int(fields[1]), int(fields[2]), int(fields[19]))

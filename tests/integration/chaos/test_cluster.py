@@ -4,11 +4,11 @@ import os
 import signal
 import socket
 import sys
-from pathlib import Path
 
 import pytest
 
 from kvraft import config
+from kvraft.cli.process_status import PROCESSES, status_of
 from kvraft_chaos.cluster.local import ChaosCluster
 from kvraft_chaos.cluster.observer import ClusterError
 from kvraft_chaos.cluster.topology import NODES, around, client_link, peer_link, peer_links
@@ -34,7 +34,7 @@ def sleepers(tmp_path, proxies, monkeypatch):
 
 
 def state(pid):
-    return Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()[0]
+    return status_of(PROCESSES / str(pid)).state
 
 
 def gone(pid):

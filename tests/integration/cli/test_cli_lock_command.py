@@ -1,17 +1,17 @@
 """What `lock` runs: a shell and what that runs, on a terminal, under nohup."""
 
 import os
-import shutil
 import signal
 import subprocess
 import sys
 import threading
-from pathlib import Path
 
 import pytest
 
 from kvraft.cli.locks.supervision import grace_period
+from kvraft.cli.process_status import PROCESSES, status_of
 from tests.support.client.fake_node import NO_QUORUM
+from tests.support.namespaces import unshared
 
 TERMINAL = [sys.executable, "-c", "import pty, sys; sys.exit(pty.spawn(sys.argv[1:]) >> 8)"]
 INNER = """
@@ -141,15 +141,13 @@ def test_an_inherited_child_is_not_stopped_with_the_command(begin, node):
     node.store.end_leases()
 
     assert process.wait(60) == 76
-    assert Path(f"/proc/{inherited}/stat").read_text().split()[2] == "S"
+    assert status_of(PROCESSES / str(inherited)).state == "S"
     os.kill(inherited, signal.SIGKILL)
 
 
 @pytest.mark.parametrize(("options", "status"), [([], 126), (["--mount-proc"], 7)])
 def test_a_pid_namespace_needs_its_own_proc(begin, options, status):
     """The /proc of an outer namespace lists the descendants under other process IDs."""
-    by = ["unshare", "--map-root-user", "--pid", "--fork", *options]
-    if not shutil.which("unshare") or subprocess.run([*by, "true"], check=False).returncode:
-        pytest.skip("needs user and PID namespaces")
+    by = unshared("--map-root-user", "--pid", "--fork", *options)
 
     assert begin("lock", "a", "--", "sh", "-c", "exit 7", by=by).wait(60) == status

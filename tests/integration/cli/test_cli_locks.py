@@ -6,11 +6,11 @@ import signal
 import subprocess
 import sys
 from contextlib import suppress
-from pathlib import Path
 
 import grpc
 import pytest
 
+from kvraft.cli.process_status import PROCESSES, status_of
 from kvraft.v1 import lock_pb2
 from kvraft_client import Lock
 from tests.harness.waiting import until
@@ -110,7 +110,7 @@ def test_status_76_if_the_lock_was_lost_and_all_processes_were_ended(begin, node
 
     assert process.wait(60) == 76
     assert process.stderr.read() == "kvraft: lock 'a' was lost: stopping the command\n"
-    until(lambda: not alive(pid))
+    until(lambda: status_of(PROCESSES / str(pid)) is None)
 
 
 def test_status_76_if_the_lock_was_lost_before_the_command_began(kvraft, monkeypatch, capfd):
@@ -119,13 +119,6 @@ def test_status_76_if_the_lock_was_lost_before_the_command_began(kvraft, monkeyp
 
     assert kvraft("lock", "a", *python(SHOW)).exit_code == 76
     assert capfd.readouterr().out == ""
-
-
-def alive(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().split()[2] != "Z"
-    except (FileNotFoundError, ProcessLookupError):  # reaped before the open, or before the read
-        return False
 
 
 def test_sigkill_after_the_grace_period(begin, node):

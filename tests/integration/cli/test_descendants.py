@@ -4,11 +4,11 @@ import os
 import signal
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from kvraft.cli.locks.descendants import descendants_of
+from kvraft.cli.process_status import PROCESSES, status_of
 from tests.harness.waiting import until
 
 PROGRAM = """
@@ -52,7 +52,7 @@ def test_a_process_is_alive_until_its_last_thread_exits():
     with subprocess.Popen(words, stdout=subprocess.PIPE, start_new_session=True) as process:
         try:
             child = int(process.stdout.readline())
-            until(lambda: ") Z " in Path(f"/proc/{process.pid}/stat").read_text())
+            until(lambda: status_of(PROCESSES / str(process.pid)).state == "Z")
             found = {each.pid: each for each in descendants_of(os.getpid())}
             assert {process.pid, child} <= found.keys()
         finally:

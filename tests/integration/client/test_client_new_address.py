@@ -1,12 +1,10 @@
 """A host name that leads to another address while a client runs, as with containers."""
 
 import os
-import subprocess
 import sys
 
-import pytest
-
 from tests.harness.commands import captured
+from tests.support.namespaces import unshared
 
 SCRIPT = """
 import asyncio, sys, time
@@ -96,22 +94,11 @@ def test_a_client_tries_the_other_addresses_of_a_name(tmp_path):
 def run_with_own_hosts(script, tmp_path):
     hosts = tmp_path / "hosts"
     hosts.write_text("")
-    apart = ["unshare", "--mount", "--propagation", "private"]
-    own_hosts = f"mount --bind {hosts} /etc/hosts"
-    if subprocess.run([*apart, "sh", "-c", own_hosts], check=False, capture_output=True).returncode:
-        pytest.skip("this user may not have an /etc/hosts of its own")
+    apart = unshared(
+        "--mount", "--propagation", "private", setup=f"mount --bind {hosts} /etc/hosts"
+    )
     hosts.write_text("127.0.0.1 localhost\n")
-    words = [
-        "sh",
-        "-c",
-        f'{own_hosts} && exec "$@"',
-        "sh",
-        sys.executable,
-        "-c",
-        script,
-        str(hosts),
-    ]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
-    done = captured([*apart, *words], env=environment)
+    done = captured([*apart, sys.executable, "-c", script, str(hosts)], env=environment)
     assert done.returncode == 0, done.stderr
     assert "Traceback" not in done.stderr

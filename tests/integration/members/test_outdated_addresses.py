@@ -1,14 +1,12 @@
 """Real nodes whose settings or DNS answers name machines that have left the cluster."""
 
 import shutil
-import subprocess
 import sys
-
-import pytest
 
 from kvraft.problems import DNS_CACHE
 from tests.harness.commands import captured
 from tests.harness.waiting import until
+from tests.support.namespaces import unshared
 from tests.support.processes.registration import until_addresses_recorded
 
 
@@ -102,13 +100,10 @@ def test_bootstrap_waits_for_a_name_and_a_node_returns_before_its_name_is_update
     (tmp_path / "hosts").write_text("")
     (tmp_path / "nsswitch.conf").write_text("hosts: files\n")
     mounts = [f"mount --bind {tmp_path / name} /etc/{name}" for name in ("hosts", "nsswitch.conf")]
-    apart = ["unshare", "--net", "--mount", "--map-root-user", "sh", "-c"]
     setup = " && ".join(["ip link set lo up", *mounts])
-    if not shutil.which("unshare") or subprocess.run([*apart, setup], check=False).returncode:
-        pytest.skip("this user cannot configure a network namespace")
+    apart = unshared("--net", "--mount", "--map-root-user", setup=setup)
 
-    words = [f'{setup} && exec "$@"', "sh", sys.executable, "-c", PODS, str(tmp_path)]
-    done = captured([*apart, *words])
+    done = captured([*apart, sys.executable, "-c", PODS, str(tmp_path)])
 
     assert done.returncode == 0, done.stderr
     assert "n3.test:4013, because that host name does not resolve" in done.stdout

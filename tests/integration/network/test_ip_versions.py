@@ -1,13 +1,12 @@
 """Listeners on [::] serve IPv4-only, IPv6-only and dual-stack hosts, each a network namespace."""
 
-import shutil
-import subprocess
 import sys
 
 import pytest
 
 from tests.harness.commands import captured
 from tests.harness.tiers import sampled
+from tests.support.namespaces import unshared
 
 IPV4, IPV6 = "192.0.2.1", "[2001:db8::1]"
 ADD_IPV4 = "ip address add 192.0.2.1/32 dev lo"
@@ -52,19 +51,7 @@ with Cluster(Path(folder), http=True, metrics=True) as cluster:
 )
 def test_a_cluster_that_listens_on_the_ipv6_wildcard_serves(tmp_path, commands, hosts, wildcard):
     """On the client port, 0.0.0.0 includes IPv6 too."""
-    apart = ["unshare", "--net", "--map-root-user", "sh", "-c"]
     setup = " && ".join(["ip link set lo up", *commands])
-    if not shutil.which("unshare") or subprocess.run([*apart, setup], check=False).returncode:
-        pytest.skip("this user cannot configure a network namespace")
-    words = [
-        f'{setup} && exec "$@"',
-        "sh",
-        sys.executable,
-        "-c",
-        SCRIPT,
-        str(tmp_path),
-        wildcard,
-        *hosts,
-    ]
-    done = captured([*apart, *words])
+    apart = unshared("--net", "--map-root-user", setup=setup)
+    done = captured([*apart, sys.executable, "-c", SCRIPT, str(tmp_path), wildcard, *hosts])
     assert done.returncode == 0, done.stderr

@@ -26,6 +26,7 @@ from tests.harness.cluster import Cluster, Node
 from tests.harness.commands import run_python
 from tests.harness.releases import environment_of
 from tests.harness.waiting import own_time
+from tests.support.namespaces import unshared
 from tests.support.processes.command_line import kvraft
 from tests.support.processes.dev_clusters import kill, start
 
@@ -139,9 +140,7 @@ sys.exit(main(sys.argv[2:]))
 @pytest.mark.parametrize("first", [False, True])
 def test_a_signal_ends_a_node_that_still_opens_its_data(machines, opened, first) -> None:
     """Also a container's first process, for which the system ignores what it does not handle."""
-    apart = ["unshare", "--pid", "--fork", "--kill-child"] if first else []
-    if first and subprocess.run(["sh", "-c", f"{' '.join(apart)} true"], check=False).returncode:
-        pytest.skip("this user may not make a namespace for processes")
+    apart = unshared("--pid", "--fork", "--kill-child") if first else []
     (node, *_), peers = machines.nodes, [f"{n.name}={n.peer}" for n in machines.nodes]
     flags = ["--name", node.name, "--data-dir", str(node.data), "--listen", node.endpoint]
     words = [

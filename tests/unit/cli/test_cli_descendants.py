@@ -1,12 +1,13 @@
 """The search for a command's descendants, while processes start and exit during the scan."""
 
 from pathlib import Path
-from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 
 from kvraft.cli.locks import descendants
 from kvraft.cli.locks.descendants import descendants_of
+from kvraft.cli.process_status import ProcessStatus
 
 SUPERVISOR = 100
 
@@ -20,16 +21,20 @@ def processes(monkeypatch):
     """
 
     def script(parents, steps):
-        def status_of(pid):
+        def status_of(process):
+            pid = int(process.name)
             for exiting, forks in steps.pop(pid, {}).items():
                 parents.update(dict.fromkeys(forks, exiting))
                 del parents[exiting]
                 parents.update({it: SUPERVISOR for it in parents if parents[it] == exiting})
-            return descendants._Status(parents[pid], pid, 0) if pid in parents else None
+            return ProcessStatus("S", parents[pid], pid, False, 0, 0) if pid in parents else None
 
-        directory = SimpleNamespace(glob=lambda _: [Path(str(pid)) for pid in sorted(parents)])
-        monkeypatch.setattr(descendants, "_PROCESSES", directory)
-        monkeypatch.setattr(descendants, "_status_of", status_of)
+        def glob(_pattern):
+            return [Path(str(pid)) for pid in sorted(parents)]
+
+        directory = MagicMock(glob=glob, __truediv__=lambda _, name: Path(name))
+        monkeypatch.setattr(descendants, "PROCESSES", directory)
+        monkeypatch.setattr(descendants, "status_of", status_of)
 
     return script
 

@@ -12,7 +12,7 @@ from kvraft.storage.disk import OsDisk
 from kvraft.storage.node_metadata import NodeMetadata
 
 PID = 4_000_000
-STAT = "{} (a) b) {} 1 1 1 0 -1 {} 0 0"
+STAT = "{} (a) b) {} 1 1 1 0 -1 {} 0 0 0 0 0 0 0 0 20 0 {} 0 7"
 
 
 @pytest.fixture
@@ -31,10 +31,10 @@ def node(monkeypatch, tmp_path):
     return node
 
 
-def run(node, words=None, state="S", flags=0):
+def run(node, words=None, state="S", flags=0, threads=1):
     process = local_cluster.PROCESSES / str(PID)
     process.mkdir(parents=True, exist_ok=True)
-    (process / "stat").write_text(STAT.format(PID, state, flags))
+    (process / "stat").write_text(STAT.format(PID, state, flags, threads))
     words = ["python", "serve", "--data-dir", str(node.data)] if words is None else words
     (process / "cmdline").write_text("\0".join(words))
 
@@ -58,6 +58,18 @@ def test_its_number_may_belong_to_something_else_now(node, found):
     run(node, **found)
 
     assert node.pid() is None
+
+
+@pytest.mark.parametrize(("program", "pid"), [(None, PID), ([], PID), (["sleep", "9"], None)])
+def test_a_node_runs_until_its_last_thread_has_exited(node, program, pid):
+    """Until then, it holds its ports. Only the other threads show which program it is."""
+    run(node, program)
+    process = local_cluster.PROCESSES / str(PID)
+    (process / "task/1").mkdir(parents=True)
+    (process / "cmdline").rename(process / "task/1/cmdline")
+    run(node, [], state="Z", threads=2)
+
+    assert node.pid() == pid
 
 
 def use(node, cluster_id=0, **standing):
