@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis
+from kvraft_chaos.simulation.cluster.nemesis import Nemesis, PlannedFault
 from kvraft_chaos.simulation.cluster.node_log import DATA
 from kvraft_chaos.simulation.cluster.world import World
 
@@ -81,7 +81,7 @@ def test_an_exception_in_a_callback_applies_nothing_twice(world):
 
 def test_a_failed_fsync_stops_the_node_and_loses_nothing(world):
     nemesis = Nemesis(world)
-    nemesis.schedule([Fault(0.0, "failed_fsync", ("B", "C"), 1.0)])
+    nemesis.schedule([PlannedFault(0.0, "failed_fsync", ("B", "C"), 1.0)])
     world.run(0.001)
     outcomes = [world.write("A") for _ in range(3)]
     world.run(0.5)

@@ -12,38 +12,13 @@ from kvraft_chaos.history.run_directory import RunError
 from kvraft_chaos.nemesis.plan import PlanError, read_plan
 from kvraft_chaos.run_options import known
 from kvraft_chaos.simulation import failure_file, report
-from kvraft_chaos.simulation.clients import access_frontend
-from kvraft_chaos.simulation.clients.etcd import workload as etcd
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.report import shown
-from kvraft_chaos.simulation.runs import found_by_schedule, run_seeds, try_mutants
-from kvraft_chaos.simulation.scenarios import damage, disk_faults, strangers
-from kvraft_chaos.simulation.scenarios.access import ACCESS
+from kvraft_chaos.simulation.runs import found_by_schedule, load_release, run_seeds, try_mutants
 from kvraft_chaos.simulation.scenarios.campaign import Run
-from kvraft_chaos.simulation.scenarios.coordination import workload as coordination
-from kvraft_chaos.simulation.scenarios.coordination.workload import COORDINATION
-from kvraft_chaos.simulation.scenarios.damage import DAMAGE
-from kvraft_chaos.simulation.scenarios.disk_faults import DISKS
-from kvraft_chaos.simulation.scenarios.distance import DISTANCE
-from kvraft_chaos.simulation.scenarios.members import scenario
-from kvraft_chaos.simulation.scenarios.members.scenario import MEMBERS
-from kvraft_chaos.simulation.scenarios.operators import OPERATORS
-from kvraft_chaos.simulation.scenarios.slowness import SLOW
-from kvraft_chaos.simulation.scenarios.strangers import STRANGERS
+from kvraft_chaos.simulation.scenarios.catalogue import SCENARIOS, WITH_OWN_FAULTS, WORKLOAD_NAMES
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
-WITH_OWN_FAULTS = (
-    ACCESS,
-    OPERATORS,
-    DAMAGE,
-    DISKS,
-    DISTANCE,
-    MEMBERS,
-    SLOW,
-    STRANGERS,
-    COORDINATION,
-)
-WORKLOAD_NAMES = (*WORKLOADS, etcd.ETCD, *WITH_OWN_FAULTS)
 SEEDS = range(1, 21)
 MUTANT_SEEDS = range(1, 6)
 """Default seeds for `--mutants`, which tests deliberately injected bugs. A few seeds suffice,
@@ -52,16 +27,6 @@ expose the bug.
 """
 TRACE_LINES = 40
 """Number of log lines to print from the first failed run."""
-COUNTED = {
-    ACCESS: access_frontend.COUNTED,
-    COORDINATION: coordination.COUNTED,
-    DAMAGE: damage.COUNTED,
-    DISKS: disk_faults.COUNTED,
-    etcd.ETCD: etcd.COUNTED,
-    MEMBERS: scenario.COUNTED,
-    STRANGERS: strangers.COUNTED,
-}
-"""The events whose totals the report of each scenario includes."""
 PASSED, FAILED, NOT_REPEATED = 0, 1, 3
 """Exit statuses of the simulator. In addition, status 2 means an invalid command line."""
 
@@ -160,20 +125,13 @@ def _add_modes(parser: argparse.ArgumentParser) -> None:
 
 def _add_what_happens(parser: argparse.ArgumentParser) -> None:
     """Add the options that replace the default random workload or the default random faults."""
+    scenarios = ", ".join(f"{name} ({each.summary})" for name, each in SCENARIOS.items())
     parser.add_argument(
         "--workload",
         choices=WORKLOAD_NAMES,
         metavar="NAME",
         help=f"run a named client workload ({', '.join(WORKLOADS)}), or a scenario: "
-        f"{ACCESS} (users whose rights keep changing), "
-        f"{COORDINATION} (the Python client's locks, jobs and transactions, with pauses), "
-        f"{etcd.ETCD} (clients of etcd's API, with a rolling upgrade in every third seed), "
-        f"{OPERATORS} (operator mistakes), {DAMAGE} (file corruption on running nodes), "
-        f"{DISKS} (small, full and hung disks), "
-        f"{SLOW} (disks or nodes that stay slow), "
-        f"{DISTANCE} (long and uneven delays between the nodes), "
-        f"{MEMBERS} (membership changes) or {STRANGERS} (reads without a credential from a closed "
-        "cluster); the default is a random mix of client operations",
+        f"{scenarios}; the default is a random mix of client operations",
     )
     parser.add_argument(
         "--upgrade-from",
@@ -208,12 +166,12 @@ def main(arguments: list[str] | None = None) -> int:
         return _try_mutants(options)
     if options.replay:
         return _replay(options)
-    if options.plan:
-        try:
-            options.plan = known(read_plan(options.plan))
-        except (PlanError, RunError) as error:
-            sys.stderr.write(f"{error}\n")
-            return 2
+    try:
+        load_release(options.upgrade_from)
+        options.plan = options.plan and known(read_plan(options.plan))
+    except (FileNotFoundError, PlanError, RunError) as error:
+        sys.stderr.write(f"{error}\n")
+        return 2
     return _campaign(options)
 
 
@@ -269,7 +227,7 @@ def _campaign(options: argparse.Namespace) -> int:
     finding = "" if by_seeds_alone else _schedule_finding(options.mutant)
     if options.workload:
         figures = {"workload": options.workload} | figures
-    counted = COUNTED.get(options.workload, ())
+    counted = SCENARIOS[options.workload].counted if options.workload in SCENARIOS else ()
     figures |= {name: sum(run.counts.get(name, 0) for run in done) for name in counted}
     if options.plan:
         figures["not_simulated"] = sorted({each for run in done for each in run.skipped})
@@ -309,7 +267,8 @@ def _explain(run: Run) -> None:
 def _replay(options: argparse.Namespace) -> int:
     try:
         failure = failure_file.load(options.replay)
-    except failure_file.FailureFileError as error:
+        load_release(failure.released)
+    except (FileNotFoundError, failure_file.FailureFileError) as error:
         sys.stderr.write(f"{error}\n")
         return 2
     runs = failure_file.replay(failure)
@@ -320,6 +279,8 @@ def _replay(options: argparse.Namespace) -> int:
         _out(json.dumps(told) + "\n")
     else:
         clients = f", workload {failure.workload}" if failure.workload else ""
+        clients += ", liveness" if failure.liveness else ""
+        clients += f", upgrade from {failure.released}" if failure.released else ""
         _out(f"seed {failure.seed}, {failure.size} nodes{clients}, ")
         _out(f"mutant: {failure.mutant or 'none'}\n")
         _out("".join(f"  {fault}\n" for fault in failure.shrunk))

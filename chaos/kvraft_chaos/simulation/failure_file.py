@@ -19,7 +19,7 @@ from pysyncobj.version import VERSION as PYSYNCOBJ_VERSION
 
 import kvraft
 import kvraft_chaos
-from kvraft_chaos.simulation.cluster.nemesis import Fault
+from kvraft_chaos.simulation.cluster.nemesis import PlannedFault
 from kvraft_chaos.simulation.runs import run_seed
 from kvraft_chaos.simulation.scenarios.campaign import Run
 
@@ -86,8 +86,8 @@ class Failure:
     kinds: list[str]
     """The kinds of violation that the minimized plan causes."""
     details: list[str]
-    plan: list[Fault]
-    shrunk: list[Fault]
+    plan: list[PlannedFault]
+    shrunk: list[PlannedFault]
     trace: int
     """Checksum of all message deliveries under the original fault plan."""
     shrunk_trace: int
@@ -99,6 +99,10 @@ class Failure:
     versions: dict[str, str] = field(default_factory=dict)
     workload: str | None = None
     """Name of the client workload, or None for the default random mix of operations."""
+    liveness: bool = False
+    """Whether a minority of the nodes stayed faulty."""
+    released: Path | None = None
+    """Source directory of the older release from which the run upgraded the nodes."""
 
 
 @cache
@@ -126,7 +130,7 @@ def describe(
     """
     wanted = run.violations[0].kind
 
-    def fails(plan: list[Fault]) -> bool:
+    def fails(plan: list[PlannedFault]) -> bool:
         again = _again(run, plan, mutant)
         return any(each.kind == wanted for each in again.violations)
 
@@ -146,24 +150,33 @@ def describe(
         note=note,
         versions=versions(),
         workload=run.workload,
+        liveness=run.liveness,
+        released=run.released,
     )
 
 
-def _again(like: Run | Failure, plan: list[Fault], mutant: str | None) -> Run:
-    """Rerun the same seed with a different fault plan."""
-    return run_seed(like.seed, size=like.size, mutant=mutant, plan=plan, workload=like.workload)
+def _again(like: Run | Failure, plan: list[PlannedFault], mutant: str | None) -> Run:
+    """Rerun the same seed and options with a different fault plan."""
+    return run_seed(
+        like.seed,
+        size=like.size,
+        mutant=mutant,
+        plan=plan,
+        workload=like.workload,
+        released=like.released,
+        liveness=like.liveness,
+    )
 
 
 def save(failure: Failure, directory: Path) -> Path:
-    """Write a failure file as `DIRECTORY/NAME-SEED.json`, and return its path."""
+    """Write a failure file as `DIRECTORY/[OPTIONS-]NAME-SEED.json`, and return its path."""
     directory.mkdir(parents=True, exist_ok=True)
     name = failure.mutant or failure.kinds[0]
-    if failure.workload is not None:
-        name = f"{failure.workload}-{name}"
-    path = directory / f"{name}-{failure.seed}.json"
+    options = failure.workload, failure.liveness and "liveness", failure.released and "upgrade"
+    path = directory / f"{''.join(f'{it}-' for it in options if it)}{name}-{failure.seed}.json"
     content = {"format": FORMAT}
     content |= {key: getattr(failure, key) for key in Failure.__dataclass_fields__}
-    path.write_text(json.dumps(content, indent=1) + "\n")
+    path.write_text(json.dumps(content, indent=1, default=str) + "\n")
     return path
 
 
@@ -176,6 +189,8 @@ def load(path: Path) -> Failure:
             raise FailureFileError(f"{path} is of format {found}, this version reads {FORMAT}")
         for name in ("plan", "shrunk"):
             content[name] = _plan(content[name])
+        if content.get("released"):
+            content["released"] = Path(content["released"])
         return Failure(**content)
     except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         raise FailureFileError(f"{path} is no failure file: {error!r}") from error
@@ -200,5 +215,5 @@ def repeats(failure: Failure, runs: Sequence[Run]) -> bool:
     return [run.trace for run in runs] == [failure.trace, failure.shrunk_trace]
 
 
-def _plan(rows: list[tuple[float, str, list[str], float, float]]) -> list[Fault]:
-    return [Fault(at, kind, tuple(nodes), *amounts) for at, kind, nodes, *amounts in rows]
+def _plan(rows: list[tuple[float, str, list[str], float, float]]) -> list[PlannedFault]:
+    return [PlannedFault(at, kind, tuple(nodes), *amounts) for at, kind, nodes, *amounts in rows]

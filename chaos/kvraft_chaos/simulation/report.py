@@ -8,7 +8,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 from rich.table import Table
 
-from kvraft_chaos.simulation.runs import Verdict
+from kvraft_chaos.simulation.runs import MutantResult
 from kvraft_chaos.simulation.scenarios.campaign import Run
 
 # -- A progress bar on standard error, if that is a terminal
@@ -104,7 +104,7 @@ def _shown(value: object) -> str:
     return f"{value:,}" if isinstance(value, int | float) else str(value)
 
 
-def mutants_json(verdicts: Sequence[Verdict]) -> dict[str, object]:
+def mutants_json(verdicts: Sequence[MutantResult]) -> dict[str, object]:
     """Return the mutation test results as a JSON object."""
     return {
         "mutants": [
@@ -122,7 +122,7 @@ def mutants_json(verdicts: Sequence[Verdict]) -> dict[str, object]:
     }
 
 
-def print_mutants(verdicts: Sequence[Verdict]) -> None:
+def print_mutants(verdicts: Sequence[MutantResult]) -> None:
     """Print a table that shows whether each injected bug was detected, and by which test or
     seed.
     """

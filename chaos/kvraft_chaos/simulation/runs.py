@@ -1,10 +1,10 @@
 """Runs simulations for one or many seeds, and checks whether they detect injected bugs."""
 
 import gc
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing, contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, partial
 from pathlib import Path
 
@@ -12,25 +12,14 @@ from kvraft.consensus.settings import Switches
 from kvraft_chaos.nemesis.plan import Plan
 from kvraft_chaos.simulation.clients.etcd.workload import ETCD
 from kvraft_chaos.simulation.cluster.application import Release
-from kvraft_chaos.simulation.cluster.nemesis import Fault
+from kvraft_chaos.simulation.cluster.nemesis import PlannedFault
 from kvraft_chaos.simulation.cluster.rolling_upgrade import UPGRADE_EVERY
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.mutants.registry import Mutant
-from kvraft_chaos.simulation.scenarios.access import ACCESS, AccessCampaign
 from kvraft_chaos.simulation.scenarios.campaign import Campaign, Run
-from kvraft_chaos.simulation.scenarios.coordination.workload import (
-    COORDINATION,
-    CoordinationCampaign,
-)
-from kvraft_chaos.simulation.scenarios.damage import DAMAGE, DamageCampaign
-from kvraft_chaos.simulation.scenarios.disk_faults import DISKS, DiskCampaign
-from kvraft_chaos.simulation.scenarios.distance import DISTANCE, DistanceCampaign
+from kvraft_chaos.simulation.scenarios.catalogue import WITH_OWN_FAULTS
 from kvraft_chaos.simulation.scenarios.liveness import LivenessCampaign
-from kvraft_chaos.simulation.scenarios.members.scenario import MEMBERS, MembersCampaign
-from kvraft_chaos.simulation.scenarios.operators import OPERATORS, Operators
-from kvraft_chaos.simulation.scenarios.slowness import SLOW, SlowCampaign
 from kvraft_chaos.simulation.scenarios.stored_plan import PlannedCampaign
-from kvraft_chaos.simulation.scenarios.strangers import STRANGERS, StrangersCampaign
 from kvraft_chaos.simulation.schedules import SCHEDULES
 
 # -- Runs, in one process or several, with or without a mutant
@@ -38,14 +27,6 @@ from kvraft_chaos.simulation.schedules import SCHEDULES
 
 CHUNK = 4
 """Number of seeds that are sent to a worker process at a time."""
-_CAMPAIGNS: dict[str, Callable[[int, int, Switches, list[Fault] | None], Campaign]] = {
-    ACCESS: AccessCampaign,
-    COORDINATION: CoordinationCampaign,
-    DAMAGE: DamageCampaign,
-    DISKS: DiskCampaign,
-    DISTANCE: DistanceCampaign,
-    SLOW: SlowCampaign,
-}
 
 
 def run_seed(
@@ -53,7 +34,7 @@ def run_seed(
     *,
     size: int = 3,
     mutant: str | None = None,
-    plan: list[Fault] | None = None,
+    plan: list[PlannedFault] | None = None,
     workload: str | None = None,
     released: Path | None = None,
     planned: Plan | None = None,
@@ -77,21 +58,19 @@ def run_seed(
     with mistake.apply() if mistake else nullcontext(), _collected_once():
         if planned is not None:
             return PlannedCampaign(planned, seed, switches).run()
-        if workload == OPERATORS:
-            return Operators(seed, size, switches).run()
-        if workload in _CAMPAIGNS:
-            return _CAMPAIGNS[workload](seed, size, switches, plan).run()
-        if workload in (MEMBERS, STRANGERS):
-            changing = MembersCampaign if workload == MEMBERS else StrangersCampaign
-            return changing(seed, switches, plan).run()
+        if workload in WITH_OWN_FAULTS:
+            return WITH_OWN_FAULTS[workload](seed, size, switches, plan).run()
         if liveness:
-            return LivenessCampaign(seed, size, switches, plan, workload).run()
-        old, upgrades = _release(released), workload == ETCD and seed % UPGRADE_EVERY == 0
-        return Campaign(seed, size, switches, plan, workload, release=old, upgrades=upgrades).run()
+            run = LivenessCampaign(seed, size, switches, plan, workload).run()
+            return replace(run, liveness=True)
+        old, upgrades = load_release(released), workload == ETCD and seed % UPGRADE_EVERY == 0
+        run = Campaign(seed, size, switches, plan, workload, release=old, upgrades=upgrades).run()
+        return replace(run, released=released and released.absolute())
 
 
 @cache
-def _release(source: Path | None) -> Release | None:
+def load_release(source: Path | None) -> Release | None:
+    """Import an older release once. Raises FileNotFoundError if `source` contains none."""
     return None if source is None else Release(source)
 
 
@@ -156,7 +135,7 @@ def first_failing(
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class MutantResult:
     """The result of testing one injected bug (mutant): which scripted test or random seed detected
     the bug.
     """
@@ -202,14 +181,14 @@ def found_by_schedule(mutant: Mutant) -> set[str]:
             return {type(error).__name__}
 
 
-def try_mutant(name: str, seeds: range, size: int = 3) -> Verdict:
+def try_mutant(name: str, seeds: range, size: int = 3) -> MutantResult:
     """Inject a bug and run its scripted test. Then run random seeds until one of them detects the
     bug.
     """
     mutant = MUTANTS[name]
     caught = mutant.finding in found_by_schedule(mutant) if mutant.schedule else False
     tried, run = first_failing(seeds, size=size, mutant=name)
-    return Verdict(
+    return MutantResult(
         name,
         mutant.mistake,
         mutant.schedule if caught else "",
@@ -222,7 +201,7 @@ def try_mutant(name: str, seeds: range, size: int = 3) -> Verdict:
 
 def try_mutants(
     names: list[str], seeds: range, *, size: int = 3, jobs: int = 1
-) -> Iterator[Verdict]:
+) -> Iterator[MutantResult]:
     """Check whether the tests detect each of the named injected bugs, and yield the results in
     order.
     """

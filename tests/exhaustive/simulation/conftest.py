@@ -51,7 +51,7 @@ def played(once):
     runs = {}
 
     def run(seed, *, size=3, **others):
-        given = sorted(each for each in others.items() if each[1] is not None)
+        given = sorted(each for each in others.items() if each[1] not in (None, False))
         asked = repr((seed, size, campaign.HORIZON, given))
         name = hashlib.sha256(asked.encode()).hexdigest()
         if name not in runs:

@@ -7,7 +7,7 @@ import pytest
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.mutants import MUTANTS, registry
 from kvraft_chaos.simulation.runs import (
-    Verdict,
+    MutantResult,
     first_failing,
     run_seed,
     run_seeds,
@@ -116,7 +116,7 @@ def test_a_harmless_change_is_not_caught(monkeypatch):
     harmless = registry.Mutant("harmless", "Nothing.", schedule=schedule, finding="lost")
     monkeypatch.setitem(MUTANTS, "harmless", harmless)
     verdict = try_mutant("harmless", range(3, 4))
-    assert verdict == Verdict("harmless", "Nothing.", "", "", 0, None, "")
+    assert verdict == MutantResult("harmless", "Nothing.", "", "", 0, None, "")
     assert not verdict.caught
     assert verdict.by == "nothing"
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvraft_chaos.simulation import __main__ as command
 from kvraft_chaos.simulation.__main__ import main, seeds_of
-from kvraft_chaos.simulation.cluster.nemesis import Fault
+from kvraft_chaos.simulation.cluster.nemesis import PlannedFault
 from kvraft_chaos.simulation.mutants import MUTANTS, registry
 from kvraft_chaos.simulation.report import figures
 from kvraft_chaos.simulation.runs import run_seed
@@ -54,9 +54,9 @@ def test_text_output_has_a_line_per_figure(capsys):
 def test_every_counter_counts():
     """One of each fault that is counted; only the checkers of workloads can be undecided."""
     plan = [
-        Fault(2.0, "bit_flip", ("A",), 1.0),
-        Fault(3.0, "client_crash", ("c1", "A"), 1.0),
-        Fault(10.0, "wipe_and_rejoin", ("B",), 1.0),
+        PlannedFault(2.0, "bit_flip", ("A",), 1.0),
+        PlannedFault(3.0, "client_crash", ("c1", "A"), 1.0),
+        PlannedFault(10.0, "wipe_and_rejoin", ("B",), 1.0),
     ]
     run = run_seed(7, plan=plan)
     report = figures([run, run], wall_seconds=2.0)

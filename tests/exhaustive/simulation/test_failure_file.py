@@ -2,13 +2,17 @@
 
 import json
 import os
+from dataclasses import replace
 
 import pytest
 
 from kvraft_chaos.simulation import failure_file
 from kvraft_chaos.simulation.__main__ import main
-from kvraft_chaos.simulation.scenarios import campaign
+from kvraft_chaos.simulation.cluster.invariants import Violation
+from kvraft_chaos.simulation.runs import run_seed
+from kvraft_chaos.simulation.scenarios import campaign, liveness
 from tests.harness.commands import run_python
+from tests.harness.releases import LAST_RELEASE, folder_of
 
 MUTANT, SEED = "hold_acks_for_disk", 1
 
@@ -62,6 +66,29 @@ def test_a_replay_repeats_exactly_whatever_the_hash_seed(path):
     told = json.loads(done.stdout)
     assert (told["same_code"], told["exact"]) == (True, True)
     assert told["violations"]
+
+
+@pytest.mark.parametrize("option", ["liveness", "released"])
+def test_a_failure_file_repeats_its_run_with_all_options(option, tmp_path, monkeypatch):
+    monkeypatch.setattr(campaign, "HORIZON", 1.0)
+    monkeypatch.setattr(liveness, "ALONE", 1.0)
+    given = {option: option == "liveness" or folder_of(LAST_RELEASE)}
+    run = run_seed(SEED, mutant=MUTANT, **given)
+    run = replace(run, violations=[Violation("planted", 0.0, "")])
+
+    saved = failure_file.describe(run, MUTANT, runs_max=0)
+    loaded = failure_file.load(failure_file.save(saved, tmp_path))
+
+    assert loaded == saved
+    assert loaded.shrunk_trace == run.trace != run_seed(SEED, mutant=MUTANT).trace
+
+
+def test_a_missing_older_release_is_refused_with_its_name(path, tmp_path, capsys):
+    gone = str(tmp_path / "gone")
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"released": gone}))
+    for words in ["--replay", str(path)], ["--upgrade-from", gone]:
+        assert main(words) == 2
+        assert gone in capsys.readouterr().err
 
 
 @pytest.mark.usefixtures("_remembered")

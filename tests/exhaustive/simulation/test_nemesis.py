@@ -11,8 +11,8 @@ from kvraft_chaos.simulation.cluster.client_network import DELAY
 from kvraft_chaos.simulation.cluster.nemesis import (
     CLIENTS,
     WEIGHTS,
-    Fault,
     Nemesis,
+    PlannedFault,
     draw_plan,
     flip,
     guarded_spots,
@@ -49,7 +49,7 @@ def nemesis(world):
 
 
 def fault(kind, *nodes, seconds=1.0, amount=0.0):
-    return [Fault(0.0, kind, nodes or ("B", "A"), seconds, amount)]
+    return [PlannedFault(0.0, kind, nodes or ("B", "A"), seconds, amount)]
 
 
 def healed(world, nemesis):

@@ -8,7 +8,7 @@ from kvraft.problems import Code
 from kvraft.replica.outcomes import Answer
 from kvraft.storage.errors import DiskFull
 from kvraft_chaos.simulation.cluster.application import Bounds
-from kvraft_chaos.simulation.cluster.nemesis import SNAPSHOTS, Fault
+from kvraft_chaos.simulation.cluster.nemesis import SNAPSHOTS, PlannedFault
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runs import run_seed
@@ -142,7 +142,10 @@ def test_a_quota_fails_own_and_received_snapshots_without_stopping_the_node(worl
 @pytest.mark.usefixtures("_whole_runs")  # full disks are written so rarely that a hang shows late
 def test_random_clients_survive_disks_that_fill_and_hang():
     nodes = tuple("ABC")
-    plan = [Fault(0.0, "small_disk", nodes, 0.0, 400_000), Fault(6.0, "hung_disk", nodes, 9.0)]
+    plan = [
+        PlannedFault(0.0, "small_disk", nodes, 0.0, 400_000),
+        PlannedFault(6.0, "hung_disk", nodes, 9.0),
+    ]
     run = run_seed(1, workload=DISKS, plan=plan)
 
     assert run.violations == []
@@ -151,7 +154,7 @@ def test_random_clients_survive_disks_that_fill_and_hang():
 
 def test_a_node_that_the_final_healing_restarts_measures_its_small_disk(world):
     nemesis = DiskNemesis(world)
-    nemesis.schedule([Fault(0.0, "small_disk", ("B",), 0.0, SMALL_BYTES)])
+    nemesis.schedule([PlannedFault(0.0, "small_disk", ("B",), 0.0, SMALL_BYTES)])
     world.run(0.1)
     world["B"].crash(power=False)
 

@@ -18,8 +18,8 @@ from kvraft_chaos.simulation.clients.random_operations import (
     ACCOUNTS,
     DEPOSIT,
     Numbers,
+    RandomOperations,
     RunRecords,
-    Workload,
     draw_profile,
 )
 from kvraft_chaos.simulation.clients.watches import Bookmark, ClientWatch
@@ -67,7 +67,7 @@ class Clients:
         self._notebooks = {name: UnresolvedRequests() for name in CLIENTS}
         self._bookmarks = {name: Bookmark() for name in CLIENTS}
         self._watching: dict[str, ClientWatch] = {}
-        self._running: dict[str, Workload] = {}
+        self._running: dict[str, RandomOperations] = {}
         self._lock_notes = {name: (UnresolvedRequests(), UnreleasedLocks()) for name in CLIENTS}
         self._locking: dict[str, tuple[LockWorkload, MutationSender]] = {}
         self.crashes = 0
@@ -107,7 +107,7 @@ class Clients:
         sending = MutationSender(
             process, self.tally, self._notebooks[name], now=lambda: world.now, window=window
         )
-        workload = Workload(process, self._records, sending)
+        workload = RandomOperations(process, self._records, sending)
         self._running[name] = workload
         watching = ClientWatch(process, self.model, self._bookmarks[name], self._records.bounds)
         self._watching[name] = watching

@@ -494,7 +494,7 @@ class _Burst:
         self.over: Promise[None] = Promise()
 
 
-class Workload:
+class RandomOperations:
     """Runs the random operations of one client process."""
 
     def __init__(

@@ -21,7 +21,7 @@ from kvraft_chaos.simulation.runtime.randomness import RandomStream
 # All faults are removed at the end of the run, and the cluster must then recover.
 
 
-class Fault(NamedTuple):
+class PlannedFault(NamedTuple):
     """One planned fault. `seconds` is its duration, or 0 for an instantaneous fault."""
 
     time: float
@@ -108,11 +108,11 @@ SAME_NODE = 0.6
 """Probability that two closely spaced faults hit the same node."""
 
 
-def draw_plan(seed: int, names: Sequence[str], horizon: float) -> list[Fault]:
+def draw_plan(seed: int, names: Sequence[str], horizon: float) -> list[PlannedFault]:
     """Return the fault plan for a seed. All faults start within `horizon` seconds."""
     chance = RandomStream(seed, "faults")
     kinds = chance.mix(WEIGHTS)
-    plan: list[Fault] = []
+    plan: list[PlannedFault] = []
     pause = chance.pick(PAUSES)
     time, struck = chance.waiting_time(pause), ""
     while time < horizon:
@@ -125,7 +125,9 @@ def draw_plan(seed: int, names: Sequence[str], horizon: float) -> list[Fault]:
             nodes = [chance.pick(CLIENTS), struck]
         seconds = _draw(chance, _SECONDS.get(kind, _OTHER_SECONDS))
         amount = _draw(chance, _AMOUNT.get(kind, (0.0, 0.0)))
-        plan.append(Fault(round(time, 3), kind, tuple(nodes), round(seconds, 3), round(amount, 4)))
+        plan.append(
+            PlannedFault(round(time, 3), kind, tuple(nodes), round(seconds, 3), round(amount, 4))
+        )
         if chance.happens(AT_ONCE):
             time += chance.spread(*AT_ONCE_SECONDS)
             struck = struck if chance.happens(SAME_NODE) else ""
@@ -227,7 +229,7 @@ class Nemesis:
         self._stopping: set[Process] = set()
         self._is_over = False
 
-    def schedule(self, plan: Sequence[Fault]) -> None:
+    def schedule(self, plan: Sequence[PlannedFault]) -> None:
         """Schedule the plan's faults, with times relative to now."""
         for fault in plan:
             self._after(fault.time, partial(self._begin, fault))
@@ -262,15 +264,15 @@ class Nemesis:
         del name
         return UNLIMITED_BYTES
 
-    def _begin(self, fault: Fault) -> None:
+    def _begin(self, fault: PlannedFault) -> None:
         self._world.log.append(f"{self._world.now:9.4f} fault {fault}")
-        act: Callable[[Fault], None] = getattr(self, f"_{fault.kind}")
+        act: Callable[[PlannedFault], None] = getattr(self, f"_{fault.kind}")
         act(fault)
 
     def _after(self, seconds: float, action: Callable[[], object]) -> None:
         self._world.scheduler.after(seconds, action)
 
-    def _node(self, fault: Fault) -> SimulatedNode:
+    def _node(self, fault: PlannedFault) -> SimulatedNode:
         return self._world.nodes[fault.nodes[0]]
 
     def _crash(self, node: SimulatedNode, *, power: bool, keep: int = 0) -> None:
@@ -287,11 +289,11 @@ class Nemesis:
         if not node.start(crash_after_steps=steps):
             self._after(0.3, partial(self._start, node))
 
-    def _kill(self, fault: Fault) -> None:
+    def _kill(self, fault: PlannedFault) -> None:
         self._crash(self._node(fault), power=False, keep=int(fault.amount))
         self._after(fault.seconds, partial(self._start, self._node(fault)))
 
-    def _stop(self, fault: Fault) -> None:
+    def _stop(self, fault: PlannedFault) -> None:
         """Shut a node down as SIGTERM does: reject new requests, transfer leadership, finish
         pending requests, and exit.
         """
@@ -336,24 +338,24 @@ class Nemesis:
             node.post(partial(stop_services, node))
             self._world.scheduler.after(STOP_GRACE_SECONDS, leave)
 
-    def _power_loss(self, fault: Fault) -> None:
+    def _power_loss(self, fault: PlannedFault) -> None:
         self._crash(self._node(fault), power=True)
         self._after(fault.seconds, partial(self._start, self._node(fault)))
 
-    def _kill_all(self, fault: Fault) -> None:
+    def _kill_all(self, fault: PlannedFault) -> None:
         self._all(fault, power=False)
 
-    def _power_loss_all(self, fault: Fault) -> None:
+    def _power_loss_all(self, fault: PlannedFault) -> None:
         self._all(fault, power=True)
 
-    def _all(self, fault: Fault, *, power: bool) -> None:
+    def _all(self, fault: PlannedFault, *, power: bool) -> None:
         nodes = list(self._world.nodes.values())
         for position, node in enumerate(nodes):
             self._crash(node, power=power)
             pause = fault.seconds * (position + 1) / (2 * len(nodes))
             self._after(pause, partial(self._start, node))
 
-    def _pause(self, fault: Fault) -> None:
+    def _pause(self, fault: PlannedFault) -> None:
         node = self._node(fault)
         node.pause()
         self._after(fault.seconds, node.resume)
@@ -362,17 +364,17 @@ class Nemesis:
     # clients' leases.
     _suspend = _pause
 
-    def _clock_rate(self, fault: Fault) -> None:
+    def _clock_rate(self, fault: PlannedFault) -> None:
         clock = self._node(fault).clock
         clock.set_rate(fault.amount)
         self._after(fault.seconds, lambda: clock.set_rate(1.0))
 
-    def _transfer(self, fault: Fault) -> None:
+    def _transfer(self, fault: PlannedFault) -> None:
         leader = self._world.leader()
         if leader is not None:
             self._world.transfer(leader, fault.nodes[0])
 
-    def _slow_fsync(self, fault: Fault) -> None:
+    def _slow_fsync(self, fault: PlannedFault) -> None:
         speed = self._node(fault).speed
         speed.extra = fault.amount
 
@@ -381,7 +383,7 @@ class Nemesis:
 
         self._after(fault.seconds, end)
 
-    def _failed_fsync(self, fault: Fault) -> None:
+    def _failed_fsync(self, fault: PlannedFault) -> None:
         node = self._node(fault)
 
         def on_step(step: Step) -> None:
@@ -392,7 +394,7 @@ class Nemesis:
             node.disk.on_step = on_step
         self._after(fault.seconds, partial(self._start, node))
 
-    def _disk_full(self, fault: Fault) -> None:
+    def _disk_full(self, fault: PlannedFault) -> None:
         """Fill a node's disk. The node must then either reject writes that need space or exit."""
         disk = self._node(fault).disk
         disk.fill(left=int(fault.amount))
@@ -403,7 +405,7 @@ class Nemesis:
 
         self._after(fault.seconds, end)
 
-    def _bit_flip(self, fault: Fault) -> None:
+    def _bit_flip(self, fault: PlannedFault) -> None:
         """Flip a bit on disk, and check that the node refuses to start. The node later rejoins with
         an empty disk.
         """
@@ -430,13 +432,13 @@ class Nemesis:
         nodes = self._world.nodes.values()
         return all(n.process is not None and n.process.is_member() for n in nodes)
 
-    def _wipe_and_rejoin(self, fault: Fault) -> None:
+    def _wipe_and_rejoin(self, fault: PlannedFault) -> None:
         if self._may_lose_a_disk():
             self._lose_disk(self._node(fault))
             self._node(fault).rejoin = True
             self._after(fault.seconds, partial(self._start, self._node(fault)))
 
-    def _wipe_without_flag(self, fault: Fault) -> None:
+    def _wipe_without_flag(self, fault: PlannedFault) -> None:
         if self._may_lose_a_disk():
             node = self._node(fault)
             self._lose_disk(node)
@@ -446,7 +448,7 @@ class Nemesis:
             self._start(node)
             self._after(fault.seconds, partial(self._rejoin, node))
 
-    def _rejoin_in_lag(self, fault: Fault) -> None:
+    def _rejoin_in_lag(self, fault: PlannedFault) -> None:
         """Test that a lagging node and a node with an empty disk cannot form a quorum.
 
         First, isolate one node so that it lags. Then wipe a second node, and let it rejoin while it
@@ -487,39 +489,39 @@ class Nemesis:
             self._world.network.cut(*link)
             self._after(seconds, partial(self._world.network.heal, *link))
 
-    def _isolate(self, fault: Fault) -> None:
+    def _isolate(self, fault: PlannedFault) -> None:
         self._split(fault.nodes[:1], fault.seconds)
 
-    def _halves(self, fault: Fault) -> None:
+    def _halves(self, fault: PlannedFault) -> None:
         self._split(fault.nodes, fault.seconds)
 
     def _split(self, side: Sequence[str], seconds: float) -> None:
         links = self._world.network.links
         self._block([(a, b) for a, b in links if (a in side) != (b in side)], seconds)
 
-    def _cut_pair(self, fault: Fault) -> None:
+    def _cut_pair(self, fault: PlannedFault) -> None:
         a, b = fault.nodes
         self._block([(a, b), (b, a)], fault.seconds)
 
-    def _cut_one_way(self, fault: Fault) -> None:
+    def _cut_one_way(self, fault: PlannedFault) -> None:
         a, b = fault.nodes
         self._block([(a, b)], fault.seconds)
 
-    def _flap(self, fault: Fault) -> None:
+    def _flap(self, fault: PlannedFault) -> None:
         for number in range(int(fault.seconds / (2 * FLAP_SECONDS))):
             cut = fault._replace(seconds=FLAP_SECONDS)
             self._after(number * 2 * FLAP_SECONDS, partial(self._cut_pair, cut))
 
-    def _reset_pair(self, fault: Fault) -> None:
+    def _reset_pair(self, fault: PlannedFault) -> None:
         a, b = fault.nodes
         self._world.network.reset(a, b, keep=int(fault.amount))
         self._world.network.reset(b, a, keep=int(fault.amount))
 
-    def _reset_one_way(self, fault: Fault) -> None:
+    def _reset_one_way(self, fault: PlannedFault) -> None:
         a, b = fault.nodes
         self._world.network.reset(a, b, keep=int(fault.amount))
 
-    def _slow_link(self, fault: Fault) -> None:
+    def _slow_link(self, fault: PlannedFault) -> None:
         source, target = fault.nodes
         every = fault.seconds > WHOLE_SECONDS
         links = self._world.network.links
@@ -533,7 +535,7 @@ class Nemesis:
 
         self._after(fault.seconds, end)
 
-    def _snapshot_in_lag(self, fault: Fault) -> None:
+    def _snapshot_in_lag(self, fault: PlannedFault) -> None:
         """Isolate a node while the other nodes take snapshots and compact the log entries that it
         needs.
 
@@ -555,7 +557,7 @@ class Nemesis:
             self._after(fault.seconds * part, take)
         self._after(fault.seconds + fault.amount, start_again)
 
-    def _narrow_link(self, fault: Fault) -> None:
+    def _narrow_link(self, fault: PlannedFault) -> None:
         link = self._world.network.links[fault.nodes[0], fault.nodes[1]]
         link.bytes_per_second = fault.amount
 
@@ -564,20 +566,20 @@ class Nemesis:
 
         self._after(fault.seconds, end)
 
-    def _client_links(self, fault: Fault) -> list[ClientLink]:
+    def _client_links(self, fault: PlannedFault) -> list[ClientLink]:
         """Return the client's links that a fault affects, either to one node or to all nodes."""
         client, node = fault.nodes
         every = fault.seconds > WHOLE_CLIENT_SECONDS
         links = self._world.front.links
         return [links[a, b] for a, b in links if a == client and (every or b == node)]
 
-    def _client_crash(self, fault: Fault) -> None:
+    def _client_crash(self, fault: PlannedFault) -> None:
         self._world.front.crash_client(fault.nodes[0], fault.seconds)
 
-    def _client_reset(self, fault: Fault) -> None:
+    def _client_reset(self, fault: PlannedFault) -> None:
         self._world.front.reset(*fault.nodes)
 
-    def _client_cut(self, fault: Fault) -> None:
+    def _client_cut(self, fault: PlannedFault) -> None:
         for link in self._client_links(fault):
             link.cut = True
 
@@ -587,7 +589,7 @@ class Nemesis:
 
         self._after(fault.seconds, end)
 
-    def _client_loss(self, fault: Fault) -> None:
+    def _client_loss(self, fault: PlannedFault) -> None:
         for link in self._client_links(fault):
             link.loss = fault.amount
 
@@ -597,7 +599,7 @@ class Nemesis:
 
         self._after(fault.seconds, end)
 
-    def _client_slow(self, fault: Fault) -> None:
+    def _client_slow(self, fault: PlannedFault) -> None:
         for link in self._client_links(fault):
             link.delay = (0.0, fault.amount)
 

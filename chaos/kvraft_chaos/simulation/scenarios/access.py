@@ -23,7 +23,7 @@ from kvraft_chaos.simulation.clients.etcd.workload import LEASE_IDS
 from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients
 from kvraft_chaos.simulation.cluster.client_network import Answering
-from kvraft_chaos.simulation.cluster.nemesis import CLIENTS, Fault, draw_plan
+from kvraft_chaos.simulation.cluster.nemesis import CLIENTS, PlannedFault, draw_plan
 from kvraft_chaos.simulation.cluster.node import Settings, SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
@@ -215,7 +215,7 @@ class AccessCampaign(Campaign):
     """A run of `AccessClients` under the usual kinds of faults."""
 
     def __init__(
-        self, seed: int, size: int, switches: Switches, plan: list[Fault] | None = None
+        self, seed: int, size: int, switches: Switches, plan: list[PlannedFault] | None = None
     ) -> None:
         super().__init__(seed, size, switches, plan, ACCESS, horizon=HORIZON)
         self._quiet = QUIET

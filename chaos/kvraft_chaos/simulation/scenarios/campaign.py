@@ -19,7 +19,7 @@ from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients, with_history
 from kvraft_chaos.simulation.cluster.application import Bounds, Release
 from kvraft_chaos.simulation.cluster.invariants import Violation
-from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis, draw_plan
+from kvraft_chaos.simulation.cluster.nemesis import Nemesis, PlannedFault, draw_plan
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.cluster.rolling_upgrade import RollingUpgrade
 from kvraft_chaos.simulation.cluster.world import World
@@ -95,7 +95,7 @@ class Run:
     messages: int
     trace: int
     """Checksum of all delivered messages and their delivery times."""
-    plan: list[Fault]
+    plan: list[PlannedFault]
     log: list[str]
     workload: str | None = None
     """Name of the client workload, or None for the default random mix of operations."""
@@ -107,6 +107,10 @@ class Run:
     """How often each rare event, such as a learner promotion or a file repair, occurred in the
     run.
     """
+    liveness: bool = False
+    """Whether a minority of the nodes stayed faulty."""
+    released: Path | None = None
+    """Source directory of the older release from which the run upgraded the nodes."""
 
     def without_details(self) -> "Run":
         """Return a copy without the log and fault plan, to save memory when running many seeds."""
@@ -163,7 +167,7 @@ class Campaign:
         seed: int,
         size: int,
         switches: Switches,
-        plan: list[Fault] | None = None,
+        plan: list[PlannedFault] | None = None,
         workload: str | None = None,
         *,
         release: Release | None = None,

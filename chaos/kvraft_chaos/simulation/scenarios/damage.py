@@ -20,8 +20,8 @@ from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients
 from kvraft_chaos.simulation.cluster.nemesis import (
     CURRENT,
-    Fault,
     Nemesis,
+    PlannedFault,
     draw_plan,
     guarded_spots,
 )
@@ -59,7 +59,7 @@ SMALL_FILES: Final = (
 )
 
 
-def draw_damage(seed: int, names: list[str], horizon: float) -> list[Fault]:
+def draw_damage(seed: int, names: list[str], horizon: float) -> list[PlannedFault]:
     """Return the seed's normal fault plan, extended with faults that corrupt files on one or
     several nodes at a time.
     """
@@ -68,7 +68,7 @@ def draw_damage(seed: int, names: list[str], horizon: float) -> list[Fault]:
     time = chance.waiting_time(PAUSE)
     while time < horizon:
         nodes = chance.sample(names, chance.pick((1, 1, 2, len(names))))
-        plan.append(Fault(round(time, 3), chance.pick(KINDS), tuple(nodes), 0.0))
+        plan.append(PlannedFault(round(time, 3), chance.pick(KINDS), tuple(nodes), 0.0))
         time += chance.waiting_time(PAUSE)
     return sorted(plan)
 
@@ -100,7 +100,7 @@ class DamageNemesis(Nemesis):
         for node in self._world.nodes.values():
             self._start(node)
 
-    def _rot(self, fault: Fault) -> None:
+    def _rot(self, fault: PlannedFault) -> None:
         for name in fault.nodes:
             node = self._world.nodes[name]
             if node.process is None or not node.process.is_member():
@@ -160,7 +160,7 @@ class DamageCampaign(Campaign):
     """A simulation run with file corruption."""
 
     def __init__(
-        self, seed: int, size: int, switches: Switches, plan: list[Fault] | None = None
+        self, seed: int, size: int, switches: Switches, plan: list[PlannedFault] | None = None
     ) -> None:
         super().__init__(seed, size, switches, plan, DAMAGE)
         if plan is None:

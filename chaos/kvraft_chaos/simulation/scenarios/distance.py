@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.simulation.clients.lifecycle import Clients
-from kvraft_chaos.simulation.cluster.nemesis import Fault
+from kvraft_chaos.simulation.cluster.nemesis import PlannedFault
 from kvraft_chaos.simulation.cluster.node import Settings
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios.campaign import Campaign
@@ -22,7 +22,7 @@ SPREADS = (1.1, 1.5, 2.0)
 
 class DistanceCampaign(Campaign):
     def __init__(
-        self, seed: int, size: int, switches: Switches, plan: list[Fault] | None = None
+        self, seed: int, size: int, switches: Switches, plan: list[PlannedFault] | None = None
     ) -> None:
         super().__init__(seed, size, switches, plan, DISTANCE)
 

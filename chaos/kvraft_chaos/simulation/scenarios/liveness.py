@@ -9,7 +9,7 @@ from functools import partial
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients
-from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis, draw_plan
+from kvraft_chaos.simulation.cluster.nemesis import Nemesis, PlannedFault, draw_plan
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios import campaign
@@ -36,7 +36,7 @@ class LivenessCampaign(Campaign):
         seed: int,
         size: int,
         switches: Switches,
-        plan: list[Fault] | None = None,
+        plan: list[PlannedFault] | None = None,
         workload: str | None = None,
     ) -> None:
         super().__init__(seed, size, switches, plan, workload, horizon=campaign.HORIZON + ALONE)

@@ -13,7 +13,7 @@ from kvraft_chaos.simulation.checks.serving import ADMIN, INVALID, RECOVERY, Ser
 from kvraft_chaos.simulation.checks.serving_reads import BACKUP, ETCD_RANGE, GET, READS
 from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.cluster.handlers import application
-from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis
+from kvraft_chaos.simulation.cluster.nemesis import Nemesis, PlannedFault
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.scenarios import closed_cluster
@@ -171,7 +171,7 @@ class CatchUpNemesis(MemberNemesis):
     node while its peers are unreachable.
     """
 
-    def schedule(self, plan: Sequence[Fault]) -> None:
+    def schedule(self, plan: Sequence[PlannedFault]) -> None:
         super().schedule(plan)
         self._after(self._chance.waiting_time(REPLACE_S / 3), self._replace_disk)
 
@@ -185,7 +185,7 @@ class CatchUpNemesis(MemberNemesis):
             self._after(RETRY_S, self._replace_disk)
             return
         node = self._world[self._chance.pick(self._cluster.members)]
-        self._wipe_and_rejoin(Fault(0.0, "wipe_and_rejoin", (node.name,), 0.01))
+        self._wipe_and_rejoin(PlannedFault(0.0, "wipe_and_rejoin", (node.name,), 0.01))
         self._interrupt(node)
         self._after(self._chance.waiting_time(REPLACE_S), self._replace_disk)
 
@@ -225,7 +225,9 @@ class StrangersCampaign(MembersCampaign):
     credential keep sending reads.
     """
 
-    def __init__(self, seed: int, switches: Switches, plan: list[Fault] | None = None) -> None:
+    def __init__(
+        self, seed: int, switches: Switches, plan: list[PlannedFault] | None = None
+    ) -> None:
         super().__init__(seed, switches, plan, STRANGERS, HORIZON)
         world = self._world
         self._origin = origin = ORIGINS[seed % len(ORIGINS)]

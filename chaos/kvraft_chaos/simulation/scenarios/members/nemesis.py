@@ -15,7 +15,7 @@ from kvraft.core.format.commands import Outcome
 from kvraft.core.format.results import Refused
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft_chaos.simulation.cluster.application import PATIENCE as DEADLINE
-from kvraft_chaos.simulation.cluster.nemesis import Fault, Nemesis
+from kvraft_chaos.simulation.cluster.nemesis import Nemesis, PlannedFault
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.randomness import SHARES, RandomStream
@@ -72,7 +72,7 @@ class MemberNemesis(Nemesis):
         self._promotions = PromotionCheck(cluster)
 
     # -- faults
-    def schedule(self, plan: Sequence[Fault]) -> None:
+    def schedule(self, plan: Sequence[PlannedFault]) -> None:
         """Schedule the faults, and start the simulated operator."""
         super().schedule(plan)
         self._shares = {step: self._chance.pick(SHARES) for step in self._steps()}
@@ -92,7 +92,7 @@ class MemberNemesis(Nemesis):
 
         super()._after(seconds, due)
 
-    def _begin(self, fault: Fault) -> None:
+    def _begin(self, fault: PlannedFault) -> None:
         if self._is_over:  # the fault was postponed beyond the end of the run
             return
         used = sorted(self._cluster.in_use)
@@ -104,7 +104,7 @@ class MemberNemesis(Nemesis):
         nodes = tuple(next(names) if each in self._world.nodes else each for each in fault.nodes)
         super()._begin(fault._replace(nodes=nodes))
 
-    def _node(self, fault: Fault) -> SimulatedNode:
+    def _node(self, fault: PlannedFault) -> SimulatedNode:
         return self._machines[fault.nodes[0]]
 
     def _start(self, node: SimulatedNode) -> None:
@@ -149,7 +149,7 @@ class MemberNemesis(Nemesis):
         self._point_to_a_member(node)
         super()._rejoin(node)
 
-    def _wipe_without_flag(self, fault: Fault) -> None:
+    def _wipe_without_flag(self, fault: PlannedFault) -> None:
         """Erase the node's disk, and restart the node with `--rejoin`.
 
         In other kinds of run, this fault omits `--rejoin`. That is not possible here, because nodes
@@ -231,7 +231,7 @@ class MemberNemesis(Nemesis):
             return
         seconds, left = self._chance.between(1.0, 6.0), self._chance.pick(FREE_BYTES)
         self._world.shared.trace(f"{name} has {left} bytes free for {seconds:.1f} s")
-        self._disk_full(Fault(0.0, "disk_full", (name,), seconds, left))
+        self._disk_full(PlannedFault(0.0, "disk_full", (name,), seconds, left))
         self._promotions.note()
 
     def _remove(self) -> None:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from kvraft_chaos.simulation.cluster.nemesis import Fault
+from kvraft_chaos.simulation.cluster.nemesis import PlannedFault
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.disk import UNLIMITED_BYTES, SimulatedDisk
@@ -67,7 +67,9 @@ class OldMachineNemesis(MemberNemesis):
             return
         others = [self._world[name] for name in sorted(cluster.voters - {node.name})]
         if others and chance.happens(0.3):
-            self._kill(Fault(0.0, "kill", (chance.pick(others).name,), chance.between(0.5, 4.0)))
+            self._kill(
+                PlannedFault(0.0, "kill", (chance.pick(others).name,), chance.between(0.5, 4.0))
+            )
         self._crash(node, power=False)
         old = self._world.leave_behind(node.name, early or node.disk.copy_files())
         node.disk.capacity_bytes, node.wiped = UNLIMITED_BYTES, True

@@ -11,7 +11,7 @@ from functools import partial
 from kvraft.core.checks.members import replacing
 from kvraft.core.format.commands import Configure, Replacement
 from kvraft_chaos.simulation.cluster.application import PATIENCE as DEADLINE
-from kvraft_chaos.simulation.cluster.nemesis import Fault
+from kvraft_chaos.simulation.cluster.nemesis import PlannedFault
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.scenarios.members.cluster import Change, Cluster
 from kvraft_chaos.simulation.scenarios.members.nemesis import Request
@@ -101,7 +101,7 @@ class ReplacementNemesis(OldMachineNemesis):
         leader = self._world.leader()
         if not self._is_over and leader and recorded in self._cluster.listed.replacements:
             self._world.shared.count("leaders_crashed_in_replacements")
-            self._kill(Fault(0.0, "kill", (leader,), self._chance.between(0.05, 2.0)))
+            self._kill(PlannedFault(0.0, "kill", (leader,), self._chance.between(0.05, 2.0)))
 
     def _lose_new_disk(self, recorded: Replacement) -> None:
         """Erase the new member's disk, if the voters that will remain can tolerate that loss."""

@@ -11,7 +11,7 @@ from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients
 from kvraft_chaos.simulation.cluster.application import PATIENCE as DEADLINE
 from kvraft_chaos.simulation.cluster.handlers import application
-from kvraft_chaos.simulation.cluster.nemesis import CLIENTS, Fault, Nemesis
+from kvraft_chaos.simulation.cluster.nemesis import CLIENTS, Nemesis, PlannedFault
 from kvraft_chaos.simulation.cluster.node import Settings, SimulatedNode
 from kvraft_chaos.simulation.cluster.world import STEP, World
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
@@ -98,7 +98,7 @@ class MembersCampaign(Campaign):
         self,
         seed: int,
         switches: Switches,
-        plan: list[Fault] | None = None,
+        plan: list[PlannedFault] | None = None,
         workload: str = MEMBERS,
         horizon: float = LIGHT_HORIZON,
     ) -> None:
