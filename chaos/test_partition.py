@@ -3,6 +3,7 @@
 Each run has a new seed, which the progress messages show.
 """
 
+import asyncio
 import json
 import os
 import subprocess
@@ -10,17 +11,27 @@ import sys
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 
+import grpc
 import pytest
 
+from kvraft_chaos.cluster.observer import NodeError
+from kvraft_chaos.cluster.topology import around
 from kvraft_chaos.machine import ProcessReaper
 from kvraft_chaos.nemesis.plan import write_plan
 from kvraft_chaos.proxy.toxiproxy_client import find_binary, real_server
 from kvraft_chaos.run.quorum_calls import Fixture, quorum_calls
+from kvraft_chaos.run.sweeps import Sweep
 from kvraft_chaos.run_options import Request
+from kvraft_client import Client, Outcome
 from tests.harness.paths import ROOT
+from tests.harness.waiting import own_time
 
 BUGS = {"local-reads": "get", "minority-writes": "cas", "minority-leases": "grant"}
 """Each control, with the operation that its minority acknowledges."""
+REFUSAL_SECONDS = 6.0
+"""Without a quorum a node answers after an election timeout (1.1 s), unless the machine is busy."""
+WAIT_SECONDS = 20.0
+"""The callers' deadline. It is far longer, so that a hanging call differs from a refusal."""
 five_times = pytest.mark.usefixtures("_repetition")
 
 
@@ -83,6 +94,47 @@ def test_every_node_is_probed_and_minorities_refuse(run, tmp_path):
     refused = {it["f"] for it in probed if (it["error"] or "").startswith("NO_QUORUM")}
     assert refused >= {call.name for call in calls if not call.is_etcd}
     assert {it["f"] for it in probed} >= {call.name for call in calls}
+
+
+async def refusal(channel, call):
+    """Require that the node itself refuses a call promptly, and return the call's outcome."""
+    start = own_time()
+    with pytest.raises(NodeError) as caught:
+        await call.send(channel, (), WAIT_SECONDS)
+    assert own_time() - start <= REFUSAL_SECONDS, call.name
+    assert caught.value.failure.reason is not None, call.name
+    return caught.value.outcome
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("refuses_connections", [False, True])
+async def test_an_isolated_leader_refuses_promptly_and_its_lease_survives(
+    cluster, refuses_connections
+):
+    leader = cluster.wait_for_leader()
+    links = [cluster.link(name) for name in around(leader)]
+    async with grpc.aio.insecure_channel(cluster.endpoint(leader)) as channel:
+        sweep = Sweep(leader, channel)
+        await sweep.prepare()
+        names = "KV.Get", "KV.CompareAndSet", "Lease.Grant", "Lease.KeepAlive"
+        calls = [sweep.calls[name] for name in names]
+        for link in links:
+            if refuses_connections:
+                cluster.proxies.set_enabled(link, enabled=False)
+            else:
+                cluster.proxies.cut_silent(link)
+
+        outcomes = await asyncio.gather(*(refusal(channel, call) for call in calls))
+        assert outcomes[0] is Outcome.NOT_APPLIED
+        cluster.wait_for_leader([name for name in cluster.names if name != leader])
+        cluster.wait(lambda: cluster.leader([leader]) is None, WAIT_SECONDS, "it steps down")
+        # The old leader now proposes nothing, so no outcome is unknown.
+        outcomes = await asyncio.gather(*(refusal(channel, call) for call in calls))
+        assert set(outcomes) == {Outcome.NOT_APPLIED}
+
+        cluster.proxies.heal(*links)
+        with Client(cluster.endpoint(leader), timeout=WAIT_SECONDS) as kv:
+            assert kv.leases.keep_alive(calls[-1].fields["lease_id"]).ttl > 0
 
 
 @pytest.mark.long
