@@ -134,7 +134,7 @@ async def test_an_isolated_leader_refuses_promptly_and_its_lease_survives(
 
         cluster.proxies.heal(*links)
         with Client(cluster.endpoint(leader), timeout=WAIT_SECONDS) as kv:
-            assert kv.leases.keep_alive(calls[-1].fields["lease_id"]).ttl > 0
+            assert kv.leases.keep_alive(calls[-1].fields["lease_id"]).ttl_ms > 0
 
 
 @pytest.mark.long
