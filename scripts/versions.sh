@@ -35,6 +35,11 @@ tests/unit/cli/test_cli_help.py
 tests/unit/cli/test_cli_tls_variables.py
 tests/unit/cli/test_cli_users_text.py
 "
+# The chaos harness opens gRPC channels of its own: a partition test, and the fixture `kvraft_cluster`.
+of_chaos="
+chaos/test_partition.py::test_every_node_is_probed_and_minorities_refuse
+tests/integration/testing_tools/test_plugin.py::test_each_documented_method_has_its_effect
+"
 # The environments that the manual names: gevent, APScheduler, Celery, OpenTelemetry, and the web frameworks and servers.
 web_servers=tests/frameworks/test_middleware_servers.py::test_a_request_is_handled_once_wherever_its_connection_is_cut
 of_frameworks="
@@ -129,6 +134,8 @@ install "$first" oldest -e '.[frameworks]' -c build/versions/oldest.txt
 export KVRAFT_OTHER_PYTHON="$PWD/build/versions/python$last-newest/bin/python"
 # shellcheck disable=SC2086
 check $of_libraries $of_frameworks tests/exhaustive/simulation/test_other_python.py -k 'not gunicorn-asgi'  # a later worker class
+# shellcheck disable=SC2086
+run_tests -n 0 $of_chaos  # alone, because a busy machine makes the verdict unknown
 echo "== one cluster with the oldest and the newest Python"
 "$KVRAFT_OTHER_PYTHON" -m tests.support.processes.two_pythons "$PWD/$python" || failed "the cluster of two Pythons"
 

@@ -67,12 +67,18 @@ class NodeStatus:
 
 
 class NodeClient:
-    """A dedicated connection to one node, without retries. It is not thread-safe."""
+    """A dedicated connection to one node, without retries.
+
+    A channel that has lost its connection is replaced. Before version 1.80, grpcio advances a
+    reconnection only while a call waits, and no call waits on such a channel.
+    """
 
     def __init__(self, node: str, endpoint: str, access: Access = PLAIN) -> None:
         self.node = node
         self._endpoint = endpoint
-        self._channel = access.channel(endpoint, CHANNEL_OPTIONS)
+        self._open = partial(access.channel, endpoint, CHANNEL_OPTIONS)
+        self._idle = [self._open()]
+        """The channels without a call. A channel is never closed under another thread's call."""
         self._metadata = access.metadata
 
     def get(self, key: str, timeout_s: float) -> dict[str, Any]:
@@ -103,7 +109,7 @@ class NodeClient:
     def keep_alive(self, lease_id: int, timeout_s: float) -> int:
         """Renew a lease on a new stream. Return its TTL in ms, or 0 if it no longer exists."""
         method = rpc.KEEP_ALIVE
-        call = self._channel.stream_stream(
+        call = self._idle[0].stream_stream(
             method.path,
             request_serializer=method.request.SerializeToString,
             response_deserializer=method.response.FromString,
@@ -139,7 +145,8 @@ class NodeClient:
         return {each.node: each.digest for each in answer.hashes}, list(answer.missing)
 
     def close(self) -> None:
-        self._channel.close()
+        while self._idle:
+            self._idle.pop().close()
 
     def __enter__(self) -> Self:
         return self
@@ -148,7 +155,11 @@ class NodeClient:
         self.close()
 
     def _unary(self, method: rpc.Method[Any, Any], request: Any, timeout_s: float) -> Any:
-        call = self._channel.unary_unary(
+        try:
+            channel = self._idle.pop()
+        except IndexError:
+            channel = self._open()
+        call = channel.unary_unary(
             method.path,
             request_serializer=method.request.SerializeToString,
             response_deserializer=method.response.FromString,
@@ -156,7 +167,13 @@ class NodeClient:
         try:
             return call(request, timeout=timeout_s, metadata=self._metadata)
         except grpc.RpcError as error:
-            raise self._error(error, method.effect) from error
+            failed = self._error(error, method.effect)
+            if failed.failure.code == "UNAVAILABLE" and failed.failure.reason is None:
+                channel.close()
+                channel = self._open()  # it connects at its first call
+            raise failed from error
+        finally:
+            self._idle.append(channel)
 
     def _error(self, error: grpc.RpcError, effect: Effect) -> NodeError:
         return NodeError(failure_from(error, self._endpoint, sent=True), effect)

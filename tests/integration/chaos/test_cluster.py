@@ -10,7 +10,7 @@ import pytest
 from kvraft import config
 from kvraft.cli.process_status import PROCESSES, status_of
 from kvraft_chaos.cluster.local import ChaosCluster
-from kvraft_chaos.cluster.observer import ClusterError
+from kvraft_chaos.cluster.observer import ClusterError, NodeClient, NodeError
 from kvraft_chaos.cluster.topology import NODES, around, client_link, peer_link, peer_links
 from kvraft_chaos.machine import EPHEMERAL, free_ports
 from kvraft_chaos.proxy.toxiproxy_client import ProxySpec, ToxiproxyError, embedded_server
@@ -64,6 +64,16 @@ def test_ports_are_distinct_free_and_not_the_kernels_own():
 def test_a_refusal_of_the_toxiproxy_server_is_quoted(proxies):
     with pytest.raises(ToxiproxyError, match=r'DELETE /proxies/none: \{"error": "proxy not found"'):
         proxies.delete("none")
+
+
+def test_a_client_connects_again_at_the_call_after_a_refusal():
+    """Older releases of grpcio never finish the reconnection that they begin by themselves."""
+    (port,) = free_ports(1)
+    with NodeClient("n1", f"127.0.0.1:{port}") as client:
+        with pytest.raises(NodeError, match="UNAVAILABLE"):
+            client.status(30)
+        with socket.create_server(("127.0.0.1", port)), pytest.raises(NodeError, match="DEADLINE"):
+            client.status(0.05)  # it waits for the silent server, instead of failing at once
 
 
 def test_isolating_a_node_cuts_its_four_links():
