@@ -10,6 +10,8 @@ from random import Random
 from typing import Any, Self
 from urllib.parse import unquote
 
+import h11
+
 from kvraft_chaos.toxiproxy.proxy import Proxy
 from kvraft_chaos.toxiproxy.toxics import (
     ApiError,
@@ -23,7 +25,7 @@ from kvraft_chaos.toxiproxy.toxics import (
     text,
 )
 
-# -- The part of HTTP/1.1 that the API needs: small requests, one after another
+# -- HTTP/1.1: small requests, one after another
 
 
 HEAD_BYTES = 64 << 10
@@ -47,65 +49,56 @@ class Response:
     body: Any = None
 
 
-class MalformedRequestError(Exception):
-    """The request is malformed or unsupported. `status` is the HTTP status to respond with."""
-
-    def __init__(self, status: int) -> None:
-        super().__init__(HTTPStatus(status).phrase)
-        self.status = status
-
-
 Answer = Callable[[Request], Awaitable[Response]]
 
 
-async def read_request(reader: asyncio.StreamReader) -> Request | None:
+async def read_request(
+    http: h11.Connection, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> Request | None:
     """Read the next request, or return None if the client has closed the connection."""
-    try:
-        head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
-    except asyncio.IncompleteReadError:
-        return None
-    except asyncio.LimitOverrunError:
-        raise MalformedRequestError(431) from None
-    start, *lines = head.rstrip("\r\n").split("\r\n")
-    words = start.split(" ")
-    if len(words) != 3 or not words[2].startswith("HTTP/1."):
-        raise MalformedRequestError(400)
-    pairs = (line.partition(":") for line in lines)
-    headers = {name.strip().lower(): value.strip() for name, _, value in pairs}
-    if "transfer-encoding" in headers:
-        raise MalformedRequestError(501)
-    length = headers.get("content-length", "0")
-    if not length.isdecimal():
-        raise MalformedRequestError(400)
-    if int(length) > BODY_BYTES:
-        raise MalformedRequestError(413)
-    body = await reader.readexactly(int(length))
-    return Request(words[0], words[1].partition("?")[0], headers, body)
+    body = b""
+    while not isinstance(event := http.next_event(), h11.EndOfMessage):
+        if isinstance(event, h11.ConnectionClosed):
+            return None
+        if isinstance(event, h11.Request):
+            head = event
+        elif isinstance(event, h11.Data):
+            body += event.data
+            if len(body) > BODY_BYTES:
+                raise h11.RemoteProtocolError("the body is too large", error_status_hint=413)
+        else:
+            if http.they_are_waiting_for_100_continue:
+                writer.write(http.send(h11.InformationalResponse(status_code=100, headers=[])))
+            http.receive_data(await reader.read(HEAD_BYTES))
+    headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+    return Request(head.method.decode(), head.target.decode().partition("?")[0], headers, body)
 
 
-def encode_response(response: Response) -> bytes:
+def encode_response(http: h11.Connection, response: Response, method: str = "") -> bytes:
     body = b"" if response.body is None else json.dumps(response.body).encode()
-    phrase = HTTPStatus(response.status).phrase
-    head = f"HTTP/1.1 {response.status} {phrase}\r\nContent-Type: application/json\r\n"
-    if response.status != HTTPStatus.NO_CONTENT:
-        head += f"Content-Length: {len(body)}\r\n"
-    return head.encode() + b"\r\n" + body
+    status, headers = HTTPStatus(response.status), [("Content-Type", "application/json")]
+    if status != HTTPStatus.NO_CONTENT:
+        headers.append(("Content-Length", str(len(body))))
+    head = http.send(h11.Response(status_code=status, reason=status.phrase, headers=headers))
+    data = http.send(h11.Data(data=b"" if method == "HEAD" else body))
+    return head + data + http.send(h11.EndOfMessage())
 
 
 async def converse(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, answer: Answer
 ) -> None:
     """Answer the requests of one connection until either side closes it."""
+    http = h11.Connection(h11.SERVER, HEAD_BYTES)
     try:
-        while (request := await read_request(reader)) is not None:
-            writer.write(encode_response(await answer(request)))
+        while (request := await read_request(http, reader, writer)) is not None:
+            writer.write(encode_response(http, await answer(request), request.method))
             await writer.drain()
-            if request.headers.get("connection", "").lower() == "close":
+            if http.our_state is h11.MUST_CLOSE:
                 break
-    except MalformedRequestError as error:
-        body = {"error": str(error), "status": error.status}
-        writer.write(encode_response(Response(error.status, body)))
-    except (ConnectionError, asyncio.IncompleteReadError):
+            http.start_next_cycle()
+    except h11.RemoteProtocolError as error:
+        writer.write(encode_response(http, Response(error.error_status_hint)))
+    except ConnectionError:
         pass  # the client disconnected in the middle of a request
     finally:
         writer.close()
@@ -287,8 +280,14 @@ class Api:
 
 
 def decode(request: Request) -> Any:
+    """Read the first JSON value as Go does: names have any letter case, and null sets nothing."""
+
+    def fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        return {name.casefold(): value for name, value in pairs if value is not None}
+
+    body = request.body.decode(errors="replace").lstrip()
     try:
-        return json.loads(request.body)
+        return json.JSONDecoder(object_pairs_hook=fields).raw_decode(body)[0]
     except ValueError as error:
         raise bad_body(str(error)) from error
 
@@ -321,7 +320,7 @@ async def serve(
         finally:
             writers.discard(writer)
 
-    server = await asyncio.start_server(client, host, port, limit=HEAD_BYTES)
+    server = await asyncio.start_server(client, host, port)
     started(server.sockets[0].getsockname()[1])
     try:
         await stop.wait()

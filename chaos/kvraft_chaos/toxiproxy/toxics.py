@@ -48,16 +48,21 @@ class Toxic:
 
     name: str
     type: str
-    stream: Stream
+    given_stream: str
+    """The stream in the letter case of the request, which responses repeat."""
     toxicity: float
     attributes: dict[str, int] = field(default_factory=dict)
+
+    @property
+    def stream(self) -> Stream:
+        return cast("Stream", self.given_stream.lower())
 
     def as_json(self) -> dict[str, Any]:
         return {
             "attributes": dict(self.attributes),
             "name": self.name,
             "type": self.type,
-            "stream": self.stream,
+            "stream": self.given_stream,
             "toxicity": self.toxicity,
         }
 
@@ -73,27 +78,21 @@ def json_object(body: Any) -> dict[str, Any]:
 
 
 def text(body: dict[str, Any], name: str, default: str) -> str:
-    value = body.get(name)
-    if value is None:
-        return default
+    value = body.get(name, default)
     if not isinstance(value, str):
         raise bad_body(f"{name} must be a string, not {value!r}")
     return value
 
 
 def flag(body: dict[str, Any], name: str, *, default: bool) -> bool:
-    value = body.get(name)
-    if value is None:
-        return default
+    value = body.get(name, default)
     if not isinstance(value, bool):
         raise bad_body(f"{name} must be true or false, not {value!r}")
     return value
 
 
 def number(body: dict[str, Any], name: str, default: float) -> float:
-    value = body.get(name)
-    if value is None:
-        return default
+    value = body.get(name, default)
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise bad_body(f"{name} must be a number, not {value!r}")
     return float(value)
@@ -104,30 +103,26 @@ def merged_attributes(toxic_type: str, body: dict[str, Any], old: dict[str, int]
 
     Unknown attribute names are ignored, as in Toxiproxy.
     """
-    given = json_object(body.get("attributes") or {})
-    merged = {name: old.get(name, 0) for name in ATTRIBUTES[toxic_type]}
-    for name in merged:
-        value = given.get(name)
-        if value is None:
-            continue
+    given = json_object(body.get("attributes", {}))
+    merged = {name: given.get(name, old.get(name, 0)) for name in ATTRIBUTES[toxic_type]}
+    for name, value in merged.items():
         if isinstance(value, bool) or not isinstance(value, int) or abs(value) > INT64_MAX:
             raise bad_body(f"attribute {name} must be an int64, not {value!r}")
-        merged[name] = value
     return merged
 
 
 def parse_toxic(body: Any) -> Toxic:
     given = json_object(body)
     toxic_type = text(given, "type", "")
-    stream = text(given, "stream", "downstream").lower()
+    stream = text(given, "stream", "downstream")
     toxicity = number(given, "toxicity", 1.0)
-    if stream not in ("upstream", "downstream"):
+    if stream.lower() not in ("upstream", "downstream"):
         raise ApiError("stream was invalid, can be either upstream or downstream", 400)
     name = text(given, "name", "") or f"{toxic_type}_{stream}"
     if toxic_type not in ATTRIBUTES:
         raise ApiError("invalid toxic type", 400)
     attributes = merged_attributes(toxic_type, given, {})
-    return Toxic(name, toxic_type, cast("Stream", stream), toxicity, attributes)
+    return Toxic(name, toxic_type, stream, toxicity, attributes)
 
 
 # -- Toxics as stages of a pipe: each receives chunks and passes some on

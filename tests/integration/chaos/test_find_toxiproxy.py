@@ -14,7 +14,7 @@ from kvraft_chaos.proxy.toxiproxy_client import (
     find_binary,
     found_server,
 )
-from kvraft_chaos.toxiproxy.server import EmbeddedToxiproxy
+from kvraft_chaos.toxiproxy.server import BODY_BYTES, HEAD_BYTES, EmbeddedToxiproxy
 from tests.harness.commands import captured
 from tests.harness.waiting import until
 
@@ -130,16 +130,20 @@ def test_the_foreground_server_says_where_it_is_and_ends_on_sigterm():
         assert process.wait(10) == 0
 
 
+POST = b"POST /proxies HTTP/1.1\r\nHost: h\r\n"
+
+
 @pytest.mark.parametrize(
     ("sent", "status"),
     [
         (b"nonsense\r\n\r\n", b"400"),
         (b"GET / HTTP/1.1\r\nContent-Length: x\r\n\r\n", b"400"),
-        (b"POST /proxies HTTP/1.1\r\nContent-Length: 99999999\r\n\r\n", b"413"),
-        (b"POST /proxies HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n", b"501"),
-        (b"GET /" + b"x" * 100_000, b"431"),
-        (b"POST /proxies HTTP/1.1\r\nContent-Length: 3\r\n\r\n{]}", b"400"),
+        (POST + b"Content-Length: 99999999\r\n\r\n" + b" " * (BODY_BYTES + 1), b"413"),
+        (POST + b"Transfer-Encoding: gzip\r\n\r\n", b"501"),
+        (b"GET /".ljust(HEAD_BYTES + 1, b"x"), b"431"),
+        (POST + b"Content-Length: 3\r\n\r\n{]}", b"400"),
     ],
+    ids=lambda data: repr(data[:70]),
 )
 def test_malformed_requests_are_answered_and_the_server_goes_on(sent, status):
     with EmbeddedToxiproxy() as server:

@@ -1,5 +1,7 @@
 """The HTTP API, held against both servers: paths, bodies, errors and statuses."""
 
+import json
+
 import pytest
 import requests
 
@@ -134,6 +136,58 @@ def test_a_bad_request_says_so(proxies, upstream, method, path, body, status, wo
     proxies.delete("here")
 
 
+@pytest.mark.parametrize("spelled", [str.title, str.upper])
+def test_field_names_have_any_letter_case_and_values_keep_theirs(proxies, upstream, spelled):
+    def post(path, body):
+        renamed = json.loads(
+            json.dumps(body), object_hook=lambda it: {spelled(name): it[name] for name in it}
+        )
+        assert call(proxies, "POST", path, renamed).ok
+        return proxies.show("East")
+
+    link = {"name": "East", "listen": "127.0.0.1:0", "upstream": upstream.address}
+    assert not post("/proxies", link | {"enabled": False})["enabled"]
+    proxies.delete("East")
+    assert post("/populate", [link])["enabled"]
+    toxic = {"type": "latency", "stream": "UpStream", "toxicity": 0, "attributes": {"latency": 7}}
+    post("/proxies/East/toxics", toxic)
+    shown = post("/proxies/East/toxics/latency_UpStream", {"attributes": {"jitter": 3}})
+    changed = {"name": "latency_UpStream", "attributes": {"latency": 7, "jitter": 3}}
+    assert shown["toxics"] == [toxic | changed]
+    with connect(shown["listen"]) as sock:
+        assert echo(sock, b"one") == b"one"
+        post("/proxies/East/toxics", {"type": "limit_data", "stream": "UPSTREAM"})
+        sock.sendall(b"two")
+        assert ended(sock) != "open"
+    assert not post("/proxies/East", {"enabled": False})["enabled"]
+    proxies.delete("East")
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        b'{"enabled": true, "Enabled": false}',
+        b'{"Enabled": false, "enabled": null}',
+        b' \n{"enabled": false} {"enabled": true}',
+    ],
+)
+def test_the_last_value_in_the_first_object_counts(proxies, upstream, body):
+    name, _ = proxied(proxies, upstream)
+    assert call(proxies, "POST", f"/proxies/{name}", data=body).json()["enabled"] is False
+
+
+def test_a_body_may_be_chunked_and_wait_for_permission(proxies, upstream):
+    """The HTTP clients of .NET do both."""
+    name, _ = proxied(proxies, upstream)
+    head = f"POST /proxies/{name} HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\n"
+    with connect(proxies.url.removeprefix("http://")) as sock:
+        sock.sendall(f"{head}Transfer-Encoding: chunked\r\n\r\n".encode())
+        assert sock.recv(1_000).startswith(b"HTTP/1.1 100")
+        sock.sendall(b'a\r\n{"enabled"\r\n7\r\n:false}\r\n0\r\n\r\n')
+        assert sock.recv(1_000).startswith(b"HTTP/1.1 200")
+    assert not proxies.show(name)["enabled"]
+
+
 def test_the_same_toxic_twice_is_a_conflict(proxies, upstream):
     name, _ = proxied(proxies, upstream)
     for status in (200, 409):
@@ -155,6 +209,7 @@ def test_a_port_in_use_is_a_server_error_and_makes_no_proxy(proxies, upstream):
 
 def test_unknown_paths_methods_and_browsers_are_refused(proxies):
     assert call(proxies, "GET", "/nothing").status_code == 404
+    assert call(proxies, "HEAD", "/nothing").status_code == 404
     assert call(proxies, "DELETE", "/proxies").status_code == 405
     browser = {"User-Agent": "Mozilla/5.0"}
     assert call(proxies, "GET", "/proxies", headers=browser).status_code == 403
