@@ -115,6 +115,22 @@ def test_another_python_is_not_taken_than_the_one_that_was_named(checkout: Path)
     assert "3.11 or newer is needed, but was not found at /nowhere/python" in found.stderr
 
 
+@pytest.mark.parametrize("name", ["python3.11", "python3.15", "python3.42", "python"])
+def test_a_new_python_is_found_beside_an_old_default(checkout: Path, name: str) -> None:
+    folder = checkout.parent / "some programs"
+    folder.mkdir()
+    for tool in ("sh", "dirname", "cat", "cksum", "tr", "mkdir", "cp", "tee", "sed"):
+        (folder / tool).symlink_to(str(shutil.which(tool)))
+    new = PRETENDER.replace("--version*)", "-c*) echo fits ;;\n--version*)")
+    old, other = "#!/bin/sh\nexit 1\n", "#!/bin/sh\necho best\n"
+    programs = {"python3": old, "python3.10": old, "python3.15-config": other, name: new}
+    for program, text in programs.items():
+        (folder / program).write_text(text)
+        (folder / program).chmod(0o755)
+    found = captured(["sh", "scripts/bootstrap.sh", "dev"], cwd=checkout, env={"PATH": str(folder)})
+    assert "creating .venv with Python 3.99" in found.stdout, found.stderr
+
+
 @pytest.mark.parametrize("has_environment", [False, True])
 def test_an_old_python_is_named_as_the_cause(checkout: Path, has_environment: bool) -> None:
     python = checkout.parent / "python"
@@ -204,7 +220,12 @@ def test_the_oldest_and_the_newest_versions_are_tested(
 
     asked = [line.split() for line in (checkout / "asked").read_text().splitlines()]
     tested = [Path(words[0]).parts[-3] for words in asked if words[2] == "pytest"]
-    assert tested == ["python3.14-newest", "python3.13-newest", *["python3.12-oldest"] * 3]
+    assert tested == ["python3.14-newest", "python3.13-newest", *["python3.12-oldest"] * 4]
+    oldest_runs = " ".join(" ".join(it) for it in asked if "-oldest/" in it[0])
+    assert ("chaos/test_partition.py" in oldest_runs, "test_plugin.py" in oldest_runs) == (
+        True,
+        True,
+    )
     bound = [Path(it[it.index("--python") + 1]).parts[-3] for it in asked if "-c" in it]
     assert set(bound) == {"python3.12-oldest"}
     oldest = checkout / "build" / "versions" / "oldest.txt"
