@@ -47,7 +47,7 @@ class PeerStatus:
         match_index: The highest log index known to be replicated on the peer.
         contact_age_ms: Milliseconds since the last contact with the peer, or None if unknown.
         problems: The text of each of `warnings`.
-        warnings: The warnings that the peer has reported to the node.
+        warnings: The warnings that the peer has reported to the node in the last 3 seconds.
     """
 
     name: str

@@ -155,7 +155,9 @@ def _fill_histogram(into: cluster_pb2.Histogram, counted: Counted) -> None:
 
 
 SILENT_MS: Final = 3_000
-"""A connected member is listed as unreachable if it has been silent for this long."""
+"""A connected member is listed as unreachable if it has been silent for this long. Its last
+warnings are then outdated, and the status omits them. Members report every second.
+"""
 
 
 def reachable(status: NodeStatus) -> set[str]:
@@ -269,13 +271,14 @@ class ClusterService:
         )
         for peer in seen.peers:
             age_ms, report = status.heard.get(peer.name, (None, Report()))
+            problems = report.problems if age_ms is not None and age_ms <= SILENT_MS else ()
             response.peers.add(
                 name=peer.name,
                 connected=peer.connected,
                 match_index=peer.match_index,
                 contact_age_ms=age_ms if peer.contact_age_ms is None else peer.contact_age_ms,
-                problems=map(str, report.problems),
-                warnings=map(_warning, report.problems),
+                problems=map(str, problems),
+                warnings=map(_warning, problems),
             )
         return self._with_header(response)
 

@@ -182,6 +182,7 @@ def test_the_others_tell_what_is_wrong_with_a_node_that_no_client_reaches():
     nodes = [
         NodeStatus("10.0.0.1:4379", error="refused"),
         NodeStatus("10.0.0.2:4379", name="n2", peers=heard),
+        NodeStatus("10.0.0.4:4379", name="n4", peers=(PeerStatus("n1", True, 0, 9_000, ()),)),
     ]
     assert [*named_problems(nodes)] == [f"n1: {lost}"]
 

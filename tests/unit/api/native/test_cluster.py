@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import count
 
@@ -11,15 +12,17 @@ import pytest
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution.gateway import future_of
-from kvraft.api.native.cluster import STATUS_SHARED_S, ClusterService, HostStatus
+from kvraft.api.native.cluster import SILENT_MS, STATUS_SHARED_S, ClusterService, HostStatus
 from kvraft.api.services import Services
 from kvraft.core.format.commands import Member, MemberDisk, Outcome, Reason, Upgrade
 from kvraft.core.format.limits import ApplyLimits, RequestLimits
 from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.core.machine import StateMachine
 from kvraft.replica.backup_views import BackupView
+from kvraft.replica.cluster.reports import PeerReport
 from kvraft.replica.interface import StateHash
 from kvraft.replica.outcomes import RequestFailure
+from kvraft.replica.peer_messages import Report
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2
 from tests.harness.waiting import eventually
 from tests.support.core.states import install
@@ -76,6 +79,15 @@ async def test_status_shows_everything_and_needs_no_quorum(wire: Wire) -> None:
         upgrade_waits_for=["n3 runs kvraft 0.1.0"],
     )
     assert wire.node.barriers == []
+
+
+@pytest.mark.parametrize(("age_ms", "shown"), [(SILENT_MS, 1), (SILENT_MS + 1, 0)])
+async def test_status_omits_the_warnings_of_a_silent_peer(wire: Wire, age_ms, shown) -> None:
+    heard = {"n2": PeerReport(age_ms, Report(problems=(DISK_LOW,)))}
+    status = replace(wire.node.status(), heard=heard)
+    wire.node.status = lambda: status
+    peer = (await wire.cluster.Status(cluster_pb2.StatusRequest())).peers[0]
+    assert (peer.connected, len(peer.problems), len(peer.warnings)) == (True, shown, shown)
 
 
 async def test_status_without_a_leader_leaves_it_unset(wire: Wire) -> None:
