@@ -107,7 +107,7 @@ def start(
         if restore is None and (backup := local_cluster.unfinished_restore(directory)) is not None:
             typer.echo(f"resuming the unfinished restore from {printable(str(backup))}", err=True)
         label = f"starting {len(cluster.nodes)} nodes in {printable(str(cluster.directory))}"
-        with spinner(label), local_cluster.claimed(cluster):
+        with _reporting_stopped(cluster), spinner(label), local_cluster.claimed(cluster):
             # Another command may have started or stopped the proxies while this one waited.
             cluster = local_cluster.describe(directory, nodes, base_port)
             running = cluster.running_nodes()
@@ -132,6 +132,26 @@ def start(
             )
 
 
+@contextmanager
+def _reporting_stopped(cluster: LocalCluster) -> Iterator[None]:
+    """Name the stopped nodes after Ctrl-C, and after a failure that has cost running nodes."""
+
+    def report(cause: str, nodes: Sequence[LocalNode]) -> None:
+        if names := ", ".join(node.name for node in nodes if node.pid() is None):
+            told = f"{cause}, and has left {names} stopped; the data stays for the next start"
+            typer.echo(f"kvraft cluster: {told}", err=True)
+
+    running = cluster.running_nodes()
+    try:
+        yield
+    except KeyboardInterrupt:
+        report("the start was interrupted", cluster.nodes)
+        raise
+    except (ClusterError, OSError):
+        report("the start failed", running)
+        raise
+
+
 def _start(
     cluster: LocalCluster, backup: Path | None, rejoin: Sequence[str], *, proxied: bool
 ) -> tuple[LocalCluster, list[LocalProcess], list[str]]:
@@ -153,7 +173,8 @@ def _start(
                 )
             cluster = stack.enter_context(local_proxy.starting(cluster))
             cut = local_proxy.faults(cluster).cut
-            local_cluster.stop(unproxied)
+            with local_cluster.stopped_on_failure(unproxied):  # after Ctrl-C, await their exit
+                local_cluster.stop(unproxied)
         if backup is None:
             started = local_cluster.start(cluster, rejoin=rejoin, http=True)
         else:
@@ -235,11 +256,12 @@ def partition(
         typer.echo(f"\nto heal: {printable(cluster.command('heal'))}")
 
 
-@app.local_command("heal", "kvraft cluster heal")
-def heal(directory: Directory = DEFAULT_DIRECTORY) -> None:
+@app.reporting_command("heal", "kvraft cluster heal")
+def heal(directory: Directory = DEFAULT_DIRECTORY, *, as_json: bool) -> None:
     """Restore all links of a proxied cluster, and wait until the nodes follow one leader.
 
     The command also removes the faults that other programs have added through Toxiproxy's API.
+    `-o json` prints the `healed_links`, and the reunited `cluster` like a side of a partition.
     """
     with _reporting_errors():
         cluster = _existing(directory)
@@ -248,6 +270,9 @@ def heal(directory: Directory = DEFAULT_DIRECTORY) -> None:
 
         with spinner("healing"), local_cluster.claimed(cluster):
             links, whole = partitions.heal(cluster)
+        if as_json:
+            print_json({"healed_links": links, "cluster": _side_json(whole)})
+            return
         typer.echo(f"healed {', '.join(links) or 'nothing (no link had a fault)'}")
         typer.echo(f"{whole}: {_condition(whole)}")
         if len(cluster.running_nodes()) < len(cluster.nodes):

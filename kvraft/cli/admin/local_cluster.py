@@ -38,6 +38,7 @@ HOST = "127.0.0.1"
 DEFAULT_DIRECTORY = Path(".kvraft")
 DATA_DIR = "--data-dir"
 LISTENS = ("--listen", "--peer-listen", "--http-listen")
+PROXY_NAME = "toxiproxy"
 PROXY_OPTIONS = ("--host", HOST, "--port")
 """The options of both Toxiproxy servers, which the API's port follows."""
 LINK_OFFSET = 3
@@ -176,7 +177,7 @@ class LocalCluster:
 
     @property
     def proxy(self) -> LocalProxy:
-        return LocalProxy("toxiproxy", self.directory / "toxiproxy")
+        return LocalProxy(PROXY_NAME, self.directory / PROXY_NAME)
 
     @property
     def proxy_url(self) -> str:
@@ -506,21 +507,50 @@ def check_ports(nodes: Sequence[LocalNode], *others: int) -> None:
 
 
 def _port_owner(port: int) -> str:
-    """Describe the process that uses a port, often a node of a cluster in another directory."""
-    for process in PROCESSES.glob("[0-9]*/cmdline"):
-        try:
-            words = os.fsdecode(process.read_bytes()).split("\0")
-        except OSError:  # the process has exited
-            continue
-        options = dict(itertools.pairwise(words))
-        addresses = (options.get(each, "") for each in LISTENS)
-        if DATA_DIR in options and any(each.endswith(f":{port}") for each in addresses):
-            directory = Path(options[DATA_DIR]).parent.parent
-            if os.access(directory / "cluster.json", os.F_OK):
-                stop = f"kvraft cluster stop --dir {shlex.quote(str(directory))}"
-                return f"the cluster in {directory}; to stop it: {stop}"
-            return "another node"
+    """Describe the process that uses a port, often one of a cluster in another directory."""
+    for process in PROCESSES.glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # the process has exited, or belongs to another user
+            if owner := _as_node(process, port) or _as_proxy(process, port):
+                return owner
     return "another program; stop that program, or give a new cluster another --base-port"
+
+
+def _words(process: Path) -> list[str]:
+    return os.fsdecode((process / "cmdline").read_bytes()).split("\0")
+
+
+def _as_node(process: Path, port: int) -> str | None:
+    options = dict(itertools.pairwise(_words(process)))
+    addresses = (options.get(each, "") for each in LISTENS)
+    if DATA_DIR not in options or not any(each.endswith(f":{port}") for each in addresses):
+        return None
+    cluster = _cluster_in(Path(options[DATA_DIR]).parent.parent)
+    return cluster or f"another node, which is process {process.name}"
+
+
+def _as_proxy(process: Path, port: int) -> str | None:
+    """Describe a cluster's Toxiproxy server, whose command line does not have its links' ports."""
+    if not {*PROXY_OPTIONS} <= {*_words(process)} or port not in _local_ports(process):
+        return None
+    directory = (process / "cwd").readlink()
+    if directory.name.removesuffix(" (deleted)") != PROXY_NAME:
+        return None
+    has_pid_file = LocalProxy(PROXY_NAME, directory).pid() == int(process.name)
+    cluster = _cluster_in(directory.parent) if has_pid_file else None
+    return cluster or f"the Toxiproxy server of a deleted cluster; to stop it: kill {process.name}"
+
+
+def _local_ports(process: Path) -> set[int]:
+    files = {Path(os.path.realpath(each)).name for each in (process / "fd").iterdir()}
+    rows = map(str.split, (process / "net/tcp").read_text().splitlines()[1:])
+    return {int(row[1].partition(":")[2], 16) for row in rows if f"socket:[{row[9]}]" in files}
+
+
+def _cluster_in(directory: Path) -> str | None:
+    if not os.access(directory / "cluster.json", os.F_OK):
+        return None
+    stop = f"kvraft cluster stop --dir {shlex.quote(str(directory))}"
+    return f"the cluster in {directory}; to stop it: {stop}"
 
 
 def port_error(port: int) -> OSError | None:

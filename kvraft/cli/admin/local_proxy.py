@@ -94,7 +94,8 @@ def _program() -> list[str]:
             return [str(Path(binary).absolute())]
     except ToxiproxyError as error:
         raise ClusterError(f"{error}; unset the variable to use the built-in server") from error
-    return [sys.executable, "-P", "-m", "kvraft_chaos.toxiproxy"]
+    # Without the pid file in its working directory, no command could stop the server.
+    return [sys.executable, "-P", "-m", "kvraft_chaos.toxiproxy", "--while-exists", "pid"]
 
 
 def _startup_problem(cluster: LocalCluster) -> str | None:

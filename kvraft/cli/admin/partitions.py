@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from kvraft.cli.admin import local_proxy
 from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster, LocalNode
 from kvraft.cli.admin.readiness import is_ready, responds, statuses
-from kvraft_chaos.cluster.topology import across
+from kvraft_chaos.cluster.topology import across, peer_link
 from kvraft_client import NodeStatus
 
 LEADER = "leader"
@@ -97,6 +97,11 @@ def _leader(cluster: LocalCluster, found: Statuses, cut: Sequence[str]) -> str:
             "the cluster has no leader, because too few of its nodes respond; to start the stopped "
             f"nodes: {cluster.command('start')}"
         )
+    if not any(_side(cluster, _linked(cluster, node, cut), found).has_quorum for node in found):
+        raise ClusterError(
+            "the cluster has no leader, because cut links leave no responding node with a quorum; "
+            f"name a node, or run: {cluster.command('heal')}"
+        )
     for polled in _polls(cluster, [*found]):
         leaders = [(it.term, node.name) for node, it in polled.items() if it.role == LEADER]
         if leaders:
@@ -105,6 +110,15 @@ def _leader(cluster: LocalCluster, found: Statuses, cut: Sequence[str]) -> str:
         f"the cluster elected no leader within {ELECTION_WAIT_S:g} s; name a node, or run: "
         f"{cluster.command('heal' if cut else 'status')}"
     )
+
+
+def _linked(cluster: LocalCluster, node: LocalNode, cut: Sequence[str]) -> list[LocalNode]:
+    """Return a node, and the peers whose links with it are intact in both directions."""
+    return [
+        peer
+        for peer in cluster.nodes
+        if peer_link(node.name, peer.name) not in cut and peer_link(peer.name, node.name) not in cut
+    ]
 
 
 def _side(cluster: LocalCluster, nodes: Sequence[LocalNode], found: Statuses) -> Side:

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import socket
 import sys
@@ -11,10 +12,11 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from unittest.mock import Mock
 
 import pytest
 
-from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin import local_cluster, local_proxy
 from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_chaos.proxy.toxiproxy_client import Proxies
@@ -114,7 +116,12 @@ def test_a_cluster_gains_and_loses_its_proxies_and_keeps_its_data(new_shell):
     assert shell.json("partition n1,n2")["minority"]["nodes"] == ["n3"]
     kill([shell.cluster.nodes[2]])
     assert "n1-to-n3" in shell.run("start").stderr
-    assert shell.cut_links() == ["n1-to-n3", "n2-to-n3", "n3-to-n1", "n3-to-n2"]
+    cut = ["n1-to-n3", "n2-to-n3", "n3-to-n1", "n3-to-n2"]
+    assert shell.cut_links() == cut
+    kill([shell.cluster.nodes[1]])
+    assert "cut links leave no" in shell.run("partition leader", 1).stderr
+    healed = shell.json("heal")
+    assert (healed["healed_links"], healed["cluster"]["leader"] in ("n1", "n3")) == (cut, True)
 
     kill([shell.cluster.proxy])
     assert "has exited" in shell.json("status", 1)["toxiproxy"]["error"]
@@ -147,6 +154,57 @@ def test_a_failed_start_leaves_no_proxy(new_shell):
     assert "single node" in new_shell(1).run("start --proxied", 1).stderr
 
     assert shell.pids() == [None] * 4
+
+
+@pytest.mark.parametrize(("failure", "status"), [(KeyboardInterrupt, 130), (OSError, 1)])
+def test_an_unfinished_restart_names_the_stopped_nodes(new_shell, monkeypatch, failure, status):
+    shell = new_shell()
+    for node in shell.cluster.nodes:  # stand-ins, which the command takes for running nodes
+        command = ["sh", "-c", "while sleep 0.1; do :; done", "--data-dir", node.data]
+        local_cluster.launch(node, command, os.environ)
+    monkeypatch.setattr(local_cluster, "start", Mock(side_effect=failure))
+
+    assert "left n1, n2, n3 stopped" in shell.run("start --proxied", status).stderr
+    assert shell.pids() == [None] * 4
+
+
+def start_proxy(shell, server, monkeypatch):
+    """Start a cluster's proxy without its nodes, and return the proxy's process ID."""
+    for name, value in choosing(server).items():
+        monkeypatch.setenv(name, value)
+    with local_proxy.starting(shell.cluster):
+        return shell.cluster.proxy.pid()
+
+
+def has_exited(pid):
+    return os.waitpid(pid, os.WNOHANG)[0] == pid
+
+
+def test_the_built_in_proxy_ends_when_its_directory_is_deleted(new_shell, monkeypatch):
+    pid = start_proxy(shell := new_shell(), "embedded", monkeypatch)
+    shutil.rmtree(shell.cluster.directory)
+    shell.cluster.proxy.directory.mkdir(parents=True)  # a new cluster does not keep it alive
+    (shell.cluster.proxy.directory / "pid").touch()
+
+    until(lambda: has_exited(pid))
+
+
+@pytest.mark.parametrize("fate", ["deleted", "moved"])
+def test_a_proxy_that_outlives_its_directory_is_named(new_shell, monkeypatch, tmp_path, fate):
+    shell, other = new_shell(3, "real"), new_shell(3, "real")
+    start_proxy(other, "real", monkeypatch)
+    pid = start_proxy(shell, "real", monkeypatch)
+    moved = shell.cluster.directory.rename(tmp_path / "old cluster")
+    try:
+        if fate == "deleted":
+            shutil.rmtree(moved)
+        refusal = shell.run(f"start --proxied --base-port {shell.cluster.nodes[0].client_port}", 1)
+    finally:
+        os.kill(pid, signal.SIGKILL)
+        os.waitpid(pid, 0)
+
+    advice = f"kill {pid}" if fate == "deleted" else f"kvraft cluster stop --dir '{moved}'"
+    assert refusal.stderr.endswith(f": {advice}\n")
 
 
 @release
