@@ -14,7 +14,7 @@ import socket
 import struct
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -257,14 +257,13 @@ def limit_unsent_data(sock: socket.socket, size: int) -> None:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size)
 
 
-def hung_up(descriptors: Iterable[int]) -> set[int]:
-    """Return the sockets whose peer has closed its side, even if they have unread data.
+def has_hung_up(sock: socket.socket) -> bool:
+    """Return whether a socket's peer has closed its side, even if the socket has unread data.
 
-    Only Linux can tell, so the result is empty on other systems.
+    Only Linux can tell, so the result is False on other systems.
     """
     if sys.platform != "linux":
-        return set()
+        return False
     poll = select.poll()
-    for descriptor in descriptors:
-        poll.register(descriptor, select.POLLRDHUP)
-    return {descriptor for descriptor, _ in poll.poll(0)}
+    poll.register(sock, select.POLLRDHUP)
+    return bool(poll.poll(0))

@@ -11,9 +11,9 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol, cast
 
 from kvraft import platforms
-from kvraft.net.connection_queue import ConnectionQueue
-from kvraft.net.handshake_queue import HandshakeQueue
+from kvraft.net.arrival_queue import ArrivalQueue
 from kvraft.net.listener import BindError, Listener, open_sockets
+from kvraft.net.protocol_switch import HTTP2_START, is_http1
 from kvraft.net.revocation import Revocable, close_when_revoked
 from kvraft.net.throttled_log import ThrottledLog
 from kvraft.net.tls import AcceptingContext, Certificates
@@ -26,6 +26,10 @@ BACKLOG: Final = 4_096
 """Number of connections that may wait to be accepted. Linux caps it at `net.core.somaxconn`."""
 BATCH: Final = 32
 """Maximum number of connections that are accepted in one loop iteration."""
+MANY: Final = 32
+"""Number of queued connections without TLS that a loop iteration starts if the node has time."""
+FEW: Final = 4
+"""Replaces `MANY` while calls wait for time, so that connected clients finish first."""
 EVICTED, EVICTED_SHARE = 16, 8
 """An evicted connection keeps its file descriptor until a later loop iteration. A listener stops
 accepting while it has 16 such connections, or an eighth of its limit.
@@ -79,7 +83,8 @@ class Admission(Protocol):
 class _Socket(socket.socket):
     """An accepted socket that reports when it is closed, even if its protocol has been replaced."""
 
-    __slots__ = ("closed", "revocable", "transport")
+    __slots__ = ("accepted_at", "closed", "revocable", "transport")
+    accepted_at: float
     closed: Callable[["_Socket"], None]
     transport: asyncio.Transport | None
     revocable: Revocable | None
@@ -96,6 +101,12 @@ class _Socket(socket.socket):
     def _report(self) -> None:
         self.closed(self)
         self.transport = self.revocable = None
+
+
+def _speaks_http1(sock: socket.socket) -> bool:
+    with suppress(OSError):
+        return is_http1(sock.recv(len(HTTP2_START), socket.MSG_PEEK))
+    return False
 
 
 class _Verified(NamedTuple):
@@ -145,11 +156,11 @@ class ClientListener:
         self._is_reviewed = is_reviewed
         self._listener: Listener | None = None
         self._acceptor: TlsAcceptor | None = None
-        self._ordinary_queue = HandshakeQueue(scheduler, Priority.HANDSHAKE)
-        self._returning_queue = HandshakeQueue(scheduler, Priority.HANDSHAKE)
-        self._over_share_queue = HandshakeQueue(scheduler, Priority.STRANGER)
+        self._ordinary_queue = ArrivalQueue(scheduler, Priority.HANDSHAKE, TlsHandshake.step)
+        self._returning_queue = ArrivalQueue(scheduler, Priority.HANDSHAKE, TlsHandshake.step)
+        self._over_share_queue = ArrivalQueue(scheduler, Priority.STRANGER, TlsHandshake.step)
         self._plain_queues = {
-            is_over_share: ConnectionQueue(scheduler, priority, self._start, handshake_s)
+            is_over_share: ArrivalQueue(scheduler, priority, self._start_queued, self._batch)
             for is_over_share, priority in ((False, Priority.HANDSHAKE), (True, Priority.STRANGER))
         }
         """The connections without TLS that wait for time, by `Admission.is_over_share`."""
@@ -200,7 +211,9 @@ class ClientListener:
         if self._reviewing is not None:
             self._reviewing.cancel()
         for queue in self._plain_queues.values():
-            queue.close()
+            for sock in queue:
+                queue.discard(sock)
+                sock.close()
         if self._attaching:
             await asyncio.wait(self._attaching)
         if self._acceptor is not None:
@@ -212,7 +225,7 @@ class ClientListener:
 
     def _admit(self, accepted: socket.socket) -> None:
         sock = _Socket(accepted.family, accepted.type, accepted.proto, accepted.detach())
-        sock.closed, sock.transport = self._forget, None
+        sock.closed, sock.transport, sock.accepted_at = self._forget, None, time.monotonic()
         if not self._has_room(sock):
             sock.close()
             self.refusals += 1
@@ -227,9 +240,27 @@ class ClientListener:
         if self._acceptor is None:
             admission = self._admission
             is_over_share = admission is not None and admission.is_over_share(sock.fileno())
-            self._plain_queues[is_over_share].add(sock)
-        else:
-            self._start(sock)
+            if (queue := self._plain_queues[is_over_share]) or not self._scheduler.has_time():
+                queue.add(sock)
+                return
+        self._start(sock)
+
+    def _batch(self) -> int:
+        return MANY if self._scheduler.has_time() else FEW
+
+    def _start_queued(self, sock: _Socket) -> bool:
+        """Start a connection, or close it and return False if its client has left.
+
+        An HTTP/1.1 client that has closed its side may still await the response, so it counts as
+        gone only after the time that is allowed for a handshake.
+        """
+        if platforms.has_hung_up(sock):
+            is_recent = time.monotonic() - sock.accepted_at <= self._handshake_s
+            if not (is_recent and _speaks_http1(sock)):
+                sock.close()
+                return False
+        self._start(sock)
+        return True
 
     def _start(self, sock: _Socket) -> None:
         platforms.limit_unsent_data(sock, UNSENT_BYTES)
@@ -255,10 +286,10 @@ class ClientListener:
             self._evicted.add(sock)
             if sock.transport is not None:
                 sock.transport.abort()
-            for queue in self._plain_queues.values():
-                queue.drop(sock)
+            elif any(queue.discard(sock) for queue in self._plain_queues.values()):
+                sock.close()
 
-    def _choose_queue(self, sock: _Socket) -> HandshakeQueue:
+    def _choose_queue(self, sock: _Socket) -> ArrivalQueue[TlsHandshake]:
         """Return the queue for the next step of a TLS handshake.
 
         Evicted clients reconnect together, and other clients would time out behind them. The queue

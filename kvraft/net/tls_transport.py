@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
-from kvraft.net.handshake_queue import HandshakeQueue
+from kvraft.net.arrival_queue import ArrivalQueue
 
 RECORD_BYTES: Final = 16 << 10
 """Maximum plaintext size of a TLS record. A `MemoryBIO` never shrinks, so it is given at most this
@@ -64,11 +64,11 @@ class TlsHandshake(asyncio.BufferedProtocol):
         self,
         acceptor: TlsAcceptor,
         established: Callable[["TlsTransport"], None],
-        choose_queue: Callable[[], HandshakeQueue],
+        choose_queue: Callable[[], ArrivalQueue["TlsHandshake"]],
     ) -> None:
         """`choose_queue` returns the queue in which the handshake's next step waits."""
         self._acceptor, self._choose_queue = acceptor, choose_queue
-        self._queue: HandshakeQueue | None = None
+        self._queue: ArrivalQueue[TlsHandshake] | None = None
         self._established = established
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._session: ssl.SSLObject | None = None
@@ -108,7 +108,7 @@ class TlsHandshake(asyncio.BufferedProtocol):
             self._timer.cancel()
             self._timer = None
             self._queue = self._choose_queue()
-            self._queue.add(self._step, is_started=self._is_answered)
+            self._queue.add(self, is_started=self._is_answered)
 
     def eof_received(self) -> bool:
         """Keep the connection open only if its queued input may complete the handshake.
@@ -129,18 +129,20 @@ class TlsHandshake(asyncio.BufferedProtocol):
     def _end(self) -> None:
         self._acceptor.handshakes.discard(self)
         if self._queue is not None:
-            self._queue.discard(self._step)
+            self._queue.discard(self)
         if self._timer is not None:
             self._timer.cancel()
 
-    def _step(self) -> None:
+    def step(self) -> bool:
+        """Process the queued input, in about a millisecond. Return False if the client has left."""
         if self._socket.is_closing():
-            return
+            return False
         try:
             self._advance()
         except Exception:  # a bug in the protocol ends only this connection
             self.abort()
             raise
+        return True
 
     def _advance(self) -> None:
         if self._session is None:

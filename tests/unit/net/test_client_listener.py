@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import ssl
+import sys
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from random import Random
@@ -12,14 +13,11 @@ from unittest.mock import Mock
 import pytest
 import trustme
 
-from kvraft.net import client_listener, handshake_queue
-from kvraft.net.client_listener import Admission, ClientListener
-from kvraft.net.connection_queue import FEW
-from kvraft.net.handshake_queue import HandshakeQueue
+from kvraft.net import client_listener
+from kvraft.net.client_listener import FEW, Admission, ClientListener
 from kvraft.net.protocol_switch import ALPN, ProtocolSwitch
 from kvraft.net.tls import Certificates, ClientAuth, TlsFiles
 from kvraft.net.tls_transport import RECEIVE_BYTES, RECORD_BYTES
-from kvraft.scheduling.scheduler import Priority
 from tests.harness.waiting import eventually, use_own_time
 from tests.support.frameworks.scheduling import ManualLoop, loop_scheduler
 
@@ -402,8 +400,8 @@ async def test_a_queued_client_holds_little_memory_and_none_after_it_left(tls):
         await eventually(lambda: len(queued) == 2)
         leaving.sock.close()
         await eventually(lambda: port.listener.connections == 1)
-        (step,) = queued
-        assert step.__self__._incoming.pending == RECORD_BYTES
+        (handshake,) = queued
+        assert handshake._incoming.pending == RECORD_BYTES
 
 
 async def test_a_new_client_does_not_wait_for_the_handshakes_of_evicted_clients(tls, monkeypatch):
@@ -421,27 +419,47 @@ async def test_a_new_client_does_not_wait_for_the_handshakes_of_evicted_clients(
         await eventually(lambda: select(sockets, (), (), 0)[0] == [sockets[0], sockets[-1]])
 
 
-async def test_under_overload_clients_that_can_still_succeed_come_first(monkeypatch):
-    loop, done = ManualLoop(), []
-    monkeypatch.setattr(handshake_queue, "monotonic", lambda: loop.now)
-    queue = HandshakeQueue(loop.scheduler, Priority.HANDSHAKE)
+async def test_a_busy_listener_starts_a_few_connections_in_each_iteration(monkeypatch):
+    loop = ManualLoop()
+    monkeypatch.setattr(loop.scheduler, "has_time", lambda: False)
+    async with listening(scheduler=loop.scheduler) as port:
+        for _ in range(3 * FEW):
+            port.dial()
+        await eventually(lambda: port.listener.connections == 3 * FEW)
+        loop.iterate()
+        await port.accepted()
+        assert len(port.protocols) == FEW
+        monkeypatch.setattr(loop.scheduler, "has_time", lambda: True)
+        loop.iterate()
+        await eventually(lambda: len(port.protocols) == 3 * FEW)
 
-    def add(name, *, is_started=False):
-        def step():
-            loop.now += 0.0012
-            done.append(name)
 
-        queue.add(step, is_started=is_started)
-
-    for name in "abcd":
-        add(name)
-    add("started", is_started=True)
-    loop.iterate()
-    assert done == ["started", "a", "b"]
-    add("newest")
-    loop.now += handshake_queue.OVERLOAD_S
-    loop.iterate()
-    assert done[3:] == ["newest", "d", "c"]
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports a hangup behind data")
+@pytest.mark.parametrize(
+    ("sent", "has_closed", "limit_s", "is_served"),
+    [
+        (PREFACE, False, 0, True),
+        (b"GET / HTTP/1.1", False, 0, True),
+        (b"GET / HTTP/1.1", True, 60, True),
+        (b"GET / HTTP/1.1", True, 0, False),
+        (PREFACE, True, 60, False),
+        (b"", True, 60, False),
+    ],
+)
+async def test_a_queued_connection_is_dropped_only_if_its_client_has_closed_it(
+    monkeypatch, sent, has_closed, limit_s, is_served
+):
+    loop = ManualLoop()
+    monkeypatch.setattr(loop.scheduler, "has_time", lambda: False)
+    async with listening(scheduler=loop.scheduler, handshake_s=limit_s) as port:
+        await send(sock := port.dial(), sent)
+        if has_closed:
+            sock.shutdown(socket.SHUT_WR)
+        await send(port.dial(), b"next")
+        await eventually(lambda: port.listener.connections == 2)
+        loop.iterate()
+        expected = [sent, b"next"] if is_served else [b"next"]
+        await eventually(lambda: [each.received for each in port.protocols] == expected)
 
 
 async def test_a_busy_listener_delays_connections_and_closes_them_if_evicted_or_closed(monkeypatch):
