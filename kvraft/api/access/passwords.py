@@ -8,7 +8,8 @@ login. Nothing blocks a name, so a stranger cannot lock a user out.
 
 A password that has been correct on this node needs no hash. Other passwords wait in the hashing
 queue, which cannot keep up with a flood. It therefore starts with the newest login of an address
-that has not been guessing.
+that has not been guessing. Both queues also give turns to their oldest login, which steady arrivals
+would otherwise starve.
 """
 
 import asyncio
@@ -29,6 +30,7 @@ from urllib.parse import unquote
 from kvraft.api.common.errors import CallError, invalid
 from kvraft.core.format.access_commands import Password, token_digest
 from kvraft.core.format.commands import Outcome, Reason
+from kvraft.scheduling.overtaking import Overtaking
 
 PASSWORD_BYTES: Final = 1_024
 TOKEN_PREFIX: Final = b"kvr_login_"
@@ -140,6 +142,7 @@ class _Hasher:
         """The waiting jobs. The limits on calls, and `ABANDONED_JOBS`, bound their number."""
         self._running: dict[asyncio.Task[None], bool] = {}
         """The hashes in progress, and whether each was suspect when it started."""
+        self._overtaking = Overtaking()
 
     def derive(
         self,
@@ -171,6 +174,10 @@ class _Hasher:
     def _start_one_of(self, jobs: Iterable[_Job]) -> None:
         job = min(filter(self._may_start, jobs), key=lambda each: each.rank(), default=None)
         if job is not None:
+            oldest = next(iter(self._jobs))
+            if not (self._running or self._overtaking.is_allowed):
+                job = oldest
+            self._overtaking.on_turn(was_oldest=job is oldest)
             del self._jobs[job]
             task = asyncio.create_task(_fulfil(job.token, partial(self._hash_and_share, job)))
             self._running[task] = job.is_suspect()
@@ -283,8 +290,12 @@ class Passwords:
         The newest login is first, so that a user overtakes the waiting guesses of a stranger at
         the same address.
         """
+        overtaking = Overtaking()
         while queue:
-            attempt, _ = queue.popitem()
+            oldest = next(iter(queue))
+            attempt = next(reversed(queue)) if overtaking.is_allowed else oldest
+            overtaking.on_turn(was_oldest=attempt is oldest)
+            del queue[attempt]
             await _fulfil(attempt.token, partial(self._check, attempt))
         del self._queues[label]
 
