@@ -57,7 +57,7 @@ class Lifetime:
         """
         limits = self._limits
         if not self.is_established:
-            if now - self._connected_at > limits.handshake_ms / 1000:
+            if now - self._connected_at > limits.handshake_ms / 1000 and not has_input:
                 self._output.abort()
         elif self.pinged_at is not None:
             if self._is_dead(1000 * (now - self.pinged_at)):
@@ -99,7 +99,7 @@ class Lifetime:
 
     def retire(self) -> None:
         """Like `leave`, but close the connection after a grace period even if calls remain."""
-        if not self._is_leaving:
+        if self.close not in self._timers:
             self._after(RETIRE_S, self.close)
             self.leave()
 

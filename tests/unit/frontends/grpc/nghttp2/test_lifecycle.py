@@ -151,18 +151,36 @@ async def test_a_stop_ends_the_remaining_calls_after_its_grace_period():
         assert client.goaways == [(h2.HUGE, h2.NO_ERROR), (1, h2.NO_ERROR)]
 
 
-async def test_a_retired_connection_ends_although_it_has_a_watch(monkeypatch, tls):
+@pytest.mark.parametrize("is_leaving", [False, True])
+async def test_a_retired_connection_ends_although_it_has_a_watch(monkeypatch, tls, is_leaving):
     monkeypatch.setattr(lifetime, "RETIRE_S", 0.2)
     async with serving(tls) as served:
         client = await served.connect()
         client.send(h2.call(1, "WatchService/Watch", WATCH))
         await client.until(lambda: client.replies[1].messages)
         (retired,) = served.connections
+        if is_leaving:
+            retired.leave()
         retired.retire()
         served.put(b"k", b"a late change")
         await client.closed()
         assert client.goaways == [(h2.HUGE, h2.NO_ERROR), (1, h2.NO_ERROR)]
         assert b"a late change" in client.replies[1].body
+
+
+async def test_a_preface_that_waits_for_the_node_does_not_time_out(monkeypatch):
+    async with serving() as served:
+        client = await served.connect(b"PRI ")
+        (connection,) = await eventually(lambda: served.connections)
+        turns = []
+        with monkeypatch.context() as busy:
+            busy.setattr(connection._scheduler, "has_time", lambda: False)
+            busy.setattr(connection._backlog, "_wait_for_turn", lambda **_: turns.append(1))
+            client.send(h2.opening()[4:], gets([1]))
+            await eventually(lambda: turns)
+        connection.check(asyncio.get_running_loop().time() + 11)
+        connection._backlog._parse_all()
+        assert (await client.reply(1)).status == 0
 
 
 # -- Limits on calls
