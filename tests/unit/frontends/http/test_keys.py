@@ -9,7 +9,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvraft.core.format.commands import Put
+from kvraft.core.format.commands import Delete, Put
+from kvraft.frontends.http.watches import Watches
 from tests.harness.waiting import eventually
 from tests.support.nodes.http_node import close
 
@@ -465,6 +466,58 @@ async def test_a_long_poll_with_the_tag_of_an_absent_key_waits_until_it_comes(ht
     await eventually(lambda: http.node.watches)
     http.node.apply(Put(b"a", b"1"))
     assert (await asking).body == b"1"
+
+
+def trim_history(http):
+    http.node.apply(Put(b"other", b""))
+    http.node.machine._history.compacted_revision = http.node.store.revision
+
+
+async def poll(http, key, revision, way, wait="50ms"):
+    if way == "after":
+        return await http.ask("GET", f"/v1/kv/{key}?wait={wait}&after={revision}")
+    return await http.ask("GET", f"/v1/kv/{key}?wait={wait}", If_None_Match=f'"{revision}"')
+
+
+@pytest.mark.parametrize("way", ["after", "header"])
+async def test_a_long_poll_needs_no_history_if_the_key_s_state_decides(http, way):
+    for command in Put(b"quiet", b"1"), Put(b"changed", b"1"), Put(b"changed", b"2"):
+        http.node.apply(command)
+    trim_history(http)
+    for key, revision in ("quiet", 2), ("absent", 0):
+        told = await poll(http, key, revision, way)
+        assert (told.status, told.headers["kvraft-revision"]) == (304, "5")
+    for revision in 0, 3:
+        assert (await poll(http, "changed", revision, way, "20s")).body == b"2"
+    asking = asyncio.create_task(poll(http, "quiet", 2, way, "20s"))
+    await eventually(lambda: http.node.watches)
+    http.node.apply(Delete(b"quiet"))
+    assert (await asking).status == 404
+
+
+async def test_the_history_decides_whether_an_absent_key_has_changed(http):
+    http.node.apply(Put(b"a", b"1"))
+    http.node.apply(Delete(b"a"))
+    assert [(await poll(http, "a", it, "after")).status for it in (0, 3)] == [304, 304]
+    assert (await poll(http, "a", 2, "after", "20s")).status == 404
+    trim_history(http)
+    assert [(await poll(http, "a", it, "after")).status for it in (0, 2, 4)] == [304, 410, 304]
+
+
+@pytest.mark.parametrize("way", ["after", "header"])
+@pytest.mark.parametrize(("written", "status"), [(b"a", 200), (b"b", 304)])
+async def test_a_long_poll_reads_again_if_the_history_is_trimmed_after_its_read(
+    http, monkeypatch, way, written, status
+):
+    async def changed_later(*arguments):
+        monkeypatch.undo()
+        http.node.apply(Put(written, b"2"))
+        trim_history(http)
+        return await Watches.changed(*arguments)
+
+    http.node.apply(Put(b"a", b"1"))
+    monkeypatch.setattr(Watches, "changed", changed_later)
+    assert (await poll(http, "a", 2, way, "20s" if status == 200 else "50ms")).status == status
 
 
 async def test_a_long_poll_waits_for_a_key_to_come_and_go(http):
