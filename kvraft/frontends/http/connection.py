@@ -1,13 +1,15 @@
 """HTTP/1.1 on asyncio: h11 parses and writes the messages, and one task serves each request.
 
 A connection serves one request at a time, and starts the next after the client has read the
-response. Data that arrives meanwhile is buffered, up to a limit. If the client disconnects, the
-request's task is cancelled, but a command that was already submitted may still be applied.
+response. It reads from its socket exactly while less than `HEAVY_BYTES` of input waits to be parsed
+(`Connection._settle`). If the client disconnects, the request's task is cancelled, but a command
+that was already submitted may still be applied.
 """
 
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from email.utils import formatdate
 from functools import cache, partial
@@ -16,6 +18,7 @@ from typing import Any, NamedTuple, cast
 
 import h11
 
+from kvraft import platforms
 from kvraft.api.common.context import Credential
 from kvraft.api.execution.strangers import Reservation
 from kvraft.api.services import Services
@@ -25,8 +28,6 @@ from kvraft.scheduling.scheduler import Priority
 logger = logging.getLogger("kvraft")
 
 Headers = Sequence[tuple[str, str]]
-NO_LINE = "no request line received"
-"""The error message that the h11 HTTP parser gives for an empty line before a request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +45,7 @@ class HttpLimits:
     head_s: float = 5.0
     """Time allowed for receiving HTTP request headers, from their first byte or the connect."""
     body_s: float = 30.0
-    """Time allowed for receiving the body of an HTTP request."""
+    """Time allowed for receiving the body of an HTTP request, excluding any wait for the node."""
     idle_s: float = 650.0
     """Idle time after which a node closes an HTTP connection. It must exceed the idle timeout of
     load balancers (600 s at Google Cloud), which would otherwise reuse a closed connection.
@@ -52,7 +53,7 @@ class HttpLimits:
     stall_s: float = 30.0
     """A node disconnects an HTTP client that has read nothing of its response for this long."""
     gone_s: float = 1.0
-    """Time allowed for an HTTP response after the client has half-closed the connection."""
+    """Time allowed for each part of an HTTP response after the client has half-closed."""
     connections: int = 1 << 14
     """Maximum number of HTTP connections. Further connections are closed at once. `kvraft serve`
     replaces this default by the node's limit on client connections.
@@ -103,8 +104,8 @@ class Request:
 
 
 HEAVY_BYTES = 8 << 10
-"""On a busy node, a connection with at least this much unparsed input is scheduled as a heavy
-client, separately from small requests.
+"""A connection with at least this much unparsed input stops reading. On a busy node, it is also
+scheduled as a heavy client, separately from small requests.
 """
 _TOKEN_HEADERS = frozenset(
     f"{prefix}{key}".encode() for prefix in ("", "grpc-metadata-") for key in TOKEN_KEYS
@@ -135,10 +136,10 @@ class Connection(asyncio.Protocol):
         """
         self._input_bytes = 0
         """Size of the input that has arrived since the connection was last idle."""
-        self._unparsed_bytes = 0
-        """Size of the input that waits for its turn."""
+        self._unparsed = bytearray()
+        """The input that waits for a turn, or for the response to the previous request."""
         self._served_bytes = 0
-        """Size of the current request's body, and of the input that has followed it."""
+        """Size of the current request's body."""
         self._held_bytes = 0
         self._answer = answer
         self._refusal = refusal
@@ -148,14 +149,22 @@ class Connection(asyncio.Protocol):
         self._head: h11.Request | None = None
         self._body = bytearray()
         self._task: asyncio.Task[None] | None = None
+        self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0
+        self._final_timer: asyncio.TimerHandle | None = None
+        """The end of a retired or closing connection, which no progress postpones."""
         self._room = asyncio.Event()
         self._room.set()
         self._is_idle = False
+        """Whether a response is complete, and the next request has not begun to arrive."""
+        self._is_parsing = False
+        """Whether the parser has received a part of the next request."""
+        self._is_turn_due = self._is_paused = self._is_at_eof = False
         self._is_last = False
         """Whether the connection closes after the current response."""
-        self._is_refused = False
-        """Whether a malformed request was rejected, so that further input is discarded."""
+        self._is_closing = False
+        """Whether the last response has been written, so that further input is discarded."""
 
     # -- asyncio callbacks
 
@@ -176,49 +185,40 @@ class Connection(asyncio.Protocol):
         self._budget.record(self, 0)
         self._end_call()
         self._end_after(None)
+        if self._final_timer is not None:
+            self._final_timer.cancel()
         self._room.set()
         if self._task is not None:
             self._task.cancel()
 
     def eof_received(self) -> bool:
-        """Wait briefly for the response to finish, as the client may only have half-closed."""
-        self._http.receive_data(b"")
-        if self._is_refused:
+        """Answer the requests that have arrived, as the client may only have half-closed."""
+        self._is_at_eof = True
+        if self._is_closing:
             return False
-        if self._task is None:
-            self._read()
-        elif self._http.our_state in (h11.SEND_RESPONSE, h11.SEND_BODY):
-            self._end_after(self._limits.gone_s)
+        self._limit_silence()
+        self._advance()
         return True
 
     def data_received(self, data: bytes) -> None:
-        """Parse the received data, or buffer it while a request is being served."""
-        if self._is_refused:
-            return
-        self._http.receive_data(data)
-        self._input_bytes += len(data)
-        if self._task is not None:
-            self._served_bytes += len(data)
-            self._transport.pause_reading()
-            self._charge()
-            return
-        if self._is_idle:
-            self._is_idle = False
-            self._end_after(self._limits.head_s)
-        self._unparsed_bytes += len(data)
-        self._read_in_turn()
+        if not self._is_closing:
+            self._unparsed += data
+            self._input_bytes += len(data)
+            self._advance()
 
     def pause_writing(self) -> None:
         self._room.clear()
+        self._limit_silence()
         self._charge()
 
     def resume_writing(self) -> None:
         self._room.set()
+        self._limit_silence()
         self._charge()
 
     def _charge(self) -> None:
         """Count an unfinished request or an unread response against the node's memory budget."""
-        size = len(self._body) + self._unparsed_bytes + self._held_bytes
+        size = len(self._body) + len(self._unparsed) + self._held_bytes
         unread = 0
         if not self._room.is_set():  # the handler holds a second copy of the response
             unread = 2 * self._transport.get_write_buffer_size()
@@ -241,16 +241,18 @@ class Connection(asyncio.Protocol):
     def finish(self) -> "asyncio.Task[None] | None":
         """Close the connection after the current response. Return the task that is sending it."""
         self._is_last = True
-        if self._task is None:
+        if self._task is None and not self._is_closing:
             self._close()
         return self._task
 
     def retire(self) -> None:
         """Close the connection after a grace period, even if it is still streaming a watch."""
-        if self.finish() is not None:
-            self._end_after(self._limits.stall_s)
+        self.finish()
+        self._end_at_last()
 
     def abort(self) -> None:
+        if self._is_closing:
+            self._transport.close()  # sends TLS's close_notify
         self._transport.abort()
 
     def evict(self) -> None:
@@ -258,42 +260,73 @@ class Connection(asyncio.Protocol):
         may keep the connection object alive.
         """
         self._transport.abort()
+        self._unparsed.clear()
         if self._task is None:
-            self._http, self._body, self._unparsed_bytes = self._new_http(), bytearray(), 0
+            self._http, self._body = self._new_http(), bytearray()
 
     # -- reading
+
+    def _advance(self) -> None:
+        """Parse the waiting input, unless a request is being served or waits for its turn."""
+        if self._task is None and not (self._is_turn_due or self._is_closing):
+            if not self._is_parsing:  # empty lines may precede a request (RFC 9112, 2.2)
+                self._unparsed = self._unparsed.lstrip(b"\r\n")
+                self._input_bytes = len(self._unparsed)
+            if self._unparsed or (self._is_at_eof and self._is_parsing):
+                self._read_in_turn()
+            elif self._is_at_eof:
+                self._close()
+        self._settle()
+
+    def _settle(self) -> None:
+        """Pause or resume reading, and update the budgets. Every change of the input ends here."""
+        if (is_full := len(self._unparsed) >= HEAVY_BYTES) != self._is_paused:
+            self._is_paused = is_full
+            (self._transport.pause_reading if is_full else self._transport.resume_reading)()
+        self._charge()
 
     def _read_in_turn(self) -> None:
         """Parse the input now or when the scheduler has time. Unauthenticated clients have separate
         priority classes, so they never use the time of authenticated users.
         """
+        if self._is_idle:
+            self._is_idle = False
+            self._end_after(self._limits.head_s)
         reservation, priority = self._reservation, Priority.LIGHT
         if reservation.is_stranger:
             priority = Priority.STRANGER if reservation.is_over_share() else Priority.HANDSHAKE
         if priority is Priority.LIGHT and self._scheduler.has_time():
             self._scheduler.run(priority, self._read)
-        else:
-            if priority is Priority.LIGHT and self._unparsed_bytes >= HEAVY_BYTES:
-                priority = Priority.HEAVY
-            step = partial(self._take_turn, was_reading=self._transport.is_reading())
-            self._scheduler.soon(priority, step)
-            self._transport.pause_reading()
-        self._charge()
+            return
+        if priority is Priority.LIGHT and len(self._unparsed) >= HEAVY_BYTES:
+            priority = Priority.HEAVY
+        self._is_turn_due = True
+        self._end_after(None)  # the wait for the node does not count against the client
+        left_s = self._timer_at - self._loop.time()
+        self._scheduler.soon(priority, partial(self._take_turn, left_s))
 
-    def _take_turn(self, *, was_reading: bool) -> None:
-        if not self._transport.is_closing():
-            if was_reading:
-                self._transport.resume_reading()
+    def _take_turn(self, left_s: float) -> None:
+        self._is_turn_due = False
+        if not (self._is_closing or self._transport.is_closing()):
+            self._end_after(left_s)
             self._read()
-            self._charge()
+            self._settle()
+
+    def _feed_parser(self) -> None:
+        if self._unparsed:
+            self._is_parsing = True
+            self._http.receive_data(bytes(self._unparsed))
+            self._unparsed.clear()
+        if self._is_at_eof:
+            self._http.receive_data(b"")
 
     def _read(self) -> None:
-        self._unparsed_bytes = 0
+        self._feed_parser()
         while True:
             try:
                 event = self._http.next_event()
             except h11.RemoteProtocolError as error:
-                self._go_on_behind(error)
+                self._refuse(error.error_status_hint, str(error))
                 return
             match event:
                 case h11.Request():
@@ -312,11 +345,7 @@ class Connection(asyncio.Protocol):
                 case h11.EndOfMessage():
                     self._begin()
                     return
-                case h11.ConnectionClosed():
-                    self._close()
-                    return
                 case _:  # more data is needed
-                    self._transport.resume_reading()
                     return
 
     def _credential(self, head: h11.Request) -> Credential:
@@ -327,19 +356,6 @@ class Connection(asyncio.Protocol):
         if self._call is not None:
             self._call.close()
             self._call = None
-
-    def _go_on_behind(self, error: h11.RemoteProtocolError) -> None:
-        """Skip empty lines before a request (RFC 9112, 2.2); reject any other protocol error."""
-        if str(error) != NO_LINE:
-            self._refuse(error.error_status_hint, str(error))
-            return
-        rest, is_over = self._http.trailing_data
-        self._http = self._new_http()
-        if rest := rest.lstrip(b"\r\n"):
-            self._http.receive_data(rest)
-        if is_over:
-            self._http.receive_data(b"")
-        self._read()
 
     def _new_http(self) -> h11.Connection:
         return h11.Connection(h11.SERVER, max_incomplete_event_size=self._limits.head_bytes)
@@ -354,7 +370,7 @@ class Connection(asyncio.Protocol):
         head, body = self._head, bytes(self._body)
         assert head is not None, "a request begins with its head"
         self._head, self._body, self._served_bytes = None, bytearray(), len(body)
-        self._end_after(None)
+        self._unparsed += self._http.trailing_data[0]
         headers: dict[str, str] = {}
         for raw, value in head.headers:
             name, text = raw.decode("ascii"), value.decode("latin-1")
@@ -365,6 +381,8 @@ class Connection(asyncio.Protocol):
             target = f"/{path}"
         request = Request(method, target, headers, body, self)
         self._task = asyncio.create_task(self._respond(request))
+        self._end_after(None)
+        self._limit_silence()
 
     def _refuse(self, status: int, why: str) -> None:
         """Reject malformed HTTP, and close the connection because its framing is lost."""
@@ -373,17 +391,32 @@ class Connection(asyncio.Protocol):
             target = "" if self._head is None else self._head.target.decode("ascii")
             is_head = self._head is not None and self._head.method == b"HEAD"
             self._write_whole(self._refusal(status, why, target), with_body=not is_head)
-        # Closing at once while the client is still sending could discard the error response.
-        self._is_refused = True
-        self._end_after(self._limits.gone_s)
+        self._close(may_send=True)
 
-    def _end_after(self, seconds: float | None) -> None:
-        """Abort the connection after `seconds` (never, if None). Replaces any earlier timeout."""
+    # -- time limits
+
+    def _end_after(self, seconds: float | None, end: Callable[[], None] | None = None) -> None:
+        """Abort the connection, or call `end`, after `seconds` (never, if None). Replaces any
+        earlier timeout.
+        """
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if seconds is not None:
-            self._timer = asyncio.get_running_loop().call_later(seconds, self._transport.abort)
+            self._timer_at = self._loop.time() + seconds
+            self._timer = self._loop.call_later(seconds, end or self._transport.abort)
+
+    def _end_at_last(self) -> None:
+        if self._final_timer is None:
+            self._final_timer = self._loop.call_later(self._limits.stall_s, self._transport.abort)
+
+    def _limit_silence(self) -> None:
+        """Restart the time for the response's next part, if the client has closed its side.
+
+        Only a write can show whether that client has left. `drain` limits the wait for its reads.
+        """
+        if self._is_at_eof and self._task is not None:
+            self._end_after(self._limits.gone_s if self._room.is_set() else None)
 
     # -- writing
 
@@ -400,6 +433,7 @@ class Connection(asyncio.Protocol):
     def _write(self, data: bytes | None) -> None:
         if data and not self._transport.is_closing():
             self._transport.write(data)
+            self._limit_silence()
 
     async def drain(self, stall_s: float | None = None) -> None:
         """Wait for the write buffer to drain; raise ClientGoneError if the client stalls."""
@@ -419,7 +453,6 @@ class Connection(asyncio.Protocol):
                 self.send(h11.EndOfMessage())
             else:
                 self._write_whole(response, with_body=request.method != "HEAD")
-            self._end_after(None)
             await self.drain()
         except (ClientGoneError, asyncio.CancelledError):  # a cancelled task would form a cycle
             self._transport.abort()
@@ -442,23 +475,44 @@ class Connection(asyncio.Protocol):
     def _go_on(self) -> None:
         self._task = None
         self._end_call()
+        if self._transport.is_closing():
+            return
         is_over = self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE
         if is_over or self._is_last:
-            self._close()
+            self._close(may_send=self._is_last or bool(self._unparsed))
             return
-        self._http.start_next_cycle()
-        rest, is_at_end = self._http.trailing_data
-        self._is_idle, self._input_bytes = not (rest or is_at_end), len(rest)
-        self._unparsed_bytes = len(rest)
-        self._reservation.hold(len(rest))
-        self._end_after(self._limits.idle_s if self._is_idle else self._limits.head_s)
-        if not self._is_idle:
-            self._read_in_turn()
+        self._http, self._is_parsing, self._is_idle = self._new_http(), False, True
+        self._end_after(self._limits.idle_s)
+        self._advance()
 
-    def _close(self) -> None:
-        """Close the connection after the buffered data has been sent."""
-        self._transport.close()
-        self._end_after(self._limits.stall_s)
+    def _close(self, *, may_send: bool = False) -> None:
+        """Close the connection after the buffered data has been sent.
+
+        Input for a closed socket resets the connection, and the client could lose its responses. If
+        it `may_send` more, the socket therefore stays open until they have arrived (RFC 9112, 9.6).
+        """
+        transport, self._is_closing = self._transport, True
+        self._unparsed.clear()
+        self._end_after(None)
+        self._end_at_last()
+        self._settle()
+        if not may_send or self._is_at_eof or transport.get_extra_info("socket") is None:
+            transport.close()
+        elif not transport.is_closing():
+            if transport.can_write_eof():
+                with suppress(OSError):  # the client has disconnected
+                    transport.write_eof()
+            self._end_after(self._limits.gone_s, self._close_when_received)
+
+    def _close_when_received(self) -> None:
+        transport = self._transport
+        if transport.is_closing():
+            return
+        sock = transport.get_extra_info("socket")
+        if transport.get_write_buffer_size() or platforms.has_unacknowledged_data(sock):
+            self._end_after(self._limits.gone_s, self._close_when_received)
+        else:
+            transport.close()
 
 
 def _declared(head: h11.Request) -> int:

@@ -214,7 +214,7 @@ async def test_further_requests_on_a_connection_wait_for_the_current_one():
         for _ in range(1_000):
             assert await reader.read(1_000)
             (connection,) = http.http._connections
-            held = max(held, len(connection._http.trailing_data[0]))
+            held = max(held, len(connection._unparsed))
         assert 0 < held < 1_000_000  # two packets of the loop
         writer.transport.abort()
         await close(writer)
