@@ -1,4 +1,4 @@
-"""Puts, large ranges and watches through each proxy's usual gRPC configuration."""
+"""etcd's API through each proxy's usual gRPC configuration, and the manual's TCP load balancer."""
 
 import os
 import subprocess
@@ -11,9 +11,13 @@ from kvraft.etcd import kv_pb2, kv_pb2_grpc, watch_pb2, watch_pb2_grpc
 from kvraft_chaos.machine import free_ports
 from tests.compat.access import issue_certificates
 from tests.compat.programs import environment
+from tests.compat.workloads import check_watches, check_writes, running
 from tests.harness import tools
+from tests.harness.cluster import Cluster
 from tests.harness.waiting import until
 from tests.support.net import nginx
+from tests.support.net.peer_links import relayed_peers
+from tests.support.net.tcp_balancer import tcp_balancer
 
 CADDY = """{{
     admin off
@@ -117,6 +121,28 @@ def test_puts_large_ranges_and_watches(node, tmp_path, name):
         watch.cancel()
 
     assert seen == [each.value for each in listed.kvs] == values
+
+
+def test_the_go_client_leaves_an_isolated_node_behind_a_tcp_balancer(tmp_path):
+    def connections(node):
+        return node.metric('kvraft_listener_connections{listener="client"}')
+
+    program, cluster = tools.etcd_client("failover"), Cluster(tmp_path / "nodes", metrics=True)
+    with (
+        relayed_peers(cluster) as isolate,
+        cluster,
+        tcp_balancer(cluster.start(), tmp_path) as address,
+        running(program, *[address] * len(cluster)) as workload,
+    ):
+        victim = max(cluster, key=connections)
+        workload.burst()
+        isolate(victim)
+        until(lambda: connections(victim) == 0, what="the balancer closes the connections")
+        workload.burst()
+        report = workload.finish()
+
+    check_writes(report["calls"], check_watches(report))
+    assert report["overlaps"] == []
 
 
 def test_curl_gets_the_console_and_the_http_api_over_http2(node):

@@ -11,10 +11,7 @@ from tests.support.console import browser
 from tests.support.net import nginx
 from tests.support.nodes.http_node import HttpNode, close, serving
 
-pytestmark = [
-    pytest.mark.asyncio,
-    pytest.mark.skipif(nginx.BINARY is None, reason="no nginx (Debian: apt install nginx)"),
-]
+pytestmark = pytest.mark.asyncio
 
 
 class Losing:
@@ -53,25 +50,30 @@ async def http():
         yield running
 
 
-@asynccontextmanager
-async def behind(http, folder, *others):
+@pytest.fixture(params=nginx.VERSIONS)
+def behind(request, http, tmp_path):
     """The node as clients of nginx reach it: as the manual shows, and below a path."""
-    addresses = [*others, *([http.address] * 3)][:3]
-    with nginx.in_front_of(addresses, folder) as fronts:
-        yield [HttpNode(http.node, http.grpc, http.http, each) for each in fronts]
+
+    @asynccontextmanager
+    async def start(*others):
+        addresses = [*others, *([http.address] * 3)][:3]
+        with nginx.in_front_of(addresses, tmp_path, request.param) as fronts:
+            yield [HttpNode(http.node, http.grpc, http.http, each) for each in fronts]
+
+    return start
 
 
-async def test_a_write_that_nginx_repeats_is_applied_once(http, tmp_path):
+async def test_a_write_that_nginx_repeats_is_applied_once(http, behind):
     losing = Losing(http.address)
-    async with losing.listening() as first, behind(http, tmp_path, first) as (front, _):
+    async with losing.listening() as first, behind(first) as (front, _):
         told = await front.ask("PUT", "/v1/kv/a", "1", If_None_Match="*")
         assert losing.lost == ["HTTP/1.1 201 Created\r\n"]
     assert (told.status, told.headers["kvraft-replayed"]) == (201, "true")
     assert http.node.store.keys.entry(b"a").version == 1
 
 
-async def test_keys_arrive_as_they_were_sent(http, tmp_path):
-    async with behind(http, tmp_path) as (front, below):
+async def test_keys_arrive_as_they_were_sent(http, behind):
+    async with behind() as (front, below):
         assert (await front.ask("PUT", "/v1/kv/a%2F%2Fb/../%C3%BC", "1")).status == 201
         assert (await below.ask("PUT", "/kvraft/v1/kv?key=c%2F%2Fd", "1")).status == 201
         host = {"Host": "kv.example.com"}
@@ -87,9 +89,9 @@ async def test_keys_arrive_as_they_were_sent(http, tmp_path):
     }
 
 
-async def test_tags_of_packed_answers_mean_the_same(http, tmp_path):
+async def test_tags_of_packed_answers_mean_the_same(http, behind):
     http.node.apply(Put(b"a", b"1" * 100))
-    async with behind(http, tmp_path) as (_, below):
+    async with behind() as (_, below):
         seen = await below.ask("GET", "/kvraft/v1/kv/a", Accept_Encoding="gzip")
         assert (seen.headers["content-encoding"], seen.tag) == ("gzip", 'W/"2"')
         assert (await below.ask("GET", "/kvraft/v1/kv/a", If_None_Match=seen.tag)).status == 304
@@ -100,8 +102,8 @@ async def test_tags_of_packed_answers_mean_the_same(http, tmp_path):
         assert (await below.ask("PUT", "/kvraft/v1/kv/b", "1", If_Match=none.tag)).status == 201
 
 
-async def test_changes_come_at_once(http, tmp_path):
-    async with behind(http, tmp_path) as fronts:
+async def test_changes_come_at_once(http, behind):
+    async with behind() as fronts:
         for front, path in zip(fronts, ("", "/kvraft"), strict=True):
             reader, writer = await front.open()
             writer.write(b"GET %b/v1/watch HTTP/1.1\r\nHost: localhost\r\n\r\n" % path.encode())
@@ -112,7 +114,7 @@ async def test_changes_come_at_once(http, tmp_path):
 
 
 @pytest.mark.skipif(browser.find() is None, reason="no browser found")
-async def test_the_console_works_below_a_path(http, tmp_path):
+async def test_the_console_works_below_a_path(http, behind, tmp_path):
     """Under a Host without its port, too, which is what most settings pass on."""
     http.node.apply(Put(b"config/a", b"old"))
 
@@ -127,6 +129,6 @@ async def test_the_console_works_below_a_path(http, tmp_path):
             page.until("document.querySelector('.value')?.innerText === 'new old'")
             assert page.complaints == []
 
-    async with behind(http, tmp_path) as (_, below):
+    async with behind() as (_, below):
         await asyncio.to_thread(use, below.address)
     assert http.node.store.keys.entry(b"config/a").value == b"new old"

@@ -140,14 +140,12 @@ def test_an_idle_follower_shows_the_requests_of_the_cluster(console, closed, wid
     console.page.picture(tmp_path / "graphs.png")
 
 
-@pytest.mark.skipif(nginx.BINARY is None, reason="no nginx (Debian: apt install nginx)")
 def test_the_graphs_go_on_behind_a_proxy_while_a_node_restarts(console, closed, tmp_path):
     victim, busy = closed.followers()
     front, spare = free_ports(2)
     servers = " ".join(f"server {node.http} max_fails=0;" for node in closed.nodes)
-    paths = " ".join(f"{name}_temp_path {tmp_path}/{name};" for name in nginx.PATHS)
     proxy = PROXY.format(servers=servers, front=front)
-    settings = nginx.FRAME.format(folder=tmp_path, paths=paths, shown=proxy, port=spare)
+    settings = nginx.framed(proxy, tmp_path, spare)
     with nginx.running(settings, tmp_path, spare), writing(closed, busy):
         visit(console, f"http://127.0.0.1:{front}", "cluster", closed.tokens["vera"], 390)
         until(lambda: is_busy(console))

@@ -96,6 +96,16 @@ INIT = "import grpc.experimental.gevent; grpc.experimental.gevent.init_gevent()"
 IMPORT = "from kvraft_client import Client"
 
 
+def test_the_setup_of_the_manual_works(cluster):
+    text = section("docs/reference/client-runtime.md", "Threads and event loops")
+    patch, init = re.search(r"With gevent, call `(.+?)`.*? call `(.+?)`", text).groups()
+    lines = "from gevent import monkey", patch, IMPORT, "import grpc.experimental.gevent", init
+    code = "\n".join([*lines, "Client.from_env().get('key')"])
+    done = run_python("-c", code, env=environment_for(cluster), timeout=LIMIT_S)
+
+    assert (done.returncode, done.stderr) == (0, "")
+
+
 @pytest.mark.parametrize(
     ("setup", "advice"),
     [([PATCH, IMPORT], "init_gevent()"), ([IMPORT, PATCH, INIT], "monkey.patch_all()")],

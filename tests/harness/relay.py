@@ -1,9 +1,10 @@
 """A TCP relay that a test can cut, silence, corrupt or redirect."""
 
 import asyncio
+import socket
 import threading
 from collections.abc import Callable, Coroutine
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from enum import Enum
 from functools import partial
 from itertools import cycle
@@ -39,6 +40,7 @@ class Relay:
         self._writers: set[asyncio.StreamWriter] = set()
         self._lost: set[asyncio.StreamWriter] = set()
         self._cut: Cut | None = None
+        self._backlog = ExitStack()
         self._is_up, self._has_answer = asyncio.Event(), asyncio.Event()
         self._is_up.set()
         self._loop = asyncio.new_event_loop()
@@ -59,6 +61,7 @@ class Relay:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
+        self._backlog.close()
 
     def offer(self, *targets: str) -> None:
         """Send the next connections of `endpoint` to the targets in turn, as a balancer does."""
@@ -72,6 +75,10 @@ class Relay:
     def cut(self, how: Cut | None) -> None:
         """Start an outage, or end it with None."""
         self._run(self._set(how))
+
+    def power_off(self) -> None:
+        """Act as a lost machine, which answers neither data nor connection attempts."""
+        self._run(self._power_off())
 
     def outage(self, how: Cut, seconds: float, *, after_answer_s: float) -> None:
         """Wait for an answer from a target, then for `after_answer_s`, then for a whole outage."""
@@ -99,6 +106,17 @@ class Relay:
             self._lost |= self._writers
         elif how is Cut.RESET:
             await self._reset()
+
+    async def _power_off(self) -> None:
+        await self._set(Cut.DROP)
+        for server in self._servers:
+            self._loop.remove_reader(server.sockets[0].fileno())
+            with server.sockets[0].dup() as listener:
+                listener.listen(0)
+                # Linux ignores connection attempts while the backlog is full.
+                filler = self._backlog.enter_context(socket.socket())
+                filler.setblocking(False)
+                filler.connect_ex(listener.getsockname())
 
     async def _reset(self) -> None:
         for writer in {*self.open, *self._writers}:

@@ -145,6 +145,11 @@ def caddy() -> Path:
     return _conda_forge("caddy", "caddy=2") / "caddy"
 
 
+def current_nginx() -> Path:
+    """Return an nginx that reuses upstream connections by default, unlike that of Debian 12."""
+    return _conda_forge("nginx", "nginx>=1.30").with_name("sbin") / "nginx"
+
+
 def patroni() -> Path:
     """Return the directory with Patroni, and with a Python that has etcd's client libraries.
 
@@ -218,7 +223,7 @@ def main() -> int:
     """Install the tools of CI, and return 1 if any cannot be installed."""
     status = 0
     for install, *arguments in (
-        *zip((etcd, etcdctl, kubernetes)),
+        *zip((etcd, etcdctl, kubernetes, current_nginx)),
         *((old_patroni, release) for release in OLD_PATRONIS),
         *((grpc_client, name) for name in CI_GRPC_CLIENTS),
     ):

@@ -5,17 +5,16 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
-from itertools import permutations
 
 import pytest
 
 from kvraft_client import Client
 from tests.harness.cluster import Cluster, Tls
-from tests.harness.relay import Cut, Relay
 from tests.harness.tiers import sampled
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.net.certificate_files import certificates
 from tests.support.net.grpc_proxies import PROXIES, grpc_proxy
+from tests.support.net.peer_links import relayed_peers
 
 pytestmark = pytest.mark.exclusive
 RESUME_S = 5.0
@@ -65,23 +64,17 @@ def check_failover(node, connect, fail):
 
 
 @pytest.mark.parametrize("fault", sampled(FAULTS, "frozen follower"))
-@pytest.mark.parametrize("proxy", sampled(PROXIES, "nginx"))
+@pytest.mark.parametrize("proxy", sampled(PROXIES, "current-nginx"))
 def test_calls_grants_and_events_resume(tmp_path, proxy, fault):
     with ExitStack() as stack:
-        cluster, links = Cluster(tmp_path / "nodes", http=True), {}
-        for source, target in permutations(cluster, 2) if "isolated" in fault else ():
-            links[source, target] = link = stack.enter_context(Relay(target.peer))
-            source.options += ["--dial", f"{target.name}={link.endpoint}"]
+        cluster = Cluster(tmp_path / "nodes", http=True)
+        isolate = "isolated" in fault and stack.enter_context(relayed_peers(cluster))
         leader = stack.enter_context(cluster).start().leader()
         node = next(it for it in cluster if (it is leader) == ("leader" in fault))
         address = stack.enter_context(grpc_proxy(proxy, cluster.endpoints, tmp_path))
+        fail = partial(isolate, node) if isolate else node.pause
 
-        def isolate():
-            for ends, link in links.items():
-                if node in ends:
-                    link.cut(Cut.DROP)
-
-        check_failover(node.name, partial(Client, address), isolate if links else node.pause)
+        check_failover(node.name, partial(Client, address), fail)
 
 
 @pytest.mark.tier("release")

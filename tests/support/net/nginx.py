@@ -1,20 +1,19 @@
 """nginx with the settings of the manual."""
 
-import re
-import shutil
 import socket
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from kvraft_chaos.machine import free_ports
-from tests.harness.paths import ROOT
+from tests.harness import tools
 from tests.harness.waiting import until
+from tests.support.net import proxy_settings
 
-MANUAL = ROOT / "docs/http.md"
-BINARY = shutil.which("nginx", path="/usr/sbin:/usr/local/sbin:/usr/bin:/usr/local/bin")
+VERSIONS = {"system": partial(tools.require, "nginx"), "current": tools.current_nginx}
 FRAME = """
 daemon off;
 worker_processes 1;
@@ -29,11 +28,7 @@ http {{
         gzip on;
         gzip_types *;
         gzip_min_length 1;
-        location /kvraft/ {{
-            proxy_pass http://kvraft/;
-            proxy_set_header Host $host;
-            proxy_set_header X-Forwarded-Prefix /kvraft;
-        }}
+        {prefixed}
     }}
 }}
 """
@@ -50,27 +45,31 @@ class Fronts(NamedTuple):
 
 
 @contextmanager
-def in_front_of(addresses: Sequence[str], folder: Path) -> Iterator[Fronts]:
-    """Run nginx as the manual shows it, before these three."""
-    (shown,) = re.findall(r"^```nginx\n(.*?)^```", MANUAL.read_text(), re.MULTILINE | re.DOTALL)
+def in_front_of(addresses: Sequence[str], folder: Path, version: str) -> Iterator[Fronts]:
+    """Run an nginx of `VERSIONS` with the manual's HTTP configuration, before three nodes."""
     ports = free_ports(2)
-    changes = {f"10.0.0.{number}:4381": each for number, each in enumerate(addresses, 1)}
-    for old, new in {**changes, "listen 80;": f"listen 127.0.0.1:{ports[0]};"}.items():
-        assert shown.count(old) == 1
-        shown = shown.replace(old, new)
-    paths = " ".join(f"{name}_temp_path {folder}/{name};" for name in PATHS)
-    settings = FRAME.format(folder=folder, paths=paths, shown=shown, port=ports[1])
-    with running(settings, folder, ports[1]):
+    shown = proxy_settings.with_nodes(proxy_settings.NGINX_HTTP, addresses)
+    shown = proxy_settings.replaced(shown, "listen 80;", f"listen 127.0.0.1:{ports[0]};")
+    with running(framed(shown, folder, ports[1]), folder, ports[1], version):
         yield Fronts(*(f"127.0.0.1:{port}" for port in ports))
 
 
+def framed(shown: str, folder: Path, port: int) -> str:
+    """Return a whole configuration, which also serves the upstream under a URL prefix on `port`."""
+    location, *directives = proxy_settings.URL_PREFIX
+    prefixed = f"{location} {{ {' '.join(directives)} proxy_set_header Host $host; }}"
+    paths = " ".join(f"{name}_temp_path {folder}/{name};" for name in PATHS)
+    return FRAME.format(folder=folder, paths=paths, shown=shown, port=port, prefixed=prefixed)
+
+
 @contextmanager
-def running(settings: str, folder: Path, port: int) -> Iterator[None]:
+def running(settings: str, folder: Path, port: int, version: str = "system") -> Iterator[None]:
     """Run nginx with these settings, and wait until it listens on the port."""
-    assert BINARY is not None
     file = folder / "nginx.conf"
     file.write_text(settings)
-    with subprocess.Popen([BINARY, "-p", folder, "-c", file, "-e", "stderr"]) as process:
+    user = "user root;"  # conda-forge's default group does not exist on Debian
+    command = [VERSIONS[version](), "-p", folder, "-c", file, "-e", "stderr", "-g", user]
+    with subprocess.Popen(command) as process:
         try:
             until(lambda: is_open(port) or process.poll() is not None)
             assert process.poll() is None, "nginx does not take these settings"
