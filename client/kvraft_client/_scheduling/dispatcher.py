@@ -250,7 +250,8 @@ class Dispatcher:
         """Return the fire times of the job's running instances, across all processes."""
         if timeline.is_private:
             return []
-        candidates = {*record.state.get("running", ()), record.last_key.text} - {None}
+        noted = (*record.state.get("running", ()), record.last_key.text)
+        candidates = {at for at in noted if at is not None}
         found = []
         for at in sorted(candidates):
             # For this process's own runs, use the in-memory state, because the stored records may

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import typer
 
@@ -257,7 +257,6 @@ def _run(
         now = time.strftime("%Y%m%d-%H%M%S")
         return out or RUNS / f"{now}-{plan.workload}-{plan.seed}"
 
-    directory: RunDirectory
     with chaos_module("machine").signals_noted() as stop:
         if endpoints is None:
             given = {"on": on, "ca": settings.ca, "cert": settings.cert, "key": settings.key}
@@ -282,7 +281,7 @@ def _run(
                 directory = session.run_on(
                     cluster, plan, path(plan), stop, view(plan), options=options
                 )
-    return directory
+    return cast("RunDirectory", directory)
 
 
 def _connection_options(settings: Settings) -> Iterator[str]:

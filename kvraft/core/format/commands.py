@@ -11,7 +11,7 @@ The commands of etcd's API are in `etcd_commands`, and those for users, roles an
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import field, replace
 from enum import IntEnum
 from functools import lru_cache, partial
@@ -961,7 +961,7 @@ def _read_as(reader: Reader) -> As:
 _FRAME = Struct("<BBBI")
 _BARE_COMMANDS = forms_by_number(BareCommand)
 _ENCODERS = {form.kind: (number, form.encode) for number, form in _BARE_COMMANDS.items()}
-_READERS = {
+_READERS: dict[int, tuple[Callable[[Reader], Command], str]] = {
     number: (form.read, re.sub("(?<!^)(?=[A-Z])", "_", form.kind.__name__).lower())
     for number, form in _BARE_COMMANDS.items()
 } | {_REQUEST: (_read_request, "request"), _EXTENDED_CONFIGURE: (_read_extended, "configure")}
@@ -1055,7 +1055,7 @@ def read_command(reader: Reader) -> Command:
         raise CodecError(f"command type {kind} has version {version}, which was never released")
     read, subject = known
     body = reader.part(size, subject)
-    command: Command = read(body)
+    command = read(body)
     if body.offset != body.end:
         body.finish()
     return command

@@ -140,6 +140,7 @@ def restored_node_is_open_until_access_on() -> Patch:
     init = Serving.__init__
 
     def unrequired(self: Serving, *given: Any, **named: Any) -> None:
-        init(self, *given, **named | {"requires_access": False})
+        named["requires_access"] = False
+        init(self, *given, **named)
 
     return replaced(Serving, "__init__", unrequired)

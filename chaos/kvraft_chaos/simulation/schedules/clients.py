@@ -585,7 +585,9 @@ def a_state_hash_sees_who_asked_and_what_was(world: World) -> Findings:
     sessions = set(digests(world))
     odd.use(session.session_id, first_unacked, used_ms)
     events = machine(world, "C")._history._chunks[-1]  # noqa: SLF001 - inject corruption
-    events.befores[-1] = (b"3", *(events.befores[-1] or ())[1:])
+    before = events.befores[-1]
+    assert before is not None
+    events.befores[-1] = (b"3", *before[1:])
     history = set(digests(world))
     return findings(
         differ_for_no_reason=len(equal) != 1,

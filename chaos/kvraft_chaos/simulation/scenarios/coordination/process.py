@@ -46,7 +46,8 @@ class _Client(AsyncClient):
     """A client whose requests contain neither the real host and process nor the real time."""
 
     def lock(self, name: Names, **options: Any) -> AsyncLock:
-        return super().lock(name, **options | {"owner": owner()})
+        options["owner"] = owner()
+        return super().lock(name, **options)
 
     def _new_run_record(self, token: int) -> RunRecord:
         return RunRecord("running", token, by=owner().decode())
