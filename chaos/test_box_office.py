@@ -8,9 +8,12 @@ from itertools import count
 from random import Random
 
 from kvraft_client import Client, OutcomeUnknown, TransactionConflict, Unavailable
+from tests.harness.dependencies import import_or_skip
 from tests.support.chaos.leader_faults import endpoints_of, under_faults
 from tests.support.manual.box_office import box_office
 
+import_or_skip("pydantic")
+OFFICE = box_office()  # at import, where CI checks the dependencies
 REQUESTS, WORKERS, FUNDS, TTL_S = 1_000, 6, 1_000_000, 1.0
 USERS = "ann", "bob", "cat"
 
@@ -87,7 +90,7 @@ def test_the_service_keeps_its_seats_and_money(cluster, progress):
 
     # After a failure, closing the client ends the threads.
     with ThreadPoolExecutor(WORKERS) as pool, Client(endpoints_of(cluster)) as kv:
-        sales = Sales(kv, box_office())
+        sales = Sales(kv, OFFICE)
         progress(asyncio.run(under_faults(cluster, work, WORKERS)))
         answers = Counter(sales.answers)
         progress(f"{answers.total()} requests: {dict(answers)}")

@@ -14,6 +14,7 @@ from kvraft_chaos.cluster.topology import NODES, peer_link, peer_links
 from kvraft_chaos.machine import free_ports
 from kvraft_chaos.proxy.toxiproxy_client import ProxySpec, embedded_server
 from kvraft_client import Client
+from tests.harness.dependencies import import_or_skip
 from tests.harness.waiting import until
 from tests.support.chaos import operator_commands
 from tests.support.processes.closable import wait_until_closable
@@ -95,7 +96,7 @@ def operate(tmp_path):
 @pytest.fixture
 def certified(tmp_path):
     """The files of a certificate, for nodes and clients."""
-    authority = pytest.importorskip("trustme").CA()
+    authority = import_or_skip("trustme").CA()
     issued = authority.issue_cert(HOST)
     files = {name: str(tmp_path / f"{name}.pem") for name in ("ca", "cert", "key")}
     authority.cert_pem.write_to_path(files["ca"])

@@ -1,5 +1,6 @@
 """Negative controls: each run with a deliberate bug must be found invalid."""
 
+import asyncio
 from contextlib import contextmanager, nullcontext
 from threading import Event
 
@@ -67,11 +68,13 @@ def test_each_negative_control_is_found_invalid(name, http, tmp_path, proxies, p
         assert all("append" in (it.value or {}) for it in calls if it.key.startswith(APPENDS))
 
 
-@pytest.mark.asyncio
-async def test_stale_reads_do_not_prevent_the_setup_of_the_probes(tmp_path):
+def test_stale_reads_do_not_prevent_the_setup_of_the_probes(tmp_path):
+    async def prepare(node):
+        async with grpc.aio.insecure_channel(node.endpoint) as channel:
+            sweep = Sweep(node.name, channel)
+            for _ in range(20):
+                await sweep.prepare()
+
     with Cluster(tmp_path, command=NEGATIVES["local-reads"].command) as cluster:
         for node in cluster.start():
-            async with grpc.aio.insecure_channel(node.endpoint) as channel:
-                sweep = Sweep(node.name, channel)
-                for _ in range(20):
-                    await sweep.prepare()
+            asyncio.run(prepare(node))

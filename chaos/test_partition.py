@@ -106,11 +106,12 @@ async def refusal(channel, call):
     return caught.value.outcome
 
 
-@pytest.mark.asyncio
 @pytest.mark.parametrize("refuses_connections", [False, True])
-async def test_an_isolated_leader_refuses_promptly_and_its_lease_survives(
-    cluster, refuses_connections
-):
+def test_an_isolated_leader_refuses_promptly_and_its_lease_survives(cluster, refuses_connections):
+    asyncio.run(check_isolated_leader(cluster, refuses_connections=refuses_connections))
+
+
+async def check_isolated_leader(cluster, *, refuses_connections):
     leader = cluster.wait_for_leader()
     links = [cluster.link(name) for name in around(leader)]
     async with grpc.aio.insecure_channel(cluster.endpoint(leader)) as channel:

@@ -1,4 +1,5 @@
 """Three hosts have one schedule, for APScheduler or Celery beat; leaders and hosts are killed."""
+# ruff: noqa: E402 - the imports follow the check for their packages
 
 import asyncio
 import os
@@ -13,8 +14,10 @@ from random import Random
 
 import pytest
 
-pytest.importorskip("apscheduler")
-pytest.importorskip("celery")
+from tests.harness.dependencies import import_or_skip
+
+import_or_skip("apscheduler")
+import_or_skip("celery")
 
 from apscheduler.schedulers.blocking import BlockingScheduler
 from celery import Celery

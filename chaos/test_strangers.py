@@ -18,6 +18,7 @@ from kvraft.api.monitoring.capacity import RESOURCES
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
 from tests.harness.cluster import Cluster
+from tests.harness.dependencies import import_or_skip
 from tests.harness.waiting import LIMIT_S, own_time, until
 from tests.support.processes import stranger_flood
 from tests.support.processes.closable import wait_until_closable
@@ -62,7 +63,7 @@ def start(node, flags, files):
 
 
 def tls_flags(folder):
-    authority = pytest.importorskip("trustme").CA()
+    authority = import_or_skip("trustme").CA()
     authority.cert_pem.write_to_path(folder / "ca.pem")
     issued = authority.issue_cert("127.0.0.1")
     issued.cert_chain_pems[0].write_to_path(folder / "cert.pem")

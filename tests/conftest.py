@@ -7,9 +7,9 @@ import socket
 
 import pytest
 
-from tests.harness.dependencies import require_modules
+from tests.harness.dependencies import OF_TEST_EXTRA, require_modules
 
-require_modules("hypothesis", "time_machine", "trustme", "yaml")
+require_modules(*OF_TEST_EXTRA)
 
 from hypothesis import HealthCheck, settings  # noqa: E402 - after the check
 

@@ -1,7 +1,14 @@
-"""Ends pytest with one sentence if its environment lacks the dependencies of the tests."""
+"""Tells the user of pytest how to install the dependencies that the environment lacks."""
 
 import sys
 from importlib.util import find_spec
+from types import ModuleType
+
+import pytest
+
+OF_TEST_EXTRA = ("hypothesis", "pytest_asyncio", "time_machine", "trustme", "yaml")
+"""The modules that tests/ needs beyond the extra `chaos`, which is enough for chaos/."""
+INSTALL = "scripts/bootstrap.sh dev"
 
 
 def require_modules(*names: str) -> None:
@@ -11,3 +18,13 @@ def require_modules(*names: str) -> None:
             f"This Python lacks {missing[0]}, which the tests need: run `make test`, which "
             "installs the test dependencies into .venv, and from then on `.venv/bin/pytest`."
         )
+
+
+def has_test_extra() -> bool:
+    return all(map(find_spec, OF_TEST_EXTRA))
+
+
+def import_or_skip(name: str) -> ModuleType:
+    """Import a module that the extra `chaos` lacks, or skip the calling test or test module."""
+    __tracebackhide__ = True
+    return pytest.importorskip(name, reason=f"{name} is missing; to install it, run: {INSTALL}")

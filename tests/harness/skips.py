@@ -7,6 +7,8 @@ from typing import TypeVar
 
 import pytest
 
+from tests.harness.dependencies import has_test_extra
+
 ALLOWED_SKIPS = {
     "*/test_compose.py::test_compose_reads_the_file_*": "CI does not require Docker.",
     "*/test_tcp.py::test_a_lost_packet_is_sent_*": "Linux has the socket option only since 6.15.",
@@ -32,6 +34,8 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 
 def _fail_unlisted_skip(report: Report) -> Report:
     if not (report.skipped and os.environ.get("CI")) or hasattr(report, "wasxfail"):
+        return report
+    if not has_test_extra():  # a user's CI runs chaos/ with what `make partition` has installed
         return report
     if not any(fnmatchcase(report.nodeid, pattern) for pattern in ALLOWED_SKIPS):
         assert isinstance(report.longrepr, tuple)
