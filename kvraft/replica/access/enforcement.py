@@ -13,6 +13,7 @@ from kvraft.replica.access.mode_switch import (
 from kvraft.replica.access.serving import Serving
 from kvraft.replica.access.token_warnings import Expiries
 from kvraft.replica.cluster.reports import Reports
+from kvraft.replica.cluster.upgrades import never_joined
 from kvraft.replica.node_view import NodeView
 from kvraft.replica.outcomes import (
     RequestFailure,
@@ -62,10 +63,15 @@ class Enforcement:
         return None if is_on else closing_refusal(self.obstacles())
 
     def obstacles(self) -> list[RequestFailure]:
-        """Return why the members' peer ports prevent switching access control on."""
+        """Return why the members' peer ports prevent switching access control on.
+
+        An absent member that has never joined is treated like a member that is added later.
+        """
         name, peers = self._node.name, self._node.consensus.status().peers
         reported = {**self._reports.open_peer_ports(), name: self.is_peer_port_open}
-        return obstacles({name, *(peer.name for peer in peers)}, reported)
+        unjoined = never_joined(self._node.store)
+        awaited = (peer.name for peer in peers if peer.connected or peer.name not in unjoined)
+        return obstacles({name, *awaited}, reported)
 
     def unconfirmed_members(self) -> list[str]:
         """Return the members that have not told this node that they enforce access control."""

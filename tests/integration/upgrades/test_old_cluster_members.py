@@ -67,9 +67,13 @@ def test_a_dead_member_is_replaced(released, release, name, is_moved):
     if name == "n3" and release != "0.3":
         new.logged(f"kvraft member replace n3 n3={new.peer}")
 
-    for old, address in (("n9", new.peer), ("n2", new.peer), ("n3", machines["n1"].peer)):
-        assert member(machines, "replace", old, f"n5={address}", "--wait", "0").exit_code
+    for old in "n9", "n2":
+        assert member(machines, "replace", old, f"n5={new.peer}", "--wait", "0").exit_code
     assert in_use(machines["n1"]) == VERSIONS[release]
+    taken = member(machines, "replace", "n3", f"n5={machines['n1'].peer}", "--wait", "0")
+    assert taken.exit_code
+    assert "n1" in taken.stderr
+    assert roles(machines["n1"]) == dict.fromkeys(("n1", "n2", "n3"), "voter")
     done = member(machines, "replace", "n3", f"{name}={new.peer}")
 
     assert done.exit_code == 0, done.stderr
@@ -82,19 +86,29 @@ def test_a_dead_member_is_replaced(released, release, name, is_moved):
         assert (kv.get("k").value, in_use(new)) == (b"v", NEWEST_VERSION)
 
 
-def test_a_member_that_died_after_its_upgrade_is_replaced_at_its_own_address(released):
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_a_dead_member_is_replaced_under_its_own_name_and_address(released, is_upgraded):
     machines = released("0.2")
     n1, n2, dead = machines.of("n1 n2 n3")
-    install(None, dead, n1)
+    install(None, *[dead][:is_upgraded], n1)
     with n1.client() as kv:
-        until(lambda: {it.name: it.command_version for it in kv.members()}["n3"] == NEWEST_VERSION)
+        newest = VERSIONS["0.2"] if not is_upgraded else NEWEST_VERSION
+        until(lambda: {it.name: it.command_version for it in kv.members()}["n3"] == newest)
     dead.kill()
     install(None, n2)
+    new = machines.add("new", "n3")
+    new.peer = dead.peer
+    new.join(n1)
+    new.logged(f"kvraft member replace n3 n3={new.peer}")
 
-    with n1.client() as kv:
-        kv.replace_member("n3", "n3", dead.peer)
+    done = member(machines, "replace", "n3", f"n3={new.peer}")
 
-    assert roles(n1) == {"n1": "voter", "n2": "voter", "n3": "learner"}
+    assert done.exit_code == 0, done.stderr
+    until(new.is_ready)
+    n1.kill()
+    with new.client() as kv:
+        kv.put("after", "v")
+    assert roles(new) == dict.fromkeys(("n1", "n2", "n3"), "voter")
 
 
 @pytest.mark.parametrize("release", ["0.1", "0.2", "0.3"])

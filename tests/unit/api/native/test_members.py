@@ -2,6 +2,8 @@
 
 import pytest
 
+from kvraft.core.checks.members import successor, with_addresses
+from kvraft.replica.cluster.reconfiguration import BUSY
 from kvraft.v1 import cluster_pb2
 from tests.support.nodes.grpc_wire import failing
 from tests.support.nodes.scripted_node import ScriptedNode
@@ -9,13 +11,29 @@ from tests.support.nodes.scripted_node import ScriptedNode
 pytestmark = pytest.mark.asyncio
 
 ADDRESSES = {"n1": "a:4380", "n2": "b:4380", "n3": "c:4380"}
-VOTERS = {name: (address, False) for name, address in ADDRESSES.items()}
+
+
+class NewNode(ScriptedNode):
+    """A node whose leader records the addresses after the first attempt of a change."""
+
+    def read_barrier(self, deadline, done, reads=1):
+        self.attempts += 1
+        if self.attempts == 2:
+            present = self.store.configuration
+            self.apply(with_addresses(successor(present, present.peers), ADDRESSES))
+        super().read_barrier(deadline, done, reads)
+
+    def submit(self, command, deadline, done, connection=""):
+        if self.store.configuration.generation:
+            super().submit(command, deadline, done, connection)
+        else:
+            done(BUSY)
 
 
 @pytest.fixture
 def node():
-    node = ScriptedNode().form()
-    node.addresses = dict(ADDRESSES)
+    node = NewNode().form()
+    node.attempts = 0
     return node
 
 
@@ -28,34 +46,31 @@ def replace(wire, old, name, address):
     return wire.cluster.ReplaceMember(request)
 
 
-def proposed(wire):
-    """Return the address and the learner flag of each member of the only proposed configuration."""
-    ((configuration, _),) = wire.node.submitted
-    return {it.name: (it.address, it.is_learner) for it in configuration.peers}
-
-
-async def test_a_replacement_by_the_same_name_and_address_only_records_the_addresses(wire):
+async def test_a_replacement_by_the_same_name_and_address_changes_nothing(wire):
     await replace(wire, "n3", "n3", "c:4380")
 
-    assert proposed(wire) == VOTERS
-    assert not wire.node.submitted[0][0].replacements
+    assert not wire.node.submitted
 
 
-async def test_adding_an_existing_member_only_records_the_addresses(wire):
+async def test_adding_an_existing_member_changes_nothing(wire):
     await add(wire, n1="a:4380")
 
-    assert proposed(wire) == VOTERS
+    assert not wire.node.submitted
 
 
-async def test_a_new_member_cannot_take_the_address_of_another_member(wire):
-    added = await failing(add(wire, n4="a:4380"))
-    replaced = await failing(replace(wire, "n3", "n4", "a:4380"))
+@pytest.mark.parametrize(
+    "change",
+    [lambda wire: add(wire, n4="a:4380"), lambda wire: replace(wire, "n3", "n4", "a:4380")],
+)
+async def test_a_new_member_cannot_take_the_address_of_another_member(wire, change):
+    refused = await failing(change(wire))
 
-    assert added.message == replaced.message == "cannot add n4: a:4380 is already the address of n1"
+    assert refused.message == "cannot add n4: a:4380 is already the address of n1"
     assert not wire.node.submitted
 
 
 async def test_a_member_is_removed_before_a_new_member_takes_its_address(wire):
     await replace(wire, "n3", "n4", "c:4380")
 
-    assert proposed(wire).keys() == {"n1", "n2"}
+    ((configuration, _),) = wire.node.submitted
+    assert [it.name for it in configuration.peers] == ["n1", "n2"]
