@@ -110,7 +110,7 @@ def test_ctrl_c_heals_judges_and_leaves_nothing(proxies, tmp_path):
         text=True,
     ) as process:
         for line in process.stderr:
-            if "strike" in line:
+            if "inject" in line:
                 break
         process.send_signal(signal.SIGINT)
         verdict, errors = process.communicate(timeout=COMMAND_SECONDS)

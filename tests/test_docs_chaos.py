@@ -12,10 +12,9 @@ import pytest
 from kvraft.cli.testing.chaos import NO_VERDICT, STATUS
 from kvraft_chaos.history.events import MAX_EVENTS
 from kvraft_chaos.history.run_directory import RunDirectory
-from kvraft_chaos.nemesis.plan import Plan, Step, parse_plan
+from kvraft_chaos.nemesis.plan import DEFAULT_FAULTS, FAULTS, Plan, Step, parse_plan
 from kvraft_chaos.run import probes
-from kvraft_chaos.run.external_cluster import ACTIONS, BY_COMMAND, UNDONE_BY, Commands, possible
-from kvraft_chaos.run_options import DEFAULT_FAULTS
+from kvraft_chaos.run.external_cluster import ACTIONS, UNDONE_BY, Commands, possible
 from kvraft_chaos.verdict import availability, split_brain, starvation
 from kvraft_chaos.verdict.time_limits import DEFAULT_LIMITS
 from kvraft_chaos.workloads.perform import CALL_SECONDS
@@ -83,7 +82,9 @@ def test_the_actions_allow_the_faults_of_their_row() -> None:
     rows = {row[0]: row[2] for row in table("action")}
 
     assert rows == {
-        f"`{action}`, `{undo}`": ", ".join(f"`{fault}`" for fault in BY_COMMAND[action])
+        f"`{action}`, `{undo}`": ", ".join(
+            f"`{name}`" for name, fault in FAULTS.items() if action in (fault.on_actions or ())
+        )
         for action, undo in UNDONE_BY.items()
     }
 

@@ -10,23 +10,23 @@ from kvraft_chaos.history.run_directory import RunError
 from kvraft_chaos.negatives.catalogue import NEGATIVES
 from kvraft_chaos.nemesis.fault import Fault
 from kvraft_chaos.nemesis.plan import (
+    DEFAULT_FAULTS,
     FAULTS,
     LONGEST_RUN_MS,
+    PARTITIONS,
     SIZES,
     Plan,
     PlanError,
     read_plan,
     unsupported,
 )
-from kvraft_chaos.nemesis.random_plans import PARTITION, PARTITION_SENTENCE, PARTITIONS, make_plan
+from kvraft_chaos.nemesis.random_plans import PARTITION, PARTITION_SENTENCE, make_plan
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
 DEFAULT_WORKLOAD = "register"
 DEFAULT_SECONDS = 20.0
 PARTITION_SECONDS = 23.0
 """Default duration with `--faults partition`, which fits a long cut and two short ones."""
-DEFAULT_FAULTS = ("isolate-leader", "one-way", "halves", "kill", "pause", "delay", "resets")
-"""The faults from which a run chooses if `--faults` is not given."""
 DEFAULT_COUNT = 4
 """Number of fault kinds that a run picks if `--faults` is not given. It is small, so that each
 fault can last a few seconds. With `--storm`, all default faults are used.

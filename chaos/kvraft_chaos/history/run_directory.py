@@ -67,6 +67,11 @@ class Mark:
     """
 
     @property
+    def verb(self) -> str:
+        """The record's type as the terminal shows it."""
+        return "inject" if self.type == "strike" else self.type
+
+    @property
     def is_failed_heal(self) -> bool:
         """Whether this is the `heal` of a fault that may have lasted until the phase `healed`."""
         return (self.type, self.value) == ("heal", Injection.FAILED)

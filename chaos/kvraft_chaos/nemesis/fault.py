@@ -9,6 +9,7 @@ from itertools import count
 from random import Random
 from typing import Any, ClassVar, Literal, ParamSpec
 
+from kvraft_chaos.cluster.local import Instrumentation
 from kvraft_chaos.cluster.observer import ClusterError
 from kvraft_chaos.cluster.target import Links, Target
 from kvraft_chaos.cluster.topology import around, client_link, peer_link, peer_links
@@ -131,6 +132,7 @@ class Cost(Enum):
     MAJORITY = "the cluster may lose its quorum"
 
 
+FamilyName = Literal["disk", "clock", "process", "link", "partition", "duty", "other"]
 SHORTEST_MS = 1_000
 LONGEST_MS = 5_000
 """Usual maximum duration of a generated fault, which covers an election and a lease expiry."""
@@ -140,13 +142,22 @@ class Fault(ABC):
     """The base class of faults.
 
     Each subclass is a kind of fault, and each instance is one injection of it. Faults may overlap,
-    even on the same link or node.
+    even on the same link or node. The class declares all that runs, checks and reports need to know
+    about the fault.
     """
 
     name: ClassVar[str]
     sentence: ClassVar[str]
     """The description of the fault that `kvraft chaos run --list` prints."""
     takes: ClassVar[Mapping[str, Argument]] = {}
+    family: ClassVar[FamilyName] = "other"
+    """The group whose colour the fault has in the timeline and the plots."""
+    instrumentation: ClassVar[Instrumentation] = Instrumentation()
+    """The support for disk or clock faults with which the nodes must be started."""
+    on_actions: ClassVar[tuple[str, ...] | None] = None
+    """The `--on` actions that the fault needs on an external cluster; None if it is not offered
+    there. A fault that deletes data is never offered, nor is one that repeats an action rapidly.
+    """
     costs: ClassVar[Cost] = Cost.NOTHING
     shortest_ms: ClassVar[int] = SHORTEST_MS
     """Minimum duration of this fault in a generated plan. A shorter fault would have no effect."""
@@ -156,6 +167,10 @@ class Fault(ABC):
     """Whether the affected nodes may be unable to respond at all, even with an error."""
     slows_nodes: ClassVar[bool] = False
     """Whether an affected leader may stay in office, and commit too slowly for the clients."""
+    makes_nodes_exit: ClassVar[bool] = False
+    """Whether an affected node may exit with a fatal error, which then counts as no crash."""
+    pauses_client: ClassVar[bool] = False
+    """Whether the fault pauses the client that its argument `client` selects."""
 
     affected: tuple[str, ...] = ()
     """The names of the nodes that the fault affects. They are set when the fault is injected."""

@@ -24,11 +24,16 @@ from kvraft_chaos.proxy.toxiproxy_client import STREAMS
 # -- Partitions, which drop all data on some peer links
 
 
-class Halves(ReversibleFault):
+class _Partition(ReversibleFault):
+    family = "partition"
+    on_actions: ClassVar[tuple[str, ...] | None] = ("cut",)
+    costs = Cost.MINORITY
+
+
+class Halves(_Partition):
     name = "halves"
     sentence = "the nodes are split into two groups that cannot reach each other"
     takes = taking(side=Minority())
-    costs = Cost.MINORITY
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         side = set(arguments["side"])
@@ -38,8 +43,7 @@ class Halves(ReversibleFault):
         return f"{' '.join(sorted(side))} | {' '.join(others)}"
 
 
-class _Isolated(ReversibleFault):
-    costs = Cost.MINORITY
+class _Isolated(_Partition):
     role: ClassVar[str]
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
@@ -70,7 +74,7 @@ class IsolateFollower(_Isolated):
     role = "follower"
 
 
-class _NodeCut(ReversibleFault):
+class _NodeCut(_Partition):
     """A fault that cuts links of the node that its argument `node` selects."""
 
     @classmethod
@@ -82,7 +86,6 @@ class OneWay(_NodeCut):
     name = "one-way"
     sentence = "all peer messages from a node (out) or to a node (in) are dropped"
     takes = taking(node=NodeOrRole(), direction=Choice(("in", "out")))
-    costs = Cost.MINORITY
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         node = self.select(cluster, arguments["node"])
@@ -93,11 +96,10 @@ class OneWay(_NodeCut):
         return f"messages to {node} are dropped"
 
 
-class Bridge(ReversibleFault):
+class Bridge(_Partition):
     name = "bridge"
     sentence = "the nodes are split into two groups, connected only through one node"
     takes = taking(order=Order())
-    costs = Cost.MINORITY
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         bridge, *others = arguments["order"]
@@ -109,7 +111,7 @@ class Bridge(ReversibleFault):
         return f"{' '.join(left)} - {bridge} - {' '.join(right)}"
 
 
-class Ring(ReversibleFault):
+class Ring(_Partition):
     name = "ring"
     sentence = "the nodes form a ring, and each can reach only the next one"
     takes = taking(order=Order())
@@ -127,7 +129,7 @@ class Disconnect(_NodeCut):
     name = "disconnect"
     sentence = "a node loses its network: neither peers nor clients can reach it"
     takes = taking(node=NodeOrRole())
-    costs = Cost.MINORITY
+    on_actions = None
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         node = self.select(cluster, arguments["node"])
@@ -149,6 +151,8 @@ WHERE = Choice(("peers", "clients"))
 class _BadLinks(ReversibleFault):
     """A network fault on the client connections or peer connections of one node or of all nodes."""
 
+    family = "link"
+    on_actions = ()
     slows_nodes = True
     costs_of_all: ClassVar[Cost] = Cost.MAJORITY
     """The fault's effect on the cluster's availability if it is applied to all nodes."""
@@ -261,8 +265,10 @@ class Flapping(ReversibleFault):
     name = "flapping"
     sentence = "the links of a node go down and up several times a second"
     takes = taking(node=NodeOrRole())
+    family = "partition"
     costs = Cost.MINORITY
     slows_nodes = True
+    where = "peers"
     tick_ms: ClassVar[int | None] = 300
     """Interval at which the links go down or come up. It is shorter than the election timeout, so
     the cluster never stabilizes.
@@ -270,7 +276,7 @@ class Flapping(ReversibleFault):
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         node = self.select(cluster, arguments["node"])
-        self._links = around(node, cluster.names)
+        self._links = links_of(cluster, node, self.where)
         for link in self._links:
             self.switch_off(cluster, link)
         return node
@@ -290,6 +296,7 @@ class SwizzleClog(ReversibleFault):
     name = "swizzle-clog"
     sentence = "nodes lose their links one after another, and regain them in another order"
     takes = taking(clog=Order(), unclog=Order())
+    family = "partition"
     costs = Cost.MAJORITY
     tick_ms: ClassVar[int | None] = 400
     shortest_ms = 3_000

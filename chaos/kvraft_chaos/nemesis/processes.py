@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from kvraft_chaos.cluster import wall_clock
+from kvraft_chaos.cluster.local import Instrumentation
 from kvraft_chaos.cluster.target import NodeDisk, Pausable, Target, Unsupported
 from kvraft_chaos.nemesis.fault import Cost, NodeOrRole, Number, ReversibleFault, resolve, taking
 
@@ -20,11 +21,18 @@ PAUSE_MS = 2_500
 """Minimum duration of a pause. It exceeds the election timeout (1 s) and the lease TTLs (2 s)."""
 
 
-class Kill(ReversibleFault):
-    name = "kill"
-    sentence = "kill -9 of a node, which restarts when the fault is healed"
+class _Stopping(ReversibleFault):
+    """A fault that keeps one node from responding, unless the subclass declares a higher cost."""
+
+    family = "process"
     costs = Cost.MINORITY
     stops_nodes = True
+
+
+class Kill(_Stopping):
+    name = "kill"
+    sentence = "kill -9 of a node, which restarts when the fault is healed"
+    on_actions = ("kill",)
     takes = taking(node=NodeOrRole())
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
@@ -33,11 +41,12 @@ class Kill(ReversibleFault):
         return node
 
 
-class KillAll(ReversibleFault):
+class KillAll(_Stopping):
     name = "kill-all"
     sentence = "a power failure: kill -9 of all nodes, whose logs lose what was not synced"
+    instrumentation = Instrumentation(disks=True)
+    on_actions = ("kill",)
     costs = Cost.MAJORITY
-    stops_nodes = True
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         del arguments
@@ -52,11 +61,10 @@ class KillAll(ReversibleFault):
         return "all" if lost is None else f"all; the logs lost {lost} unsynced bytes"
 
 
-class Pause(ReversibleFault):
+class Pause(_Stopping):
     name = "pause"
     sentence = "SIGSTOP of a node, for longer than an election and a lease"
-    costs = Cost.MINORITY
-    stops_nodes = True
+    on_actions = ("pause",)
     takes = taking(node=NodeOrRole())
     shortest_ms = PAUSE_MS
 
@@ -66,11 +74,10 @@ class Pause(ReversibleFault):
         return node
 
 
-class RestartStorm(ReversibleFault):
+class RestartStorm(_Stopping):
     name = "restart-storm"
     sentence = "kill -9 of one node after another, each restarted at once"
     costs = Cost.MAJORITY
-    stops_nodes = True
     tick_ms: ClassVar[int | None] = 700
     """Interval between kills.
     It is about a node's startup time, so some nodes die while starting.
@@ -127,6 +134,9 @@ class PauseClient(ReversibleFault):
     name = "pause-client"
     sentence = "a client pauses for longer than its lease, then continues as before"
     takes = taking(client=Number(0, 99))
+    family = "process"
+    on_actions = ()
+    pauses_client = True
     shortest_ms = PAUSE_MS
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
@@ -158,6 +168,8 @@ class ClockJump(ReversibleFault):
         node=NodeOrRole(),
         by_s=Number(-3_600, 3_600, least=-365 * DAY_SECONDS, most=365 * DAY_SECONDS),
     )
+    family = "clock"
+    instrumentation = Instrumentation(clocks=True)
     shortest_ms = 2_500
     """Minimum duration of a clock jump. libfaketime rereads the offset only once per second, so it
     could miss a shorter jump.
@@ -182,11 +194,11 @@ class ClockJump(ReversibleFault):
 # -- Slow disks and full disks
 
 
-class SlowDisk(ReversibleFault):
+class SlowDisk(_Stopping):
     name = "slow-disk"
     sentence = "every fsync of a node takes longer"
-    costs = Cost.MINORITY
-    stops_nodes = True
+    family = "disk"
+    instrumentation = Instrumentation(disks=True)
     slows_nodes = True
     takes = taking(node=NodeOrRole(), sync_ms=Number(50, 1_500, most=60_000))
 
@@ -208,11 +220,11 @@ class SlowDisk(ReversibleFault):
             disk.slow(0)
 
 
-class FullDisk(ReversibleFault):
+class FullDisk(_Stopping):
     name = "full-disk"
     sentence = "a node's disk is full, so it stops; it restarts with free space"
-    costs = Cost.MINORITY
-    stops_nodes = True
+    family = "disk"
+    makes_nodes_exit = True
     takes = taking(node=NodeOrRole())
 
     @staticmethod
@@ -243,6 +255,8 @@ class FullDisk(ReversibleFault):
 class TransferLeader(ReversibleFault):
     name = "transfer-leader"
     sentence = "leadership is transferred to another node"
+    family = "duty"
+    on_actions = ()
     takes = taking(to=NodeOrRole(("follower",)))
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
@@ -254,6 +268,8 @@ class TransferLeader(ReversibleFault):
 class Snapshot(ReversibleFault):
     name = "snapshot"
     sentence = "a node takes a snapshot and truncates its log"
+    family = "duty"
+    on_actions = ()
     takes = taking(node=NodeOrRole())
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
@@ -262,7 +278,7 @@ class Snapshot(ReversibleFault):
         return node
 
 
-class Rejoin(ReversibleFault):
+class Rejoin(_Stopping):
     """Kills a node, deletes its data, and lets it rejoin the cluster.
 
     Only one node is wiped at a time, because wiping two could lose acknowledged writes.
@@ -270,8 +286,7 @@ class Rejoin(ReversibleFault):
 
     name = "rejoin"
     sentence = "a node is killed and its data is deleted; it then restarts with --rejoin"
-    costs = Cost.MINORITY
-    stops_nodes = True
+    family = "duty"
     takes = taking(node=NodeOrRole(("follower",)))
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:

@@ -12,7 +12,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from kvraft_chaos.nemesis.fault import LONGEST_MS, SHORTEST_MS, Cost, Fault
-from kvraft_chaos.nemesis.plan import FAULTS, Plan, PlanError, Step, known_fault
+from kvraft_chaos.nemesis.plan import FAULTS, PARTITIONS, Plan, PlanError, Step, known_fault
 
 QUIET_MS = 2_000
 """Fault-free time at each end of a run. It lets clients write data before the first fault, and lets
@@ -30,7 +30,6 @@ It is far above the limit of the check `served`, which can thus tell a failover 
 
 PARTITION = "partition"
 """A name in `--faults` that stands for all of `PARTITIONS`."""
-PARTITIONS = ("isolate-leader", "isolate-follower", "halves")
 PARTITION_MS = 3_500
 """Minimum duration of these partitions, in which the majority elects a leader and commits."""
 PARTITION_SENTENCE = f"{', '.join(PARTITIONS)}: each for at least {PARTITION_MS / 1_000:g} s"

@@ -8,43 +8,21 @@ from typing import Any
 
 from kvraft_chaos.history.events import Event, HistoryError, load
 from kvraft_chaos.history.run_directory import Mark, RunDirectory, load_marks
+from kvraft_chaos.nemesis.fault import FamilyName, Fault
+from kvraft_chaos.nemesis.plan import FAULTS
 
-# -- Fault categories, each with one colour for light pages and one for dark pages
-
-
-@dataclass(frozen=True, slots=True)
-class Family:
-    name: str
-    light: str
-    dark: str
-    words: tuple[str, ...] = ()
-    """The keywords that assign a fault to this colour group. The first group with a keyword in the
-    fault's name is used.
-    """
-
-
-# The fault colours differ in lightness, so they remain distinguishable with common kinds of colour
-# blindness. They also differ from the colours of successful, failed and unknown operations.
-FAMILIES = (
-    Family("disk", "#7d7a12", "#c9c35a", ("disk", "fsync")),
-    Family("clock", "#b04f90", "#e39ac9", ("clock", "time")),
-    Family("process", "#8c5636", "#d3a07c", ("kill", "pause", "stop", "restart", "crash")),
-    Family(
-        *("link", "#127f83", "#57c2c4"),
-        ("delay", "jitter", "latency", "bandwidth", "slic", "reset", "half-open", "loss", "slow"),
-    ),
-    Family(
-        *("partition", "#6d55b0", "#a995e8"),
-        ("isolate", "halves", "one-way", "bridge", "ring", "connect", "flap", "swizzle"),
-    ),
-    Family("duty", "#5c6c7c", "#9db0c2", ("transfer", "snapshot", "rejoin")),
-)
-OTHER = Family("other", "#666666", "#a8a8a8")
-
-
-def family_of(fault: str) -> str:
-    """Return the category, such as `disk` or `partition`, that determines a fault's colour."""
-    return next((each.name for each in FAMILIES if any(w in fault for w in each.words)), OTHER.name)
+FAMILIES: dict[FamilyName, tuple[str, str]] = {
+    "disk": ("#7d7a12", "#c9c35a"),
+    "clock": ("#b04f90", "#e39ac9"),
+    "process": ("#8c5636", "#d3a07c"),
+    "link": ("#127f83", "#57c2c4"),
+    "partition": ("#6d55b0", "#a995e8"),
+    "duty": ("#5c6c7c", "#9db0c2"),
+    "other": ("#666666", "#a8a8a8"),
+}
+"""The colours of faults on light and on dark pages. They differ in lightness, so they remain
+distinguishable with common kinds of colour blindness, and they differ from those of operations.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +77,7 @@ class Evidence:
         return [
             FaultPeriod(
                 mark.name,
-                family_of(mark.name),
+                FAULTS.get(mark.name, Fault).family,
                 mark.time_ns,
                 ends.get(mark.stroke),
                 mark.detail,

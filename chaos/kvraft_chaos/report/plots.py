@@ -8,7 +8,7 @@ from xml.etree import ElementTree as ET
 
 from kvraft_chaos.checkers.probes import is_probe
 from kvraft_chaos.history.run_directory import RunDirectory
-from kvraft_chaos.report.evidence import FAMILIES, OTHER, Evidence, FaultPeriod, read
+from kvraft_chaos.report.evidence import FAMILIES, Evidence, FaultPeriod, read
 from kvraft_chaos.report.timeline import TYPES, Pair, paired
 
 # -- SVG pictures for light and dark pages
@@ -28,7 +28,7 @@ COLOURS = {
     "ok": ("#3b78b8", "#5f9fdc"),
     "fail": ("#858b93", "#8b929b"),
     "info": ("#e0951a", "#f0a93a"),
-    **{family.name: (family.light, family.dark) for family in (*FAMILIES, OTHER)},
+    **FAMILIES,
 }
 
 

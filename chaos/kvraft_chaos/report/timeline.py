@@ -12,7 +12,7 @@ from typing import Any
 from kvraft_chaos.checkers.probes import PREFIX, SWEEP_PREFIX
 from kvraft_chaos.history.events import Event
 from kvraft_chaos.history.run_directory import RunDirectory
-from kvraft_chaos.report.evidence import FAMILIES, OTHER, Evidence, read
+from kvraft_chaos.report.evidence import FAMILIES, Evidence, read
 
 # -- The page's data, in columns, because 50,000 objects would be large and slow to parse
 # In the page's data, times are microseconds since the start of the run, and event indexes are
@@ -93,7 +93,7 @@ def document(evidence: Evidence) -> dict[str, Any]:
             for mark in evidence.marks
             if mark.type == "phase"
         ],
-        "families": [[each.name, each.light, each.dark] for each in (*FAMILIES, OTHER)],
+        "families": [[name, *colours] for name, colours in FAMILIES.items()],
     }
 
 

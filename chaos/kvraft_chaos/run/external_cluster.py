@@ -24,12 +24,10 @@ from kvraft_chaos.cluster.target import Unsupported
 from kvraft_chaos.cluster.topology import peer_link, peer_links
 from kvraft_chaos.history.run_directory import RunError
 from kvraft_chaos.machine import free_ports
-from kvraft_chaos.nemesis import links
 from kvraft_chaos.nemesis.fault import Fault
 from kvraft_chaos.nemesis.plan import FAULTS, SIZES
 from kvraft_chaos.proxy.toxiproxy_client import Proxies
-from kvraft_chaos.run import fault_proxy
-from kvraft_chaos.run.fault_proxy import FaultProxy
+from kvraft_chaos.run.fault_proxy import FaultProxy, to_clients
 from kvraft_chaos.workloads.scope import Scope
 from kvraft_client import Client, KvraftError, NodeStatus
 
@@ -130,38 +128,13 @@ class _Fill(string.Formatter):
         return kwargs[field_name], field_name
 
 
-# -- The faults that an external cluster supports. None of them deletes data
-
-
-CLIENT_FAULTS: dict[str, type[Fault]] = {
-    fault.name: fault
-    for fault in (fault_proxy.Delay, fault_proxy.Bandwidth, fault_proxy.Slicing, fault_proxy.Resets)
-}
-
-
-class HalfOpen(links.HalfOpen):
-    takes = fault_proxy.to_clients(links.HalfOpen)
-
-
-CLIENT_FAULTS[HalfOpen.name] = HalfOpen
-ALWAYS = ("transfer-leader", "snapshot", "pause-client")
-BY_COMMAND = {
-    "kill": ("kill", "kill-all"),
-    "pause": ("pause",),
-    "cut": ("halves", "isolate-leader", "isolate-follower", "one-way", "bridge", "ring"),
-}
-"""Maps each command that the user can supply with `--on` to the faults that it enables.
-
-Faults that repeat an action rapidly are not offered, because the user's commands may be slow.
-"""
-
-
 def possible(commands: Commands) -> dict[str, type[Fault]]:
     """Return the faults that are possible on an external cluster with the operator's commands."""
-    names = [*ALWAYS]
-    for action, faults in BY_COMMAND.items():
-        names += faults if action in commands else ()
-    return {**{name: FAULTS[name] for name in FAULTS if name in names}, **CLIENT_FAULTS}
+    return {
+        name: to_clients(fault)
+        for name, fault in FAULTS.items()
+        if fault.on_actions is not None and all(action in commands for action in fault.on_actions)
+    }
 
 
 # -- The cluster

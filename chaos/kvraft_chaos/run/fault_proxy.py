@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
 from random import Random
-from typing import Any, ClassVar
+from typing import Any
 
 from kvraft_chaos.cluster.observer import ObservedCluster
 from kvraft_chaos.cluster.target import Links, Target, Unsupported
@@ -23,7 +23,6 @@ from kvraft_chaos.machine import free_ports
 from kvraft_chaos.nemesis import links
 from kvraft_chaos.nemesis.fault import (
     LONGEST_MS,
-    Argument,
     Choice,
     Fault,
     ReversibleFault,
@@ -186,11 +185,11 @@ leave gaps.
 """
 
 
-def to_clients(fault: type[Fault]) -> Mapping[str, Argument]:
-    """Return the fault's argument types, restricted so that it can affect only client
-    connections.
-    """
-    return {**fault.takes, "where": CLIENTS}
+def to_clients(fault: type[Fault]) -> type[Fault]:
+    """Return the fault, with its argument `where` restricted to the clients' connections."""
+    if "where" not in fault.takes:
+        return fault
+    return type(fault.__name__, (fault,), {"takes": {**fault.takes, "where": CLIENTS}})
 
 
 def _links(cluster: Target, node: str) -> list[str]:
@@ -238,43 +237,18 @@ class Refuse(_ToNode):
         return node
 
 
-class Flapping(_ToNode):
-    name = "flapping"
+class Flapping(links.Flapping):
     sentence = "the link alternates between refusing and accepting connections every 0.3 s"
-    tick_ms: ClassVar[int | None] = 300
-
-    def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        node = self.select(cluster, arguments["node"])
-        self._flapping = _links(cluster, node)
-        for link in self._flapping:
-            self.switch_off(cluster, link)
-        return node
-
-    def tick(self, cluster: Target, number: int) -> None:
-        act = self.switch_on if number % 2 else self.switch_off
-        for link in self._flapping:
-            act(cluster, link)
-
-
-class Delay(links.Delay):
-    takes = to_clients(links.Delay)
-
-
-class Bandwidth(links.Bandwidth):
-    takes = to_clients(links.Bandwidth)
-
-
-class Slicing(links.Slicing):
-    takes = to_clients(links.Slicing)
-
-
-class Resets(links.Resets):
-    takes = to_clients(links.Resets)
+    takes = _ToNode.takes
+    where = "clients"
 
 
 FAULTS: dict[str, type[Fault]] = {
-    fault.name: fault
-    for fault in (Cut, OneWay, Refuse, Flapping, Resets, Delay, Bandwidth, Slicing)
+    fault.name: to_clients(fault)
+    for fault in (
+        *(Cut, OneWay, Refuse, Flapping),
+        *(links.Resets, links.Delay, links.Bandwidth, links.Slicing),
+    )
 }
 
 
@@ -494,7 +468,7 @@ def _by_seed(
 
     def on_mark(mark: Mark) -> None:
         seconds = (mark.time_ns - begun) / 1e9
-        say(f"{seconds:7.1f} s  {mark.type:<6} {mark.name:<9} {mark.detail}".rstrip())
+        say(f"{seconds:7.1f} s  {mark.verb:<6} {mark.name:<9} {mark.detail}".rstrip())
 
     for number in count():
         if stop.is_set():

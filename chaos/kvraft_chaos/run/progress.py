@@ -126,7 +126,7 @@ def words(mark: Mark) -> str:
             return f"recovered: {took} after the last heal"
         case _:
             detail = f": {printable(mark.detail)}" if mark.detail else ""
-            return f"{mark.type} {mark.name}{detail}"
+            return f"{mark.verb} {mark.name}{detail}"
 
 
 # -- A panel on a terminal, otherwise a line for each event

@@ -25,8 +25,8 @@ from kvraft_chaos.cluster.stalls import stalls_recorded
 from kvraft_chaos.history.events import Recorder
 from kvraft_chaos.history.run_directory import Mark, Marks, RunError
 from kvraft_chaos.negatives.catalogue import NEGATIVES, Negative, ordinary
-from kvraft_chaos.nemesis.plan import Plan, execute_plan
-from kvraft_chaos.nemesis.processes import LoopClient, PauseClient
+from kvraft_chaos.nemesis.plan import FAULTS, Plan, execute_plan
+from kvraft_chaos.nemesis.processes import LoopClient
 from kvraft_chaos.run import probes
 from kvraft_chaos.run.clients import END_SECONDS, Client, Process
 from kvraft_chaos.run.event_loops import Loops
@@ -294,7 +294,7 @@ def _retrying_reads(script: Script, unread: list[Call]) -> Script:
 
 def pauses_clients(plan: Plan) -> bool:
     """Whether the plan pauses clients, in which case each client needs its own event loop."""
-    return any(step.fault == PauseClient.name for step in plan.steps)
+    return any(FAULTS[step.fault].pauses_client for step in plan.steps)
 
 
 def _collect_error(run: Callable[[], object], errors: list[BaseException]) -> None:

@@ -17,7 +17,6 @@ from kvraft_chaos.history.events import Event
 from kvraft_chaos.history.run_directory import Mark
 from kvraft_chaos.nemesis.fault import Cost
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, Step
-from kvraft_chaos.nemesis.processes import PauseClient
 from kvraft_chaos.verdict.starvation import Load, weighed
 from kvraft_chaos.verdict.time_limits import (
     DEFAULT_LIMITS,
@@ -306,8 +305,8 @@ def _reachable(quorums: Iterable[Quorum], plan: Plan, marks: Sequence[Mark]) -> 
     """Yield the parts of the periods in which a running client had a sound link to the majority."""
     disrupted: dict[str, list[Span]] = defaultdict(list)
     paused: list[list[Span]] = [[] for _ in range(WORKLOADS[plan.workload].clients)]
-    for step, nodes, span in _strikes(plan, marks, marks[-1].time_ns):
-        if step.fault == PauseClient.name:
+    for step, nodes, span in _injections(plan, marks, marks[-1].time_ns):
+        if FAULTS[step.fault].pauses_client:
             paused[step.arguments["client"] % len(paused)].append(span)
         elif step.arguments.get("where") == "clients":
             for node in nodes:
@@ -321,7 +320,7 @@ def _without(quorum: Quorum, spans: Iterable[Span]) -> list[Quorum]:
     return [Quorum(quorum.nodes, *it) for it in gaps(spans, quorum.begun_ns, quorum.ended_ns)]
 
 
-def _strikes(
+def _injections(
     plan: Plan, marks: Sequence[Mark], end: int
 ) -> Iterator[tuple[Step, tuple[str, ...], Span]]:
     """Yield each injected fault, with its nodes and its period.
@@ -350,7 +349,7 @@ def unavailable(
 ) -> dict[str, list[Span]]:
     """Return the periods in which each node was unavailable because of one of these faults."""
     away: dict[str, list[Span]] = defaultdict(list)
-    for step, nodes, span in _strikes(plan, marks, end):
+    for step, nodes, span in _injections(plan, marks, end):
         if step.fault in faults and FAULTS[step.fault].cost(step.arguments) is not Cost.NOTHING:
             for node in nodes:
                 away[node].append(span)

@@ -66,10 +66,10 @@ def test_an_application_goes_on_under_faults_and_ctrl_c_ends_them(proxy):
     front = proxy("--seed", "5", "--faults", "cut,refuse,delay")
     with Client(front.endpoints, timeout=LIMIT_S) as kv:
         kv.put("app", "0")
-        struck = front.heard("strike")
+        injected = front.heard("inject")
         kv.put("app", "1")
         assert kv.get("app").value == b"1"
-    assert any(fault in struck for fault in ("cut", "refuse", "delay"))
+    assert any(fault in injected for fault in ("cut", "refuse", "delay"))
 
     status, said = front.stopped()
     assert status == 0

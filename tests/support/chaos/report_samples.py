@@ -13,7 +13,7 @@ from kvraft_chaos.report import write_plots
 
 MS = 1_000_000
 BEGIN = 5_000 * MS
-FAULTS = ("isolate-leader", "one-way-in", "kill", "delay", "pause", "slow-disk", "clock-jump")
+FAULTS = ("isolate-leader", "one-way", "kill", "delay", "pause", "slow-disk", "clock-jump")
 UNKNOWN_AFTER = 2_000 * MS
 FIELDS = tuple(Event.__dataclass_fields__)
 

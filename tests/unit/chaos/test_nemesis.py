@@ -12,13 +12,17 @@ from kvraft_chaos.cluster.observer import ClusterError
 from kvraft_chaos.cluster.target import Unsupported
 from kvraft_chaos.cluster.topology import NODES, around, client_link
 from kvraft_chaos.nemesis.plan import FAULTS, instrumentation_for, unsupported
-from kvraft_chaos.nemesis.processes import PAUSE_MS, LoopClient
+from kvraft_chaos.nemesis.processes import PAUSE_MS, LoopClient, Rejoin
 from tests.harness.waiting import until
 from tests.support.chaos.fake_target import FakeTarget
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
-ANYWHERE = sorted(set(FAULTS) - {"slow-disk", "full-disk", "clock-jump", "rejoin"})
-"""Those that need no disk or clock."""
+ANYWHERE = [
+    name
+    for name, fault in FAULTS.items()
+    if fault.family not in ("disk", "clock") and fault is not Rejoin
+]
+"""The faults that need no disk or clock."""
 
 
 class FakeClient:
@@ -241,7 +245,7 @@ def test_overlapping_faults_never_heal_each_other_and_leave_nothing(seed, nodes)
     assert not any(client.paused for client in cluster.clients)
 
 
-@pytest.mark.parametrize("name", ["slow-disk", "clock-jump", "rejoin", "full-disk"])
+@pytest.mark.parametrize("name", sorted(FAULTS.keys() - ANYWHERE))
 def test_faults_of_disks_and_clocks_need_a_cluster_that_has_them(name):
     cluster = FakeTarget()
     fault = FAULTS[name]()
@@ -288,6 +292,7 @@ def test_every_fault_has_a_description_and_valid_random_arguments():
     for name, fault in FAULTS.items():
         assert fault.name == name
         assert fault.sentence
+        assert fault.family != "other"
         assert not fault.sentence.endswith(".")
         for seed in range(30):
             drawn = fault.draw(Random(seed), NODES)

@@ -4,8 +4,7 @@ import json
 
 import pytest
 
-from kvraft_chaos.nemesis.plan import FAULTS
-from kvraft_chaos.report.evidence import OTHER, FaultPeriod, family_of
+from kvraft_chaos.report.evidence import FaultPeriod
 from kvraft_chaos.report.plots import nice_step, stacked
 from tests.support.chaos.report_samples import BEGIN, MS, Sample, drawn, recorded
 
@@ -18,7 +17,7 @@ def texts(root):
 
 def test_both_plots_show_faults_and_leaders(tmp_path):
     for root in drawn(Sample(tmp_path, operations=800, faults=3).write()):
-        assert {"isolate-leader", "one-way-in", "kill"} <= set(texts(root))
+        assert {"isolate-leader", "one-way", "kill"} <= set(texts(root))
         assert "n1 leads" in texts(root)
         bands = [each for each in root.iter(f"{SVG}rect") if each.get("opacity") == "0.1"]
         assert len(bands) == 3
@@ -77,8 +76,3 @@ def test_overlapping_faults_have_separate_rows():
 @pytest.mark.parametrize(("span", "most", "step"), [(20, 10, 2), (0.9, 10, 0.1), (61, 10, 10)])
 def test_steps_of_an_axis_are_round(span, most, step):
     assert nice_step(span, most) == pytest.approx(step)
-
-
-@pytest.mark.parametrize("fault", FAULTS)
-def test_every_fault_of_the_catalogue_has_a_family(fault):
-    assert family_of(fault) != OTHER.name

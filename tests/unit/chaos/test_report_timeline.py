@@ -64,7 +64,7 @@ def test_the_page_has_operations_faults_leaders_and_findings(tmp_path):
     data = data_of(Sample(tmp_path, operations=60, faults=2, invalid=True).write())
     operations = data["operations"]
     assert {len(operations[name]) for name in operations if name != "tables"} == {60}
-    assert [fault["name"] for fault in data["faults"]] == ["isolate-leader", "one-way-in"]
+    assert [fault["name"] for fault in data["faults"]] == ["isolate-leader", "one-way"]
     assert [fault["family"] for fault in data["faults"]] == ["partition", "partition"]
     assert [(leader["node"], leader["term"]) for leader in data["leaders"]] == [
         ("n1", 1),

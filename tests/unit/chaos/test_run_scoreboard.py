@@ -100,7 +100,7 @@ def test_internal_records_are_shown_only_on_request(terminal):
 
 
 def test_without_a_terminal_each_event_is_a_line():
-    assert shown(terminal=False) == "   1.0 s  strike kill: n1  [0 ok, 0 fail, 0 unknown]\n"
+    assert shown(terminal=False) == "   1.0 s  inject kill: n1  [0 ok, 0 fail, 0 unknown]\n"
     assert shown(terminal=True, lines=True) == shown(terminal=False)
 
 
@@ -112,6 +112,6 @@ def test_a_terminal_shows_everything_at_a_glance():
         "leader",
         "kill (n1)",
         "operations/s",
-        "strike kill: n1",
+        "inject kill: n1",
     ):
         assert word in drawn

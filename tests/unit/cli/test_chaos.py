@@ -203,7 +203,7 @@ def test_a_run_is_shown_checked_and_summarised(played, tmp_path, monkeypatch):
     assert (plan.workload, plan.seed, plan.duration_ms) == ("register", 7, 9_000)
     assert path.parent.name == "runs"
     assert path.name.endswith("-register-7")
-    assert "strike kill: n1" in result.stdout
+    assert "inject kill: n1" in result.stdout
     assert f"repeat  kvraft chaos run --plan {path / 'plan.json'}" in result.stdout
 
 
@@ -214,7 +214,7 @@ def test_a_run_for_programs_is_one_line(played, tmp_path):
     assert played
     told = json.loads(result.stdout)
     assert (told["verdict"], told["directory"]) == ("valid", str(out))
-    assert "strike kill: n1" in result.stderr
+    assert "inject kill: n1" in result.stderr
 
 
 def test_a_failed_run_has_no_verdict(played, tmp_path, monkeypatch):
