@@ -12,6 +12,7 @@ import pytest
 from kvraft_chaos.cluster.local import KVRAFT
 from kvraft_chaos.cluster.topology import NODES, peer_link, peer_links
 from kvraft_chaos.machine import free_ports
+from kvraft_chaos.nemesis.plan import Plan, Step, write_plan
 from kvraft_chaos.proxy.toxiproxy_client import ProxySpec, embedded_server
 from kvraft_client import Client
 from tests.harness.dependencies import import_or_skip
@@ -105,21 +106,16 @@ def certified(tmp_path):
     return files
 
 
-def chaos(operated, out, *options):
+def chaos(operated, out, *options, on=None):
     words = [sys.executable, "-m", "kvraft", "chaos", "run", "--endpoints", operated.endpoints]
     words += [word for name, at in operated.files.items() for word in (f"--{name}", at)]
     return subprocess.run(
-        [*words, *operated.on(), *options, "--out", str(out), "-o", "json"],
+        [*words, *(on or operated.on()), *options, "--out", str(out), "-o", "json"],
         capture_output=True,
         text=True,
         env={**os.environ, "TOXIPROXY_URL": "embedded"},
         check=False,
     )
-
-
-def strokes(out):
-    marks = [json.loads(line) for line in (out / "faults.jsonl").read_text().splitlines()]
-    return [(each["type"], each["name"]) for each in marks if each["type"] in ("strike", "heal")]
 
 
 @pytest.mark.exclusive
@@ -140,7 +136,8 @@ def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
         found = {each["checker"]: each["verdict"] for each in json.loads(done.stdout)["findings"]}
         assert found.pop("crashes") == "not looked at"
         assert set(found.values()) == {"valid"}
-        assert {name for _, name in strokes(out)} == set(faults)
+        counts = json.loads(done.stdout)["injections"]
+        assert {name: it["failed"] for name, it in counts.items()} == dict.fromkeys(faults, 0)
         until(operated.healthy, START_S, "the cluster is healthy again")
     with operated.client() as kv:
         assert {each.key: each.value for each in kv.list("")} == {
@@ -188,6 +185,20 @@ def test_nodes_that_read_locally_are_found(operate, tmp_path):
     assert found["split-brain"] == found["linearizability"] == "invalid"
 
 
+@pytest.mark.parametrize(("command", "error"), [("true", "no effect"), ("false", "exit status 1")])
+def test_commands_without_effect_make_the_run_unknown(operate, tmp_path, command, error):
+    node = {"node": "leader"}
+    steps = Step(0, 100, "isolate-leader"), Step(0, 100, "kill", node), Step(200, 9, "pause", node)
+    write_plan(Plan("register", 1, 1_000, NODES, steps), plan := tmp_path / "plan.json")
+    on = [f"--on={action}={command} secret" for action in ACTIONS]
+    done = chaos(operate(), tmp_path / "run", f"--plan={plan}", on=on)
+
+    assert done.returncode == 2, done.stderr
+    (found,) = (it for it in json.loads(done.stdout)["findings"] if it["checker"] == "complete")
+    assert found["sentence"].count(error) == len(steps)
+    assert "secret" not in done.stdout + (tmp_path / "run/timeline.html").read_text()
+
+
 def test_ctrl_c_heals_everything(operate, tmp_path):
     operated = operate()
     out = tmp_path / "run"
@@ -198,14 +209,8 @@ def test_ctrl_c_heals_everything(operate, tmp_path):
     def has_enough_operations():
         return history.exists() and history.read_text().count('"type":"ok"') >= 1_000
 
-    plan = {
-        "workload": "register", "seed": 1, "duration_ms": 60_000, "nodes": list(NODES),
-        "steps": [
-            {"at_ms": 0, "for_ms": 50_000, "fault": "kill", "arguments": {"node": "n1"}},
-            {"at_ms": 100, "for_ms": 50_000, "fault": "isolate-follower"},
-        ],
-    }  # fmt: skip
-    (tmp_path / "plan.json").write_text(json.dumps(plan))
+    steps = Step(0, 50_000, "kill", {"node": "n1"}), Step(100, 50_000, "isolate-follower")
+    write_plan(Plan("register", 1, 60_000, NODES, steps), tmp_path / "plan.json")
     options = ["--plan", str(tmp_path / "plan.json"), "--out", str(out)]
     with subprocess.Popen(
         [*words, *operated.on(gate), *options],
@@ -214,7 +219,7 @@ def test_ctrl_c_heals_everything(operate, tmp_path):
     ) as process:
         until(has_enough_operations, START_S)
         gate.touch()
-        until(lambda: len(strokes(out)) == 2, START_S, "struck")
+        until(lambda: (out / "faults.jsonl").read_text().count('"injected"') == 2, START_S)
         process.send_signal(signal.SIGINT)
         assert process.wait(START_S) == 0
     until(operated.healthy, START_S, "all nodes are back")

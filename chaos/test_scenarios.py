@@ -15,8 +15,9 @@ from kvraft_chaos.checkers.user_histories import OPERATIONS, judge, not_compared
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.cluster.topology import NODES
 from kvraft_chaos.history.events import load
-from kvraft_chaos.history.run_directory import load_marks
-from kvraft_chaos.nemesis.plan import FAULTS, SKIPPED, Plan, Step, unsupported
+from kvraft_chaos.history.run_directory import Injection, load_marks
+from kvraft_chaos.nemesis.plan import FAULTS, Plan, Step, unsupported
+from kvraft_chaos.nemesis.processes import Request
 from kvraft_chaos.run.progress import words
 from kvraft_chaos.run.runner import HEALED_SECONDS
 from kvraft_chaos.run.session import run
@@ -196,13 +197,15 @@ def assert_verified(events, model):
 
 
 def assert_played_alike(plan, marks):
-    """The simulator strikes and heals the same in the same order, but for what it lacks."""
+    """The simulator injects and heals the same faults in the same order, unless it lacks them."""
+    # Other faults can prevent an operator's request, which only real nodes report.
+    requests = {name for name, fault in FAULTS.items() if issubclass(fault, Request)}
+    marks = [it for it in marks if not (it.name in requests and it.value == Injection.SKIPPED)]
     campaign = PlannedCampaign(plan, 1, Switches())
     assert campaign.run().violations == []
-    odd = [mark for mark in marks if mark.detail.startswith((SKIPPED, "failed"))]
-    skipped = {mark.name for mark in campaign.marks.made if mark.detail.startswith(SKIPPED)}
+    skipped = {mark.name for mark in campaign.marks.made if mark.value == Injection.SKIPPED}
 
-    assert odd == []
+    assert [mark for mark in marks if mark.is_missed or mark.is_failed_heal] == []
     assert skipped <= NOT_SIMULATED
     assert strokes(campaign.marks.made, skipped) == strokes(marks, skipped)
 

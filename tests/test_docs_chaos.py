@@ -13,7 +13,7 @@ from kvraft.cli.testing.chaos import NO_VERDICT, STATUS
 from kvraft_chaos.history.events import MAX_EVENTS
 from kvraft_chaos.history.run_directory import RunDirectory
 from kvraft_chaos.nemesis.plan import DEFAULT_FAULTS, FAULTS, Plan, Step, parse_plan
-from kvraft_chaos.run import probes
+from kvraft_chaos.run import command_effects, probes
 from kvraft_chaos.run.external_cluster import ACTIONS, UNDONE_BY, Commands, possible
 from kvraft_chaos.verdict import availability, split_brain, starvation
 from kvraft_chaos.verdict.time_limits import DEFAULT_LIMITS
@@ -112,6 +112,8 @@ def test_the_bounds_are_those_of_the_code() -> None:
         ("deadline", f"{CALL_SECONDS:g} s"),
         ("minority", f"{split_brain.LONG_ENOUGH_MS / 1_000:g} s"),
         ("timeout", f"{probes.SHORTEST_TIMEOUT_SECONDS:g} s"),
+        ("command", f"{command_effects.GRACE_SECONDS:g} s"),
+        ("cut", f"{command_effects.GRACE_SECONDS + command_effects.REPORT_SECONDS:g} s"),
         ("events", f"{MAX_EVENTS:,}"),
         ("lost", f"{starvation.LOST_PERCENT} %"),
         ("lost", f"{starvation.LOADED_PERCENT} %"),

@@ -2,23 +2,24 @@
 
 import tempfile
 import threading
+import time
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
 import grpc
 
-from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2
+from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_chaos.checkers.leaders import LeaderFact
 from kvraft_chaos.cluster.access import PLAIN, Access
-from kvraft_chaos.cluster.target import Target
+from kvraft_chaos.cluster.target import Target, Unsupported
 from kvraft_chaos.machine import wait_until
-from kvraft_client import Client, KvraftError
+from kvraft_client import AccessDenied, Client, KvraftError, NotApplied
 from kvraft_client._policy.failures import Effect, Failure, Outcome
 from kvraft_client._wire import rpc
 from kvraft_client._wire.responses import failure_from
@@ -64,6 +65,12 @@ class NodeStatus:
     """Whether the node is catching up after losing its data, and cannot vote yet."""
     election_timeout_ms: int = 0
     """The node's election timeout, or 0 if its release does not report it."""
+    contact_ages_ms: Mapping[str, int] = field(default_factory=dict)
+    """The time since the node's last contact with each connected peer, where the node knows it."""
+
+
+OnPoll = Callable[[str, float, NodeStatus | NodeError], None]
+"""Receives a node's name, the monotonic time of a status request, and the request's result."""
 
 
 class NodeClient:
@@ -91,38 +98,6 @@ class NodeClient:
         answer = self._unary(rpc.PUT, request, timeout_s)
         return {"mod_revision": answer.entry.mod_revision}
 
-    def cas(self, key: str, value: str, expect: dict[str, Any], timeout_s: float) -> dict[str, Any]:
-        """Compare and set a key. `expect` may contain `absent`, `value` and `mod_revision`."""
-        wanted = dict(expect)
-        if "value" in wanted:
-            wanted["value"] = wanted["value"].encode()
-        request = kv_pb2.CompareAndSetRequest(
-            key=key.encode(), value=value.encode(), expect=kv_pb2.Expect(**wanted)
-        )
-        return cas_json(self._unary(rpc.COMPARE_AND_SET, request, timeout_s))
-
-    def grant(self, ttl_ms: int, timeout_s: float) -> int:
-        """Grant a lease; return its ID."""
-        request = lease_pb2.GrantRequest(ttl_ms=ttl_ms)
-        return int(self._unary(rpc.GRANT, request, timeout_s).lease_id)
-
-    def keep_alive(self, lease_id: int, timeout_s: float) -> int:
-        """Renew a lease on a new stream. Return its TTL in ms, or 0 if it no longer exists."""
-        method = rpc.KEEP_ALIVE
-        call = self._idle[0].stream_stream(
-            method.path,
-            request_serializer=method.request.SerializeToString,
-            response_deserializer=method.response.FromString,
-        )(
-            iter([lease_pb2.KeepAliveRequest(lease_id=lease_id)]),
-            timeout=timeout_s,
-            metadata=self._metadata,
-        )
-        try:
-            return int(next(call).ttl_ms)
-        except grpc.RpcError as error:
-            raise self._error(error, method.effect) from error
-
     def status(self, timeout_s: float) -> NodeStatus:
         answer = self._unary(rpc.STATUS, cluster_pb2.StatusRequest(), timeout_s)
         return NodeStatus(
@@ -134,6 +109,11 @@ class NodeClient:
             applied=answer.applied_index,
             rejoining=answer.role == cluster_pb2.ROLE_REJOINING,
             election_timeout_ms=answer.election_timeout_ms,
+            contact_ages_ms={
+                peer.name: peer.contact_age_ms
+                for peer in answer.peers
+                if peer.connected and peer.HasField("contact_age_ms")
+            },
         )
 
     def state_hashes(self, timeout_s: float) -> tuple[dict[str, str], list[str]]:
@@ -222,6 +202,8 @@ class ObservedCluster(Target):
     """The node addresses if the cluster was started by someone else, or None for a local
     cluster.
     """
+    on_poll: OnPoll | None = None
+    """The cluster's own callback for a run's status polls, if it needs them."""
 
     def __init__(self, names: Sequence[str]) -> None:
         super().__init__(names)
@@ -298,34 +280,51 @@ class ObservedCluster(Target):
 
     def transfer_leader(self, to: str) -> Callable[[], None]:
         endpoints = ",".join(self.grpc_endpoint(name) for name in self.names)
-        return self._in_background(endpoints, lambda client: client.transfer_leadership(to))
+
+        def ask(client: Client) -> None:
+            if self.leader() == to:
+                raise Unsupported(f"{to} is already the leader")
+            client.transfer_leadership(to)
+
+        return self._in_background(endpoints, ask)
 
     def snapshot(self, name: str) -> Callable[[], None]:
         endpoint = self.grpc_endpoint(name)
 
         def ask(client: Client) -> None:
-            with self.access.channel(endpoint, CHANNEL_OPTIONS) as channel, suppress(grpc.RpcError):
-                defragment: Any = channel.unary_unary(DEFRAGMENT)
-                defragment(b"", timeout=ASKING_SECONDS, metadata=self.access.metadata)
-            _save(client)  # releases before 0.6 take a snapshot for a backup instead
+            try:
+                with self.access.channel(endpoint, CHANNEL_OPTIONS) as channel:
+                    defragment: Any = channel.unary_unary(DEFRAGMENT)
+                    defragment(b"", timeout=ASKING_SECONDS, metadata=self.access.metadata)
+            except grpc.RpcError as error:
+                if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED:  # else it may be running
+                    return _save(client)
+            with suppress(KvraftError):
+                return _save(client)  # releases before 0.6 take a snapshot for a backup instead
 
         return self._in_background(endpoint, ask)
 
-    def _in_background(
-        self, endpoints: str, call: Callable[[Client], object]
-    ) -> Callable[[], None]:
+    def _in_background(self, endpoints: str, call: Callable[[Client], None]) -> Callable[[], None]:
         """Make the call in a thread, because other faults may delay the response."""
 
         def ask() -> None:
-            with (
-                suppress(KvraftError),  # other active faults may make the call fail
-                self.access.client(endpoints, timeout=ASKING_SECONDS, sessions=False) as client,
-            ):
+            with self.access.client(endpoints, timeout=ASKING_SECONDS, sessions=False) as client:
                 call(client)
 
-        thread = threading.Thread(target=ask, name="operator", daemon=True)
-        thread.start()
-        return partial(thread.join, ASKING_SECONDS)
+        def wait() -> None:
+            try:
+                response.result(ASKING_SECONDS)
+            except AccessDenied:
+                raise
+            except NotApplied as error:  # other active faults can prevent the request
+                raise Unsupported(str(error)) from error
+            except (KvraftError, TimeoutError):
+                return  # the request may still take effect
+
+        pool = ThreadPoolExecutor(1, "operator")
+        response = pool.submit(ask)
+        pool.shutdown(wait=False)
+        return wait
 
     def statuses(self, names: Sequence[str] | None = None) -> dict[str, NodeStatus]:
         """Query the nodes in parallel, and return the status of each node that responds."""
@@ -414,15 +413,15 @@ class Observer:
         connect: Callable[[str], NodeClient],
         on_leader: Callable[[LeaderFact], None] = lambda _fact: None,
         on_presence: Callable[[str, bool], None] = lambda _name, _present: None,
+        on_poll: OnPoll | None = None,
     ) -> None:
-        """Create an observer with two callbacks.
+        """Create an observer with its callbacks.
 
         `on_leader` is called for each new leader. `on_presence` is called when a node becomes
         available or unavailable. A node is available if it responds and is not rejoining after data
         loss.
         """
-        self.facts: list[LeaderFact] = []
-        self._on_leader, self._on_presence = on_leader, on_presence
+        self._on_leader, self._on_presence, self._on_poll = on_leader, on_presence, on_poll
         self._stop = threading.Event()
         self._threads = [
             threading.Thread(target=self._watch, args=(name, connect), daemon=True)
@@ -444,14 +443,17 @@ class Observer:
         present = False
         with connect(name) as client:
             while not self._stop.wait(EVERY_SECONDS):
-                status: NodeStatus | None = None
-                with suppress(NodeError):
-                    status = client.status(TIMEOUT_SECONDS)
+                asked_s = time.monotonic()
+                try:
+                    answer: NodeStatus | NodeError = client.status(TIMEOUT_SECONDS)
+                except NodeError as error:
+                    answer = error
+                if self._on_poll is not None:
+                    self._on_poll(name, asked_s, answer)
+                status = answer if isinstance(answer, NodeStatus) else None
                 if present != (status is not None and not status.rejoining):
                     present = not present
                     self._on_presence(name, present)
                 if status is not None and status.leads and status.term != term:
                     term = status.term
-                    fact = LeaderFact(name, term, "its own status")
-                    self.facts.append(fact)
-                    self._on_leader(fact)
+                    self._on_leader(LeaderFact(name, term, "its own status"))

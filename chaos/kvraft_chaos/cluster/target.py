@@ -156,11 +156,16 @@ class Target(ABC):
 
     @abstractmethod
     def transfer_leader(self, to: str) -> Callable[[], None]:
-        """Start a leadership transfer, and return a function that waits for the response."""
+        """Start a leadership transfer. Return a function that waits, and raises a refusal."""
 
     @abstractmethod
     def snapshot(self, name: str) -> Callable[[], None]:
-        """Request a snapshot from a node, and return a function that waits for the response."""
+        """Request a snapshot from a node. Return a function that waits, and raises a refusal."""
+
+    def missing_effect(self, subject: str) -> str | None:
+        """Return the evidence, if any, that a stopped node or a cut link is still working."""
+        del subject
+        return None
 
     def set_clock(self, name: str, seconds: int) -> None:
         """Offset a node's wall clock by this number of seconds."""

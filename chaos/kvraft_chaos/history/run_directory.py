@@ -3,7 +3,7 @@
 import json
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from pathlib import Path
@@ -53,9 +53,11 @@ class Mark:
     value: Any = None
     """Additional data, which depends on the type of the record:
 
-    - `strike` (a fault started): whether the fault was injected, was skipped or failed.
+    - `strike` (a fault started): whether the fault was injected, was skipped or failed. A
+      later record with the same `stroke` corrects this result.
     - `heal`: `failed` if the fault could not be removed before the end of the plan.
     - `links`: the names of all peer links that are cut from now on.
+    - `uncut`: the names of links whose current cut has turned out to have no effect.
     - `leader` (a new leader was observed): the leader's term.
     - `recovered`: the recovery times, and the share of CPU time that the nodes got.
     - `busy`: the milliseconds for which the average node or, under the name `clients`, the run's
@@ -72,9 +74,32 @@ class Mark:
         return "inject" if self.type == "strike" else self.type
 
     @property
+    def is_missed(self) -> bool:
+        """Whether this record says that a fault failed or was skipped."""
+        return self.type == "strike" and self.value in (Injection.SKIPPED, Injection.FAILED)
+
+    @property
     def is_failed_heal(self) -> bool:
         """Whether this is the `heal` of a fault that may have lasted until the phase `healed`."""
         return (self.type, self.value) == ("heal", Injection.FAILED)
+
+
+def outcomes(marks: Iterable[Mark]) -> dict[int | None, Mark]:
+    """Return the record with the final result of each fault, by the fault's place in the plan."""
+    return {mark.stroke: mark for mark in marks if mark.type == "strike"}
+
+
+def certain_cuts(marks: Sequence[Mark]) -> list[Mark]:
+    """Return the `links` records, without the links whose cut had no effect."""
+    found: list[Mark] = []
+    uncut: set[str] = set()
+    for mark in reversed(marks):
+        if mark.type == "uncut":
+            uncut.update(mark.value)
+        elif mark.type == "links":
+            uncut.intersection_update(mark.value)
+            found.append(replace(mark, value=[it for it in mark.value if it not in uncut]))
+    return found[::-1]
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +152,7 @@ class RunDirectory:
 
 MarkType = Literal[
     "strike", "heal", "leader", "lost", "back", "busy", "recovered", "phase", "links", "voters",
-    "note", "timing", "stall", "stopped", "unread",
+    "note", "timing", "stall", "stopped", "unread", "uncut",
 ]  # fmt: skip
 """The types of records in `faults.jsonl`. `strike` and `heal` mark the start and end of a fault.
 `lost` and `back` mean that a node became unavailable or available. `voters` lists the voting nodes
@@ -198,7 +223,7 @@ def _mark(given: Any, where: str) -> Mark:
     nodes = given.get("nodes", [])
     if not _are_names(nodes):
         raise HistoryError(f"{where}: nodes: names are needed, not {nodes!r}")
-    if given["type"] == "links" and not _are_names(given.get("value")):
+    if given["type"] in ("links", "uncut") and not _are_names(given.get("value")):
         raise HistoryError(f"{where}: a links record needs names, not {given.get('value')!r}")
     mark = Mark(**{**given, "nodes": tuple(nodes)})
     problem = _problem(mark)
@@ -226,8 +251,8 @@ def _problem(mark: Mark) -> str | None:
         return f"detail: a string is needed, not {mark.detail!r}"
     if mark.type in VALUES and not isinstance(mark.value, int):
         return f"a {mark.type} record needs {VALUES[mark.type]}, not {mark.value!r}"
-    if mark.type == "phase" and not isinstance(mark.value, str | None):
-        return f"a phase record needs a string or null, not {mark.value!r}"
+    if mark.type in ("phase", "strike") and not isinstance(mark.value, str | None):
+        return f"a {mark.type} record needs a string or null, not {mark.value!r}"
     if mark.type == "recovered" and not _is_measured(mark.value):
         return f"a recovered record needs leader_ms and operations_ms, not {mark.value!r}"
     return None

@@ -208,7 +208,8 @@ class Fault(ABC):
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         """Start the fault, and return a short description of its target.
 
-        The call blocks for less than a second.
+        The call blocks for less than a second. It raises `Unsupported` to skip the fault; any
+        other exception makes the fault fail.
         """
 
     def select(self, cluster: Target, who: str) -> str:
@@ -221,6 +222,9 @@ class Fault(ABC):
         """Perform the next step of a periodic fault. `number` is the step's number, starting at
         1.
         """
+
+    def confirm(self) -> None:  # noqa: B027 - most faults know their result at once
+        """Before the heal, raise an error as `inject` does if the fault has had no effect."""
 
     @abstractmethod
     def heal(self, cluster: Target) -> None:

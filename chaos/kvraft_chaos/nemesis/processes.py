@@ -6,13 +6,21 @@ Operator actions, such as leadership transfers, are also injected as faults.
 import asyncio
 import sys
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, ClassVar
 
 from kvraft_chaos.cluster import wall_clock
 from kvraft_chaos.cluster.local import Instrumentation
 from kvraft_chaos.cluster.target import NodeDisk, Pausable, Target, Unsupported
-from kvraft_chaos.nemesis.fault import Cost, NodeOrRole, Number, ReversibleFault, resolve, taking
+from kvraft_chaos.nemesis.fault import (
+    Cost,
+    FamilyName,
+    NodeOrRole,
+    Number,
+    ReversibleFault,
+    resolve,
+    taking,
+)
 
 # -- Nodes that are killed, restarted or paused
 
@@ -24,7 +32,7 @@ PAUSE_MS = 2_500
 class _Stopping(ReversibleFault):
     """A fault that keeps one node from responding, unless the subclass declares a higher cost."""
 
-    family = "process"
+    family: ClassVar[FamilyName] = "process"
     costs = Cost.MINORITY
     stops_nodes = True
 
@@ -252,29 +260,37 @@ class FullDisk(_Stopping):
 # -- Operators' actions: leadership transfers, snapshots, and a replaced disk
 
 
-class TransferLeader(ReversibleFault):
-    name = "transfer-leader"
-    sentence = "leadership is transferred to another node"
+class Request(ReversibleFault):
+    """An operator's request, whose response arrives while other faults proceed."""
+
     family = "duty"
     on_actions = ()
+    await_response: Callable[[], None] | None = None
+
+    def confirm(self) -> None:
+        if self.await_response is not None:
+            self.await_response()
+
+
+class TransferLeader(Request):
+    name = "transfer-leader"
+    sentence = "leadership is transferred to another node"
     takes = taking(to=NodeOrRole(("follower",)))
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         to = self.select(cluster, arguments["to"])
-        self.undo(cluster.transfer_leader(to))
+        self.await_response = cluster.transfer_leader(to)
         return f"to {to}"
 
 
-class Snapshot(ReversibleFault):
+class Snapshot(Request):
     name = "snapshot"
     sentence = "a node takes a snapshot and truncates its log"
-    family = "duty"
-    on_actions = ()
     takes = taking(node=NodeOrRole())
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         node = self.select(cluster, arguments["node"])
-        self.undo(cluster.snapshot(node))
+        self.await_response = cluster.snapshot(node)
         return node
 
 

@@ -74,9 +74,9 @@ def make_plan(
     if PARTITION in faults and cuts and all(step.fault != PARTITIONS[0] for step in cuts):
         # A run that is too short for all partitions gets the one that finds the most bugs.
         steps[steps.index(cuts[0])] = replace(cuts[0], fault=PARTITIONS[0], arguments={})
-    return Plan(
-        workload, seed, duration_ms, names, tuple(sorted(steps, key=lambda step: step.at_ms))
-    )
+    steps.sort(key=lambda step: step.at_ms)
+    omitted = sorted({kind.fault.name for kind in kinds} - {step.fault for step in steps})
+    return Plan(workload, seed, duration_ms, names, tuple(steps), omitted=tuple(omitted))
 
 
 # -- Overlapping faults. Keep the order of the random draws, so that each seed keeps its plan

@@ -7,11 +7,18 @@ from functools import cached_property
 from typing import Any
 
 from kvraft_chaos.history.events import Event, HistoryError, load
-from kvraft_chaos.history.run_directory import Mark, RunDirectory, load_marks
-from kvraft_chaos.nemesis.fault import FamilyName, Fault
+from kvraft_chaos.history.run_directory import (
+    Injection,
+    Mark,
+    RunDirectory,
+    certain_cuts,
+    load_marks,
+    outcomes,
+)
+from kvraft_chaos.nemesis.fault import Fault
 from kvraft_chaos.nemesis.plan import FAULTS
 
-FAMILIES: dict[FamilyName, tuple[str, str]] = {
+FAMILIES: dict[str, tuple[str, str]] = {
     "disk": ("#7d7a12", "#c9c35a"),
     "clock": ("#b04f90", "#e39ac9"),
     "process": ("#8c5636", "#d3a07c"),
@@ -74,17 +81,17 @@ class Evidence:
             for mark in self.marks
             if mark.type == "heal"
         }
+        starts = {it.stroke: it.time_ns for it in reversed(self.marks) if it.type == "strike"}
         return [
             FaultPeriod(
-                mark.name,
-                FAULTS.get(mark.name, Fault).family,
-                mark.time_ns,
-                ends.get(mark.stroke),
+                f"{mark.name} ({mark.value})" if mark.is_missed else mark.name,
+                "other" if mark.is_missed else FAULTS.get(mark.name, Fault).family,
+                starts[stroke],
+                ends.get(stroke, mark.time_ns if mark.value == Injection.SKIPPED else None),
                 mark.detail,
-                mark.nodes,
+                () if mark.is_missed else mark.nodes,
             )
-            for mark in self.marks
-            if mark.type == "strike"
+            for stroke, mark in outcomes(self.marks).items()
         ]
 
     def cut_periods(self) -> list[tuple[int, int]]:
@@ -92,7 +99,7 @@ class Evidence:
 
         A fault's own period is longer, because it includes the time to cut and restore the links.
         """
-        seen = [mark for mark in self.marks if mark.type == "links"]
+        seen = certain_cuts(self.marks)
         ends = [mark.time_ns for mark in seen[1:]] + [self.end_ns]
         return [(mark.time_ns, end) for mark, end in zip(seen, ends, strict=False) if mark.value]
 

@@ -27,6 +27,7 @@ from kvraft_chaos.machine import free_ports
 from kvraft_chaos.nemesis.fault import Fault
 from kvraft_chaos.nemesis.plan import FAULTS, SIZES
 from kvraft_chaos.proxy.toxiproxy_client import Proxies
+from kvraft_chaos.run.command_effects import CommandEffects, subject_of
 from kvraft_chaos.run.fault_proxy import FaultProxy, to_clients
 from kvraft_chaos.workloads.scope import Scope
 from kvraft_client import Client, KvraftError, NodeStatus
@@ -82,11 +83,13 @@ class Commands:
     def run(self, action: str, values: Mapping[str, str]) -> None:
         """Run the operator's command for an action such as `kill`.
 
-        If the command fails, raises ClusterError with the last line of its output.
+        If the command fails, raises ClusterError with the last line of its output. The error is
+        shown in reports, so it omits the command's arguments, which may contain secrets.
         """
         if action not in self._words:
             raise Unsupported(f"there is no --on {action}")
         words = self._filled(action, values)
+        program = f"--on {action}: {words[0].partition('=')[0]}"
         try:
             done = subprocess.run(  # noqa: S603 - the operator's own command
                 words,
@@ -99,14 +102,12 @@ class Commands:
                 start_new_session=True,  # Ctrl-C must not interrupt the command
             )
         except OSError as error:
-            raise ClusterError(f"--on {action}: {shlex.join(words)}: {error.strerror}") from error
+            raise ClusterError(f"{program}: {error.strerror}") from error
         except subprocess.TimeoutExpired as error:
-            text = f"--on {action}: {shlex.join(words)}: timed out after {COMMAND_SECONDS:g} s"
-            raise ClusterError(text) from error
+            raise ClusterError(f"{program}: timed out after {COMMAND_SECONDS:g} s") from error
         if done.returncode:
             said = (done.stderr or done.stdout).strip().splitlines()[-1:] or ["no output"]
-            text = f"--on {action}: {shlex.join(words)}: exit status {done.returncode}: {said[0]}"
-            raise ClusterError(text)
+            raise ClusterError(f"{program}: exit status {done.returncode}: {said[0]}")
 
     def _filled(self, action: str, values: Mapping[str, str]) -> list[str]:
         """Fill in the command's placeholders word by word, so that a value stays a single
@@ -210,7 +211,8 @@ class ExternalCluster(FaultProxy):
         super().__init__(proxies, addresses)
         self.access = access
         self.operated_at = ",".join(addresses.values())
-        self._commands = commands
+        self._commands, self._effects = commands, CommandEffects()
+        self.on_poll = self._effects.on_poll
         self._between = self.proxies = ExternalLinks(proxies, self)
         self._down: set[str] = set()
         self._paused: set[str] = set()
@@ -228,7 +230,19 @@ class ExternalCluster(FaultProxy):
         """Run the operator's command that performs an action, such as `kill`, on a node."""
         values = {"node": node, "host": self.host(node)}
         values |= {"peer": peer, "peer_host": self.host(peer) if peer else ""}
-        self._commands.run(action, values)
+        if action in UNDONE_BY:
+            with self._effects.following(action, node, peer):
+                self._commands.run(action, values)
+            return
+        try:
+            self._commands.run(action, values)
+        except ClusterError:
+            if self.missing_effect(subject_of(node, peer)) is None:  # else nothing needs undoing
+                raise
+        self._effects.forget(subject_of(node, peer))
+
+    def missing_effect(self, subject: str) -> str | None:
+        return self._effects.missing(subject)
 
     def host(self, node: str) -> str:
         """Return the host part of a node's address."""

@@ -73,6 +73,8 @@ class Scoreboard:
                     self._active.clear()
                 case "leader":
                     self._leader, self._term = mark.name, mark.value
+                case "strike" if mark.is_missed:
+                    self._active.pop(mark.stroke, None)
                 case "strike":
                     self._active[mark.stroke] = printable(f"{mark.name} ({mark.detail})")
                 case "heal" if not mark.is_failed_heal:
@@ -112,8 +114,9 @@ class Scoreboard:
 def words(mark: Mark) -> str:
     """Format a `faults.jsonl` record as one line."""
     match mark.type:
-        case "links":
-            return f"cut links: {', '.join(mark.value) or 'none'}"
+        case "links" | "uncut":
+            state = "cut" if mark.type == "links" else "uncut"
+            return f"{state} links: {', '.join(mark.value) or 'none'}"
         case "timing":
             return f"election timeout: {f'{mark.value} ms' if mark.value else 'not reported'}"
         case "voters":

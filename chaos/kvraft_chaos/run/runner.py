@@ -155,7 +155,8 @@ class Runner:
         def on_presence(name: str, present: bool) -> None:  # noqa: FBT001 - a callback
             self.marks.add("back" if present else "lost", name)
 
-        with Observer(self.cluster.names, self.cluster.direct, on_leader, on_presence):
+        cluster = self.cluster
+        with Observer(cluster.names, cluster.direct, on_leader, on_presence, cluster.on_poll):
             yield
 
     def _client(self, name: str, number: int, script: Script) -> Client:

@@ -14,7 +14,7 @@ from kvraft_chaos.checkers.store_log import TimedCall, timed_calls
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.cluster.topology import peer_link
 from kvraft_chaos.history.events import Event
-from kvraft_chaos.history.run_directory import Mark
+from kvraft_chaos.history.run_directory import Mark, certain_cuts
 from kvraft_chaos.nemesis.plan import FAULTS, Plan
 from kvraft_chaos.verdict.availability import Span, gaps, unavailable
 
@@ -85,7 +85,7 @@ def split_brain(plan: Plan, events: Sequence[Event], marks: Sequence[Mark]) -> l
     calls = [call for call in timed_calls(events) if call.end is not None]
     times = [call.sent_ns for call in calls]
     findings = []
-    for partition in partitions(plan.nodes, voters, marks, end_ns):
+    for partition in partitions(plan.nodes, voters, certain_cuts(marks), end_ns):
         begun, ended = partition.begun_ns, partition.ended_ns
         sent = calls[bisect_left(times, begun) : bisect_left(times, ended)]
         running = [it for node in partition.minority for it in gaps(stopped[node], begun, ended)]

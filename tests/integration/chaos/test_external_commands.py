@@ -115,10 +115,10 @@ def test_links_between_nodes_can_only_be_cut(cluster):
         fault.heal(cluster)
 
 
-def test_a_command_that_fails_is_quoted():
+def test_a_failed_command_is_reported_without_its_arguments():
     on = [f"kill={PYTHON} -c 'raise SystemExit(\"no such host\")'", "start=./no-such-program"]
     commands = Commands(on)
-    with pytest.raises(ClusterError, match=r"--on kill: .*: exit status 1: no such host"):
+    with pytest.raises(ClusterError, match=r"--on kill: \S+: exit status 1: no such host"):
         commands.run("kill", {"node": "n1"})
     with pytest.raises(ClusterError, match=r"--on start: \./no-such-program: No such file"):
         commands.run("start", {"node": "n1"})

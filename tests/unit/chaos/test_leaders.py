@@ -1,7 +1,12 @@
 """One leader per term, checked from status polls and from logs."""
 
+from contextlib import nullcontext
+from types import SimpleNamespace
+
 from kvraft_chaos.checkers.leaders import LeaderFact, check_leaders, facts_in_log
 from kvraft_chaos.checkers.verdict import Verdict, worst
+from kvraft_chaos.cluster.observer import NodeStatus, Observer
+from tests.harness.waiting import until
 
 
 def test_one_leader_a_term_is_valid():
@@ -46,3 +51,11 @@ def test_the_log_of_a_node_shows_the_terms_it_led():
     (fact,) = facts_in_log("n2", lines)
     assert (fact.node, fact.term) == ("n2", 7)
     assert fact.source.startswith("line 2 of its log: 2026-11-21 08:00:01")
+
+
+def test_the_observer_reports_each_term_of_a_leader_once():
+    terms, facts = iter([1, 1, 2]), []
+    node = SimpleNamespace(status=lambda _s: NodeStatus("n1", True, next(terms, 2), "n1", 1, 1))
+    with Observer(("n1",), lambda _name: nullcontext(node), facts.append):
+        until(lambda: len(facts) >= 2)
+    assert [fact.term for fact in facts] == [1, 2]

@@ -81,7 +81,7 @@ class FakeRecovery:
 
 class FakeCluster:
     names, access = NAMES, PLAIN
-    operated_at = None
+    operated_at = on_poll = None
 
     def __init__(self):
         self.clients = []

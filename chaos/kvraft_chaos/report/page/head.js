@@ -19,7 +19,7 @@ function figures() {
   if (run.count < run.total) list.unshift(`showing part of ${run.total.toLocaleString("en")} operations:`);
   if (run.run.concerns) list.unshift(`concerns ${run.run.concerns}`);
   if (run.run.stopped_ms != null) list.push("stopped early");
-  if (run.faults.length) list.push(counted(run.faults.length, "fault", "faults"));
+  if (run.faults.length) list.push(`${run.run.injected ?? run.faults.length} of ${counted(run.faults.length, "fault", "faults")} took effect`);
   if (run.leaders.length) list.push(counted(run.leaders.length - 1, "change of leader", "changes of leader"));
   if (run.run.outage_ms != null) list.push(`longest outage for clients ${duration(run.run.outage_ms * 1_000)}`);
   return list;
@@ -68,7 +68,7 @@ function fillLegend() {
   const present = new Set(run.faults.map((fault) => fault.family));
   const entries = [];
   for (const [name] of run.families) {
-    if (present.has(name)) entries.push(make("span", {}, make("i", { class: "swatch", style: `background:${family[name]}` }), `${name} fault`));
+    if (present.has(name)) entries.push(make("span", {}, make("i", { class: "swatch", style: `background:${family[name]}` }), name === "other" ? "failed or skipped fault" : `${name} fault`));
   }
   if (run.cuts.length) entries.push(make("span", {}, make("i", { class: "swatch", style: `background:${family.partition};opacity:${2 * CUT_TINT}` }), "links certainly cut"));
   if (focus.order.length) entries.push(make("span", {}, make("i", { class: "sign dot" }), "longest valid order"));

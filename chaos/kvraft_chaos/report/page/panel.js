@@ -73,7 +73,7 @@ function fillAbout() {
   const facts = make("dl", { class: "facts-list" });
   const fact = (name, value) => value && facts.append(make("dt", {}, name), make("dd", {}, value));
   fact("kvraft", given.kvraft);
-  fact("Faults", [...new Set((run.faults ?? []).map((fault) => fault.name))].join(", "));
+  fact("Faults", Object.values(given.injections ?? {}).map((each) => each.sentence).join("; "));
   for (const note of given.notes ?? []) fact("Note", note);
   fact("Slowest", longest());
   place.append(facts);

@@ -15,8 +15,8 @@ function operationTip(row) {
 
 function faultTip(fault) {
   const healed = fault.end === null ? "no heal recorded" : `healed after ${duration(fault.end - fault.start)}`;
-  const struck = [fault.detail, fault.nodes.length ? `affected ${fault.nodes.join(", ")}` : ""].filter(Boolean);
-  return [fault.name, [...struck, `${clock(fault.start, 1_000)}, ${healed}`], null];
+  const details = [fault.detail, fault.nodes.length ? `affected ${fault.nodes.join(", ")}` : ""].filter(Boolean);
+  return [fault.name, [...details, `${clock(fault.start, 1_000)}, ${healed}`], null];
 }
 
 function leaderTip(leader) {
