@@ -2,7 +2,6 @@
 
 import os
 import signal
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -10,17 +9,22 @@ from contextlib import contextmanager, suppress
 from types import FrameType
 
 from kvraft.cli.locks.descendants import Descendant, descendants_of
+from kvraft.cli.locks.programs import start
+from kvraft.cli.locks.recipients import TERMINAL_SIGNALS, Recipients
+from kvraft.cli.locks.witness import Witness
 from kvraft.platforms import require_unix, signals_named
 
 NOT_FOUND, NOT_STARTED = 127, 126
 """A shell's exit statuses for a command that does not exist or cannot be executed."""
 POLL_S = 0.05
 """Interval for checking whether the command's descendants have exited, which no signal reports."""
-TERMINAL_SIGNALS = signals_named("SIGINT", "SIGQUIT")
-"""Signals that a terminal sends to all processes in its foreground group."""
+KILLED_WAIT_S = 5.0
+"""Maximum wait for killed processes to close their files. A broken disk can delay that forever."""
+STOP_SIGNALS = (*TERMINAL_SIGNALS, *signals_named("SIGTERM", "SIGHUP"))
+"""Signals that tell a command to stop, unless the command survives them."""
 COMMAND_SIGNALS = signals_named("SIGUSR1", "SIGUSR2")
 """Signals forwarded only to the command itself, because they would kill its child processes."""
-FORWARDED = (*TERMINAL_SIGNALS, *signals_named("SIGTERM", "SIGHUP"), *COMMAND_SIGNALS)
+FORWARDED = (*STOP_SIGNALS, *COMMAND_SIGNALS)
 
 
 class Child:
@@ -31,7 +35,9 @@ class Child:
     Ctrl-C and Ctrl-Z to both processes.
     """
 
-    def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
+    def __init__(
+        self, command: Sequence[str], environment: Mapping[str, str], grace_s: float
+    ) -> None:
         """Start the command, or raise OSError."""
         has_group = not _has_terminal()
         self._unrelated = frozenset(descendants_of(os.getpid()))
@@ -39,16 +45,36 @@ class Child:
 
         An orphan that one of them leaves later cannot be told from an orphan of the command.
         """
-        self._process = subprocess.Popen(  # noqa: S603 - runs the user's command
-            command,
-            env=environment,
-            process_group=0 if has_group else None,
-            close_fds=False,  # the command may use inherited descriptors, as in `diff <(a) <(b)`
-        )
+        self._process = start(command, environment, has_group=has_group)
         self._group = self._process.pid if has_group else None
+        self._witness = Witness(self._group)
+        self._grace_s = grace_s
+        self._recipients = Recipients(grace_s)
+        self._received: dict[int, float] = {}
+        """The signals that `wait()` has yet to act on, with the times of their arrival."""
+        self._forwarded: dict[int, float] = {}
+        """The last arrival of each stop signal."""
+        self._is_ending = False
 
-    def wait(self) -> int:
+    def signal(self, number: int) -> None:
+        """Pass a signal to `wait()`. A signal handler does no more, because handlers can nest."""
+        self._received[number] = time.monotonic()
+
+    def wait(self, report: Callable[[Sequence[Descendant]], None]) -> int:
         """Wait for the command to exit, and return its status (128 + n if signal n killed it).
+
+        If the command was told to stop, also wait for its descendants, and `report` them once.
+        """
+        try:
+            status = self._wait_for_command()
+            if (number := self._stop_signal(status)) is not None:
+                self._wait_for_descendants(number, report)
+        finally:
+            self._witness.close()
+        return status if status >= 0 else 128 - status
+
+    def _wait_for_command(self) -> int:
+        """Forward signals until the command has exited.
 
         Signal handlers run in this thread. A wakeup pipe interrupts the wait even if another thread
         received the signal, or the signal arrived just before the wait.
@@ -59,12 +85,15 @@ class Child:
         before = signal.set_wakeup_fd(writes, warn_on_full_buffer=False)
         threading.Thread(target=self._tell_end, args=(writes,), daemon=True).start()
         try:
-            while self._process.returncode is None:
+            while True:
+                status = self._process.returncode  # first, because Ctrl-C may have caused the exit
+                for number in [*self._received]:
+                    self._forward(number)
+                if status is not None:
+                    return status
                 os.read(reads, 1)
         finally:
             signal.set_wakeup_fd(before)
-        status = self._process.returncode
-        return status if status >= 0 else 128 - status
 
     def _tell_end(self, pipe: int) -> None:
         require_unix()
@@ -77,26 +106,93 @@ class Child:
         with suppress(BlockingIOError):
             os.write(pipe, b"\0")
 
-    def signal(self, number: int) -> None:
-        """Forward a signal, unless the terminal has already sent it to the command."""
+    def _forward(self, number: int) -> None:
         if number in COMMAND_SIGNALS:
+            del self._received[number]
             self._send_to_command(number)
-        elif self._group is not None:
+            return
+        require_unix()
+        job = self._processes()
+        heeding = [each for each in job if number not in each.ignored_signals()]  # before handlers
+        # Repetitions during the scan count as one signal. For example, `timeout` sends two.
+        self._forwarded[number] = self._received.pop(number)
+        if self._group is None:
+            sent = self._forward_on_terminal(number, job)
+        else:
             self._send_all(number, [])
-        elif number not in TERMINAL_SIGNALS:
-            self._send_all(number, descendants_of(self._process.pid))
+            sent = {each for each in job if each.group() == self._group}
+        self._recipients.add(number, sent.intersection(heeding), job)
+
+    def _forward_on_terminal(self, number: int, job: Sequence[Descendant]) -> set[Descendant]:
+        """Signal the processes that did not get the signal with this one, and return them."""
+        require_unix()
+        own_group = os.getpgrp()
+        command = [each for each in job if each.pid == self._process.pid]
+        if number in TERMINAL_SIGNALS:  # a command such as `timeout` leaves the foreground group
+            groups = {own_group, *(each.group() for each in command)}
+            targets = [each for each in job if each.group() in groups]
+        else:
+            targets = command + descendants_of(self._process.pid)
+        has_seen = self._witness.has_seen(number)
+        if has_seen or (has_seen is None and number in TERMINAL_SIGNALS):
+            self._recipients.add_group(number, own_group, job)
+            targets = [each for each in targets if each.group() != own_group]
+        return {each for each in targets if each.signal(number)}
+
+    def _stop_signal(self, status: int) -> int | None:
+        """Return the signal that has stopped the command, or None if it has ended by itself."""
+        if -status in STOP_SIGNALS:
+            return -status
+        last = max(self._forwarded, key=self._forwarded.__getitem__, default=None)
+        is_recent = last is not None and time.monotonic() - self._forwarded[last] <= self._grace_s
+        return last if is_recent else None
+
+    def _wait_for_descendants(
+        self, number: int, report: Callable[[Sequence[Descendant]], None]
+    ) -> None:
+        """Pass on the signal that stopped the command, and wait until no descendant is left."""
+        require_unix()
+        job = self._processes()
+        if job and number not in self._forwarded and self._witness.has_seen(number):
+            self._recipients.add_group(number, self._group or os.getpgrp(), job)
+        is_changed, is_reported = True, False
+        while job and not self._is_ending:
+            if is_changed or self._recipients.is_due():
+                self._recipients.signal_others(number, job)
+            self._pause(POLL_S)
+            if is_changed := not all(each.is_alive() for each in job):  # avoids a scan of /proc
+                job = self._processes()
+            if job and not is_reported and not self._is_ending:
+                report(job)
+                is_reported = True
+            if job and self._has_further_signal(number):
+                self._end_after_grace()
+
+    def _has_further_signal(self, first: int) -> bool:
+        require_unix()
+        received = {*self._received}.intersection(STOP_SIGNALS)
+        if first == signal.SIGHUP and self._group is None and not _has_terminal():
+            received.discard(first)  # both the shell and the kernel report a closed terminal
+        return bool(received)
+
+    def _end_after_grace(self) -> None:
+        kill_at = time.monotonic() + self._grace_s
+        self.end(lambda: kill_at - time.monotonic())
 
     def end(self, left_s: Callable[[], float]) -> None:
         """Send SIGTERM to the command and its descendants, then SIGKILL after the grace period.
 
-        Call this only while another thread is in `wait()`. Orphans that have left the command's
-        process group are signalled only if `adopting_orphans()` is active.
+        Call this only while a thread is in `wait()`. A second call can only advance the SIGKILL.
+        Orphans that have left the command's process group are signalled only if
+        `adopting_orphans()` is active.
         """
         require_unix()
+        was_ending, self._is_ending = self._is_ending, True
         known = self._processes()
-        self._send_all(signal.SIGTERM, known)
+        if not was_ending:
+            self._send_all(signal.SIGTERM, known)
         while (wait_s := min(POLL_S, left_s())) > 0:
-            time.sleep(wait_s)
+            self._pause(wait_s)
             if not any(each.is_alive() for each in known):  # avoids a full scan of /proc
                 known = self._processes()
                 if not known and self._process.returncode is not None:
@@ -106,21 +202,34 @@ class Child:
         while started := [each for each in self._processes() if each not in killed]:
             self._send_all(signal.SIGKILL, started)
             killed.update(started)
+        give_up_at = time.monotonic() + KILLED_WAIT_S
+        while any(each.signal(signal.SIGKILL) for each in killed) and time.monotonic() < give_up_at:
+            self._pause(POLL_S)
+
+    def _pause(self, seconds: float) -> None:
+        """Sleep, and take over the reaping of orphans once the command has exited."""
+        require_unix()
+        time.sleep(seconds)
+        with suppress(ChildProcessError):
+            while self._process.returncode is not None and os.waitpid(-1, os.WNOHANG)[0]:
+                pass
 
     def _processes(self) -> list[Descendant]:
-        return descendants_of(os.getpid(), excluding=self._unrelated)
+        return descendants_of(os.getpid(), excluding={*self._unrelated, self._witness.process})
 
     def _send_all(self, number: int, others: Sequence[Descendant]) -> None:
         """Signal each process once, starting with the command so that it spawns no new children."""
         require_unix()
         if self._group is None:
+            command = self._process.pid if self._process.returncode is None else None
             self._send_to_command(number)
+            others = [each for each in others if each.pid != command]
         else:
             with suppress(ProcessLookupError, PermissionError):
                 os.killpg(self._group, number)
+            others = [each for each in others if each.group() != self._group]
         for each in others:
-            if each.pid != self._process.pid:
-                each.signal(number, except_in_group=self._group)
+            each.signal(number)
 
     def _send_to_command(self, number: int) -> None:
         # Avoid `Popen.send_signal`, which may reap the process and so discard its exit status.

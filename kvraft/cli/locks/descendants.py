@@ -1,14 +1,23 @@
-"""Finds the descendants of a process on Linux."""
+"""Finds the descendants of a process on Linux.
+
+/proc may belong to an outer PID namespace, as in nested containers. The ID of a process there is
+called its *entry*, and system calls need its ID in this process's namespace instead.
+"""
 
 import os
+import signal
+import sys
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from kvraft.cli.process_status import PROCESSES, ProcessStatus, status_of
+from kvraft.cli.process_status import PROCESSES, ProcessStatus, numbers_of, status_of
+from kvraft.platforms import IS_UNIX, require_unix
 
 _LISTINGS_MAX = 8
 """Maximum number of times that one scan lists /proc. A busy machine could prolong it forever."""
+_NO_PID = 1 << 22
+"""An ID that no process has: Linux's PID_MAX_LIMIT."""
 _PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
 """From <linux/prctl.h>."""
 
@@ -18,32 +27,84 @@ class Descendant(NamedTuple):
 
     pid: int
     started_at: int
+    entry: int
 
-    def signal(self, number: int, *, except_in_group: int | None = None) -> None:
-        """Send a signal, if the process still exists and permits it."""
-        found = self._status()
-        if found is not None and found.group != except_in_group:
+    def signal(self, number: int) -> bool:
+        """Send a signal. Return False if the process has exited or does not permit it."""
+        if self.is_alive():
             with suppress(ProcessLookupError, PermissionError):
                 os.kill(self.pid, number)
+                return True
+        return False
 
     def is_alive(self) -> bool:
         return self._status() is not None
 
+    def group(self) -> int | None:
+        require_unix()
+        with suppress(ProcessLookupError, PermissionError):
+            return os.getpgid(self.pid)
+        return None
+
+    def parent_entry(self) -> int | None:
+        return None if (status := self._status()) is None else status.parent
+
+    def ignored_signals(self) -> set[int]:
+        return self._signals("SigIgn")
+
+    def pending_signals(self) -> set[int]:
+        return self._signals("ShdPnd")
+
+    def __str__(self) -> str:
+        return f"{self.pid} ({status.name})" if (status := self._status()) else str(self.pid)
+
+    def _signals(self, field: str) -> set[int]:
+        mask = sum(numbers_of(PROCESSES / str(self.entry), field, 16))
+        return {number for number in range(1, signal.NSIG) if mask >> (number - 1) & 1}
+
     def _status(self) -> ProcessStatus | None:
-        found = status_of(PROCESSES / str(self.pid))
+        found = status_of(PROCESSES / str(self.entry))
         return found if found is not None and found.started_at == self.started_at else None
 
 
-def descendants_of(pid: int, *, excluding: Collection[Descendant] = ()) -> list[Descendant]:
-    """Return a process's descendants, parents first, without the subtrees of `excluding`."""
-    children: dict[int, list[Descendant]] = {}
-    for number, status in _all_statuses().items():
-        process = Descendant(number, status.started_at)
-        if process not in excluding:
-            children.setdefault(status.parent, []).append(process)
-    found = children.pop(pid, [])
+def can_find_descendants() -> bool:
+    """Return whether this process can find all its descendants, and their IDs."""
+    is_linux = IS_UNIX and sys.platform == "linux"
+    return is_linux and _own_ids()[-1:] == [os.getpid()]
+
+
+def _own_ids() -> list[int]:
+    """Return this process's ID in each PID namespace, from that of /proc down to its own.
+
+    The list is empty if /proc does not show this process. Linux has `NSpid` since version 4.1.
+    """
+    return numbers_of(PROCESSES / "self", "NSpid") or numbers_of(PROCESSES / "self", "Pid")
+
+
+def descendants_of(pid: int, *, excluding: Collection[Descendant | None] = ()) -> list[Descendant]:
+    """Return a process's descendants, parents first, without the subtrees of `excluding`.
+
+    The process must be this process or one of its children.
+    """
+    own_ids, statuses = _own_ids(), _all_statuses()
+    depth = len(own_ids) - 1
+    children: dict[int, list[int]] = {}
+    for entry, status in statuses.items():
+        children.setdefault(status.parent, []).append(entry)
+
+    def children_of(parent: int) -> Iterator[Descendant]:
+        for entry in children.pop(parent, []):
+            ids = numbers_of(PROCESSES / str(entry), "NSpid")[depth:] if depth else [entry]
+            # A process that has just exited stays in the list, so that the caller scans again.
+            child = Descendant(ids[0] if ids else _NO_PID, statuses[entry].started_at, entry)
+            if child not in excluding:
+                yield child
+
+    found = [*children_of(own_ids[0])]
+    if pid != own_ids[-1]:
+        found = [it for child in found if child.pid == pid for it in children_of(child.entry)]
     for each in found:  # breadth-first: the list grows during the loop
-        found.extend(children.pop(each.pid, []))
+        found.extend(children_of(each.entry))
     return found
 
 

@@ -108,11 +108,16 @@ def lock(
     command survives a 3 s outage. Exit status 75: the lock was not acquired, and the command did
     not run. 76: the lock was lost or not renewed, and the command was stopped.
 
+    If SIGTERM, SIGINT, SIGQUIT or SIGHUP stops the command, its descendants receive the signal too,
+    and the lock is held until they have exited. A further signal then sends them SIGTERM, and
+    SIGKILL after the grace period.
+
     The command receives the lock's name in KVRAFT_LOCK and the fencing token in KVRAFT_FENCE. If it
     writes with `--fence "$KVRAFT_LOCK=$KVRAFT_FENCE"`, the store rejects its writes once the lock
     is lost, even if this process was killed or paused.
 
-    Needs Linux. On other systems, the command does not run, and the exit status is 126.
+    Needs Linux, with the /proc of kvraft's PID namespace or, from Linux 4.1, of an outer one.
+    Otherwise, the command does not run, and the exit status is 126.
     """
     require_supervision()
     logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # avoid duplicate logs

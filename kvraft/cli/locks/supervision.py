@@ -3,16 +3,14 @@
 import os
 import shutil
 import threading
-from contextlib import suppress
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, cast
 
-import typer
-
 from kvraft.cli.locks.child import NOT_FOUND, NOT_STARTED, Child, Signals
-from kvraft.cli.locks.descendants import adopting_orphans
+from kvraft.cli.locks.descendants import Descendant, adopting_orphans, can_find_descendants
+from kvraft.cli.locks.programs import obstacle
 from kvraft.cli.ui.exit_status import failure, note, print_stderr
 from kvraft.cli.ui.options import Settings
-from kvraft.platforms import can_find_descendants
 
 if TYPE_CHECKING:
     from kvraft_client import Lease, Lock
@@ -25,6 +23,8 @@ POLL_S = 0.25
 """How often the lease deadline is checked. One long timer would miss time spent in suspend."""
 FIRST_RENEWAL_POLL_S = 0.005
 """Polling interval while the command's start waits for the first lease renewal."""
+NAMED_MAX = 5
+"""Maximum number of processes that a message names."""
 
 
 def require_supervision() -> None:
@@ -32,8 +32,8 @@ def require_supervision() -> None:
     if not can_find_descendants():
         raise failure(
             "cannot run a command under a lock on this system, because kvraft could not stop the "
-            "command's descendants if the lock were lost: use Linux with the /proc of kvraft's own "
-            "PID namespace, as in WSL or a container, or take the lock in Python",
+            "command's descendants if the lock were lost: use Linux with a /proc that shows "
+            "kvraft's process, as in WSL or a container, or take the lock in Python",
             NOT_STARTED,
         )
 
@@ -63,11 +63,15 @@ def not_started(command: list[str], error: OSError) -> int:
 
 
 def _why_not(command: list[str], error: OSError) -> str | None:
-    if isinstance(error, FileNotFoundError) and shutil.which(command[0]):
-        return "the interpreter named in the script's first line does not exist"
-    if isinstance(error, FileNotFoundError) and " " in command[0] and len(command) == 1:
-        return f"{error.strerror}; pass the command's arguments as separate words, or use sh -c"
-    return error.strerror
+    foreseen = obstacle(command[0])
+    why = (foreseen if foreseen and foreseen.errno == error.errno else error).strerror
+    if isinstance(error, FileNotFoundError) and len(command) == 1 and _is_command_line(command[0]):
+        return f"{why}; pass the command's arguments as separate words, or use sh -c"
+    return why
+
+
+def _is_command_line(word: str) -> bool:
+    return " " in word and shutil.which(word) is None
 
 
 class SupervisedCommand:
@@ -88,14 +92,15 @@ class SupervisedCommand:
         with FrequentRenewals(self._lease), adopting_orphans():
             self._wait_for_renewal(granted_before)
             variables = {"KVRAFT_LOCK": self._name, "KVRAFT_FENCE": str(self._held.token)}
+            environment = {**os.environ, **variables, **self._settings.variables}
             try:
-                child = Child(command, {**os.environ, **variables, **self._settings.variables})
+                child = Child(command, environment, self._grace_s)
             except OSError as error:
                 return not_started(command, error)
             signals.pass_to(child)
             guard = threading.Thread(target=self._guard, args=(child,), daemon=True)
             guard.start()
-            status = child.wait()
+            status = child.wait(self._report_waiting)
             self._is_over.set()
             if self._was_stopped:
                 guard.join()
@@ -119,15 +124,25 @@ class SupervisedCommand:
         self._was_stopped = True
         kill_at = min(self._now() + self._grace_s, self._lease.deadline)
         why = "was not renewed in time" if self._held.held else "was lost"
-        # Print from a thread, because stderr may block, for example over SSH during a partition.
-        report = threading.Thread(target=self._report, args=(why,), daemon=True)
-        report.start()
+        report = self._report(f"{why}: stopping the command")
         child.end(lambda: kill_at - self._now())
         report.join(POLL_S)
 
     def _left_s(self) -> float:
         return self._lease.deadline - self._now()
 
-    def _report(self, why: str) -> None:
-        with suppress(OSError):
-            typer.echo(f"kvraft: lock {self._name!r} {why}: stopping the command", err=True)
+    def _report_waiting(self, processes: Sequence[Descendant]) -> None:
+        named = ", ".join(map(str, processes[:NAMED_MAX]))
+        if len(processes) > NAMED_MAX:
+            named += f" and {len(processes) - NAMED_MAX} more"
+        self._report(
+            f"stays held: waiting for the command's processes to exit: {named}. Another signal "
+            f"sends them SIGTERM, and SIGKILL after {self._grace_s:g} s"
+        ).join(POLL_S)
+
+    def _report(self, text: str) -> threading.Thread:
+        """Print from a thread, because stderr may block, as over SSH during a partition."""
+        line = f"lock {self._name!r} {text}"
+        report = threading.Thread(target=print_stderr, args=(line,), daemon=True)
+        report.start()
+        return report

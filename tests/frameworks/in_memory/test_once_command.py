@@ -81,7 +81,13 @@ def test_a_machine_that_cannot_start_the_command_leaves_the_job_to_others(node, 
     status, _, told = kvraft(*line)
     assert (status, "Permission denied" in told) == (126, True)
     script.chmod(0o700)
+    for first_line in ("#!/none/python3.99", "#!/usr/bin/env python3.99"):
+        script.write_text(first_line)
+        status, _, told = kvraft(*line)
+        assert (status, "python3.99' named in the script's first line" in told) == (127, True)
+    script.write_text(f"touch {tmp_path}/ran\n")
     assert kvraft(*line) == (0, "", "")
+    assert (tmp_path / "ran").exists()
     assert kvraft("runs", "list", "-o", "json")[1] == '{"runs": []}\n'
 
 

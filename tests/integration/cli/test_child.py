@@ -13,7 +13,7 @@ PARENT = """
 import os, signal, sys, threading
 from kvraft.cli.locks.child import Child
 
-child = Child(["sh", "-c", f"echo up > {sys.argv[1]}; exec sleep 60"], os.environ)
+child = Child(["sh", "-c", f"echo up > {sys.argv[1]}; exec sleep 60"], os.environ, 5)
 signal.signal(signal.SIGTERM, lambda number, _: child.signal(number))
 
 def send():
@@ -22,7 +22,7 @@ def send():
     signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
 
 threading.Thread(target=send, daemon=True).start()
-sys.exit(child.wait())
+sys.exit(child.wait(print))
 """
 
 
@@ -36,16 +36,18 @@ def test_a_signal_is_passed_on_whichever_thread_received_it(tmp_path):
 
 
 @pytest.mark.parametrize("number", [signal.SIGUSR1, signal.SIGTERM])
-def test_a_signal_without_permission_does_not_end_the_wait(monkeypatch, number):
+def test_a_signal_without_permission_does_not_end_the_wait(monkeypatch, tmp_path, number):
     """As to `sudo`. An error would release the lock under the command."""
 
     def refuse(*_):
+        monkeypatch.undo()
+        (tmp_path / "refused").touch()
         raise PermissionError
 
-    child = Child(["sleep", "60"], os.environ)
-    with monkeypatch.context() as patched:
-        patched.setattr(os, "kill", refuse)
-        patched.setattr(os, "killpg", refuse)
-        child.signal(number)
-    child.signal(signal.SIGTERM)
-    assert child.wait() == 128 + signal.SIGTERM
+    job = f"until [ -e {tmp_path}/refused ]; do sleep 0.05; done; exit 7"
+    child = Child(["sh", "-c", job], os.environ, 5)
+    monkeypatch.setattr(os, "kill", refuse)
+    monkeypatch.setattr(os, "killpg", refuse)
+    child.signal(number)
+
+    assert child.wait(print) == 7

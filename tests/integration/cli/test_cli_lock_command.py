@@ -145,9 +145,22 @@ def test_an_inherited_child_is_not_stopped_with_the_command(begin, node):
     os.kill(inherited, signal.SIGKILL)
 
 
-@pytest.mark.parametrize(("options", "status"), [([], 126), (["--mount-proc"], 7)])
-def test_a_pid_namespace_needs_its_own_proc(begin, options, status):
+@pytest.mark.parametrize("options", [[], ["--mount-proc"]], ids=["outer /proc", "own /proc"])
+def test_a_lost_lock_stops_a_daemon_in_a_pid_namespace(begin, node, options, tmp_path):
     """The /proc of an outer namespace lists the descendants under other process IDs."""
-    by = unshared("--map-root-user", "--pid", "--fork", *options)
+    (script := tmp_path / "inner.sh").write_text(INNER)
+    by = unshared("--map-root-user", "--pid", "--fork", "--kill-child", *options)
+    process = begin("lock", "a", "--", "sh", "-c", f"(setsid sh {script} &); sleep 60", by=by)
+    read_until(process, "begun")
+    node.store.end_leases()
 
-    assert begin("lock", "a", "--", "sh", "-c", "exit 7", by=by).wait(60) == status
+    read_until(process, "cleaned up")
+    assert process.wait(60) == 76
+
+
+def test_a_proc_that_does_not_show_kvraft_is_refused(begin):
+    by = unshared("--map-root-user", "--mount", setup="unshare --pid --fork mount -t proc - /proc")
+    process = begin("lock", "a", "--", "true", by=by)
+
+    assert process.wait(60) == 126
+    assert "a /proc that shows kvraft's process" in process.stderr.read()

@@ -27,7 +27,7 @@ def processes(monkeypatch):
                 parents.update(dict.fromkeys(forks, exiting))
                 del parents[exiting]
                 parents.update({it: SUPERVISOR for it in parents if parents[it] == exiting})
-            return ProcessStatus("S", parents[pid], pid, False, 0, 0) if pid in parents else None
+            return ProcessStatus("sh", "S", parents[pid], False, 0, 0) if pid in parents else None
 
         def glob(_pattern):
             return [Path(str(pid)) for pid in sorted(parents)]
@@ -35,6 +35,7 @@ def processes(monkeypatch):
         directory = MagicMock(glob=glob, __truediv__=lambda _, name: Path(name))
         monkeypatch.setattr(descendants, "PROCESSES", directory)
         monkeypatch.setattr(descendants, "status_of", status_of)
+        monkeypatch.setattr(descendants, "_own_ids", lambda: [SUPERVISOR])
 
     return script
 
