@@ -76,7 +76,7 @@ class Job:
 
     def _with_witness(self):
         found = descendants_of(self.process.pid)
-        return any(str(each).endswith("(cat)") for each in found) and found
+        return any(each.name() == "cat" for each in found) and found
 
     def signal(self, number):
         """Use the terminal for the signals that it can send."""
@@ -102,7 +102,7 @@ class Job:
         return self.process.wait(60)
 
     def running(self):
-        return [str(each) for each in self.processes if each.is_alive()]
+        return [f"{each.pid} ({each.name()})" for each in self.processes if each.is_alive()]
 
     def close(self):
         for each in (*descendants_of(self.process.pid), *self.processes):
@@ -186,7 +186,7 @@ def test_the_next_holder_starts_after_the_last_process(cluster, run, other, name
 
         status = job.process.wait(60)
     assert status == (76 if number is None else 0 if form == "program" else 128 + number)
-    if form != "timeout":  # which repeats each signal
+    if form != "timeout":  # which signals both its program and its group
         assert job.signals() == [number or SIGTERM]
 
 
@@ -223,11 +223,29 @@ def test_each_descendant_is_told_once(run, other, name, script, number, options,
 def test_a_signal_from_another_sender_is_completed_but_not_repeated(run, kill, has_terminal):
     """For example, `kill %1` in a shell, and `kill 0` in a script."""
     job = run("WORKER; :", has_terminal=has_terminal)
-    (command,) = [each for each in job.processes if str(each).endswith("(job.sh)")]
+    (command,) = [each for each in job.processes if each.name() == "job.sh"]
     kill(command.pid if kill is os.kill else command.group(), SIGTERM)
     job.wait_until_waiting()
 
     assert (job.finish(), job.signals()) == (143, [SIGTERM])
+
+
+TIMEOUT_THAT_DOES_NOT_RELAY = """#!/bin/sh
+trap 'echo 0 >>signals' TERM
+"$@" &
+until [ -e finish ]; do sleep 0.05; done
+"""
+
+
+@pytest.mark.parametrize("has_terminal", [False, True])
+def test_timeout_is_left_to_signal_its_own_group(run, tmp_path, has_terminal):
+    (tmp_path / "timeout").write_text(TIMEOUT_THAT_DOES_NOT_RELAY)
+    (tmp_path / "timeout").chmod(0o755)
+    job = run("setsid ./timeout WORKER; :", has_terminal=has_terminal)
+    job.signal(SIGTERM)
+    job.wait_until_waiting()
+
+    assert (job.finish(), job.signals()) == (143, [0])
 
 
 def test_a_closed_terminal_does_not_count_as_two_signals(run, other, name):

@@ -10,7 +10,7 @@ from types import FrameType
 
 from kvraft.cli.locks.descendants import Descendant, descendants_of
 from kvraft.cli.locks.programs import start
-from kvraft.cli.locks.recipients import TERMINAL_SIGNALS, Recipients
+from kvraft.cli.locks.recipients import TERMINAL_SIGNALS, Recipients, is_relay, signal_each
 from kvraft.cli.locks.witness import Witness
 from kvraft.platforms import require_unix, signals_named
 
@@ -119,7 +119,10 @@ class Child:
         if self._group is None:
             sent = self._forward_on_terminal(number, job)
         else:
-            self._send_all(number, [])
+            if any(each.pid == self._group and is_relay(each, number) for each in job):
+                self._send_to_command(number)
+            else:
+                self._send_all(number, [])
             sent = {each for each in job if each.group() == self._group}
         self._recipients.add(number, sent.intersection(heeding), job)
 
@@ -137,7 +140,8 @@ class Child:
         if has_seen or (has_seen is None and number in TERMINAL_SIGNALS):
             self._recipients.add_group(number, own_group, job)
             targets = [each for each in targets if each.group() != own_group]
-        return {each for each in targets if each.signal(number)}
+        signal_each(number, targets)
+        return {*targets}
 
     def _stop_signal(self, status: int) -> int | None:
         """Return the signal that has stopped the command, or None if it has ended by itself."""

@@ -55,8 +55,8 @@ class Descendant(NamedTuple):
     def pending_signals(self) -> set[int]:
         return self._signals("ShdPnd")
 
-    def __str__(self) -> str:
-        return f"{self.pid} ({status.name})" if (status := self._status()) else str(self.pid)
+    def name(self) -> str:
+        return "exited" if (status := self._status()) is None else status.name
 
     def _signals(self, field: str) -> set[int]:
         mask = sum(numbers_of(PROCESSES / str(self.entry), field, 16))

@@ -59,7 +59,7 @@ class Recipients:
                 had.pop(each, None)
         existing = frozenset(job)
         stopping: dict[int | None, frozenset[Descendant]] = {}
-        others: dict[Descendant, int] = {}
+        others: dict[int, list[Descendant]] = defaultdict(list)
         for each in job:
             if each in had:
                 stopping[each.entry] = had[each]
@@ -68,8 +68,22 @@ class Recipients:
             else:
                 had[each] = existing
                 if number not in each.ignored_signals():
-                    others[each] = number
+                    others[number].append(each)
                 elif each not in self._had[signal.SIGTERM]:
-                    others[each] = signal.SIGTERM
-        for each, chosen in others.items():
-            each.signal(chosen)
+                    others[signal.SIGTERM].append(each)
+        for chosen, processes in others.items():
+            signal_each(chosen, processes)
+
+
+def signal_each(number: int, processes: Sequence[Descendant]) -> None:
+    """Signal each process, unless one of the others relays the signal to it."""
+    relays = {each.pid for each in processes if is_relay(each, number)}
+    for each in processes:
+        if each.pid in relays or each.group() not in relays:
+            each.signal(number)
+
+
+def is_relay(process: Descendant, number: int) -> bool:
+    """Return whether a process is a `timeout` that would pass a signal to its own process group."""
+    is_timeout = process.group() == process.pid and process.name() == "timeout"
+    return is_timeout and number not in process.ignored_signals()

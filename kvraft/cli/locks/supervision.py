@@ -132,7 +132,7 @@ class SupervisedCommand:
         return self._lease.deadline - self._now()
 
     def _report_waiting(self, processes: Sequence[Descendant]) -> None:
-        named = ", ".join(map(str, processes[:NAMED_MAX]))
+        named = ", ".join(f"{each.pid} ({each.name()})" for each in processes[:NAMED_MAX])
         if len(processes) > NAMED_MAX:
             named += f" and {len(processes) - NAMED_MAX} more"
         self._report(
