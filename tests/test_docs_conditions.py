@@ -1,6 +1,7 @@
 """Each example of docs/conditions.md as text, in Python, and on the store."""
 
 import re
+import warnings
 from decimal import Decimal
 from pathlib import Path
 
@@ -30,9 +31,9 @@ BUILDERS = {name: getattr(conditions, name) for name in (
 )}  # fmt: skip
 
 
-def table(header):
+def table(header, page=PAGE):
     """The rows below a header, as cells without their code marks."""
-    lines = PAGE[PAGE.index(header) :].splitlines()[2:]
+    lines = page[page.index(header) :].splitlines()[2:]
     end = next((number for number, line in enumerate(lines) if not line.startswith("|")), None)
     rows = [re.split(r" (?<!\\)\| ", line.strip("| ")) for line in lines[:end]]
     return [tuple(cell.strip().strip("`").replace("\\|", "|") for cell in row) for row in rows]
@@ -53,7 +54,7 @@ def machine():
 
 
 def built(code):
-    return eval(code, {"actions": actions, "Decimal": Decimal, **BUILDERS})
+    return eval(code, {"actions": actions, "Decimal": Decimal, "key": "order/7", **BUILDERS})
 
 
 def test_there_are_examples():
@@ -66,13 +67,45 @@ def test_there_are_examples():
 def test_a_condition_is_what_the_page_says(machine, text, code, here):
     parsed = parse_condition(text, KEY)
     assert parsed == built(code)
+    assert result_of(machine, parsed) == here
 
-    sent = condition_proto(parsed, KEY)
+
+def result_of(machine, condition):
+    sent = condition_proto(condition, KEY)
     decided = condition_of(kv_pb2.Condition.FromString(sent.SerializeToString()), RequestLimits())
     result = apply(machine, Request(Put(b"probe", b""), decided, None))
+    return {PutResult: "true", Unmet: "false"}[type(result)]
 
-    assert isinstance(result, PutResult if here == "true" else Unmet)
-    assert here in ("true", "false")
+
+@pytest.mark.parametrize("row", table("| condition | missing |", section(EXPRESSIONS, "Warnings")))
+def test_the_results_for_null_and_missing_members_are_as_documented(machine, row):
+    text, *expected = row
+    with warnings.catch_warnings(record=True, action="always") as caught:
+        parsed = parse_condition(text, KEY)
+    results = []
+    for stored in (b"{}", b'{"owner": null}', b'{"owner": "bob"}', b'{"owner": "eve"}'):
+        apply(machine, Put(KEY, stored))
+        results.append(result_of(machine, parsed))
+
+    assert (results, len(caught)) == (expected, text.endswith("!= null"))
+
+
+@pytest.mark.parametrize(
+    ("read", "mistake"),
+    [
+        (parse_condition, 'value("order/7")./state != null'),
+        (parse_condition, 'value ( "order/7" ) ."/state" <> NULL'),
+        (parse_condition, 'value("order/7")./state != :none'),
+        (built, 'json("order/7", "/state") != None'),
+    ],
+)
+def test_the_warning_of_not_null_names_working_forms(machine, read, mistake):
+    values = {"values": {"none": None}} if ":none" in mistake else {}
+    with pytest.warns(MisleadingUse) as caught:
+        assert result_of(machine, read(mistake, **values)) == "false"
+    _, is_set, is_missing = re.findall("`(.*?)`", str(caught.pop().message))
+
+    assert [result_of(machine, read(it)) for it in (is_set, is_missing)] == ["true", "false"]
 
 
 @pytest.mark.parametrize(("text", "code", "before", "after"), ACTIONS)

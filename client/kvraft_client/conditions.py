@@ -5,6 +5,7 @@ Compare a target, such as `value(key)`, with an operand to create a clause. Comb
 
 For an absent key or a missing JSON member, `!=` is true and every other comparison is false. If the
 stored value has a different type than the operand, every comparison is false, including `!=`.
+JSON `null` is a type of its own, so `!= None` is true only for a missing member, and warns.
 """
 
 import re
@@ -252,12 +253,13 @@ def asks_for_zero(target: Target, operator: Operator, operands: tuple[Scalar, ..
     return is_equality and target in _FROM_ONE and operands == (0,)
 
 
-def warn_of_comparison(clause: Clause, *, is_text: bool = False) -> None:
+def warn_of_comparison(clause: Clause, *, is_text: bool = False, place: str = "") -> None:
     """Internal: warn about a comparison that is valid but probably a mistake.
 
     Args:
         clause: The clause to check.
         is_text: Whether the clause was parsed from text, so that the advice must use that syntax.
+        place: The text that follows the clause's target, such as `("order/7")./receipt`.
     """
     target, operator, operands = clause.target, clause.operator, clause.operands
     if asks_for_zero(target, operator, operands):
@@ -265,6 +267,17 @@ def warn_of_comparison(clause: Clause, *, is_text: bool = False) -> None:
     if target is Target.VALUE and operator in _ORDERS and any(map(_is_number, operands)):
         advice = "give a number instead of a string" if is_text else "write number(key)"
         warn(f'value(key) is compared as text, where "9" is greater than "10": {advice}')
+    if target is Target.JSON and operator is Operator.NE and operands == (None,):
+        if is_text:
+            null, present, negation = "null", f"exists{place}", "not "
+            is_set = f"{present} and not value{place} = null"
+        else:
+            null, present, negation = "None", f"exists(key, {clause.pointer!r})", "~"
+            is_set = f"{present} & ~(json(key, {clause.pointer!r}) == None)"
+        warn(
+            f"`!= {null}` is true only if the member is missing, and false if it is set: write "
+            f'`{is_set}` for "is set", or `{negation}{present}` for "is missing"'
+        )
 
 
 def _is_number(operand: Scalar) -> bool:
