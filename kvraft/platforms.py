@@ -57,14 +57,6 @@ def signals_named(*names: str) -> tuple[signal.Signals, ...]:
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
 
-def can_find_descendants() -> bool:
-    """Return whether a process can find all its descendants, even those whose parent has exited."""
-    if IS_UNIX and sys.platform == "linux":
-        with suppress(OSError):  # the /proc of another PID namespace shows other process IDs
-            return Path("/proc/self/stat").read_bytes().startswith(b"%d " % os.getpid())
-    return False
-
-
 def arguments_by_ps(pid: int) -> list[str] | None:
     """Return the words of a process's command line on a system without /proc.
 
