@@ -12,9 +12,11 @@ from kvraft.scheduling.scheduler import Job, Priority, Scheduler
 T = TypeVar("T")
 
 OVERLOAD_S: Final = 0.5
-"""Once a new connection has waited this long, most turns go to the newest connections. Some clients
+"""Once a new connection has waited this long, newer connections may overtake it. Some clients
 abandon a connection attempt after a second.
 """
+OVERTAKERS: Final = 1
+"""Number of the newest connections that an overloaded queue serves for each of its oldest."""
 
 
 class ArrivalQueue(Generic[T]):
@@ -22,8 +24,8 @@ class ArrivalQueue(Generic[T]):
 
     When thousands of clients fail over together, FIFO order would serve each connection only after
     its client has timed out. Started handshakes therefore precede new connections, and an
-    overloaded queue prefers its newest end. The oldest connection still gets a share of the turns,
-    because steady arrivals would otherwise starve a patient client.
+    overloaded queue alternates between its newest and its oldest end. With the newest end alone,
+    steady arrivals would starve a patient client.
     """
 
     def __init__(
@@ -37,7 +39,7 @@ class ArrivalQueue(Generic[T]):
         line. `batch` returns the maximum number of turns in the current loop iteration.
         """
         self._scheduler, self._serve, self._batch = scheduler, serve, batch
-        self._job, self._overtaking = Job(scheduler, priority, self._run), Overtaking()
+        self._job, self._overtaking = Job(scheduler, priority, self._run), Overtaking(OVERTAKERS)
         self._started: OrderedDict[T, float] = OrderedDict()
         self._new: OrderedDict[T, float] = OrderedDict()
         """The connections without an answer, with the times at which they were queued."""

@@ -51,6 +51,8 @@ queue at once.
 """
 QUEUED_LOGINS: Final = 1_000
 """Maximum number of logins that wait in the queue of one address."""
+OVERTAKERS: Final = 3
+"""Number of newer logins that may overtake the oldest login of a queue."""
 TABLE_ROWS: Final = 4_096
 """Maximum size of each table of recent logins and failures."""
 FREE_FAILURES: Final = 3
@@ -142,7 +144,7 @@ class _Hasher:
         """The waiting jobs. The limits on calls, and `ABANDONED_JOBS`, bound their number."""
         self._running: dict[asyncio.Task[None], bool] = {}
         """The hashes in progress, and whether each was suspect when it started."""
-        self._overtaking = Overtaking()
+        self._overtaking = Overtaking(OVERTAKERS)
 
     def derive(
         self,
@@ -290,7 +292,7 @@ class Passwords:
         The newest login is first, so that a user overtakes the waiting guesses of a stranger at
         the same address.
         """
-        overtaking = Overtaking()
+        overtaking = Overtaking(OVERTAKERS)
         while queue:
             oldest = next(iter(queue))
             attempt = next(reversed(queue)) if overtaking.is_allowed else oldest

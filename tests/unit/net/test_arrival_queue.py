@@ -6,7 +6,6 @@ import pytest
 
 from kvraft.net import arrival_queue
 from kvraft.net.arrival_queue import OVERLOAD_S, ArrivalQueue
-from kvraft.scheduling.overtaking import ROUND
 from kvraft.scheduling.scheduler import Priority
 from tests.support.frameworks.scheduling import ManualLoop
 
@@ -58,34 +57,34 @@ def test_an_iteration_ends_with_the_time_slice(node, monkeypatch):
     assert node.iterate() == "a"
 
 
-def test_an_overloaded_queue_gives_two_of_three_turns_to_the_newest(node):
+def test_an_overloaded_queue_alternates_between_its_ends(node):
     node.add("abcdefg")
     node.loop.now += OVERLOAD_S
-    assert node.iterate(7) == "gfaedbc"
+    assert node.iterate(7) == "gafbecd"
 
 
 def test_clients_that_have_left_take_no_turn_from_the_oldest_client(node):
     node.add("abcdefg")
     node.gone = set("abg")
     node.loop.now += OVERLOAD_S
-    assert node.iterate(3) == "fec"
+    assert node.iterate(3) == "fce"
 
 
 @pytest.mark.parametrize("clients", [300, 2_000])
-def test_steady_arrivals_delay_no_patient_client_by_more_than_a_constant_factor(node, clients):
+def test_steady_arrivals_delay_no_patient_client_by_more_than_a_factor_of_two(node, clients):
     numbers = count()
     queued_at = {next(numbers): 0 for _ in range(clients)}
     node.add(queued_at)
-    for turn in range(1, 2 * ROUND * clients):
+    for turn in range(1, 4 * clients):
         node.loop.now += 0.01
         node.loop.iterate()
         del queued_at[node.served.pop()]
         queued_at[number := next(numbers)] = turn
         node.queue.add(number)
-        assert turn - next(iter(queued_at.values())) <= ROUND * clients
+        assert turn - next(iter(queued_at.values())) <= 2 * clients
 
 
-def test_most_turns_stay_useful_in_a_crowd_that_gives_up_after_a_second(node):
+def test_half_of_the_turns_stay_useful_in_a_crowd_that_gives_up_after_a_second(node):
     """A turn is useful if the client still has half of its time for the rest of its setup."""
     useful = 0
     for tick in range(500):
@@ -94,4 +93,4 @@ def test_most_turns_stay_useful_in_a_crowd_that_gives_up_after_a_second(node):
         node.gone |= {(tick - 100, number) for number in range(10)}
         node.loop.iterate()
         useful += tick - node.served.pop()[0] <= 50
-    assert useful > 0.6 * 500
+    assert useful >= 250

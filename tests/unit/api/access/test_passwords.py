@@ -14,7 +14,6 @@ from kvraft.api.common.errors import CallError
 from kvraft.core.format.access_commands import token_digest
 from kvraft.core.format.commands import Reason
 from kvraft.node.plain_passwords import PlainPasswords
-from kvraft.scheduling.overtaking import ROUND
 from tests.harness.waiting import LIMIT_S, eventually
 from tests.support.nodes.cheap_passwords import CHEAP
 
@@ -315,14 +314,14 @@ async def test_the_logins_of_one_user_at_many_addresses_need_one_hash(bench):
 async def test_newer_logins_do_not_starve_the_oldest_in_the_hashing_queue(bench):
     order = await order_of_hashes(bench, ("right", HOME), *guesses_from("10.{}.0.1:1", 20))
 
-    assert order.index("right") < ROUND
+    assert order.index("right") <= passwords.OVERTAKERS
 
 
 async def test_newer_logins_from_its_address_do_not_starve_the_oldest(bench):
     await bench.start_a_delay(HOME)
     user, guesses = bench.login("right"), [bench.login("guess") for _ in range(20)]
     await asyncio.sleep(0)
-    for _ in range(ROUND):
+    for _ in range(passwords.OVERTAKERS + 1):
         bench.end_delay()
 
     assert await user
