@@ -94,6 +94,22 @@ async def test_each_watch_of_a_stream_gets_its_own_events(etcd):
     assert events_of(responses) == [mvcc_pb2.Event(kv=written), deleted]
 
 
+async def test_a_watch_that_always_has_events_does_not_starve_another_of_its_stream(etcd):
+    limit_hub(etcd, watch_message_bytes=1)
+    await put(etcd, b"quiet")
+    for _ in range(100):
+        await put(etcd, b"busy", value=bytes(20_000))
+    stream = Stream(etcd)
+    await stream.create(key=b"busy", start_revision=1)
+    await stream.call.write(WatchRequest(create_request={"key": b"quiet", "start_revision": 1}))
+    while not (await stream.read()).created:
+        await put(etcd, b"busy", value=bytes(20_000))
+    for _ in range(3):
+        await put(etcd, b"busy", value=bytes(20_000))
+
+    assert keys_of([await stream.read() for _ in range(3)], 1) == [b"quiet"]
+
+
 @pytest.mark.parametrize(
     ("key", "end", "expected"),
     [
