@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from benchmarks.size import churn, fleet, large_store, leases, overload, pairs, watches
+from benchmarks.size import churn, fleet, large_store, leases, overload, pairs, patient, watches
 from benchmarks.speed import (
     access,
     checker,
@@ -39,6 +39,7 @@ _SIZE = {
     "leases": leases.PART,
     "busy": leases.BUSY,
     "overload": overload.PART,
+    "patient": patient.PART,
     "pairs": pairs.PART,
     "large-store": large_store.PART,
     "churn": churn.PART,

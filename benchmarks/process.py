@@ -1,6 +1,7 @@
 """Processor time and memory of processes, as measured by Linux."""
 
 import os
+import resource
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -10,6 +11,12 @@ CLOCK_OF_PROCESS = 2
 CPU = "CPU µs per operation"
 """The name of the detail that sums up the processor time of all nodes."""
 CLIENT_CPU = "client µs"
+
+
+def allow_many_files() -> None:
+    """Let this process and its children open as many connections as the system allows."""
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
 
 def process_s(pid: int) -> float:

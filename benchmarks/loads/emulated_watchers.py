@@ -4,12 +4,13 @@ Real clients need too much processor time to fail over together in one process. 
 takes its decisions from the client's own `_policy`, and replaces only the I/O around them. It
 stands for a process with one client and one watch, without a proxy.
 
-The arguments are the endpoints, `heartbeats` or `pings`, and the number of watchers. With `pings`,
-only gRPC's ping finds a silent node, as in release 0.7.
+The arguments are the endpoints, `heartbeats` or `pings`, the number of watchers, and optionally the
+files of `TLS_PARTS`. With `pings`, only gRPC's ping finds a silent node, as in release 0.7.
 """
 
 import asyncio
 import gc
+import ssl
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -20,7 +21,7 @@ from time import monotonic as now
 
 import uvloop
 
-from benchmarks.loads.idle_clients import KEY, run_all
+from benchmarks.loads.idle_clients import KEY, TLS_PARTS, run_all
 from benchmarks.loads.light_grpc import Connection, RefusedError
 from kvraft.v1 import cluster_pb2, watch_pb2
 from kvraft_client._async.connecting import PROBE_LIMITS
@@ -35,12 +36,16 @@ from kvraft_client._policy.silence import BACKOFF_SHORT_S, POLL_S, STATUS_LIMIT_
 from kvraft_client._policy.watches import OUTAGE_S, WATCH_RETRY
 from kvraft_client._wire.responses import report_from
 from kvraft_client._wire.rpc import STATUS, WATCH
+from tests.support.net.listeners import context_of
 
 FAILURES = (RefusedError, ConnectionError, TimeoutError)
 
 
 class Watcher:
-    def __init__(self, addresses: list[str], *, has_heartbeats: bool) -> None:
+    def __init__(
+        self, addresses: list[str], tls: ssl.SSLContext | None, *, has_heartbeats: bool
+    ) -> None:
+        self._tls = tls
         self._endpoints, self._has_heartbeats = Endpoints(addresses, QUIET_S), has_heartbeats
         self._connections: dict[str, Connection] = {}
         self._probes: dict[str, asyncio.Task[bool]] = {}
@@ -53,7 +58,7 @@ class Watcher:
 
     def _connection(self, address: str) -> Connection:
         if address not in self._connections or self._connections[address].is_closed:
-            self._connections[address] = Connection(address)
+            self._connections[address] = Connection(address, self._tls)
         return self._connections[address]
 
     async def run(self, ready: Callable[[], None]) -> None:
@@ -90,7 +95,8 @@ class Watcher:
                 await asyncio.sleep(turns.pause_s(now(), random()))
 
     async def _check(self, turn: Turn) -> Finding:
-        if turn.checks_port and await is_port_down(turn.address, WATCH_RETRY.probe_s, tls=False):
+        tls = self._tls is not None
+        if turn.checks_port and await is_port_down(turn.address, WATCH_RETRY.probe_s, tls=tls):
             return Finding.DOWN
         if not await self._probe(turn.address, WATCH_RETRY.probe_s * PROBE_PATIENCE):
             return Finding.FAILED
@@ -192,13 +198,17 @@ class Watcher:
                 self._connection(address).close()
 
 
-async def _run(endpoints: str, mode: str, number: int, ready: Callable[[], None]) -> None:
+async def _run(
+    tls: ssl.SSLContext | None, endpoints: str, mode: str, number: int, ready: Callable[[], None]
+) -> None:
     # Vary the order of the followers, so that the result does not depend on the next election.
     leader, *followers = endpoints.split(",")
     addresses = [leader, *(reversed(followers) if number % 2 else followers)]
-    await Watcher(addresses, has_heartbeats=mode == "heartbeats").run(ready)
+    await Watcher(addresses, tls, has_heartbeats=mode == "heartbeats").run(ready)
 
 
 if __name__ == "__main__":
     gc.disable()  # A collection would stall all watchers at once, unlike in a real fleet.
-    uvloop.run(run_all(partial(_run, *sys.argv[1:3]), int(sys.argv[3])))
+    files = dict(zip(TLS_PARTS, sys.argv[4:], strict=False))
+    context = context_of(files, "h2") if files else None
+    uvloop.run(run_all(partial(_run, context, *sys.argv[1:3]), int(sys.argv[3])))

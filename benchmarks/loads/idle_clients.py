@@ -1,7 +1,8 @@
 """A program with many idle clients, each of which has its own connection.
 
-Its arguments are the API, the endpoints, the role and the number of clients. It prints a line when
-all clients wait, and then the time of each event. It runs on the client of any release.
+Its arguments are the API, the endpoints, the role, the number of clients, and optionally the files
+of `TLS_PARTS`. It prints a line when all clients wait, and then the time of each event. It runs on
+the client of any release.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Coroutine
 from functools import partial
+from typing import Any
 
 import grpc.aio
 
@@ -26,6 +28,7 @@ TTL_S = 3_600
 PER_LOCK = 100
 """This many clients request the same lock. The first holds it, and the others wait."""
 CONNECTING = 8
+TLS_PARTS = ("ca", "cert", "key")
 ETCD_OPTIONS = (
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.keepalive_time_ms", 10_000),
@@ -34,8 +37,8 @@ ETCD_OPTIONS = (
 Ready = Callable[[], None]
 
 
-async def _native(endpoints: str, role: str, number: int, ready: Ready) -> None:
-    kv = AsyncClient(endpoints, timeout=60)
+async def _native(endpoints: str, role: str, number: int, ready: Ready, **tls: Any) -> None:
+    kv = AsyncClient(endpoints, timeout=60, **tls)
     if role == "watchers":
         async with kv.watch(KEY) as watch:
             ready()
@@ -78,5 +81,6 @@ async def run_all(run: Callable[[int, Ready], Coroutine[None, None, None]], coun
 if __name__ == "__main__":
     gc.disable()  # A collection would stall all clients at once, unlike in a real fleet.
     logging.disable(logging.WARNING)
-    client = partial(_etcd if sys.argv[1] == "etcd" else _native, *sys.argv[2:4])
+    files = dict(zip(TLS_PARTS, sys.argv[5:], strict=False))
+    client = partial(_etcd if sys.argv[1] == "etcd" else partial(_native, **files), *sys.argv[2:4])
     asyncio.run(run_all(client, int(sys.argv[4])))

@@ -4,6 +4,7 @@ It has the Python client's connection timeout and pings, and decodes no status o
 """
 
 import asyncio
+import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import count
@@ -44,7 +45,7 @@ class Call:
 
 
 class Connection(asyncio.Protocol):
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, tls: ssl.SSLContext | None) -> None:
         self.is_ready = self.is_closed = False
         self._loop = asyncio.get_running_loop()
         self._transport: Any = None
@@ -52,12 +53,12 @@ class Connection(asyncio.Protocol):
         self._calls: dict[int, Call] = {}
         self._streams = count(1, 2)
         self._timer = self._loop.call_later(CONNECT_S, self.close)
-        self._dial = self._loop.create_task(self._connect(address))
+        self._dial = self._loop.create_task(self._connect(address, tls))
 
-    async def _connect(self, address: str) -> None:
+    async def _connect(self, address: str, tls: ssl.SSLContext | None) -> None:
         host, _, port = address.rpartition(":")
         try:
-            await self._loop.create_connection(lambda: self, host, int(port))
+            await self._loop.create_connection(lambda: self, host, int(port), ssl=tls)
         except OSError:
             self.close()
 

@@ -1,6 +1,5 @@
 """Measures what idle watchers and lock waiters cost the leader, and how a fleet fails over."""
 
-import resource
 import subprocess
 import sys
 import time
@@ -9,23 +8,26 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 import grpc
 
 from benchmarks.loads import emulated_watchers, idle_clients
 from benchmarks.part import READY_S, Figure, Part, Trial
-from benchmarks.process import process_s
+from benchmarks.process import allow_many_files, process_s
 from kvraft.etcd import kv_pb2
 from kvraft.etcd.kv_pb2_grpc import KVStub
 from kvraft_client import Client
-from tests.harness.cluster import Cluster, Node
+from tests.harness.cluster import Cluster, Node, Tls
 from tests.harness.releases import environment_of
 from tests.harness.waiting import until
+from tests.support.net.certificate_files import certificates
 
 EVENTS_S = 60.0
 """An event that has not arrived after this time counts as missed."""
-EMULATIONS = {None: "heartbeats", "0.7": "pings"}
+EMULATIONS = {None: "heartbeats", "0.9": "heartbeats", "0.7": "pings"}
 """The releases whose watchers can be emulated, and how each finds a silent node."""
+CROWD, SECURED = "crowd without TLS", "crowd with TLS"
 
 
 def _endpoints(cluster: Cluster) -> str:
@@ -54,7 +56,7 @@ def _running(cluster: Cluster, output: Path, release: str | None, *words: object
 def _fleet(trial: Trial, cluster: Cluster, role: str, count: int) -> Iterator[Path]:
     """Run real clients of the store's own release at the leader, and let their start subside."""
     api = "etcd" if cluster.is_etcd else "native"
-    words = idle_clients.__file__, api, _endpoints(cluster), role, count
+    words = idle_clients.__file__, api, _endpoints(cluster), role, count, *(cluster.tls or ())
     with _running(cluster, cluster.folder / "real", trial.store.release, *words) as output:
         time.sleep(trial.sizes["seconds"] / 2)
         yield output
@@ -107,21 +109,29 @@ def _delays(output: Path, count: int, begun: float) -> list[float]:
 def _crowd(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
     """Freeze the leader of many emulated watchers. A few real ones show that they behave alike."""
     mode = EMULATIONS[trial.store.release]
-    leader, most, real = cluster.leader(), trial.sizes["most"], trial.sizes["real"]
-    name, term = f"{most:,} emulated watchers", leader.status().term
+    leader, real = cluster.leader(), trial.sizes["real"]
+    most, secured = (trial.sizes["many"], " with TLS") if cluster.tls else (trial.sizes["most"], "")
+    files: dict[str, Any] = cluster.tls._asdict() if cluster.tls else {}
+
+    def term() -> int:
+        with leader.client(**files) as kv:
+            return kv.status()[0].term
+
+    name, first_term = f"{most:,} emulated watchers{secured}", term()
     others = ",".join(each.endpoint for each in cluster if each is not leader)
-    words = "-m", emulated_watchers.__name__, _endpoints(cluster), mode, most
+    words = "-m", emulated_watchers.__name__, _endpoints(cluster), mode, most, *files.values()
     with (
         _running(cluster, cluster.folder / "emulated", None, *words) as emulated,
         _fleet(trial, cluster, "watchers", real) as sample,
     ):
         yield Figure(f"{name}: the leader's processor time, ms/s", _load_ms(leader, trial))
-        yield Figure(f"{name}: elections", leader.status().term - term, is_fault=True)
+        yield Figure(f"{name}: elections", term() - first_term, is_fault=True)
         leader.pause()
         begun = time.monotonic()
-        with Client(others, timeout=READY_S) as kv:
+        with Client(others, timeout=READY_S, **files) as kv:
             kv.put(idle_clients.KEY, "")
-        for who, output, count in (name, emulated, most), (f"{real} real among them", sample, real):
+        among = f"{real} real among them{secured}"
+        for who, output, count in (name, emulated, most), (among, sample, real):
             delays = _delays(output, count, begun)
             yield Figure(f"{who}: missed events", count - len(delays), is_fault=True)
             for which, select in ("median", median), ("last", max):
@@ -129,11 +139,13 @@ def _crowd(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
 
 
 def _measure(trial: Trial) -> Iterator[Figure]:
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    allow_many_files()
+    is_emulated = trial.store.release in EMULATIONS and not trial.store.etcd
     for case in trial.cases:
-        if case != "crowd" or (trial.store.release in EMULATIONS and not trial.store.etcd):
-            with trial.store.cluster() as cluster:
+        if is_emulated or case not in (CROWD, SECURED):
+            with trial.store.cluster(metrics=case == SECURED) as cluster:
+                if case == SECURED:
+                    cluster.tls = Tls(**certificates(cluster.folder))
                 yield from CASES[case](trial, cluster.start())
 
 
@@ -141,7 +153,8 @@ CASES: dict[str, Callable[[Trial, Cluster], Iterator[Figure]]] = {
     "watchers": partial(_cost, role="watchers"),
     "waiters": partial(_cost, role="waiters"),
     "CAS": _beside_cas,
-    "crowd": _crowd,
+    CROWD: _crowd,
+    SECURED: _crowd,
 }
 SIZES = {
     "few": (240, 4),

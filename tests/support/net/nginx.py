@@ -18,7 +18,7 @@ FRAME = """
 daemon off;
 worker_processes 1;
 pid {folder}/pid;
-events {{}}
+events {{ worker_connections 4096; }}
 http {{
     access_log off;
     {paths}
