@@ -1,9 +1,9 @@
 """HTTP/1.1 on asyncio: h11 parses and writes the messages, and one task serves each request.
 
 A connection serves one request at a time, and starts the next after the client has read the
-response. It reads from its socket exactly while less than `HEAVY_BYTES` of input waits to be parsed
-(`Connection._settle`). If the client disconnects, the request's task is cancelled, but a command
-that was already submitted may still be applied.
+response. `Connection._settle` alone decides whether it reads from its socket meanwhile. If the
+client disconnects, the request's task is cancelled, but a command that was already submitted may
+still be applied.
 """
 
 import asyncio
@@ -268,30 +268,28 @@ class Connection(asyncio.Protocol):
 
     def _advance(self) -> None:
         """Parse the waiting input, unless a request is being served or waits for its turn."""
-        if self._task is None and not (self._is_turn_due or self._is_closing):
-            if not self._is_parsing:  # empty lines may precede a request (RFC 9112, 2.2)
-                self._unparsed = self._unparsed.lstrip(b"\r\n")
-                self._input_bytes = len(self._unparsed)
-            if self._unparsed or (self._is_at_eof and self._is_parsing):
-                self._read_in_turn()
-            elif self._is_at_eof:
-                self._close()
+        is_free = self._task is None and not (self._is_turn_due or self._is_closing)
+        if is_free and (self._unparsed or self._is_at_eof):
+            self._read_in_turn()
         self._settle()
 
     def _settle(self) -> None:
-        """Pause or resume reading, and update the budgets. Every change of the input ends here."""
-        if (is_full := len(self._unparsed) >= HEAVY_BYTES) != self._is_paused:
-            self._is_paused = is_full
-            (self._transport.pause_reading if is_full else self._transport.resume_reading)()
+        """Pause or resume reading, and update the budgets. Every change of the input ends here.
+
+        The connection reads unless its input waits for a turn, or has reached `HEAVY_BYTES`. It
+        thus notices a disconnect during a long request. After the end of the input, a resumed
+        transport would report that end again.
+        """
+        has_enough = self._is_turn_due or len(self._unparsed) >= HEAVY_BYTES
+        if (is_paused := has_enough and not self._is_at_eof) != self._is_paused:
+            self._is_paused = is_paused
+            (self._transport.pause_reading if is_paused else self._transport.resume_reading)()
         self._charge()
 
     def _read_in_turn(self) -> None:
         """Parse the input now or when the scheduler has time. Unauthenticated clients have separate
         priority classes, so they never use the time of authenticated users.
         """
-        if self._is_idle:
-            self._is_idle = False
-            self._end_after(self._limits.head_s)
         reservation, priority = self._reservation, Priority.LIGHT
         if reservation.is_stranger:
             priority = Priority.STRANGER if reservation.is_over_share() else Priority.HANDSHAKE
@@ -307,21 +305,28 @@ class Connection(asyncio.Protocol):
 
     def _take_turn(self, left_s: float) -> None:
         self._is_turn_due = False
-        if not (self._is_closing or self._transport.is_closing()):
+        if not self._transport.is_closing():
             self._end_after(left_s)
             self._read()
             self._settle()
 
-    def _feed_parser(self) -> None:
-        if self._unparsed:
-            self._is_parsing = True
-            self._http.receive_data(bytes(self._unparsed))
-            self._unparsed.clear()
+    def _read(self) -> None:
+        """Pass the waiting input to the parser."""
+        data = bytes(self._unparsed)
+        self._unparsed.clear()
+        if not self._is_parsing:
+            data = data.lstrip(b"\r\n")  # empty lines may precede a request (RFC 9112, 2.2)
+            self._is_parsing, self._input_bytes = bool(data), len(data)
+        if data:
+            self._http.receive_data(data)
+            if self._is_idle:
+                self._is_idle = False
+                self._end_after(self._limits.head_s)
         if self._is_at_eof:
             self._http.receive_data(b"")
+        self._parse()
 
-    def _read(self) -> None:
-        self._feed_parser()
+    def _parse(self) -> None:
         while True:
             try:
                 event = self._http.next_event()
@@ -344,6 +349,9 @@ class Connection(asyncio.Protocol):
                         return
                 case h11.EndOfMessage():
                     self._begin()
+                    return
+                case h11.ConnectionClosed():
+                    self._close()
                     return
                 case _:  # more data is needed
                     return
@@ -482,6 +490,7 @@ class Connection(asyncio.Protocol):
             self._close(may_send=self._is_last or bool(self._unparsed))
             return
         self._http, self._is_parsing, self._is_idle = self._new_http(), False, True
+        self._input_bytes = len(self._unparsed)
         self._end_after(self._limits.idle_s)
         self._advance()
 
