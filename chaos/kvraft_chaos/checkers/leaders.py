@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from kvraft_chaos.checkers.verdict import Verdict
+from kvraft_chaos.checkers.verdict import Finding, Verdict
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,35 +33,15 @@ def facts_in_log(node: str, lines: Iterable[str]) -> list[LeaderFact]:
     ]
 
 
-@dataclass(frozen=True, slots=True)
-class LeaderReport:
-    verdict: Verdict
-    leaders: dict[int, tuple[str, ...]]
-    """Maps each term to the nodes that were leader in that term."""
-    contradictions: tuple[LeaderFact, ...] = ()
-
-    def sentence(self) -> str:
-        """Return the leaders of all terms as text, and list the evidence if a term had two
-        leaders.
-        """
-        if self.verdict is Verdict.UNKNOWN:
-            return "no leader was observed"
-        terms = ", ".join(f"{term}: {'+'.join(nodes)}" for term, nodes in self.leaders.items())
-        words = f"leaders by term {terms}"
-        return "\n  ".join(
-            [words, *(f"{f.node} in {f.term}: {f.source}" for f in self.contradictions)]
-        )
-
-
-def check_leaders(facts: Iterable[LeaderFact]) -> LeaderReport:
+def check_leaders(facts: Iterable[LeaderFact]) -> Finding:
     """Return INVALID if a term had two leaders, and UNKNOWN if no leader was observed."""
     by_term: dict[int, dict[str, LeaderFact]] = defaultdict(dict)
     for fact in facts:
         by_term[fact.term].setdefault(fact.node, fact)
     if not by_term:
-        return LeaderReport(Verdict.UNKNOWN, {})
+        return Finding("leaders", Verdict.UNKNOWN, "no leader was observed")
     contradicting = [fact for seen in by_term.values() if len(seen) > 1 for fact in seen.values()]
-    leaders = {term: tuple(sorted(by_term[term])) for term in sorted(by_term)}
-    return LeaderReport(
-        Verdict.INVALID if contradicting else Verdict.VALID, leaders, tuple(contradicting)
-    )
+    terms = ", ".join(f"{term}: {'+'.join(sorted(by_term[term]))}" for term in sorted(by_term))
+    evidence = "".join(f"; {it.node} in {it.term}: {it.source}" for it in contradicting)
+    verdict = Verdict.INVALID if contradicting else Verdict.VALID
+    return Finding("leaders", verdict, f"leaders by term {terms}{evidence}")

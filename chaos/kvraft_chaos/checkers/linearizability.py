@@ -550,21 +550,6 @@ def shortened(value: Any) -> str:
 # additional check verifies, in linear time, that revisions are unique and increase in real time.
 
 
-@dataclass(frozen=True, slots=True)
-class RevisionReport:
-    verdict: Verdict
-    writes: int
-    contradiction: str = ""
-    """A description of the first two events whose revisions are duplicated or out of order."""
-    events: tuple[int, ...] = ()
-    """The positions in the history of the two events whose revisions conflict."""
-
-    def sentence(self) -> str:
-        """Return a one-line summary."""
-        words = f"checked the revision order of {self.writes} writes"
-        return f"{words}: {self.contradiction}" if self.contradiction else words
-
-
 def written_revision(operation: Operation) -> int | None:
     """Return the revision of the operation's write, or None if no write is confirmed."""
     result = operation.result or {}
@@ -585,11 +570,15 @@ def seen_revision(operation: Operation) -> int:
     return max(revision or 0 for revision in shown)
 
 
-def check_revisions(events: Iterable[Event]) -> RevisionReport:
-    """Check that each write's revision is unique, and higher than any seen before the write
-    began.
-    """
-    answered = [op for op in operations(events) if op.completed is not None]
+def ordered(events: Sequence[Event]) -> Finding:
+    """Check that each write's revision is unique, and above all that were seen before it began."""
+
+    def finding(why: str = "", *conflicting: int) -> Finding:
+        words = f"checked the revision order of {len(owners)} writes{': ' if why else ''}{why}"
+        verdict = Verdict.INVALID if why else Verdict.VALID
+        return Finding(REVISIONS, verdict, words, contradiction=conflicting)
+
+    answered = [op for op in operations(on_keys(events)) if op.completed is not None]
     starts = {op.invoked: op for op in answered}
     ends = {op.completed: op for op in answered if op.completed is not None}
     newest, newest_event = 0, -1
@@ -607,15 +596,14 @@ def check_revisions(events: Iterable[Event]) -> RevisionReport:
                 why = (
                     f"event {index} wrote revision {revision} after event {witness} showed {floor}"
                 )
-                return RevisionReport(Verdict.INVALID, len(owners), why, (witness, index))
+                return finding(why, witness, index)
             other = owners.setdefault(revision, operation)
             if other.completed is not None and other is not operation:
                 why = f"events {other.completed} and {index} both wrote revision {revision}"
-                pair = other.completed, index
-                return RevisionReport(Verdict.INVALID, len(owners), why, pair)
+                return finding(why, other.completed, index)
         if seen_revision(operation) > newest:
             newest, newest_event = seen_revision(operation), index
-    return RevisionReport(Verdict.VALID, len(owners))
+    return finding()
 
 
 # -- Findings: each key is linearizable, and revisions are consistent across keys
@@ -644,12 +632,6 @@ def linearizability_findings(report: Report) -> list[Finding]:
     if doubtful:
         return [_finding(key) for key in doubtful]
     return [Finding(LINEARIZABILITY, report.verdict, report.sentence())]
-
-
-def ordered(events: Sequence[Event]) -> Finding:
-    """Check that revisions are unique and increase in real time across all keys."""
-    report = check_revisions(on_keys(events))
-    return Finding(REVISIONS, report.verdict, report.sentence(), contradiction=report.events)
 
 
 def _finding(report: KeyReport) -> Finding:

@@ -4,9 +4,9 @@ import tempfile
 import threading
 import time
 from abc import abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -18,6 +18,7 @@ from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_chaos.checkers.leaders import LeaderFact
 from kvraft_chaos.cluster.access import PLAIN, Access
 from kvraft_chaos.cluster.target import Target, Unsupported
+from kvraft_chaos.cluster.watcher import watching
 from kvraft_chaos.machine import wait_until
 from kvraft_client import AccessDenied, Client, KvraftError, NotApplied
 from kvraft_client._policy.failures import Effect, Failure, Outcome
@@ -147,16 +148,13 @@ class NodeClient:
         try:
             return call(request, timeout=timeout_s, metadata=self._metadata)
         except grpc.RpcError as error:
-            failed = self._error(error, method.effect)
+            failed = NodeError(failure_from(error, self._endpoint, sent=True), method.effect)
             if failed.failure.code == "UNAVAILABLE" and failed.failure.reason is None:
                 channel.close()
                 channel = self._open()  # it connects at its first call
             raise failed from error
         finally:
             self._idle.append(channel)
-
-    def _error(self, error: grpc.RpcError, effect: Effect) -> NodeError:
-        return NodeError(failure_from(error, self._endpoint, sent=True), effect)
 
 
 def entry_json(entry: Any) -> dict[str, Any]:
@@ -402,58 +400,40 @@ short-lived leaders are observed.
 TIMEOUT_SECONDS = 0.5
 
 
-class Observer:
-    """Polls the status of all nodes, with one thread per node so that a hung node delays no
-    other.
+@contextmanager
+def observing(
+    names: Sequence[str],
+    connect: Callable[[str], NodeClient],
+    on_leader: Callable[[LeaderFact], None],
+    on_presence: Callable[[str, bool], None],
+    on_poll: OnPoll | None = None,
+) -> Iterator[None]:
+    """Poll the status of each node on its own thread, so that a hung node delays no other.
+
+    `on_leader` is called for each new leader. `on_presence` is called when a node becomes available
+    or unavailable. A node is available if it responds and is not rejoining after data loss.
     """
 
-    def __init__(
-        self,
-        names: Sequence[str],
-        connect: Callable[[str], NodeClient],
-        on_leader: Callable[[LeaderFact], None] = lambda _fact: None,
-        on_presence: Callable[[str, bool], None] = lambda _name, _present: None,
-        on_poll: OnPoll | None = None,
-    ) -> None:
-        """Create an observer with its callbacks.
-
-        `on_leader` is called for each new leader. `on_presence` is called when a node becomes
-        available or unavailable. A node is available if it responds and is not rejoining after data
-        loss.
-        """
-        self._on_leader, self._on_presence, self._on_poll = on_leader, on_presence, on_poll
-        self._stop = threading.Event()
-        self._threads = [
-            threading.Thread(target=self._watch, args=(name, connect), daemon=True)
-            for name in names
-        ]
-
-    def __enter__(self) -> Self:
-        for thread in self._threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_exc: object) -> None:
-        self._stop.set()
-        for thread in self._threads:
-            thread.join()
-
-    def _watch(self, name: str, connect: Callable[[str], NodeClient]) -> None:
+    def poll(name: str, stop: threading.Event) -> None:
         term: int | None = None
         present = False
         with connect(name) as client:
-            while not self._stop.wait(EVERY_SECONDS):
+            while not stop.wait(EVERY_SECONDS):
                 asked_s = time.monotonic()
                 try:
                     answer: NodeStatus | NodeError = client.status(TIMEOUT_SECONDS)
                 except NodeError as error:
                     answer = error
-                if self._on_poll is not None:
-                    self._on_poll(name, asked_s, answer)
-                status = answer if isinstance(answer, NodeStatus) else None
-                if present != (status is not None and not status.rejoining):
+                if on_poll is not None:
+                    on_poll(name, asked_s, answer)
+                if present != (isinstance(answer, NodeStatus) and not answer.rejoining):
                     present = not present
-                    self._on_presence(name, present)
-                if status is not None and status.leads and status.term != term:
-                    term = status.term
-                    self._on_leader(LeaderFact(name, term, "its own status"))
+                    on_presence(name, present)
+                if isinstance(answer, NodeStatus) and answer.leads and answer.term != term:
+                    term = answer.term
+                    on_leader(LeaderFact(name, term, "its own status"))
+
+    with ExitStack() as threads:
+        for name in names:
+            threads.enter_context(watching("observer", partial(poll, name)))
+        yield

@@ -11,7 +11,7 @@ import contextlib
 import threading
 import time
 from collections.abc import Callable, Container, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
@@ -19,7 +19,7 @@ from typing import Any
 
 from kvraft_chaos.checkers.leaders import LeaderFact
 from kvraft_chaos.cluster.cpu_wait import waits_recorded
-from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS, ObservedCluster, Observer
+from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS, ObservedCluster, observing
 from kvraft_chaos.cluster.responders import Responders
 from kvraft_chaos.cluster.stalls import stalls_recorded
 from kvraft_chaos.history.events import Recorder
@@ -145,8 +145,7 @@ class Runner:
     def _phase(self, name: str) -> None:
         self.marks.add("phase", name)
 
-    @contextmanager
-    def _observed(self) -> Iterator[None]:
+    def _observed(self) -> AbstractContextManager[None]:
         """Record leader changes and unresponsive nodes, by polling over direct connections."""
 
         def on_leader(fact: LeaderFact) -> None:
@@ -156,8 +155,7 @@ class Runner:
             self.marks.add("back" if present else "lost", name)
 
         cluster = self.cluster
-        with Observer(cluster.names, cluster.direct, on_leader, on_presence, cluster.on_poll):
-            yield
+        return observing(cluster.names, cluster.direct, on_leader, on_presence, cluster.on_poll)
 
     def _client(self, name: str, number: int, script: Script) -> Client:
         endpoints = [self.cluster.endpoint(each) for each in self.cluster.names]

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from kvraft_chaos.checkers.leaders import LeaderFact, check_leaders, facts_in_log
 from kvraft_chaos.checkers.verdict import Verdict, worst
-from kvraft_chaos.cluster.observer import NodeStatus, Observer
+from kvraft_chaos.cluster.observer import NodeStatus, observing
 from tests.harness.waiting import until
 
 
@@ -13,8 +13,7 @@ def test_one_leader_a_term_is_valid():
     facts = [LeaderFact("n1", 1, "poll"), LeaderFact("n1", 1, "log"), LeaderFact("n2", 3, "poll")]
     report = check_leaders(facts)
     assert report.verdict is Verdict.VALID
-    assert report.leaders == {1: ("n1",), 3: ("n2",)}
-    assert report.sentence() == "leaders by term 1: n1, 3: n2"
+    assert report.sentence == "leaders by term 1: n1, 3: n2"
 
 
 def test_one_node_may_lead_in_two_terms():
@@ -26,14 +25,13 @@ def test_two_leaders_in_one_term_are_invalid_and_named():
     facts = [LeaderFact("n1", 4, "n1.log:7"), LeaderFact("n2", 4, "poll"), LeaderFact("n3", 5, "x")]
     report = check_leaders(facts)
     assert report.verdict is Verdict.INVALID
-    assert {fact.source for fact in report.contradictions} == {"n1.log:7", "poll"}
-    assert "n1 in 4: n1.log:7" in report.sentence()
+    assert report.sentence.endswith("; n1 in 4: n1.log:7; n2 in 4: poll")
 
 
 def test_a_history_without_leaders_is_unknown():
     report = check_leaders([])
     assert report.verdict is Verdict.UNKNOWN
-    assert report.sentence() == "no leader was observed"
+    assert report.sentence == "no leader was observed"
 
 
 def test_an_invalid_verdict_outweighs_the_others():
@@ -56,6 +54,6 @@ def test_the_log_of_a_node_shows_the_terms_it_led():
 def test_the_observer_reports_each_term_of_a_leader_once():
     terms, facts = iter([1, 1, 2]), []
     node = SimpleNamespace(status=lambda _s: NodeStatus("n1", True, next(terms, 2), "n1", 1, 1))
-    with Observer(("n1",), lambda _name: nullcontext(node), facts.append):
+    with observing(("n1",), lambda _name: nullcontext(node), facts.append, lambda *_: None):
         until(lambda: len(facts) >= 2)
     assert [fact.term for fact in facts] == [1, 2]

@@ -132,7 +132,7 @@ def run(tmp_path, monkeypatch):
     monkeypatch.setattr(runner, "WORKLOADS", {"fake": FakeWorkload})
     monkeypatch.setattr(runner, "Performer", FakePerformer)
     monkeypatch.setattr(runner, "ordinary", lambda *_where: Connection())
-    monkeypatch.setattr(runner, "Observer", lambda *_whom: contextlib.nullcontext())
+    monkeypatch.setattr(runner, "observing", lambda *_whom: contextlib.nullcontext())
     monkeypatch.setattr(runner.probes.ProbeScripts, "for_node", lambda *_where: ())
     monkeypatch.setattr(runner, "Sweeps", lambda *_given: contextlib.nullcontext(Mock()))
     monkeypatch.setattr(runner, "Recovery", FakeRecovery)
