@@ -147,7 +147,7 @@ class LocalDisk:
         self._cluster, self._node = cluster, cluster.nodes[name]
 
     def slow(self, sync_ms: int) -> None:
-        if not self._cluster.instrumentation.disks:
+        if not self._cluster.can_delay_fsyncs:
             raise Unsupported("the nodes were not started with support for slow disks")
         replace_file(disk_file(self._node.directory), str(sync_ms))
 
@@ -241,6 +241,7 @@ class ChaosCluster(ObservedCluster):
         self.instrumentation = instrumentation
         self._without_disk: set[str] = set()
         self._command = instrumentation.command(tuple(command))
+        self.can_delay_fsyncs = self._command != tuple(command)  # not with a control's own nodes
         self._environment = dict(environment or {})
         self._prefix = prefix
         count = len(self.names)

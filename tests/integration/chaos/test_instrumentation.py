@@ -18,6 +18,7 @@ from kvraft_chaos.cluster.local import (
     disk_file,
     replace_file,
 )
+from kvraft_chaos.cluster.target import Unsupported
 from kvraft_chaos.proxy.toxiproxy_client import embedded_server
 from tests.harness.waiting import until
 
@@ -88,6 +89,8 @@ def test_each_node_has_its_own_control_file_and_the_common_environment(tmp_path,
             assert node.log_tail() == f"{disk_file(node.directory)} of it"
             assert disk_file(node.directory).read_text() == "0"
         assert len({disk_file(node.directory) for node in nodes.nodes.values()}) == 3
+        with pytest.raises(Unsupported):  # this command cannot be started through the wrapper
+            nodes.disk("n1").slow(100)
 
 
 @pytest.fixture
