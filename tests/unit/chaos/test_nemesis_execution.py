@@ -1,6 +1,7 @@
 """Plans are executed on time, and everything is healed at the end."""
 
 import threading
+from unittest.mock import Mock
 
 import pytest
 
@@ -147,6 +148,13 @@ def test_stopping_heals_everything_and_injects_no_more():
         (0, 9_000, "noted", {}), (100, 50, "noted", {}), (600, 9_000, "noted", {}), stop_at_ms=500
     )
     assert notes == [(0, "strike", 0), (100, "strike", 1), (150, "heal", 1), (500, "heal", 0)]
+
+
+def test_the_cluster_is_repaired_although_no_record_can_be_written():
+    plan, cluster = Plan("bank", 1, 9, NODES, (Step(0, 9, "isolate-leader"),)), FakeTarget()
+    with pytest.raises(BrokenPipeError):
+        execute_plan(plan, cluster, Mock(side_effect=BrokenPipeError), Clock())
+    assert cluster.mended == 1
 
 
 def test_a_failed_repair_is_raised_after_all_faults_were_healed():
