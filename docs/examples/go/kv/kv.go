@@ -34,6 +34,7 @@ const (
 	callTimeout    = 30 * time.Second        // applies if the caller's context has no deadline
 	attemptTimeout = 1500 * time.Millisecond // doubles after every third timeout, up to 12 s
 	retryPause     = 100 * time.Millisecond  // grows to 500 ms; also the shortest stay on a node
+	writesInFlight = 256                     // further writes wait in the client, where they cause no timeouts and retries
 	heartbeatGrace = 2 * time.Second         // a stream moves if its heartbeat is this late
 )
 
@@ -149,6 +150,8 @@ type Lease struct {
 
 // Lease grants a lease. Its lifetime does not depend on ctx. A TTL of 10 s outlasts a failover.
 func (c *Client) Lease(ctx context.Context, ttl time.Duration) (*Lease, error) {
+	ctx, cancel := limited(ctx)
+	defer cancel()
 	sent := time.Now() // the TTL counts from the request, not from the response
 	granted, err := pb.NewLeaseServiceClient(channel{c}).Grant(ctx, &pb.GrantRequest{TtlMs: ttl.Milliseconds()})
 	if err == nil && time.Since(sent) > ttl/3 { // an outage has delayed the grant
@@ -238,11 +241,8 @@ func (channel) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.Call
 }
 
 func (ch channel) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
-	if _, ok := ctx.Deadline(); !ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, callTimeout)
-		defer cancel()
-	}
+	ctx, cancel := limited(ctx)
+	defer cancel()
 	message := proto.Clone(request.(proto.Message)).ProtoReflect()
 	send := func(ctx context.Context, n *node, timeout time.Duration) error {
 		return ch.c.invoke(ctx, n, timeout, method, message.Interface(), response, options...)
@@ -289,7 +289,7 @@ func (c *Client) begin(ctx context.Context) (*session, *pb.SessionIdentity, erro
 		if err != nil {
 			return nil, nil, err
 		}
-		s = &session{id: opened.SessionId, firstUnacked: 1, window: make(chan struct{}, opened.Window), finished: map[int64]bool{}}
+		s = &session{id: opened.SessionId, firstUnacked: 1, window: make(chan struct{}, min(opened.Window, writesInFlight)), finished: map[int64]bool{}}
 		c.session.Store(s)
 	}
 	if err := enter(ctx, s.window); err != nil {
@@ -318,6 +318,9 @@ func (c *Client) finish(s *session, sequence int64, expired bool) {
 func (c *Client) retry(ctx context.Context, attempt func(context.Context, *node, time.Duration) error) (last error) {
 	ctx, cancel := within(ctx, c.life)
 	defer cancel()
+	if c.config.Token != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+c.config.Token)
+	}
 	for failures, timeouts := 0, 0; ctx.Err() == nil; failures++ {
 		n, err := c.connect()
 		if err != nil {
@@ -332,16 +335,18 @@ func (c *Client) retry(ctx context.Context, attempt func(context.Context, *node,
 			err = attempt(ctx, n, timeout)
 		}
 		n.attempts.Done()
-		if !isTransient(err) {
+		code, reason := status.Code(err), Info(err).GetReason()
+		interrupted := reason == "" && (code == codes.Canceled || code == codes.Internal) // a stream was silent or reset
+		if code != codes.Unavailable && code != codes.DeadlineExceeded && reason != "OVERLOAD" && !interrupted {
 			return err
 		} else if time.Since(began) > callTimeout { // a stream has worked for a long time
 			failures, timeouts = 0, 0
 		}
-		if status.Code(err) == codes.DeadlineExceeded {
+		if code == codes.DeadlineExceeded {
 			timeouts++
 			c.leave(n, attemptTimeout)
 		} else if ctx.Err() == nil {
-			if last = err; Info(err).GetReason() != "OVERLOAD" {
+			if last = err; reason != "OVERLOAD" {
 				c.leave(n, retryPause)
 			}
 		}
@@ -351,12 +356,6 @@ func (c *Client) retry(ctx context.Context, attempt func(context.Context, *node,
 		return context.Cause(ctx)
 	}
 	return fmt.Errorf("%w; last error: %w", context.Cause(ctx), last)
-}
-
-func isTransient(err error) bool {
-	code, info := status.Code(err), Info(err)
-	return code == codes.Unavailable || code == codes.DeadlineExceeded || info.GetReason() == "OVERLOAD" ||
-		info == nil && (code == codes.Canceled || code == codes.Internal) // a stream was silent, or was reset
 }
 
 // connect returns the current node, or else the next one. The caller must call attempts.Done.
@@ -405,7 +404,7 @@ func (c *Client) leave(n *node, shortestStay time.Duration) {
 }
 
 func (c *Client) invoke(ctx context.Context, n *node, timeout time.Duration, method string, request, response any, options ...grpc.CallOption) error {
-	ctx, cancel := context.WithTimeout(c.authorized(ctx), timeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return cmp.Or(n.Invoke(ctx, method, request, response, options...), c.check(response))
 }
@@ -413,7 +412,7 @@ func (c *Client) invoke(ctx context.Context, n *node, timeout time.Duration, met
 // receive passes a stream's responses to isLast. A frozen node breaks no stream, so a missing heartbeat ends it.
 func receive[Q, R any](ctx context.Context, c *Client,
 	open func(context.Context, Q, ...grpc.CallOption) (grpc.ServerStreamingClient[R], error), request Q, isLast func(*R) bool) error {
-	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(c.authorized(ctx), "kvraft-heartbeats", c.id))
+	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(ctx, "kvraft-heartbeats", c.id))
 	defer cancel()
 	interval := time.Second
 	stream, err := open(ctx, request)
@@ -431,13 +430,6 @@ func receive[Q, R any](ctx context.Context, c *Client,
 	return err
 }
 
-func (c *Client) authorized(ctx context.Context) context.Context {
-	if c.config.Token == "" {
-		return ctx
-	}
-	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+c.config.Token)
-}
-
 // check stops the client if a response comes from another cluster than the first. The ID 0 means unknown.
 func (c *Client) check(response any) error {
 	id := response.(interface{ GetHeader() *pb.ResponseHeader }).GetHeader().GetClusterId()
@@ -446,6 +438,11 @@ func (c *Client) check(response any) error {
 		return context.Cause(c.life)
 	}
 	return nil
+}
+
+func limited(ctx context.Context) (context.Context, context.CancelFunc) {
+	deadline, _ := ctx.Deadline()
+	return context.WithDeadline(ctx, cmp.Or(deadline, time.Now().Add(callTimeout)))
 }
 
 // within returns a context that also ends with life, and then has its cause.
