@@ -66,6 +66,7 @@ nav:
           - reference/expressions.md
           - reference/client-runtime.md
           - reference/protocols.md
+          - reference/grpc-clients.md
           - reference/integrations.md
           - reference/chaos-checks.md
           - reference/race-search.md

@@ -21,7 +21,8 @@ TOOLS = Path(os.environ.get("KVRAFT_TEST_TOOLS") or TESTS.parent / ".tools").res
 JVM_OPTIONS = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 """Short runs take the least processor time with these options."""
 BUILD_VARIABLES = {"CGO_ENABLED": "0", "GOGC": "400", "MAVEN_OPTS": " ".join(JVM_OPTIONS)}
-GO_BUILD = ("go", "build", "-buildvcs=false", "-gcflags=all=-dwarf=false", "-ldflags=-s")
+GO_FLAGS = ("-buildvcs=false", "-gcflags=all=-dwarf=false", "-ldflags=-s")
+GO_BUILD = ("go", "build", *GO_FLAGS)
 UNOPTIMIZED = [
     f"-gcflags={host}/...=-N -l -dwarf=false" for host in ("github.com", "google.golang.org")
 ]
@@ -34,6 +35,7 @@ GRPC_CLIENTS = (
 )
 CI_GRPC_CLIENTS = ("grpcio-oldest", "grpc-js", "grpc-java-okhttp")
 """The clients that CI tests too. The others take longer to install."""
+REFERENCE_CLIENTS = ("go", "typescript")
 OLD_ETCD_CLIENTS = ("3.4", "3.5.0")
 OLD_PATRONIS = ("3.0.2", "4.1.1")
 
@@ -46,14 +48,21 @@ def require(program: str) -> Path:
 
 
 @cache
-def _installed(name: str, *commands: tuple[str, ...], sources: tuple[str, ...] = ()) -> Path:
-    """Return a directory with copies of `sources`, in which the commands have run.
+def _installed(
+    name: str,
+    *commands: tuple[str, ...],
+    sources: tuple[str, ...] = (),
+    trees: tuple[str, ...] = (),
+) -> Path:
+    """Return a directory with copies of `sources` and `trees`, in which the commands have run.
 
-    `sources` are glob patterns below tests/.
+    `sources` are glob patterns below tests/. `trees` are directories of the repository, whose
+    contents are copied with their subdirectories.
     """
     folder = TOOLS / name
     files = sorted(each for pattern in sources for each in TESTS.glob(pattern) if each.is_file())
-    recipe = sha256(repr((commands, [each.read_bytes() for each in files])).encode())
+    nested = sorted(it for each in trees for it in (TESTS.parent / each).rglob("*") if it.is_file())
+    recipe = sha256(repr((commands, [each.read_bytes() for each in files + nested])).encode())
     stamp = folder / f".installed-{recipe.hexdigest()}"
     TOOLS.mkdir(parents=True, exist_ok=True)
     with (TOOLS / f"{name}.lock").open("w") as lock:
@@ -63,6 +72,8 @@ def _installed(name: str, *commands: tuple[str, ...], sources: tuple[str, ...] =
             folder.mkdir()
             for file in files:
                 shutil.copy(file, folder)
+            for tree in trees:
+                shutil.copytree(TESTS.parent / tree, folder, dirs_exist_ok=True)
             for program, *words in commands:
                 options = {"cwd": folder, "env": BUILD_VARIABLES | os.environ}
                 subprocess.run([require(program), *words], check=True, **options)
@@ -219,6 +230,30 @@ def grpc_client(name: str) -> list[str | Path]:
     return ["env", polling, sys.executable, "-S", folder / "main.py"]  # -S hides our own grpcio
 
 
+def reference_client(language: str) -> Path:
+    """Return the directory in which one of REFERENCE_CLIENTS is built, with its programs.
+
+    The Go client has the library versions of compat/go.mod, so that etcd's build saves it time.
+    """
+    if language == "go":
+        install = *GO_BUILD, "-o", "bin/", "tool"
+        outputs, build = "--go_out=. --go-grpc_out=.", (*GO_BUILD, "-o", "bin/", "./...")
+    else:
+        install = "npm", "ci", "--ignore-scripts", "--no-audit"
+        outputs = "--es_out=. --es_opt=target=ts,import_extension=js"
+        build = "npm", "run", "--silent", "build"
+    protoc = f'PATH=bin:node_modules/.bin:$PATH "$0" -m grpc_tools.protoc -I. {outputs}'
+    generate = "sh", "-c", f"{protoc} kvraft/v1/*.proto", f"{sys.prefix}/bin/python"
+    trees = "protos", f"docs/examples/{language}", f"tests/interop/reference/{language}"
+    return _installed(f"reference-{language}", install, generate, build, trees=trees)
+
+
+def reference_program(language: str, name: str) -> list[str | Path]:
+    """Return the command that runs a program of a reference client, such as `seats`."""
+    folder = reference_client(language)
+    return [folder / "bin" / name] if language == "go" else ["node", folder / f"dist/{name}.js"]
+
+
 def main() -> int:
     """Install the tools of CI, and return 1 if any cannot be installed."""
     status = 0
@@ -226,6 +261,7 @@ def main() -> int:
         *zip((etcd, etcdctl, kubernetes, current_nginx)),
         *((old_patroni, release) for release in OLD_PATRONIS),
         *((grpc_client, name) for name in CI_GRPC_CLIENTS),
+        *((reference_client, language) for language in REFERENCE_CLIENTS),
     ):
         began = time.monotonic()
         try:

@@ -1,6 +1,6 @@
 """What docs/other-languages.md promises to programs that use only the generated code."""
 
-import re
+import json
 import time
 from uuid import uuid4
 
@@ -16,10 +16,14 @@ from kvraft.v1 import (
     lease_pb2_grpc,
     lock_pb2,
     lock_pb2_grpc,
+    watch_pb2,
+    watch_pb2_grpc,
 )
 from tests.harness.cluster import Cluster
 from tests.harness.paths import ROOT
-from tests.harness.waiting import until
+from tests.harness.relay import Cut, Relay
+from tests.harness.waiting import own_time, until
+from tests.support.manual.doc_examples import blocks
 
 PAGE = (ROOT / "docs/other-languages.md").read_text()
 AGAIN = grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED
@@ -28,12 +32,16 @@ LIMIT_S = 30.0
 
 @pytest.fixture
 def channel(cluster: Cluster):
-    """One channel to all nodes, with the page's service config."""
-    found = re.search(r"^```json\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL)
-    assert found is not None
-    options = (("grpc.service_config", found[1]), ("grpc.max_reconnect_backoff_ms", 1_000))
-    with grpc.insecure_channel(f"ipv4:{cluster.endpoints}", options) as made:
+    with open_channel(f"ipv4:{cluster.endpoints}") as made:
         yield made
+
+
+def open_channel(target: str) -> grpc.Channel:
+    """Open a channel with the page's service config and options."""
+    config, options = blocks(PAGE, "json")
+    return grpc.insecure_channel(
+        target, [("grpc.service_config", config), *json.loads(options).items()]
+    )
 
 
 def identity() -> kv_pb2.Identity:
@@ -121,3 +129,61 @@ def test_the_revision_of_a_delete_is_in_its_reply(channel) -> None:
 
     assert (deleted.deleted, deleted.header.revision) == (1, written.entry.mod_revision + 1)
     assert deleted.header.cluster_id == written.header.cluster_id != 0
+
+
+def test_the_channel_does_not_repeat_a_write(cluster: Cluster) -> None:
+    with (
+        Relay(cluster[0].endpoint) as relay,
+        open_channel(f"dns:///{relay.endpoint}") as channel,
+        cluster.client() as kv,
+    ):
+        keys, seen = kv_pb2_grpc.KVServiceStub(channel), []
+
+        def drop_the_response(data: bytes) -> bytes:
+            seen.extend([data] * (b"counted once" in data))
+            return data if len(seen) < 2 else b""
+
+        relay.mangle = drop_the_response
+        one_more = kv_pb2.UpdateRequest(key=b"counted once", actions=[kv_pb2.Action(add=1)])
+        call = keys.Update.future(one_more, timeout=LIMIT_S)
+        until(lambda: len(seen) == 2)
+        relay.cut(Cut.RESET)
+        relay.mangle = bytes
+        relay.cut(None)
+
+        assert call.code() is grpc.StatusCode.UNAVAILABLE
+        assert kv.get("counted once").value == b"1"
+
+
+@pytest.mark.tier("release")
+def test_the_channel_skips_a_node_without_a_quorum(cluster: Cluster, tmp_path) -> None:
+    with Cluster(tmp_path / "other") as other:
+        other.start().kill(other.nodes[1:])
+        with open_channel(f"ipv4:{other[0].endpoint},{cluster[0].endpoint}") as channel:
+            status = cluster_pb2_grpc.ClusterServiceStub(channel).Status
+
+            def has_quorum() -> bool:
+                return answered(status, cluster_pb2.StatusRequest()).quorum_reachable
+
+            until(lambda: not other[0].status().quorum_reachable)
+            until(lambda: all(has_quorum() for _ in range(200)))
+
+
+@pytest.mark.tier("release")
+def test_the_channel_notices_a_frozen_node_and_its_return(cluster: Cluster) -> None:
+    """With gRPC's defaults, the stream would never end, and the backoff would pass 10 s."""
+    with Relay(cluster[0].endpoint) as relay, open_channel(f"ipv4:{relay.endpoint}") as channel:
+        watch = watch_pb2_grpc.WatchServiceStub(channel).Watch(watch_pb2.WatchRequest(key=b"k"))
+        next(watch)
+        time.sleep(1)  # gRPC's ping for its bandwidth estimate must not be the one that fails
+        relay.cut(Cut.DROP)
+        began = own_time()
+        until(watch.done)
+        assert own_time() - began < 15
+
+        relay.cut(Cut.RESET)
+        get = kv_pb2_grpc.KVServiceStub(channel).Get.future(kv_pb2.GetRequest(key=b"k"))
+        dialed = len(relay.dialed)
+        until(lambda: len(relay.dialed) > dialed + 10)
+        relay.cut(None)
+        assert get.result(LIMIT_S).header.node == "n1"
