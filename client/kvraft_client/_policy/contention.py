@@ -25,6 +25,22 @@ QUEUE_RATE = 0.4
 Queueing continues until the key has no callers left. A falling conflict rate does not stop it,
 because queueing itself lowers that rate.
 """
+QUEUE_CONFLICTS = 3
+"""Number of conflicts of one call that also start the queue. Fast callers keep the conflict rate
+low while a slow caller loses every race.
+"""
+RACING_MAX = 3
+"""Number of racing writes in flight that start the queue. Only one of them can succeed, and an
+event loop that first runs the functions of all other callers would read the responses too late.
+"""
+UNREAD_MAX_S = 0.05
+"""Time for which the functions of queued callers may run without a response in between. They block
+the event loop, which needs several iterations to send a write and to read its response.
+"""
+REMEDY = (
+    "Use `update` if the change can be written as actions, or pass the same `lock=` in every writer"
+)
+"""The advice in the error of a call that gives up because of contention."""
 
 
 class Waiter:
@@ -51,6 +67,8 @@ class KeyQueue:
         """The number of calls that have started, which is also the number of the latest call."""
         self.rate = 0.0
         self.queueing = False
+        self.racing = 0
+        """The number of writes in flight from callers that have not queued."""
         self.tail: bytes | None = None
         """The key's expected value after all writes in flight succeed, or None for an absent key.
         Valid only if `tail_known`.
@@ -62,16 +80,28 @@ class KeyQueue:
         self._on_drained: Callable[[], None] | None = None
         self.window = 1
         self._under_way = 0
+        self._unread_s = 0.0
         self._epoch = 0
         self._queue: deque[Waiter] = deque()
         self._holder: Waiter | None = None
 
-    def attempted(self, *, conflict: bool) -> None:
-        """Update the moving average of the key's conflict rate. If the rate is too high, make
-        further `modify` calls on the key queue up.
+    def attempted(self, *, conflict: bool, earlier: int = 0) -> None:
+        """Record a write of a call that has had `earlier` conflicts. If conflicts are frequent, on
+        the key or in this call, make further attempts on the key queue up.
         """
         self.rate += WEIGHT * (conflict - self.rate)
-        self.queueing = self.queueing or self.rate > QUEUE_RATE
+        self.queueing |= self.rate > QUEUE_RATE or earlier + conflict >= QUEUE_CONFLICTS
+
+    def may_race(self) -> bool:
+        """Return whether a caller that has read the key may go on without queueing."""
+        self.queueing |= self.racing >= RACING_MAX
+        return not self.queueing
+
+    def overran(self) -> None:
+        """Record that a function has outlasted its call's timeout. If the functions of several
+        callers share a processor, none may get as far as a conflict.
+        """
+        self.queueing |= self.users > 1
 
     def enter(self, waiter: Waiter) -> None:
         """Add a caller to the queue, and wake the caller immediately if it may proceed."""
@@ -102,11 +132,12 @@ class KeyQueue:
         value = None if self.observed is None else self.observed.value
         return self.tail_known and call <= self._observed_calls and value == self.tail
 
-    def sends(self, value: bytes) -> int:
-        """Record that a write of `value` is being sent, and return the current epoch, a number that
-        the writes that build on each other share. If the write fails, the caller must pass that
-        epoch to `failed`.
+    def sends(self, value: bytes, work_s: float = 0.0) -> int:
+        """Record that a write of `value`, which took `work_s` to compute, is being sent. Return the
+        current epoch, a number that the writes that build on each other share. If the write fails,
+        the caller must pass that epoch to `failed`.
         """
+        self._unread_s += work_s
         self.tail, self.tail_known = value, True
         self._under_way += 1
         return self._epoch
@@ -130,12 +161,14 @@ class KeyQueue:
 
     def _ended(self) -> None:
         self._under_way -= 1
+        self._unread_s = 0.0
         self._advance()
 
     def _advance(self) -> None:
         if self._on_drained is not None and not self._under_way:
             self._on_drained()
-        if self._holder is None and self._queue and self._under_way < self.window:
+        has_room = self._under_way < self.window and self._unread_s < UNREAD_MAX_S
+        if self._holder is None and self._queue and has_room:
             self._holder = self._queue.popleft()
             self._holder.wake()
 

@@ -1,13 +1,13 @@
-"""Decides how long before its deadline a call leaves a lock's queue. Not thread-safe.
+"""Decides how long before its deadline a call leaves a lock's or a key's queue. Not thread-safe.
 
-The oldest waiter gets the lock, and has the least time left. If the queue outlasts the callers'
-timeout, each of them would therefore get the lock just too late to write.
+The oldest waiter goes next, and has the least time left. If the queue outlasts the callers'
+timeout, each of them would therefore get its turn just too late to write.
 """
 
 from typing import NamedTuple
 
 WORK_FACTOR = 2.0
-"""The margin as a multiple of the time that a call has needed under the lock."""
+"""The margin as a multiple of the time that a call has needed in its turn."""
 SHARE_MAX = 0.5
 """The largest margin as a fraction of the timeout."""
 FADE_TIMEOUTS = 60
@@ -16,8 +16,8 @@ FADE_TIMEOUTS = 60
 The fall is gradual, because a client with a larger margin than its rivals is never the oldest
 waiter. It is slow, so that such a client gets its turn while its margin still covers the work.
 """
-LOCKS_MAX = 1_024
-"""The number of locks for which a client remembers a margin."""
+NAMES_MAX = 1_024
+"""The number of locks, and of keys, for which a client remembers a margin."""
 
 Names = tuple[bytes, ...]
 
@@ -29,7 +29,7 @@ class _Margin(NamedTuple):
 
 
 class Margins:
-    """The margins of the locks under which a call of one client has run out of time."""
+    """The margins of the queues in which a call of one client has run out of time."""
 
     def __init__(self) -> None:
         self._margins: dict[bytes, _Margin] = {}
@@ -39,7 +39,7 @@ class Margins:
         return min(max(self._left_s(name, now) for name in names), timeout_s * SHARE_MAX)
 
     def ran_out(self, names: Names, timeout_s: float, now: float, *, work_s: float) -> None:
-        """Record that a call has run out of time under its lock."""
+        """Record that a call has run out of time in its turn."""
         for name in names:
             self._renew(name, timeout_s, now, work_s)
 
@@ -65,5 +65,36 @@ class Margins:
         fade_s = FADE_TIMEOUTS * timeout_s
         self._margins.pop(name, None)
         self._margins[name] = _Margin(seconds, now + fade_s, fade_s)
-        if len(self._margins) > LOCKS_MAX:
+        if len(self._margins) > NAMES_MAX:
             del self._margins[next(iter(self._margins))]
+
+
+class TimeLimit:
+    """The deadline of one call, and the margin that the call leaves before it."""
+
+    def __init__(self, margins: Margins, names: Names, timeout_s: float, now: float) -> None:
+        self._margins, self._names = margins, names
+        self.timeout_s, self.deadline = timeout_s, now + timeout_s
+        self.margin_s = 0.0
+        self.turn_at: float | None = None
+        """The start of the call's turn. None until the call has reached the head of the queue."""
+
+    def enter_queue(self, now: float) -> None:
+        """Choose the margin for a wait that starts now."""
+        self.margin_s, self.turn_at = self._margins.margin_s(self._names, self.timeout_s, now), None
+
+    def take_turn(self, now: float) -> None:
+        """Record the end of the wait. If that is late, the next margin must cover the delay too."""
+        self.turn_at = min(now, self.deadline - self.margin_s)
+
+    def ran_out(self, now: float) -> None:
+        """Record that the call has run out of time."""
+        if self.turn_at is not None:
+            self._margins.ran_out(self._names, self.timeout_s, now, work_s=now - self.turn_at)
+
+    def finished(self, now: float, *, waited_s: float) -> None:
+        """Record that the call has succeeded."""
+        if self.margin_s and self.turn_at is not None:
+            self._margins.finished(
+                self._names, self.timeout_s, now, work_s=now - self.turn_at, waited_s=waited_s
+            )

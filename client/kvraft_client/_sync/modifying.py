@@ -11,8 +11,8 @@ from kvraft_client._sync.commit_lock import RESPONSE_S, CommitLock, LockLike
 from kvraft_client._sync.keys import KeyMethods, cas_result
 from kvraft_client._sync.locks import LockMethods
 from kvraft_client._backends import threads as backend
-from kvraft_client._policy.contention import KeyQueue, KeyQueues, Waiter, conflict_pause
-from kvraft_client._policy.margins import Margins
+from kvraft_client._policy.contention import REMEDY, KeyQueue, KeyQueues, Waiter, conflict_pause
+from kvraft_client._policy.margins import Margins, TimeLimit
 from kvraft_client._results.keys import CasResult, Entry, ModifyResult
 from kvraft_client._wire.fences import FenceLike
 from kvraft_client._wire.requests import Data, as_bytes, as_key
@@ -45,7 +45,8 @@ class ModifyMethods(LockMethods, KeyMethods):
     """Read-modify-write of one key."""
 
     _lines: KeyQueues
-    _margins: Margins
+    _key_margins: Margins
+    _lock_margins: Margins
 
     def modify(
         self,
@@ -76,14 +77,14 @@ class ModifyMethods(LockMethods, KeyMethods):
                 acquired yet. The call acquires the lock, keeps it across all attempts, fences the
                 write by it, and always releases it. `timeout` includes the wait for the lock. If a
                 lock object has its own `wait`, that applies, and `timeout` starts at the grant.
-                After a call has run out of time under a lock, this client's waits for that lock end
-                earlier for a while, by at most half of `timeout`.
             max_attempts: Maximum number of times to call `fn`.
             fence: A lock that you hold, a `(name, token)` pair, or a list of these. Unless all of
                 these locks are still held, the write raises `LockLost` and changes nothing.
             timeout: Time limit in seconds for all attempts together. Defaults to the client's
                 `timeout`. No write starts after this limit, but the call waits up to 1 s longer for
-                the response to its last write.
+                the response to its last write. After a call has run out of time in its turn, this
+                client's waits for the same key or lock end earlier for a while, by at most half of
+                `timeout`.
 
         Returns:
             The key's resulting entry, with counts of the attempts and conflicts.
@@ -106,21 +107,22 @@ class ModifyMethods(LockMethods, KeyMethods):
             )
         if max_attempts < 1:
             raise InvalidRequest(f"max_attempts must be at least 1, not {max_attempts}")
-        caller = self._caller
+        caller, timeout_s = self._caller, self._caller.limit_s(timeout)
         options: dict[str, Any] = {
             "key": encoded,
             "change": fn,
-            "limit_s": caller.limit_s(timeout),
             "max_attempts": max_attempts,
             "fence": fence,
         }
         call: Modification
         if lock is None:
+            limit = TimeLimit(self._key_margins, (encoded,), timeout_s, caller.now())
             with caller.lock:
-                call = Modification(self, caller, self._lines.enter(encoded), **options)
+                call = Modification(self, caller, self._lines.enter(encoded), limit, **options)
         else:
             commit_lock = CommitLock(self, lock, encoded)
-            call = LockedModification(self, caller, commit_lock, self._margins, **options)
+            limit = TimeLimit(self._lock_margins, commit_lock.names, timeout_s, caller.now())
+            call = LockedModification(self, caller, commit_lock, limit, **options)
         try:
             return call.run()
         finally:
@@ -143,20 +145,19 @@ class Modification:
         client: KeyMethods,
         caller: Caller,
         queue: KeyQueue,
+        limit: TimeLimit,
         *,
         key: bytes,
         change: Change,
-        limit_s: float,
         max_attempts: int,
         fence: FenceLike | None,
     ) -> None:
         self._client, self._caller, self._queue = client, caller, queue
         self._key, self._change, self._fence = key, change, fence
-        self._limit_s, self._max_attempts = limit_s, max_attempts
-        self._deadline = caller.now() + limit_s
+        self._limit, self._max_attempts = limit, max_attempts
         self._number = queue.calls
         self._attempts = self.conflicts = 0
-        self.waited_s = 0.0
+        self.waited_s = self._function_s = 0.0
         self._entry: Entry | None = None
         """The latest entry that the key is known to have had during this call."""
         self._is_fresh = False
@@ -165,13 +166,23 @@ class Modification:
 
     def run(self) -> ModifyResult:
         """Make attempts until the key is written, or the function leaves it unchanged."""
-        while not (self._attempt_in_turn() if self._queue.queueing else self._attempt()):
-            self._check_attempts()
-            if self.conflicts > 1 and self._queue.window == 1:
-                self._back_off()
+        try:
+            self._run()
+        except DeadlineExceeded:
+            with self._caller.lock:
+                self._limit.ran_out(self._caller.now())
+            raise
+        with self._caller.lock:
+            self._limit.finished(self._caller.now(), waited_s=self.waited_s)
         return ModifyResult(
             self._entry, self._attempts, self.conflicts, self.waited_s, self._is_applied
         )
+
+    def _run(self) -> None:
+        while not (self._attempt_in_turn() if self._queue.queueing else self._race()):
+            self._check_attempts()
+            if self.conflicts > 1 and self._queue.window == 1:
+                self._back_off()
 
     def _back_off(self) -> None:
         pause_s = min(conflict_pause(self.conflicts - 1, self._caller.uniform()), self._left_s())
@@ -179,25 +190,43 @@ class Modification:
         self._is_fresh = False
         backend.sleep(pause_s)
 
+    def _race(self) -> bool:
+        """Make an attempt beside the other callers, unless the queue starts during the read."""
+        if not self._is_fresh:
+            self._read()
+        with self._caller.lock:
+            may_race = self._queue.may_race()
+        return (self._attempt() if may_race else self._attempt_in_turn())
+
     def _attempt(self) -> bool:
         """Make an attempt with a value from the store. Return False after a conflict."""
         if not self._is_fresh:
             self._read()
-        value = self._apply(self._value)
-        return value is None or self._swap(value, expect=self._entry)
+        if (value := self._apply(self._value)) is None:
+            return True
+        limit_s = self._write_limit_s()
+        with self._caller.lock:
+            self._queue.racing += 1
+        try:
+            return self._swap(value, limit_s, expect=self._entry)
+        finally:
+            with self._caller.lock:
+                self._queue.racing -= 1
 
     def _attempt_in_turn(self) -> bool:
         """Wait in the key's queue, and make an attempt. Return False after a conflict.
 
         The next caller in the queue may start before this caller's write is acknowledged.
         """
-        queue, turn = self._queue, backend.Event()
+        queue, limit, turn = self._queue, self._limit, backend.Event()
         waiter = Waiter(turn.set)
         try:
             with self._caller.lock:
+                limit.enter_queue(self._caller.now())
                 queue.enter(waiter)
                 self._caller.metrics.queued += 1
-            self._wait(turn)
+            self._wait(turn, limit.margin_s)
+            limit.take_turn(self._caller.now())
             if not queue.tail_known or len(queue.tail or b"") > GUESSED_BYTES:
                 self._refresh()
             if len(queue.tail or b"") > GUESSED_BYTES:
@@ -206,12 +235,13 @@ class Modification:
             expected, value = self._decide()
             if value is None:
                 return True
+            limit_s = self._write_limit_s()
             with self._caller.lock:
-                epoch = queue.sends(value)
+                epoch = queue.sends(value, self._function_s)
         finally:
             with self._caller.lock:
                 queue.leave(waiter)
-        return self._swap_pipelined(expected, value, epoch)
+        return self._swap_pipelined(expected, value, epoch, limit_s)
 
     def _decide(self) -> tuple[bytes | None, bytes | None]:
         """Call the function with the predicted value. Return its argument and its result."""
@@ -251,10 +281,12 @@ class Modification:
             queue.observe(self._entry, calls)
             queue.tail, queue.tail_known = self._value, True
 
-    def _swap_pipelined(self, expected: bytes | None, value: bytes, epoch: int) -> bool:
+    def _swap_pipelined(
+        self, expected: bytes | None, value: bytes, epoch: int, limit_s: float
+    ) -> bool:
         queue, calls = self._queue, self._queue.calls
         try:
-            self._swap(value, expect_absent=expected is None, expect_value=expected)
+            self._swap(value, limit_s, expect_absent=expected is None, expect_value=expected)
         except BaseException:
             with self._caller.lock:
                 queue.failed(epoch, known=False)
@@ -268,8 +300,8 @@ class Modification:
                 queue.failed(epoch, known=self._is_fresh, value=self._value)
         return self._is_applied
 
-    def _swap(self, value: bytes, **expectation: Any) -> bool:
-        swap = self._send(value, max(self._left_s(), RESPONSE_S), **expectation)
+    def _swap(self, value: bytes, limit_s: float, **expectation: Any) -> bool:
+        swap = self._send(value, limit_s, **expectation)
         self.conflicts += not swap.swapped
         self._entry, self._is_applied = swap.entry, swap.swapped
         self._is_fresh = swap.entry is None or not swap.entry.value_omitted
@@ -280,7 +312,7 @@ class Modification:
             self._key, value, keep_lease=True, fence=self._fence, timeout=limit_s, **expectation
         )
         with self._caller.lock:
-            self._queue.attempted(conflict=not swap.swapped)
+            self._queue.attempted(conflict=not swap.swapped, earlier=self.conflicts)
         return swap
 
     def _read(self) -> None:
@@ -293,14 +325,14 @@ class Modification:
             raise
         self._is_fresh = True
 
-    def _wait(self, event: backend.Event) -> None:
+    def _wait(self, event: backend.Event, margin_s: float = 0.0) -> None:
         begun = self._caller.now()
-        is_set = backend.wait(event, self._deadline - begun)
+        is_set = backend.wait(event, self._limit.deadline - margin_s - begun)
         self.waited_s += self._caller.now() - begun
         if not is_set:
             raise DeadlineExceeded(
                 f"could not modify {self._key!r}: timed out in the queue of callers that are "
-                "waiting to modify the same key"
+                f"waiting to modify the same key; {_not_written(margin_s)}. {REMEDY}"
             )
 
     @property
@@ -309,28 +341,41 @@ class Modification:
 
     def _apply(self, old: bytes | None) -> bytes | None:
         self._attempts += 1
+        begun = self._caller.now()
         value = self._change(old)
+        self._function_s = self._caller.now() - begun
         return None if value is None else as_bytes("the return value of the modify function", value)
 
     def _check_attempts(self) -> None:
         if self._attempts >= self._max_attempts:
             raise Conflict(
                 f"could not modify {self._key!r}: all {self._attempts} attempts had a conflict; "
-                f"{standing(self._entry)}",
+                f"{standing(self._entry)}. {REMEDY}",
                 current=self._entry,
             )
 
     def _left_s(self) -> float:
-        left_s = self._deadline - self._caller.now()
+        left_s = self._limit.deadline - self._caller.now()
         if left_s <= 0:
             raise self._timed_out()
         return left_s
 
+    def _write_limit_s(self) -> float:
+        """Return the timeout of a write whose value the function has just returned."""
+        try:
+            return max(self._left_s(), RESPONSE_S)
+        except DeadlineExceeded:
+            with self._caller.lock:
+                self._queue.overran()
+            raise
+
     def _timed_out(self) -> DeadlineExceeded:
-        return DeadlineExceeded(
-            f"could not modify the contended key {self._key!r}: timed out before an attempt "
-            "succeeded, so nothing was written"
-        )
+        text = "timed out before an attempt succeeded, so nothing was written"
+        if self.conflicts or self._queue.queueing:
+            return DeadlineExceeded(
+                f"could not modify the contended key {self._key!r}: {text}. {REMEDY}"
+            )
+        return DeadlineExceeded(f"could not modify {self._key!r}: {text}. Pass a longer timeout")
 
 
 class LockedModification(Modification):
@@ -339,58 +384,33 @@ class LockedModification(Modification):
     """
 
     def __init__(
-        self, client: KeyMethods, caller: Caller, lock: CommitLock, margins: Margins, **options: Any
+        self, client: KeyMethods, caller: Caller, lock: CommitLock, limit: TimeLimit, **options: Any
     ) -> None:
-        super().__init__(client, caller, KeyQueue(window_max=1), **options)
-        self._lock, self._margins = lock, margins
-        self._granted_at: float | None = None
+        super().__init__(client, caller, KeyQueue(window_max=1), limit, **options)
+        self._lock = lock
 
-    def run(self) -> ModifyResult:
+    def _run(self) -> None:
         """Acquire the lock, make the attempts, and release the lock."""
-        if self._lock.has_own_wait:
-            return self._run_locked()
-        caller, names, limit_s = self._caller, self._lock.names, self._limit_s
-        with caller.lock:
-            margin_s = self._margins.margin_s(names, limit_s, caller.now())
-        self._lock.limit_wait(limit_s - margin_s)
+        limit, begun, is_granted = self._limit, self._caller.now(), False
+        if not self._lock.has_own_wait:
+            with self._caller.lock:
+                limit.enter_queue(begun)
+            self._lock.limit_wait(limit.timeout_s - limit.margin_s)
         try:
-            result = self._run_locked()
+            with self._lock:
+                granted_at, is_granted = self._caller.now(), True
+                self.waited_s += granted_at - begun
+                if self._lock.has_own_wait:
+                    limit.deadline = granted_at + limit.timeout_s
+                else:
+                    limit.take_turn(granted_at)
+                if granted := self._lock.take_entries():
+                    self._entry, self._is_fresh = granted.entries[self._key], True
+                super()._run()
         except (LockTimeout, DeadlineExceeded) as error:
-            if self._granted_at is None:
-                error.args = (f"{error}; {_not_written(margin_s)}",)
-            elif isinstance(error, DeadlineExceeded):
-                with caller.lock:
-                    work_s = self._work_s(margin_s)
-                    self._margins.ran_out(names, limit_s, caller.now(), work_s=work_s)
+            if not (is_granted or self._lock.has_own_wait):
+                error.args = (f"{error}; {_not_written(limit.margin_s)}",)
             raise
-        if margin_s:
-            with caller.lock:
-                self._margins.finished(
-                    names,
-                    limit_s,
-                    caller.now(),
-                    work_s=self._work_s(margin_s),
-                    waited_s=self.waited_s,
-                )
-        return result
-
-    def _work_s(self, margin_s: float) -> float:
-        """Return the time since the grant. If the grant arrived after the end of the wait, the
-        margin must cover that delay too.
-        """
-        assert self._granted_at is not None, "the lock was acquired"
-        return self._caller.now() - min(self._granted_at, self._deadline - margin_s)
-
-    def _run_locked(self) -> ModifyResult:
-        begun = self._caller.now()
-        with self._lock:
-            self._granted_at = self._caller.now()
-            self.waited_s += self._granted_at - begun
-            if self._lock.has_own_wait:
-                self._deadline = self._granted_at + self._limit_s
-            if granted := self._lock.take_entries():
-                self._entry, self._is_fresh = granted.entries[self._key], True
-            return super().run()
 
     def _send(self, value: bytes, limit_s: float, **expectation: Any) -> CasResult:
         request = kv_pb2.CompareAndSetRequest(key=self._key, value=value, keep_lease=True)
@@ -408,5 +428,5 @@ def _not_written(margin_s: float) -> str:
         return "nothing was written"
     return (
         f"nothing was written. The call reserved {margin_s:.3g} s of its timeout for the change, "
-        "because an earlier call ran out of time under this lock"
+        "because an earlier call ran out of time in its turn"
     )

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from kvraft_client import DeadlineExceeded
-from kvraft_client._policy.margins import FADE_TIMEOUTS, LOCKS_MAX, Margins
+from kvraft_client._policy.margins import FADE_TIMEOUTS, NAMES_MAX, Margins
 
 NAMES = (b"l",)
 
@@ -40,7 +40,7 @@ def test_a_margin_is_twice_the_work_and_fades():
 
 def test_the_oldest_of_too_many_margins_is_forgotten():
     margins = Margins()
-    for number in range(LOCKS_MAX + 1):
+    for number in range(NAMES_MAX + 1):
         margins.ran_out((b"%d" % number,), 5, 0, work_s=1)
 
     assert [margins.margin_s((name,), 5, 0) for name in (b"0", b"1")] == [0, 2]
