@@ -121,7 +121,7 @@ def be_patient(monkeypatch: "pytest.MonkeyPatch") -> None:
 
     monkeypatch.setattr(RetrySettings, "attempt_limit", lambda _self, _effect, left_s: left_s)
     monkeypatch.setattr(Attempts, "probe_limit", left_s)
-    monkeypatch.setattr(Attempts, "login_limit", left_s)
+    monkeypatch.setattr(Attempts, "request_limit", left_s)
     for kind in ("_sync", "_async"):  # A late response would cause status requests.
         monkeypatch.setattr(f"kvraft_client.{kind}.liveness.Liveness.check", lambda *_: None)
     assert Client.status.__kwdefaults__ is not None

@@ -3,6 +3,7 @@
 import logging
 import os
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from functools import partial
 from typing import Any
 from weakref import WeakMethod
@@ -11,6 +12,7 @@ import grpc
 
 from kvraft_client._backends import aio as backend
 from kvraft_client._backends.client_state import ClientState
+from kvraft_client._config.connection import SLOW_LINK_OPTIONS
 from kvraft_client._process.forks import check_grpc, detect_fork
 from kvraft_client._process.thread_checks import check_not_finalizing, check_thread_limit_for_grpc
 from kvraft_client._process.uwsgi import is_uwsgi_master
@@ -63,10 +65,15 @@ class ChannelPool:
                 raise ClientClosed("the client is closed: create a new one")
             channel = self.main.get(address)
             if channel is None:
-                overdue = partial(_report, self.on_overdue, address)
-                made = backend.open_channel(address, self._state.config, self.nesting, overdue)
+                made = self._open(address, is_slow=self._state.endpoints.links.is_slow(address))
                 channel = self.main.setdefault(address, made)
             return channel
+
+    def _open(self, address: str, *, is_slow: bool, shuffle: bool = False) -> backend.Channel:
+        config, overdue = self._state.config, partial(_report, self.on_overdue, address)
+        if is_slow:
+            config = replace(config, channel_options=SLOW_LINK_OPTIONS)
+        return backend.open_channel(address, config, self.nesting, overdue, shuffle=shuffle)
 
     def _prepare(self) -> None:
         """Prepare for a new main channel. This can start threads, so it precedes the lock."""
@@ -79,14 +86,15 @@ class ChannelPool:
         if self.on_open is not None:
             self.on_open()
 
-    def open_extra(self, address: str) -> backend.Channel:
+    def open_extra(self, address: str, *, for_login: bool = False) -> backend.Channel:
         """Open an additional channel to an endpoint. Calls do not use the new channel until it is
         passed to `adopt`.
         """
         with self._state.lock:
             self.get(address)  # Raises an error if the client is closed.
-            config, overdue = self._state.config, partial(_report, self.on_overdue, address)
-            made = backend.open_channel(address, config, self.nesting, overdue, shuffle=True)
+            links = self._state.endpoints.links
+            is_slow = links.is_slow_for_login(address) if for_login else links.is_slow(address)
+            made = self._open(address, is_slow=is_slow, shuffle=True)
             return self._extra.setdefault(made, made)
 
     def adopt(self, channel: backend.Channel) -> None:

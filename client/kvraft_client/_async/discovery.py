@@ -200,7 +200,8 @@ async def _name_at(monitor: EndpointMonitor, address: str, cluster_id: int) -> s
     there.
     """
     request = cluster_pb2.StatusRequest()
-    answer = await monitor.ask(address, STATUS, request, monitor.state.config.retry.probe_s)
+    limit_s = monitor.state.endpoints.links.limit_s(address, monitor.state.config.retry.probe_s)
+    answer = await monitor.ask(address, STATUS, request, limit_s)
     if isinstance(answer, Failure) or answer.header.cluster_id != cluster_id:
         return None
     return answer.header.node

@@ -11,6 +11,7 @@ from kvraft_client._async.channel_pool import ChannelPool, close_later
 from kvraft_client._backends.client_state import ClientState
 from kvraft_client._config.credential import Credential
 from kvraft_client._policy.failures import Failure, Outcome
+from kvraft_client._policy.links import SLOW_REQUEST_S
 from kvraft_client._policy.retry import Attempts
 from kvraft_client._wire.responses import failure_from
 from kvraft_client._wire.rpc import LOGIN
@@ -30,13 +31,18 @@ class Login:
     async def ensure(self, address: str) -> None:
         """Log in if the client has a password but no token yet. Raises AttemptError."""
         while self.is_needed:
-            await self.attempts.ask(address, self._state.config.retry.login_s)
+            await self.attempts.ask(address, self.limit_s(address))
+
+    def limit_s(self, address: str) -> float:
+        """Return the timeout of a login, which opens a connection of its own."""
+        is_slow = self._state.endpoints.links.is_slow_for_login(address)
+        return SLOW_REQUEST_S if is_slow else self._state.config.retry.login_s
 
     async def _log_in(self, address: str, limit_s: float) -> None:
         credential = self._state.config.credential
         request = access_pb2.LoginRequest(user=credential.user, password=credential.password)
         # The regular channel would be replaced at once, because it carries the old token.
-        channel = self._channels.open_extra(address)
+        channel = self._channels.open_extra(address, for_login=True)
         try:
             response = await channel.unary(LOGIN, request, limit_s)
         except grpc.RpcError as error:

@@ -331,7 +331,7 @@ class Modification:
         if not is_set:
             raise DeadlineExceeded(
                 f"could not modify {self._key!r}: timed out in the queue of callers that are "
-                f"waiting to modify the same key; {_not_written(margin_s)}. {REMEDY}"
+                f"waiting to modify the same key ({REMEDY}); {_not_written(margin_s)}"
             )
 
     @property
@@ -348,8 +348,8 @@ class Modification:
     def _check_attempts(self) -> None:
         if self._attempts >= self._max_attempts:
             raise Conflict(
-                f"could not modify {self._key!r}: all {self._attempts} attempts had a conflict; "
-                f"{standing(self._entry)}. {REMEDY}",
+                f"could not modify {self._key!r}: all {self._attempts} attempts had a conflict "
+                f"({REMEDY}); {standing(self._entry)}",
                 current=self._entry,
             )
 
@@ -372,9 +372,9 @@ class Modification:
         text = "timed out before an attempt succeeded, so nothing was written"
         if self.conflicts or self._queue.queueing:
             return DeadlineExceeded(
-                f"could not modify the contended key {self._key!r}: {text}. {REMEDY}"
+                f"could not modify the contended key {self._key!r}: {text}; {REMEDY}"
             )
-        return DeadlineExceeded(f"could not modify {self._key!r}: {text}. Pass a longer timeout")
+        return DeadlineExceeded(f"could not modify {self._key!r}: {text}; pass a longer timeout")
 
 
 class LockedModification(Modification):

@@ -55,14 +55,13 @@ class EndpointMonitor:
         self.responses = 0
         """The number of successful responses to calls, without probes."""
 
-    async def probe(self, address: str, patience: float = 1.0) -> None:
+    async def probe(self, address: str, limit_s: float | None = None) -> None:
         """Ask an endpoint for its node name and cluster ID, and remember both. A failure is
-        recorded for outage detection, and not raised. The usual timeout is multiplied by
-        `patience`.
+        recorded for outage detection, and not raised. `limit_s` replaces the usual timeout.
         """
         try:
             await self._login.ensure(address)
-            await self.probes.ask(address, self.state.config.retry.probe_s * patience)
+            await self.probes.ask(address, limit_s or self.state.config.retry.probe_s)
         except AttemptError as failed:
             self.failed(failed.failure, Source.PROBE)
 
@@ -105,6 +104,7 @@ class EndpointMonitor:
         state = self.state
         with state.lock:
             now = state.now()
+            state.endpoints.links.failed(failure)
             if source is not Source.CHECK:
                 self.recovery.failed(failure, now)
             elif failure.reason is not None:  # The node is alive, and has rejected the request.
@@ -130,6 +130,7 @@ class EndpointMonitor:
             else:
                 self.failed(_without_quorum(address), source)
             endpoints.pace(address).measured(sent_at, now)
+            endpoints.links.measured(address, now - sent_at)
             endpoints.leader_is(status.leader or None, header.raft_term, status.leader_endpoint)
             return True
 

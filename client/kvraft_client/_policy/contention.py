@@ -38,7 +38,7 @@ UNREAD_MAX_S = 0.05
 the event loop, which needs several iterations to send a write and to read its response.
 """
 REMEDY = (
-    "Use `update` if the change can be written as actions, or pass the same `lock=` in every writer"
+    "use `update` if the change can be written as actions, or pass the same `lock=` in every writer"
 )
 """The advice in the error of a call that gives up because of contention."""
 

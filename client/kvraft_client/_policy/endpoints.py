@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kvraft_client._policy.failures import Failure, Trait
+from kvraft_client._policy.links import Links
 from kvraft_client._policy.redial import Redials
 from kvraft_client._policy.silence import Doubt, Pace
 
@@ -70,6 +71,7 @@ class Endpoints:
         """The endpoints in use. These are the configured endpoints, unless endpoint discovery has
         replaced them.
         """
+        self.links = Links()
         self._quiet_s = quiet_s
         self._current = addresses[0]
         self._term = 0
@@ -113,7 +115,7 @@ class Endpoints:
         all fail over at the same moment.
         """
         is_new = all(each.name is None for each in self._known.values())
-        return 1 + jitter if is_new else 1.0
+        return 1 + jitter if is_new and not self.links.is_distant else 1.0
 
     def choose(self, now: float, tried: Collection[str] = ()) -> str | None:
         """Return the best endpoint that is not in `tried`, or None if all endpoints were tried."""
@@ -221,6 +223,11 @@ class Endpoints:
         if known.name != node:
             return float("-inf")
         return known.named_at if known.is_shared else known.heard_at  # An error names no node.
+
+    def is_quiet(self, address: str, since: float) -> bool:
+        """Return whether an endpoint with one node has neither responded nor failed for a time."""
+        known = self._known[address]
+        return not known.is_shared and max(known.heard_at, known.failed_at) < since
 
     def doubt(self, address: str, node: str, term: int, now: float) -> Doubt | None:
         """Return a new check of a node, by default of the endpoint's latest. Return None if its

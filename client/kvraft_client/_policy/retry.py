@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 
 from kvraft_client._policy.endpoints import Endpoints
 from kvraft_client._policy.failures import Effect, Failure, Outcome, Trait, may_retry
@@ -33,15 +34,17 @@ class RetryBudget:
         self._tokens = burst
         self._at: float | None = None
 
-    def take(self, now: float) -> float:
-        """Reserve a token for a retry, and return the seconds to wait until that token is
-        available.
+    def take(self, now: float, deadline: float = inf) -> float:
+        """Return the seconds to wait for a retry's token, and reserve it unless the wait would
+        reach the call's `deadline`. Tokens for calls that give up would delay all later retries.
         """
         if self._at is not None and now > self._at:
             self._tokens = min(self._burst, self._tokens + (now - self._at) * self._per_second)
         self._at = now if self._at is None else max(self._at, now)
-        self._tokens -= 1
-        return max(0.0, -self._tokens / self._per_second)
+        wait_s = max(0.0, (1 - self._tokens) / self._per_second)
+        if now + wait_s < deadline:
+            self._tokens -= 1
+        return wait_s
 
 
 # -- Whether to retry, and when
@@ -227,9 +230,9 @@ class Attempts:
         left_s, usual_s = max(0.0, self.deadline - now), self._settings.probe_s
         return min(self._connect_limit(now), max(usual_s, min(left_s / 2, usual_s * patience)))
 
-    def login_limit(self, now: float) -> float:
-        """Return the timeout of a login."""
-        return min(self._connect_limit(now), self._settings.login_s)
+    def request_limit(self, now: float, wanted_s: float) -> float:
+        """Return the timeout of a login, or of a probe over a slow link."""
+        return min(self._connect_limit(now), wanted_s)
 
     def _connect_limit(self, now: float) -> float:
         """Return the time for reaching one endpoint, which leaves half for the untried ones."""
@@ -286,7 +289,7 @@ class Attempts:
         if self._shared is not None and (
             self._failures > OWN_TRIES or failure.reason == "OVERLOAD"
         ):
-            wait = max(wait, self._shared.take(now))
+            wait = max(wait, self._shared.take(now, self.retry_deadline))
         self._all_unfit &= failure.has(Trait.FOREIGN)
         is_over = self._waits > self._rounds(failure) or (self._all_unfit and wait > 0.0)
         if is_over or now + wait >= self.retry_deadline:

@@ -1,6 +1,8 @@
 # Generated from _async/connecting.py by scripts/generate_sync_client.py: do not edit.
 """Keeps a slow connection attempt running while its call tries the next endpoints."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -67,12 +69,27 @@ class Connector:
         # The task could not run. The call's own probe either works, or raises the reason.
         return address if self._probes.ask(address, max(0.0, until - state.now())) else None
 
+    @contextmanager
+    def cancellable(self, address: str) -> Iterator[None]:
+        """If a call is cancelled while it waits for a connection, let the next call try elsewhere.
+        A program with a short timeout of its own would otherwise never pass a frozen node.
+        """
+        try:
+            yield
+        except BaseException as error:
+            if not isinstance(error, Exception):
+                with self._state.lock:
+                    failure = no_node_responded(address).failure
+                    self._state.endpoints.attempt_failed(failure, self._state.now(), lambda: 1.0)
+            raise
+
     def stop(self) -> None:
         """Wait briefly for the tasks of a closed client to exit."""
         self._tasks.stop()
 
     def _begin(self, address: str, limit_s: float) -> _Dial:
-        dial, limit_s = _Dial(), max(limit_s, PROBE_LIMITS * self._state.config.retry.probe_s)
+        usual_s = max(limit_s, PROBE_LIMITS * self._state.config.retry.probe_s)
+        dial, limit_s = _Dial(), self._state.endpoints.links.limit_s(address, usual_s)
         self._tasks.add(partial(self._run, address, dial, limit_s), partial(self._end, address))
         return self._dials.setdefault(address, dial)
 

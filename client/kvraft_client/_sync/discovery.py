@@ -201,7 +201,8 @@ def _name_at(monitor: EndpointMonitor, address: str, cluster_id: int) -> str | N
     there.
     """
     request = cluster_pb2.StatusRequest()
-    answer = monitor.ask(address, STATUS, request, monitor.state.config.retry.probe_s)
+    limit_s = monitor.state.endpoints.links.limit_s(address, monitor.state.config.retry.probe_s)
+    answer = monitor.ask(address, STATUS, request, limit_s)
     if isinstance(answer, Failure) or answer.header.cluster_id != cluster_id:
         return None
     return answer.header.node

@@ -21,10 +21,12 @@ from kvraft_client._sync.routes import Route, Routes, Streams
 from kvraft_client._backends import threads as backend
 from kvraft_client._policy.failures import Failure
 from kvraft_client._policy.heartbeats import Origin
+from kvraft_client._policy.links import SLOW_REQUEST_S
 from kvraft_client._policy.silence import (
     BACKOFF_SHORT_S,
     BALANCER_DIAL_S,
     IDLE_CHECK_S,
+    LINGER_S,
     MISROUTED_OLD_S,
     MISROUTED_S,
     OVERDUE_S,
@@ -98,8 +100,9 @@ class Liveness:
     def is_cut_off(self, address: str, origin: Origin) -> bool:
         """Return whether a stream's node has been silent or without a leader for some time."""
         with self._state.lock:
-            doubt = self._doubts.get(self._routes.of(address, origin))
-            if doubt is None or doubt.is_cleared(origin.pulse.heard_at):
+            doubt = self._doubts.get(route := self._routes.of(address, origin))
+            heard_at = max(origin.pulse.heard_at, self._state.endpoints.heard_from(*route))
+            if doubt is None or doubt.is_cleared(heard_at):
                 return False
             return doubt.is_outage(self._state.now())
 
@@ -125,7 +128,7 @@ class Liveness:
             pipeline = routes.pipeline(address)
             route = routes.of(address, pipeline.origin if pipeline else None)
             if route in self._doubts:
-                self._doubts[route].stretch = 1.0
+                self._doubts[route].stretch, self._doubts[route].needed_at = 1.0, state.now()
             if self._is_doubted(route) or state.endpoints.name(address) is None:
                 return
             due_at = self._due_at(route, routes.streams(route), OVERDUE_S, is_urgent=False)
@@ -165,11 +168,15 @@ class Liveness:
         while self._tasks.sleep(pause_s):
             with state.lock:
                 routes = {key: it for key, it in self._routes.all().items() if it.followed}
-                if not routes or not self._is_enabled():
+                if self._is_enabled():
+                    self._doubt_the_abandoned()
+                if is_over := not routes or not self._is_enabled():
                     self._end_listening(listener)  # Do so now, before another stream can be added.
-                    return
-                pause_s = self._doubt_the_quiet(routes, wakes_at)
+                else:
+                    pause_s = self._doubt_the_quiet(routes, wakes_at)
             self._tasks.start()
+            if is_over:
+                return
             self._merge_heartbeats(routes)
             del routes  # It would keep abandoned streams alive.
             wakes_at = state.now() + pause_s
@@ -177,6 +184,13 @@ class Liveness:
     def _end_listening(self, listener: int) -> None:
         if self._listener == listener:
             self._listener = None
+
+    def _doubt_the_abandoned(self) -> None:
+        """Check the nodes whose streams the program cancels before they could miss a heartbeat."""
+        for route in self._routes.take_abandoned():
+            quiet_s, streams = POLL_S * self._stretch, self._routes.streams(route)
+            after_s = self._due_at(route, streams, quiet_s, is_urgent=False) - self._state.now()
+            self._doubt(route, stretch=self._stretch, after_s=after_s)
 
     def _doubt_the_quiet(self, routes: dict[Route, Streams], wakes_at: float) -> float:
         """Check the nodes that have been quiet for too long. Return the time until the next is."""
@@ -207,9 +221,9 @@ class Liveness:
 
     def _due_at(self, route: Route, streams: Streams, quiet_s: float, *, is_urgent: bool) -> float:
         """Return when to ask a node that may be quiet for `quiet_s`, or later if it is busy."""
-        endpoints = self._state.endpoints
-        opened_at = min((each.opened_at for each in streams.origins), default=-inf)
-        heard_at = max(opened_at, self._routes.heard_at(route, streams))
+        endpoints, heard_at = self._state.endpoints, self._routes.heard_at(route, streams)
+        if not route.node:  # A proxy has chosen an unknown node for each of these streams.
+            heard_at = max(heard_at, min((it.opened_at for it in streams.origins), default=-inf))
         due_at = endpoints.pace(route.address).due_at(heard_at, quiet_s)
         if is_urgent or endpoints.is_shared(route.address):
             return min(due_at, heard_at + quiet_s + BACKOFF_SHORT_S)
@@ -223,6 +237,7 @@ class Liveness:
     def _doubt(self, route: Route, *, stretch: float = 1.0, after_s: float = 0.0) -> None:
         """Begin the check of a node, unless one is in progress."""
         if self._is_doubted(route):
+            self._doubts[route].needed_at = self._state.now()
             return
         state, streams = self._state, self._routes.streams(route)
         # During an outage, `Recovery` checks the endpoints for the calls, at a limited rate.
@@ -233,25 +248,23 @@ class Liveness:
         doubt.stretch = stretch
         if not state.endpoints.is_shared(route.address):
             doubt.asked(self._asked_at.get(route.address, inf))
-        examine = partial(self._examine, route, doubt, max(0.0, after_s))
+        doubt.needed_at = doubt.wakes_at = state.now() + max(0.0, after_s)
+        examine = partial(self._examine, route, doubt)
         self._tasks.add(examine, partial(_forget, self._doubts, route, doubt))
         self._doubts[route] = doubt
 
-    def _examine(self, route: Route, doubt: Doubt, pause_s: float) -> None:
+    def _examine(self, route: Route, doubt: Doubt) -> None:
         """Ask a node and the witnesses in rounds, until the doubt is settled."""
         state = self._state
-        while True:
-            wakes_at = state.now() + pause_s
-            if not self._tasks.sleep(pause_s):
-                return
+        while self._tasks.sleep(max(0.0, doubt.wakes_at - state.now())):
             with state.lock:
-                doubt.overslept(state.now() - wakes_at)
+                doubt.overslept(state.now() - doubt.wakes_at)
                 streams = self._routes.streams(route)
                 if not self._is_open(route, streams, doubt):
                     doubt.clear()
                     return
                 self._ask_round(route, streams, doubt)
-                pause_s = doubt.pause_s(state.now())
+                doubt.wakes_at = state.now() + doubt.pause_s(state.now())
             if streams.pipeline is not None:
                 streams.pipeline.ping()
             self._tasks.start()
@@ -268,7 +281,7 @@ class Liveness:
         channel = self._channels.main.get(route.address)
         has_calls = channel is not None and channel.has_calls
         if streams.is_awaited or not state.endpoints.is_shared(route.address):
-            return streams.is_awaited or has_calls
+            return streams.is_awaited or has_calls or now < doubt.needed_at + LINGER_S
         if streams.pipeline is None:
             return has_calls and self._routes.pipeline(route.address) is None
         return has_calls or doubt.age_s(now) < IDLE_CHECK_S
@@ -357,8 +370,9 @@ class Liveness:
         """Ask a silent endpoint for its status on a new connection."""
         state, sent_at = self._state, self._state.now()
         channel = self._channels.open_extra(route.address)
+        limit_s = SLOW_REQUEST_S if state.endpoints.links.is_distant else state.config.retry.probe_s
         try:
-            status = channel.unary(STATUS, _REQUEST, state.config.retry.probe_s)
+            status = channel.unary(STATUS, _REQUEST, limit_s)
         except grpc.RpcError:
             with state.lock:
                 doubt.dialed(None, state.now())

@@ -7,18 +7,24 @@ This module does the I/O; `_policy.outage` makes the decisions.
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 
 from kvraft_client._sync.optional_tasks import OptionalTasks
 from kvraft_client._backends import threads as backend
 from kvraft_client._backends.client_state import ClientState
 from kvraft_client._backends.outage_checks import SharedTurns, turns_for
 from kvraft_client._policy.failures import Failure
+from kvraft_client._policy.links import SLOW_REQUEST_S
 from kvraft_client._policy.outage import Finding, Outage, Turn
 from kvraft_client._policy.retry import Attempts
 from kvraft_client._process.uwsgi import is_uwsgi_master
 
 PROBE_PATIENCE = 2.0
 """The factor by which a probe's timeout is longer during an outage."""
+SLOW_CHECK_PAUSE_S = 15.0
+"""Interval between the checks that allow for a slow link, in a client that has found a near node.
+Its link may have changed, or only distant nodes may be left.
+"""
 HOLD_MAX_S = 10.0
 """Maximum time for which a call waits at once for an outage to end. A wait that reaches this limit
 counts as a failed attempt.
@@ -53,6 +59,7 @@ class Recovery:
         self._waiting: dict[backend.Event, None] = {}
         """One event for each waiting call, in order of arrival."""
         self._is_wanted = self._had_turn = False
+        self._slow_check_at = -inf
         self._tasks = OptionalTasks(state, nesting, "kvraft recovery")
         self._checker: object | None = None
         """Identifies the task that checks the endpoints. None if there is no such task."""
@@ -188,22 +195,27 @@ class Recovery:
             with turns.lock:
                 turns.found(address, finding, self._state.now())
 
-        config = self._state.config
+        config, begun = self._state.config, self._state.now()
+        is_due = begun >= max(self.outage.first_at, self._slow_check_at) + SLOW_CHECK_PAUSE_S
+        least_s = SLOW_REQUEST_S if is_due or self._state.endpoints.links.is_distant else 0.0
+        port_s = max(least_s, config.retry.probe_s)
         # A custom network may not connect to the endpoint's address, for example with a proxy.
         checks_port = turn.checks_port and config.network is None
         tls = config.credentials is not None
-        if checks_port and backend.is_port_down(turn.address, config.retry.probe_s, tls=tls):
-            report(turn.address, Finding.DOWN)
-            return
-        finding = self._check(turn.address)
+        if checks_port and backend.is_port_down(turn.address, port_s, tls=tls):
+            finding = Finding.DOWN
+        else:
+            finding = self._check(turn.address, least_s)
+        if least_s and self._state.now() > begun + config.retry.probe_s:  # Refusals cost nothing.
+            self._slow_check_at = self._state.now()
         report(turn.address, finding)
         # Also check the leader, so that the other clients connect to the leader directly.
         if finding is Finding.SERVING and (leader := self._state.preferred) != turn.address:
-            report(leader, self._check(leader))
+            report(leader, self._check(leader, least_s))
 
-    def _check(self, address: str) -> Finding:
+    def _check(self, address: str, least_s: float) -> Finding:
         """Ask an endpoint for its status."""
-        self._probe(address, PROBE_PATIENCE)
+        self._probe(address, max(least_s, PROBE_PATIENCE * self._state.config.retry.probe_s))
         failure = self.outage.failures.get(address)
         if failure is None:
             return Finding.SERVING

@@ -69,15 +69,28 @@ class Routes:
         self._state, self._channels = state, channels
         self._followed: dict[int, tuple[str, Origin, WeakMethod[Callable[[], None]]]] = {}
         self._numbers = count(1)
+        self._newest: dict[str, tuple[int, Origin]] = {}
+        """The latest stream to each endpoint, until it is known whether a node has answered it."""
 
     def add(self, address: str, origin: Origin, interrupt: Callable[[], None]) -> int:
         """Record a stream without keeping it alive, and return a number for `remove`."""
         number = next(self._numbers)
         self._followed[number] = address, origin, WeakMethod(interrupt)
+        self._newest[address] = number, origin
         return number
 
     def remove(self, number: int) -> None:
         self._followed.pop(number, None)
+
+    def take_abandoned(self) -> list[Route]:
+        """Return the routes on which the program has ended a stream before any response."""
+        endpoints, found = self._state.endpoints, []
+        for address, (number, origin) in list(self._newest.items()):
+            if number not in self._followed:
+                del self._newest[address]
+                if origin.pulse.heard_at == -inf and endpoints.is_quiet(address, origin.opened_at):
+                    found.append(self.of(address, origin))
+        return found
 
     def of(self, address: str, origin: Origin | None) -> Route:
         """Return the route of a stream, or without `origin` the endpoint's latest route."""

@@ -12,6 +12,7 @@ import pytest
 from kvraft_client import (
     AsyncClient,
     Client,
+    Conflict,
     Exhausted,
     InvariantViolated,
     NoSpace,
@@ -239,6 +240,32 @@ def test_a_work_queue_does_not_try_every_key_in_an_outage(store, kv):
     assert kv.metrics().calls < 30
 
 
+def test_a_work_queue_serves_a_quiet_key_although_another_never_runs_empty(kv):
+    queue, served = WorkQueue(kv, "q"), []
+    for key in "busy", "quiet":
+        queue.add(key, b"")
+
+    def handle(key, _):
+        served.append(key)
+        assert len(served) < 10, "the busy key keeps the worker"
+        queue.add("busy", b"")
+
+    queue.work(handle)
+    assert served == ["busy", "quiet"]
+
+
+def test_a_drain_ends_although_messages_keep_arriving(kv):
+    outbox, delivered = Outbox(kv, "q"), []
+    kv.txn(then=[outbox.message(b"old") for _ in range(3)])
+
+    def deliver(_, body):
+        delivered.append(body)
+        assert body == b"old"
+        kv.txn(then=[outbox.message(b"new", f"0-{len(delivered)}")])
+
+    assert outbox.drain(deliver) == 3
+
+
 def test_a_failing_message_blocks_the_later_messages(kv):
     outbox = Outbox(kv, "q")
     kv.txn(then=[outbox.message(b"%d" % number) for number in range(-10, 10)])
@@ -289,6 +316,22 @@ def test_a_pool_does_not_try_every_token_that_a_rival_has_sold(kv, other):
     assert pool.take("first")
     assert TokenPool(other, "q").take("rest", 64)
     assert requests(kv, lambda: pool.take("late")) <= 4
+
+
+def test_an_order_that_always_loses_gives_up_and_names_the_remedy(kv, other, monkeypatch):
+    pool, rival, numbers, txn = TokenPool(kv, "q"), TokenPool(other, "q"), count(), kv.txn
+    pool.mint(["first"])
+
+    def after_a_rival(**options):
+        number = next(numbers)
+        assert TokenPool(other, "q").take(f"rival {number}")
+        rival.mint([f"{number}"])
+        return txn(**options)
+
+    monkeypatch.setattr(kv, "txn", after_a_rival)
+    with pytest.raises(Conflict, match=r"same `lock\(\)` in every buyer"):
+        pool.take("slow")
+    assert kv.get("q/orders/slow") is None
 
 
 @pytest.mark.parametrize(

@@ -20,8 +20,9 @@ from kvraft_client import (
     ModifyResult,
     OutcomeUnknown,
     StaleFence,
+    TransactionConflict,
 )
-from kvraft_client._policy.contention import KeyQueue, KeyQueues, Waiter
+from kvraft_client._policy.contention import REMEDY, UNREAD_MAX_S, KeyQueue, KeyQueues, Waiter
 from tests.support.client.fake_node import bare, deny
 
 
@@ -77,10 +78,36 @@ def test_it_gives_up_after_the_maximum_of_attempts(store):
             kv.put("n", increment(value))
             return increment(value)
 
-        with pytest.raises(Conflict) as raised:
+        with pytest.raises(Conflict, match=REMEDY) as raised:
             kv.modify("n", meet, max_attempts=3)
         assert raised.value.current.value == b"3"
         assert kv.metrics().conflicts == 3
+
+
+@pytest.mark.parametrize("lock", [None, "l"])
+@pytest.mark.parametrize("conflicts", [0, 1])
+def test_a_timeout_names_the_remedy_only_after_contention(store, lock, conflicts):
+    runs = []
+
+    def lose(value):
+        runs.append(kv.put("n", increment(value)))
+        return b"late"
+
+    with Client(store.endpoints, clock=lambda: 2.0 * (len(runs) > conflicts)) as kv:
+        with pytest.raises(DeadlineExceeded) as raised:
+            kv.modify("n", lose, lock=lock, timeout=1)
+        assert (REMEDY in str(raised.value)) == bool(conflicts)
+
+
+def test_a_transaction_that_gives_up_names_the_remedy(kv):
+    def lose(transaction):
+        transaction.get("n")
+        transaction.put("n", "mine")
+        kv.put("n", "other")
+
+    with pytest.raises(TransactionConflict, match=REMEDY) as raised:
+        kv.run_transaction(lose, max_runs=2)
+    assert raised.value.keys == (b"n",)
 
 
 def test_zero_attempts_are_refused(store):
@@ -192,7 +219,7 @@ def test_a_caller_whose_time_is_over_leaves_the_queue(start):
         line.queueing = True
         first = Waiter(lambda: None)
         line.enter(first)
-        with pytest.raises(DeadlineExceeded, match="timed out in the queue"):
+        with pytest.raises(DeadlineExceeded, match=f"timed out in the queue.*{REMEDY}"):
             kv.modify("n", increment, timeout=0.1)
         done = threading.Thread(target=kv.modify, args=("n", increment))
         done.start()
@@ -260,6 +287,18 @@ def test_the_window_grows_with_each_success_and_turns_wait_for_it():
     sent(small, b"1")
     small.succeeded()
     assert small.window == 1
+
+
+def test_after_a_slow_function_the_next_turn_waits_for_a_response():
+    line, woken, first = KeyQueue(64), [], Waiter(lambda: None)
+    line.window = 8
+    line.enter(first)
+    line.enter(Waiter(lambda: woken.append("second")))
+    line.sends(b"1", UNREAD_MAX_S)
+    line.leave(first)
+    assert woken == []
+    line.succeeded()
+    assert woken == ["second"]
 
 
 def test_one_conflict_informs_all_queued_writers():

@@ -123,6 +123,15 @@ def test_bytes_in_flight_are_limited(harness):
     assert harness.window.can_send, "what was answered takes no room"
 
 
+def test_steady_small_calls_do_not_overtake_a_large_call(harness):
+    harness.enter("first")
+    large, sent = harness.enter("large", 2 * pipeline.BYTES_MAX), []
+    for number in range(2):
+        harness.enter(number)
+        sent += harness.window.take()
+    assert sent[1:] == [large]
+
+
 def test_a_call_larger_than_the_window_is_sent_alone(harness):
     harness.enter(1, 2 * pipeline.BYTES_MAX)
     assert len(harness.window.take()) == 1

@@ -187,12 +187,12 @@ def test_reaching_an_endpoint_gets_half_of_the_time_until_it_is_the_last_one():
     attempts = Attempts(Effect.MUTATION, 0.0, 1.0, RetrySettings())
 
     first = attempts.endpoint(endpoints, 0.0)
-    assert (attempts.probe_limit(0.0), attempts.login_limit(0.0)) == (0.5, 0.5)
+    assert (attempts.probe_limit(0.0), attempts.request_limit(0.0, 3.0)) == (0.5, 0.5)
     assert attempts.limit(0.0) == 1.0
     attempts.failed(failure(first, sent=False), endpoints, 0.5, lambda: 0.5)
 
     assert attempts.endpoint(endpoints, 0.5) != first
-    assert (attempts.probe_limit(0.5), attempts.login_limit(0.5)) == (0.5, 0.5)
+    assert (attempts.probe_limit(0.5), attempts.request_limit(0.5, 3.0)) == (0.5, 0.5)
 
 
 def test_clients_that_start_together_do_not_all_leave_a_slow_node_at_once():

@@ -89,6 +89,15 @@ def test_a_call_refused_for_overload_waits_for_its_share_of_the_budget():
     assert fail(attempts(timeout_s=0.9, shared=budget), OVERLOAD) is None
 
 
+def test_calls_that_give_up_do_not_delay_a_patient_call():
+    budget = RetryBudget(burst=1, per_second=2.0)
+
+    for _ in range(1_000):
+        fail(attempts(timeout_s=5.0, shared=budget), OVERLOAD)
+
+    assert fail(attempts(timeout_s=600.0, shared=budget), OVERLOAD) == 5.0
+
+
 def test_retries_during_an_election_do_not_use_the_shared_budget():
     """Otherwise the last of 256 callers would wait for a second after the election."""
     budget = RetryBudget(burst=0, per_second=2.0)

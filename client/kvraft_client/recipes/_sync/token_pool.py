@@ -8,7 +8,7 @@ from zlib import crc32
 
 from kvraft_client import Client, operations
 from kvraft_client.conditions import All, exists
-from kvraft_client.errors import InvalidRequest
+from kvraft_client.errors import Conflict, InvalidRequest
 from kvraft_client.recipes.toolkit import random
 
 SHARDS = 256
@@ -20,6 +20,10 @@ PAGE = 100
 ORDER_MAX = 64
 """Maximum number of tokens in one order. Each token adds two operations and a condition clause to
 the sale's transaction, which may have at most 256 operations.
+"""
+ATTEMPTS_MAX = 100
+"""Number of attempts of one order. Steady small orders can take a token from each attempt of a
+large or distant order.
 """
 
 
@@ -76,11 +80,12 @@ class TokenPool:
 
         Raises:
             InvalidRequest: `count` is out of range.
+            Conflict: Other orders took a chosen token in each of 100 attempts. Nothing was sold.
         """
         if not 1 <= count <= ORDER_MAX:
             raise InvalidRequest(f"count must be from 1 to {ORDER_MAX}, not {count}")
         mine = self._orders + order
-        while True:
+        for _ in range(ATTEMPTS_MAX):
             tokens = self._candidates(order, count)
             if not tokens:
                 entry = self._kv.get(mine)
@@ -101,6 +106,12 @@ class TokenPool:
                 return tuple(json.loads(before.value))
             with self._lock:
                 self._seen.clear()  # another process is ahead in the same list
+        raise Conflict(
+            f"could not sell tokens to order {order!r}: other orders took a chosen token in all "
+            f"{ATTEMPTS_MAX} attempts. Call `take` under the same `lock()` in every buyer, or mint "
+            "more tokens",
+            current=None,
+        )
 
     def _candidates(self, order: str, count: int) -> list[str]:
         """Return `count` tokens that were unsold when last listed, or an empty list if too few
