@@ -6,6 +6,7 @@ from benchmarks.size import churn, fleet, large_store, leases, overload, pairs, 
 from benchmarks.speed import (
     access,
     checker,
+    crowded_key,
     distance,
     events,
     failover,
@@ -21,6 +22,7 @@ from benchmarks.speed import (
 _SPEED = {
     "throughput": throughput.PART,
     "contention": throughput.CONTENTION,
+    "crowded-key": crowded_key.PART,
     "sync": synchronous.PART,
     "distance": distance.PART,
     "events": events.PART,

@@ -4,8 +4,9 @@ Real clients need too much processor time to fail over together in one process. 
 takes its decisions from the client's own `_policy`, and replaces only the I/O around them. It
 stands for a process with one client and one watch, without a proxy.
 
-The arguments are the endpoints, `heartbeats` or `pings`, the number of watchers, and optionally the
-files of `TLS_PARTS`. With `pings`, only gRPC's ping finds a silent node, as in release 0.7.
+The arguments are the endpoints, a mode, the number of watchers, and optionally the files of
+`TLS_PARTS`. With the mode `pings`, only gRPC's ping finds a silent node, as in release 0.7.
+`heartbeats` is release 0.9, and `links` also allows more time after a connection has timed out.
 """
 
 import asyncio
@@ -42,11 +43,9 @@ FAILURES = (RefusedError, ConnectionError, TimeoutError)
 
 
 class Watcher:
-    def __init__(
-        self, addresses: list[str], tls: ssl.SSLContext | None, *, has_heartbeats: bool
-    ) -> None:
-        self._tls = tls
-        self._endpoints, self._has_heartbeats = Endpoints(addresses, QUIET_S), has_heartbeats
+    def __init__(self, addresses: list[str], tls: ssl.SSLContext | None, mode: str) -> None:
+        self._tls, self._has_links = tls, mode == "links"
+        self._endpoints, self._has_heartbeats = Endpoints(addresses, QUIET_S), mode != "pings"
         self._connections: dict[str, Connection] = {}
         self._probes: dict[str, asyncio.Task[bool]] = {}
         self._questions: dict[str, asyncio.Task[None]] = {}
@@ -58,7 +57,8 @@ class Watcher:
 
     def _connection(self, address: str) -> Connection:
         if address not in self._connections or self._connections[address].is_closed:
-            self._connections[address] = Connection(address, self._tls)
+            is_slow = self._endpoints.links.is_slow(address)
+            self._connections[address] = Connection(address, self._tls, is_slow=is_slow)
         return self._connections[address]
 
     async def run(self, ready: Callable[[], None]) -> None:
@@ -81,6 +81,8 @@ class Watcher:
                 reason = "OVERLOAD" if isinstance(error, RefusedError) else None
                 failure = Failure("UNAVAILABLE", "", address, sent=False, reason=reason)
                 self._outage.failed(failure, now())
+                if self._has_links and not is_ready:
+                    endpoints.links.failed(failure)
                 endpoints.attempt_failed(failure, now(), random)
                 await asyncio.sleep(self._attempts.failed(failure, endpoints, now(), random) or 0)
 
@@ -110,6 +112,7 @@ class Watcher:
                 status: cluster_pb2.StatusResponse = await call.read()
         endpoints.observed(address, status.header.node, status.header.raft_term, now())
         endpoints.pace(address).measured(sent_at, now())
+        endpoints.links.measured(address, now() - sent_at)
         self._outage.failures.clear()
         endpoints.leader_is(status.leader or None, status.header.raft_term, status.leader_endpoint)
         return status
@@ -129,7 +132,8 @@ class Watcher:
         self._probes = {key: it for key, it in self._probes.items() if not it.done()}
         if address not in self._probes:
             continues = self._has_heartbeats and not self._connection(address).is_ready
-            own_s = PROBE_LIMITS * WATCH_RETRY.probe_s if continues else limit_s
+            dial_s = self._endpoints.links.limit_s(address, PROBE_LIMITS * WATCH_RETRY.probe_s)
+            own_s = dial_s if continues else limit_s
             self._probes[address] = asyncio.create_task(self._probe(address, own_s))
         async with asyncio.timeout(limit_s):
             while not self._probes[address].done():
@@ -204,7 +208,7 @@ async def _run(
     # Vary the order of the followers, so that the result does not depend on the next election.
     leader, *followers = endpoints.split(",")
     addresses = [leader, *(reversed(followers) if number % 2 else followers)]
-    await Watcher(addresses, tls, has_heartbeats=mode == "heartbeats").run(ready)
+    await Watcher(addresses, tls, mode).run(ready)
 
 
 if __name__ == "__main__":

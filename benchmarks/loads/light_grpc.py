@@ -11,6 +11,7 @@ from itertools import count
 from typing import Any
 
 from kvraft_client._config.connection import CHANNEL_OPTIONS
+from kvraft_client._policy.links import SLOW_CONNECT_S
 from kvraft_client._wire.rpc import Method
 from tests.support.net import raw_http2 as h2
 
@@ -45,14 +46,14 @@ class Call:
 
 
 class Connection(asyncio.Protocol):
-    def __init__(self, address: str, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, address: str, tls: ssl.SSLContext | None, *, is_slow: bool) -> None:
         self.is_ready = self.is_closed = False
         self._loop = asyncio.get_running_loop()
         self._transport: Any = None
         self._unsent, self._unread = h2.opening(), b""
         self._calls: dict[int, Call] = {}
         self._streams = count(1, 2)
-        self._timer = self._loop.call_later(CONNECT_S, self.close)
+        self._timer = self._loop.call_later(SLOW_CONNECT_S if is_slow else CONNECT_S, self.close)
         self._dial = self._loop.create_task(self._connect(address, tls))
 
     async def _connect(self, address: str, tls: ssl.SSLContext | None) -> None:

@@ -159,11 +159,11 @@ class Etcd:
 
 
 def repeat(operation: Callable[[], None], warm_s: float, seconds: float) -> dict[str, Any]:
-    """Return the latencies of the calls that succeeded within the measuring time, and the numbers
-    of all calls that succeeded, that gave up, and that gave up with an unknown outcome.
+    """Return the latencies of the calls that succeeded within the measuring time. Of all calls,
+    return the longest latency, and how many succeeded, gave up, and had an unknown outcome.
     """
     begun, took_ms = time.monotonic() + warm_s, []
-    succeeded = gave_up = unknown = 0
+    succeeded = gave_up = unknown = slowest_ms = 0
     while (sent := time.monotonic()) < begun + seconds:
         try:
             operation()
@@ -174,7 +174,9 @@ def repeat(operation: Callable[[], None], warm_s: float, seconds: float) -> dict
             succeeded += 1
             if begun <= (now := time.monotonic()) < begun + seconds:
                 took_ms.append((now - sent) * 1_000)
-    return {"took_ms": took_ms, "succeeded": succeeded, "gave_up": gave_up, "unknown": unknown}
+        slowest_ms = max(slowest_ms, round((time.monotonic() - sent) * 1_000))
+    counts = {"succeeded": succeeded, "gave_up": gave_up, "unknown": unknown}
+    return {"took_ms": took_ms, "slowest_ms": slowest_ms, **counts}
 
 
 def main(kind: str, endpoint: str) -> None:

@@ -25,7 +25,7 @@ from tests.support.net.certificate_files import certificates
 
 EVENTS_S = 60.0
 """An event that has not arrived after this time counts as missed."""
-EMULATIONS = {None: "heartbeats", "0.9": "heartbeats", "0.7": "pings"}
+EMULATIONS = {None: "links", "0.9": "heartbeats", "0.7": "pings"}
 """The releases whose watchers can be emulated, and how each finds a silent node."""
 CROWD, SECURED = "crowd without TLS", "crowd with TLS"
 

@@ -106,6 +106,7 @@ def _measure_case(name: str, trial: Trial) -> Iterator[Figure]:
     yield Figure(name, details[RATE], details)
     if case.is_hot:
         yield Figure(f"{name}: calls that gave up, %", 100 * gave_up / (gave_up + sum(successes)))
+        yield Figure(f"{name}: slowest call, ms", max(each["slowest_ms"] for each in reports))
     if case.is_hot and case.has_lock_option:
         yield Figure(f"{name}: share of the least served client", details[FAIRNESS])
 
