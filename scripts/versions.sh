@@ -39,6 +39,7 @@ tests/unit/cli/test_cli_users_text.py
 of_chaos="
 chaos/test_partition.py::test_every_node_is_probed_and_minorities_refuse
 tests/integration/testing_tools/test_plugin.py::test_each_documented_method_has_its_effect
+tests/integration/tooling/test_chaos_extra.py
 "
 # The environments that the manual names: gevent, APScheduler, Celery, OpenTelemetry, and the web frameworks and servers.
 web_servers=tests/frameworks/test_middleware_servers.py::test_a_request_is_handled_once_wherever_its_connection_is_cut

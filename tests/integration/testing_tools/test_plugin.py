@@ -134,7 +134,7 @@ def test_faults(kvraft_cluster):
 
 
 def test_each_documented_method_has_its_effect(run):
-    status, said = run(FAULTS)
+    status, said = run(FAULTS, python=(sys.executable, "-m", "pytest"))
 
     assert status == 0, said
 
