@@ -4,6 +4,7 @@ pytest imports this module in every run. Placing it in `kvraft_client` would loa
 """
 
 import os
+import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
@@ -34,6 +35,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     _set_collecting(early_config, on=True)
     early_config.add_cleanup(lambda: _set_collecting(early_config, on=False))
+
+
+@pytest.hookimpl(tryfirst=True)  # run before pytest-asyncio, which the extra `chaos` installs
+def pytest_configure(config: pytest.Config) -> None:
+    """Hide pytest-asyncio's request for a setting, if the tests have no configuration file."""
+    if config.inipath is None:
+        warnings.filterwarnings(
+            "ignore", ".*asyncio_default_fixture_loop_scope", DeprecationWarning
+        )
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
