@@ -12,7 +12,7 @@ from kvraft_chaos.cluster.local import ChaosCluster
 from kvraft_chaos.proxy.toxiproxy_client import ToxiproxyError, found_server
 from kvraft_client import AsyncClient
 from tests.harness.paths import ROOT
-from tests.support.chaos.leader_faults import endpoints_of, under_faults, undisturbed
+from tests.support.chaos.leader_faults import under_faults, undisturbed
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ class Recipes:
 
     def findings(self, audit):
         async def ask():
-            async with AsyncClient(endpoints_of(self.nodes)) as kv:
+            async with AsyncClient(self.nodes.endpoints) as kv:
                 return await audit(kv)
 
         return asyncio.run(ask())

@@ -9,7 +9,7 @@ from random import Random
 
 from kvraft_client import Client, OutcomeUnknown, TransactionConflict, Unavailable
 from tests.harness.dependencies import import_or_skip
-from tests.support.chaos.leader_faults import endpoints_of, under_faults
+from tests.support.chaos.leader_faults import under_faults
 from tests.support.manual.box_office import box_office
 
 import_or_skip("pydantic")
@@ -89,7 +89,7 @@ def test_the_service_keeps_its_seats_and_money(cluster, progress):
         await asyncio.wrap_future(pool.submit(sales.sell, worker, stop))
 
     # After a failure, closing the client ends the threads.
-    with ThreadPoolExecutor(WORKERS) as pool, Client(endpoints_of(cluster)) as kv:
+    with ThreadPoolExecutor(WORKERS) as pool, Client(cluster.endpoints) as kv:
         sales = Sales(kv, OFFICE)
         progress(asyncio.run(under_faults(cluster, work, WORKERS)))
         answers = Counter(sales.answers)

@@ -11,7 +11,7 @@ import pytest
 
 from kvraft_client import actions, operations
 from kvraft_client.idempotency import AsyncRuns, StillRunning, Unfinished, idempotent, this_run
-from tests.support.chaos.leader_faults import endpoints_of, until_answered, values
+from tests.support.chaos.leader_faults import until_answered, values
 
 WORKERS = 4
 AT_ONCE = 32
@@ -77,7 +77,7 @@ class Payments:
 @pytest.mark.timeout(300 + CALLS // 20)
 def test_killed_workers_and_leaders_repeat_nothing(recipes, tmp_path, progress):
     for part in range(CALLS // PART):
-        payments = Payments(endpoints_of(recipes.nodes), tmp_path, f"pay{part}", PART)
+        payments = Payments(recipes.nodes.endpoints, tmp_path, f"pay{part}", PART)
         assert recipes.audited(payments.work, payments.audit, workers=WORKERS) == []
         progress(f"{PART} calls, {payments.killed} workers killed, {payments.unknown} unknown")
         assert payments.killed >= WORKERS

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from kvraft_client import AsyncClient, OutcomeUnknown, Unavailable
-from tests.support.chaos.leader_faults import endpoints_of, logged_leaders
+from tests.support.chaos.leader_faults import logged_leaders
 
 pytestmark = [pytest.mark.long, pytest.mark.exclusive]
 
@@ -60,7 +60,7 @@ async def come_back(cluster, progress):
     beginning, outage, over = asyncio.Semaphore(AT_ONCE), asyncio.Event(), asyncio.Event()
     async with asyncio.timeout(WITHIN_S), asyncio.TaskGroup() as group:
         for client in clients:
-            group.create_task(client.run(endpoints_of(cluster), beginning, outage, over))
+            group.create_task(client.run(cluster.endpoints, beginning, outage, over))
         for client in clients:
             await client.holds.wait()
         progress(f"{CLIENTS} clients hold a lock and watch a key; killing all nodes")

@@ -25,7 +25,7 @@ from celery import Celery
 from kvraft_client._records.run_records import MARKER_PREFIX, names_of
 from kvraft_client.apscheduler import OnceExecutor
 from kvraft_client.idempotency import AsyncRuns, this_run
-from tests.support.chaos.leader_faults import endpoints_of, under_faults
+from tests.support.chaos.leader_faults import under_faults
 
 pytestmark = pytest.mark.long
 
@@ -57,7 +57,7 @@ class Hosts:
         while not stop.is_set():
             process = await asyncio.create_subprocess_exec(
                 sys.executable, __file__, self._program.__name__, str(self._folder),
-                env=os.environ | {"KVRAFT_ENDPOINTS": endpoints_of(self._nodes)},
+                env=os.environ | {"KVRAFT_ENDPOINTS": self._nodes.endpoints},
                 start_new_session=True,
             )  # fmt: skip
             try:

@@ -67,9 +67,7 @@ def disk_file(directory: Path) -> Path:
 
 
 def clock_file(directory: Path) -> Path:
-    """Return the path of the control file that holds a node's clock offset in
-    libfaketime's format.
-    """
+    """Return the control file that holds a node's clock offset in libfaketime's format."""
     return directory.with_suffix(".clock")
 
 
@@ -212,9 +210,7 @@ def _inherited_variables() -> dict[str, str]:
 
 
 class ChaosCluster(ObservedCluster):
-    """A local cluster that starts when its `with` block is entered and stops
-    when the block exits.
-    """
+    """A local cluster that runs for the duration of its `with` block."""
 
     def __init__(
         self,
@@ -350,6 +346,11 @@ class ChaosCluster(ObservedCluster):
         assert process is not None
         process.wait(STOP_SECONDS)
         self.nodes[name].process = None
+
+    def kill_all(self) -> None:
+        """Kill the running nodes, which is faster than a clean shutdown."""
+        for name in filter(self.running, self.names):
+            self.kill(name)
 
     def pause(self, name: str) -> None:
         """Suspend a node with SIGSTOP. Its connections stay open, but it does not respond."""

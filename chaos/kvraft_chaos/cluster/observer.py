@@ -188,18 +188,14 @@ minimum fault duration, so the request does not outlast its fault.
 
 
 class ClusterError(Exception):
-    """A node exited unexpectedly or is in an unexpected state. The message may quote its log
-    file.
-    """
+    """A node has exited or is in an unexpected state. The message may quote its log."""
 
 
 class ObservedCluster(Target):
     """Base class of clusters that consist of real node processes, as opposed to simulated nodes."""
 
     operated_at: str | None = None
-    """The node addresses if the cluster was started by someone else, or None for a local
-    cluster.
-    """
+    """The node addresses of an external cluster, or None for a local cluster."""
     on_poll: OnPoll | None = None
     """The cluster's own callback for a run's status polls, if it needs them."""
 
@@ -212,6 +208,11 @@ class ObservedCluster(Target):
     @abstractmethod
     def endpoint(self, name: str) -> str:
         """Return the proxied address at which clients reach the node."""
+
+    @property
+    def endpoints(self) -> str:
+        """The proxied addresses of all nodes, separated by commas."""
+        return ",".join(self.endpoint(name) for name in self.names)
 
     def grpc_endpoint(self, name: str) -> str:
         """Return the address for gRPC calls to a node.

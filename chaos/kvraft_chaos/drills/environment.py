@@ -7,6 +7,7 @@ import socketserver
 import subprocess
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -47,19 +48,14 @@ class Environment:
         """The Toxiproxy controller for the cluster's links. It is not thread-safe."""
         return self.cluster.proxies
 
-    @property
-    def endpoints(self) -> str:
-        """The addresses at which clients reach the nodes."""
-        return ",".join(self.cluster.endpoint(name) for name in self.cluster.names)
-
     def client(self, *, timeout: float = 5.0) -> Client:
         """Create a client that connects to all nodes, as an application would."""
-        return Client(self.endpoints, timeout=timeout, token="")
+        return Client(self.cluster.endpoints, timeout=timeout, token="")
 
     def leader(self) -> str:
         """Wait for a leader and return its name."""
         self.cluster.wait_ready()
-        return self._elected(self.cluster.names, "a leader")[0]
+        return self.cluster.wait_for_leader(within_s=ELECTION_SECONDS)
 
     @contextlib.contextmanager
     def replies_lost(self, first: str) -> Iterator[None]:
@@ -95,21 +91,9 @@ class Environment:
             yield
 
     def elected_without(self, name: str) -> tuple[str, float]:
-        """Wait until a node other than `name` is leader. Return that node and the seconds
-        waited.
-        """
-        others = [each for each in self.cluster.names if each != name]
-        return self._elected(others, f"a leader other than {name}")
-
-    def _elected(self, among: Sequence[str], what: str) -> tuple[str, float]:
-        leaders: list[str | None] = []
-
-        def leads() -> bool:
-            leaders.append(self.cluster.leader(among))
-            return leaders[-1] is not None
-
-        took = self.cluster.wait(leads, ELECTION_SECONDS, what)
-        return str(leaders[-1]), took
+        """Wait until another node is the leader. Return that node and the seconds waited."""
+        begun, others = time.monotonic(), [each for each in self.cluster.names if each != name]
+        return self.cluster.wait_for_leader(others, ELECTION_SECONDS), time.monotonic() - begun
 
     @contextlib.contextmanager
     def latency(self, latency_ms: int) -> Iterator[None]:
@@ -155,9 +139,7 @@ class Environment:
         with self._lock:
             self._is_over = True
         self.end_children()
-        for name, node in self.cluster.nodes.items():
-            if node.running:
-                self.cluster.kill(name)
+        self.cluster.kill_all()
 
     def _client_links(self) -> list[str]:
         return [self.cluster.link(client_link(name)) for name in self.cluster.names]

@@ -116,7 +116,8 @@ class _Worker:
     """Controls the child process that acts as worker 1."""
 
     def __init__(self, environment: Environment) -> None:
-        command = [sys.executable, "-P", "-m", "kvraft_chaos.drills.worker", environment.endpoints]
+        endpoints = environment.cluster.endpoints
+        command = [sys.executable, "-P", "-m", "kvraft_chaos.drills.worker", endpoints]
         self._process = environment.start(command)
 
     def take_lock(self) -> int:

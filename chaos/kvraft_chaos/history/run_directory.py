@@ -25,9 +25,7 @@ class RunError(Exception):
 
 
 class Injection(StrEnum):
-    """Whether a planned fault was injected, was skipped or failed, as recorded in
-    `faults.jsonl`.
-    """
+    """The result of a planned fault, as recorded in `faults.jsonl`."""
 
     INJECTED = "injected"
     SKIPPED = "skipped"

@@ -219,9 +219,7 @@ class Fault(ABC):
         return node
 
     def tick(self, cluster: Target, number: int) -> None:  # noqa: B027 - most faults are not periodic
-        """Perform the next step of a periodic fault. `number` is the step's number, starting at
-        1.
-        """
+        """Perform the next step of a periodic fault. The steps are numbered from 1."""
 
     def confirm(self) -> None:  # noqa: B027 - most faults know their result at once
         """Before the heal, raise an error as `inject` does if the fault has had no effect."""
@@ -243,9 +241,7 @@ Arguments = ParamSpec("Arguments")
 Stream = Literal["upstream", "downstream"]
 
 _NUMBERS = count(1)
-"""Gives each fault a unique number, so that overlapping faults name their Toxiproxy toxics
-differently.
-"""
+"""Numbers the faults, so that overlapping faults give their toxics different names."""
 
 
 class ReversibleFault(Fault):
@@ -281,9 +277,7 @@ class ReversibleFault(Fault):
         *,
         label: str = "",
     ) -> None:
-        """Add a Toxiproxy toxic to a link. `label` distinguishes several toxics of the same
-        fault.
-        """
+        """Add a Toxiproxy toxic to a link. `label` distinguishes the toxics of one fault."""
         proxy, toxic = cluster.link(link), self._toxic(label, stream)
         self.undo(_take_off, cluster.proxies, proxy, toxic)
         cluster.proxies.add_toxic(proxy, kind, stream, attributes, toxic=toxic)

@@ -300,9 +300,7 @@ class SwizzleClog(ReversibleFault):
     costs = Cost.MAJORITY
     tick_ms: ClassVar[int | None] = 400
     shortest_ms = 3_000
-    """Minimum duration of the fault, which is long enough to disconnect and reconnect every
-    node.
-    """
+    """This minimum is long enough to disconnect and reconnect every node."""
 
     def __init__(self) -> None:
         super().__init__()

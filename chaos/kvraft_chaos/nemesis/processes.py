@@ -87,9 +87,7 @@ class RestartStorm(_Stopping):
     sentence = "kill -9 of one node after another, each restarted at once"
     costs = Cost.MAJORITY
     tick_ms: ClassVar[int | None] = 700
-    """Interval between kills.
-    It is about a node's startup time, so some nodes die while starting.
-    """
+    """Interval between kills. It is about a node's startup time, so some nodes die starting."""
     shortest_ms = 2_500
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
@@ -112,9 +110,7 @@ class RestartStorm(_Stopping):
 
 
 LONGEST_PAUSE_SECONDS = 60.0
-"""Maximum time for which a client's event loop stays paused, so that a failed run can still
-exit.
-"""
+"""Maximum pause of a client's event loop, so that a failed run can still exit."""
 
 
 class LoopClient:
@@ -248,9 +244,7 @@ class FullDisk(_Stopping):
         return f"{node}: {disk.fill()}"
 
     def _make_room(self, cluster: Target, node: str, disk: NodeDisk) -> None:
-        """Free the disk space. If the node is still running, kill it to lift its file size
-        limit.
-        """
+        """Free the disk space. Kill a node that still runs, to lift its file size limit."""
         if cluster.holds.release(f"full {node}", self):
             disk.free()
             if cluster.running(node):

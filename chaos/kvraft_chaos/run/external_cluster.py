@@ -110,9 +110,7 @@ class Commands:
             raise ClusterError(f"{program}: exit status {done.returncode}: {said[0]}")
 
     def _filled(self, action: str, values: Mapping[str, str]) -> list[str]:
-        """Fill in the command's placeholders word by word, so that a value stays a single
-        argument.
-        """
+        """Fill in the placeholders word by word, so that a value stays a single argument."""
         try:
             return [_Fill().vformat(word, (), values) for word in self._words[action]]
         except (KeyError, IndexError, ValueError) as error:

@@ -33,6 +33,7 @@ from kvraft_chaos.nemesis.fault import (
 from kvraft_chaos.nemesis.plan import HealError, Plan, Step, execute_plan
 from kvraft_chaos.proxy.call_proxy import CallFaults, CallProxy
 from kvraft_chaos.proxy.toxiproxy_client import Proxies, ProxySpec, ToxiproxyError, found_server
+from kvraft_chaos.run.event_loops import Loops
 
 # -- The proxy: one local port for each node of an existing cluster
 
@@ -52,11 +53,6 @@ class FaultProxy(ObservedCluster):
         self.proxies: Links = proxies
         self.addresses = addresses
         self._listening: dict[str, str] = {}
-
-    @property
-    def endpoints(self) -> str:
-        """The proxy addresses that the application should use, separated by commas."""
-        return ",".join(self.endpoint(name) for name in self.names)
 
     def link(self, name: str) -> str:
         return f"front-{os.getpid()}-{name}"
@@ -150,29 +146,19 @@ def _call_proxies(
 
     Yields the proxy addresses. The proxies run on their own event loop.
     """
-    loop = asyncio.new_event_loop()
-    thread = threading.Thread(target=loop.run_forever, name="call-proxies", daemon=True)
-    thread.start()
-    proxies = {
-        name: CallProxy(where, faults, f"{seed} {name}") for name, where in addresses.items()
-    }
+    stack, endpoints = contextlib.AsyncExitStack(), {}
 
-    async def enter() -> None:
-        for proxy in proxies.values():
-            await proxy.__aenter__()
+    async def start() -> None:
+        for name, where in addresses.items():
+            proxy = await stack.enter_async_context(CallProxy(where, faults, f"{seed} {name}"))
+            endpoints[name] = proxy.endpoint
 
-    async def leave() -> None:
-        for proxy in proxies.values():
-            await proxy.__aexit__(None, None, None)
-
-    asyncio.run_coroutine_threadsafe(enter(), loop).result()
-    try:
-        yield {name: proxy.endpoint for name, proxy in proxies.items()}
-    finally:
-        asyncio.run_coroutine_threadsafe(leave(), loop).result()
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
-        loop.close()
+    with contextlib.closing(Loops(own=False)) as loops:
+        try:
+            asyncio.run_coroutine_threadsafe(start(), loops.get()).result()
+            yield endpoints
+        finally:
+            asyncio.run_coroutine_threadsafe(stack.aclose(), loops.get()).result()
 
 
 # -- Faults that are possible with client links only
@@ -180,9 +166,7 @@ def _call_proxies(
 
 CLIENTS = Choice(("clients",))
 EVERY_MS = 2_000
-"""Average interval between faults. Faults last 1 to 5 s, so they sometimes overlap and sometimes
-leave gaps.
-"""
+"""Average interval between faults. Faults last 1 to 5 s, so they both overlap and leave gaps."""
 
 
 def to_clients(fault: type[Fault]) -> type[Fault]:
@@ -280,9 +264,7 @@ class CommandError(Exception):
 
 
 class ManualFaults:
-    """Starts and heals faults as the user types commands. Each fault gets a number for healing
-    it.
-    """
+    """Starts and heals faults as the user types commands, which refer to faults by number."""
 
     def __init__(self, front: FaultProxy, say: Callable[[str], None]) -> None:
         self._front, self._say = front, say

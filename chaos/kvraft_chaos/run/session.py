@@ -143,9 +143,7 @@ def _play(
 
 @contextmanager
 def _cluster(plan: Plan, server: Proxies, directory: RunDirectory) -> Iterator[ChaosCluster]:
-    """Start a cluster in a temporary directory. When the run ends, keep only the nodes' log
-    files.
-    """
+    """Start a cluster in a temporary directory, and keep only the nodes' logs afterwards."""
     negative = NEGATIVES[plan.negative] if plan.negative else None
     with tempfile.TemporaryDirectory(prefix="kvraft-chaos-") as folder:
         cluster = ChaosCluster(
@@ -161,10 +159,7 @@ def _cluster(plan: Plan, server: Proxies, directory: RunDirectory) -> Iterator[C
         try:
             with cluster:
                 yield cluster
-                # Kill the nodes, because their data is deleted and a clean shutdown is slower.
-                for node in cluster.nodes.values():
-                    if node.running:
-                        cluster.kill(node.name)
+                cluster.kill_all()
         finally:
             _keep_logs(cluster, directory)
 

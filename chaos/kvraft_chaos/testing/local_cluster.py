@@ -89,9 +89,7 @@ class LocalCluster:
         with ExitStack() as stack:
             proxies = stack.enter_context(embedded_server(seed=os.getpid()))
             self._started = stack.enter_context(ChaosCluster(self.folder, proxies))
-            # Kill the nodes, because the test no longer needs their data and a clean shutdown is
-            # slower.
-            stack.callback(self._kill_all)
+            stack.callback(self._started.kill_all)
             self._stack = stack.pop_all()
         return self
 
@@ -104,11 +102,6 @@ class LocalCluster:
             raise ClusterError("not started: use `with LocalCluster(folder) as cluster:`")
         return self._started
 
-    def _kill_all(self) -> None:
-        for name in self.names:
-            if self._nodes.running(name):
-                self._nodes.kill(name)
-
     @property
     def names(self) -> tuple[str, ...]:
         """The names of the nodes."""
@@ -117,7 +110,7 @@ class LocalCluster:
     @property
     def endpoints(self) -> str:
         """The proxied addresses of all nodes, for `Client`, `AsyncClient` or `KVRAFT_ENDPOINTS`."""
-        return ",".join(self.endpoint(name) for name in self.names)
+        return self._nodes.endpoints
 
     def endpoint(self, name: str) -> str:
         """Return the proxied address of one node, for a client that must use only that node.

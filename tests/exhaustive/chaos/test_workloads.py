@@ -12,7 +12,6 @@ from kvraft_chaos.workloads.keys import Append, Bank, Mix, Register, UniqueSet
 from kvraft_chaos.workloads.script import Answer, Call
 from tests.support.chaos.sequential_store import (
     ConcurrentClients,
-    Past,
     SequentialStore,
     history_of,
 )
@@ -50,7 +49,7 @@ class Stale(Wrong):
     def wrong(self, call):
         if call.f not in {"get", "list"} or call.argument:
             return self.right(call)
-        past = Past(self.log, max(1, self.revision - 40))
+        past = self.at(max(1, self.revision - 40))
         _, result = ask(past, call.f, call.key, None, self.revision)
         result.pop("revision", None)
         return Answer("ok", result)
@@ -143,9 +142,7 @@ def test_the_register_detects_each_conditional_write_that_loses_a_race(form):
 
         def perform(self, call):
             if call.f == "cas" and call.argument["form"] == list(form):
-                writes, _ = ask(
-                    Past(self.log, self.revision - 1), "cas", call.key, call.argument, 0
-                )
+                writes, _ = ask(self.at(self.revision - 1), "cas", call.key, call.argument, 0)
                 if writes:
                     call = Call("cas", call.key, {**call.argument, "expect": {}})
             return super().perform(call)

@@ -40,17 +40,16 @@ async def under_faults(cluster: ChaosCluster, work: Work, workers: int) -> str:
     The crashed node is still restarting when this function returns. If a worker fails, this
     function raises the worker's error.
     """
-    endpoints = endpoints_of(cluster)
     stop = asyncio.Event()
 
     async def with_its_own(number: int) -> None:
-        async with AsyncClient(endpoints, token="") as client:
+        async with AsyncClient(cluster.endpoints, token="") as client:
             await work(client, number, stop)
 
     async with asyncio.TaskGroup() as group:
         for number in range(workers):
             group.create_task(with_its_own(number))
-        faults = await _strike(cluster)
+        faults = await _inject(cluster)
         stop.set()
     return faults
 
@@ -58,7 +57,7 @@ async def under_faults(cluster: ChaosCluster, work: Work, workers: int) -> str:
 async def undisturbed(cluster: ChaosCluster, work: Naive, workers: int) -> None:
     """Run workers that use no concurrency control, to show that they race even without faults."""
     barrier = asyncio.Barrier(workers)
-    async with AsyncClient(endpoints_of(cluster), token="") as client:
+    async with AsyncClient(cluster.endpoints, token="") as client:
         await asyncio.gather(*(work(client, each, barrier) for each in range(workers)))
 
 
@@ -68,18 +67,13 @@ async def values(client: AsyncClient, prefix: str) -> dict[str, str]:
     return {each.key.decode().removeprefix(prefix): each.value.decode() async for each in entries}
 
 
-def endpoints_of(cluster: ChaosCluster) -> str:
-    """Return the proxied addresses of all nodes, separated by commas."""
-    return ",".join(cluster.endpoint(name) for name in cluster.names)
-
-
 def logged_leaders(cluster: ChaosCluster) -> list[LeaderFact]:
     """Return each term's leader from the logs, which also show leaders that polling missed."""
     logs = {name: node.log.read_text(errors="replace") for name, node in cluster.nodes.items()}
     return [fact for name, log in logs.items() for fact in facts_in_log(name, log.splitlines())]
 
 
-async def _strike(cluster: ChaosCluster) -> str:
+async def _inject(cluster: ChaosCluster) -> str:
     """Partition the leader, heal the partition, then kill the current leader and restart it.
 
     The function does not wait until the restarted node is ready.

@@ -33,7 +33,7 @@ class SequentialStore:
             rows = [list(row) for row in self.log if row[1].startswith(call.key)]
             return Answer("ok", rows)
         asked_at = (call.argument or {}).get("revision") if call.f == "list" else None
-        view = self if asked_at is None else Past(self.log, asked_at)
+        view = self if asked_at is None else self.at(asked_at)
         try:
             writes, _ = ask(view, call.f, call.key, call.argument, self.revision + 1)
         except Refused as why:
@@ -46,28 +46,24 @@ class SequentialStore:
             self._commit(writes)
         return Answer("ok", result)
 
+    def at(self, revision):
+        """Return the store as it was at an older revision."""
+        past = SequentialStore()
+        for at, key, value in self.log:
+            if at <= revision:
+                past.store(at, key, value)
+        return past
+
     def _commit(self, writes):
         self.revision += 1
         for key, value in writes.items():
-            self.log.append((self.revision, key, value))
-            self.entries.pop(key, None)
-            if value is not None:
-                self.entries[key] = (value, self.revision)
+            self.store(self.revision, key, value)
 
-
-class Past:
-    """The store at an older revision."""
-
-    def __init__(self, log, revision):
-        self.entries = {}
-        for at, key, value in log:
-            if at <= revision:
-                self.entries.pop(key, None)
-                if value is not None:
-                    self.entries[key] = (value, at)
-
-    get = SequentialStore.get
-    keys = SequentialStore.keys
+    def store(self, revision, key, value):
+        self.log.append((revision, key, value))
+        self.entries.pop(key, None)
+        if value is not None:
+            self.entries[key] = (value, revision)
 
 
 class Client:

@@ -4,47 +4,34 @@ import pytest
 
 from kvraft_chaos.checkers.effects import check_appends, check_set
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history.events import HistoryError, Recorder
+from kvraft_chaos.history.events import HistoryError
+from tests.support.chaos.history_builder import HistoryBuilder
 
 
-class HistoryBuilder:
-    def __init__(self):
-        self.recorder = Recorder()
-
-    def ask(self, f, key, argument=None):
-        process = self.recorder.process()
-        self.recorder.record(process, "invoke", f, key=key, value=argument)
-        return process, f, key
-
-    def end(self, call, kind, value=None):
-        process, f, key = call
-        self.recorder.record(process, kind, f, key=key, value=value)
-
+class Effects(HistoryBuilder):
     def append(self, word, kind="ok", value=None):
-        value = {} if value is None else {"value": value}
-        self.end(self.ask("update", "a/1", {"append": f"{word};"}), kind, value)
+        result = {} if value is None else {"value": value}
+        self.end(self.send("update", "a/1", append=f"{word};"), kind, result)
 
     def read(self, value):
-        self.end(self.ask("get", "a/1"), "ok", {"value": value})
+        self.ok({"value": value}, "get", "a/1")
 
     def add(self, element, kind="ok", *, succeeded=True):
-        argument = {"value": "x", "expect": {"absent": True}}
-        call = self.ask("cas", f"s/0/{element}", argument)
+        call = self.send("cas", f"s/0/{element}", value="x", expect={"absent": True})
         self.end(call, kind, {"succeeded": succeeded} if kind == "ok" else None)
 
     def list(self, *elements, prefix="s/0/"):
-        entries = [[f"s/0/{element}", "x", 5] for element in elements]
-        self.end(self.ask("list", prefix), "ok", {"entries": entries})
+        self.ok({"entries": [[f"s/0/{element}", "x", 5] for element in elements]}, "list", prefix)
 
     def appends(self):
-        return check_appends(self.recorder.events)
+        return check_appends(self.events)
 
     def set(self):
-        return check_set(self.recorder.events)
+        return check_set(self.events)
 
 
 def test_appends_in_order_are_valid():
-    history = HistoryBuilder()
+    history = Effects()
     history.read(None)
     history.append("1", value="1;")
     history.append("2", "info")
@@ -58,10 +45,10 @@ def test_appends_in_order_are_valid():
 
 
 def test_a_list_without_appends_reads_as_empty_in_every_form():
-    history = HistoryBuilder()
+    history = Effects()
     history.read(None)
     history.list()
-    history.end(history.ask("list", "a/"), "ok", {"entries": []})
+    history.end(history.send("list", "a/"), "ok", {"entries": []})
     assert history.appends().verdict is Verdict.VALID
 
 
@@ -77,7 +64,7 @@ def test_a_list_without_appends_reads_as_empty_in_every_form():
     ],
 )
 def test_a_wrong_list_is_invalid(value, words):
-    history = HistoryBuilder()
+    history = Effects()
     history.append("1")
     history.append("2")
     history.append("3", "fail")
@@ -90,7 +77,7 @@ def test_a_wrong_list_is_invalid(value, words):
 
 
 def test_a_word_read_before_its_append_was_sent_is_invalid():
-    history = HistoryBuilder()
+    history = Effects()
     history.read("1;")
     history.append("1")
     history.read("1;")
@@ -100,7 +87,7 @@ def test_a_word_read_before_its_append_was_sent_is_invalid():
 @pytest.mark.parametrize("later", ["2;", "", "2;1;"])
 def test_a_word_that_was_read_once_must_stay_in_its_place(later):
     """Both appends are unknown; the first read settles them."""
-    history = HistoryBuilder()
+    history = Effects()
     history.append("1", "info")
     history.append("2", "info")
     history.read("1;2;")
@@ -111,8 +98,8 @@ def test_a_word_that_was_read_once_must_stay_in_its_place(later):
 
 
 def test_a_read_may_miss_concurrent_appends():
-    history = HistoryBuilder()
-    slow = history.ask("get", "a/1")
+    history = Effects()
+    slow = history.send("get", "a/1")
     history.append("1")
     history.end(slow, "ok", {"value": None})
     history.read("1;")
@@ -120,13 +107,13 @@ def test_a_read_may_miss_concurrent_appends():
 
 
 def test_words_that_were_never_read_are_unknown():
-    history = HistoryBuilder()
+    history = Effects()
     history.append("1")
     assert history.appends().verdict is Verdict.UNKNOWN
 
 
 def test_a_set_with_all_acknowledged_elements_is_valid():
-    history = HistoryBuilder()
+    history = Effects()
     history.add(1)
     history.list(1)
     history.add(2, "info")
@@ -152,7 +139,7 @@ def test_a_set_with_all_acknowledged_elements_is_valid():
     ],
 )
 def test_a_wrong_set_is_invalid(elements, words, prefix):
-    history = HistoryBuilder()
+    history = Effects()
     history.add(1)
     history.add(3, "fail")
     history.add(4, succeeded=False)
@@ -164,7 +151,7 @@ def test_a_wrong_set_is_invalid(elements, words, prefix):
 
 
 def test_an_element_that_was_read_once_must_stay():
-    history = HistoryBuilder()
+    history = Effects()
     history.add(2, "info")
     history.list(2)
     history.list()
@@ -174,7 +161,7 @@ def test_an_element_that_was_read_once_must_stay():
 
 
 def test_an_element_that_is_added_twice_is_refused():
-    history = HistoryBuilder()
+    history = Effects()
     history.add(1)
     history.add(1)
     with pytest.raises(HistoryError, match="events 0 and 2 add the same element"):
