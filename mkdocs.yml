@@ -86,6 +86,7 @@ nav:
           - reference/metrics.md
           - reference/diagnostics.md
           - reference/node-behavior.md
+          - reference/recovery-details.md
           - reference/access-control.md
           - reference/helm-chart.md
           - reference/etcd-compatibility.md
