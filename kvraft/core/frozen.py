@@ -281,8 +281,8 @@ class FrozenState:
         yield SECTION_HEADER.size + I64.size + len(self._keys) * KEY.size + self.state_bytes
         yield from map(len, self._pieces(keys=()))
 
-    def blocks(self, *, drain: bool = False) -> Iterator[bytes]:
-        """Yield the encoded state in small blocks that take about 1 ms of work each.
+    def blocks(self, *, drain: bool = False, size: int = SNAPSHOT_BLOCK_BYTES) -> Iterator[bytes]:
+        """Yield the encoded state in blocks of at most `size` bytes and about 1 ms of work each.
 
         Log entries may be applied between blocks. A block can be empty, because keys created after
         the snapshot began are skipped. An empty block does not mark the end.
@@ -290,8 +290,8 @@ class FrozenState:
         With `drain`, the view holds less memory, but cannot be read again.
         """
         for piece in self._pieces(self._key_pieces(drain=drain), drain=drain):
-            for start in range(0, len(piece) or 1, SNAPSHOT_BLOCK_BYTES):
-                yield piece[start : start + SNAPSHOT_BLOCK_BYTES]
+            for start in range(0, len(piece) or 1, size):
+                yield piece[start : start + size]
 
     def _pieces(self, keys: Iterable[bytes], *, drain: bool = False) -> Iterator[bytes]:
         return chain(

@@ -22,7 +22,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.datadir.open_disk import OpenDisk
 from kvraft.node.event_loop import LoopLoad
 from kvraft.node.iteration import LoopIteration
-from kvraft.node.memory import allowed_bytes, resident_bytes, return_gaps
+from kvraft.node.memory import ALLOCATOR, allowed_bytes, resident_bytes, return_gaps
 from kvraft.problems import Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.replica import Replica
@@ -245,6 +245,9 @@ class Driver:
         self._load.sample(self.now())
         self._watch_snapshot()
         self._housekeeping.check()
+        amounts = self.replica.store.amounts()
+        ALLOCATOR.stored_bytes = amounts.state_bytes + amounts.history_bytes
+        ALLOCATOR.adapt(self.memory_used(), self._housekeeping.memory_limit)
         self._freeze_state()
         slowest = self._writer.take_slowest_ms()
         if slowest >= SLOW_FSYNC_MS:

@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
 from kvraft import platforms
+from kvraft.replica.limits import is_memory_ample
 
 OTHERS_SHARE = 8
 """One eighth of the machine's memory is reserved for the kernel and other programs."""
@@ -35,15 +36,24 @@ value above asyncio's 256 KiB read buffer, or each network read costs three more
 """
 TRIM_BYTES = 4 << 20
 """The allocator shrinks the heap only when this much memory is free at its end."""
+AMPLE_FACTOR = 8
+"""Both sizes are this much larger while memory is ample. Otherwise, each copy of a large value, log
+entry or response costs a page fault for every 4 KiB.
+"""
+GROWTH_SHARE, LIMIT_SHARE = 8, 32
+"""The heap's gaps are returned when memory use has changed by 1/8, or by 1/32 of the limit."""
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # parameter numbers of mallopt(3)
 
 
-def return_what_is_free() -> None:
-    """Make the allocator return freed memory to the OS promptly. Call this early at startup."""
+def return_what_is_free(factor: int = 1) -> None:
+    """Make the allocator return freed memory to the OS promptly. Call this early at startup.
+
+    A larger `factor` lets the allocator keep larger buffers for reuse.
+    """
     with suppress(OSError, AttributeError):  # only glibc has mallopt
         adjust = ctypes.CDLL(None).mallopt
-        adjust(_MMAP_THRESHOLD, MMAP_BYTES)
-        adjust(_TRIM_THRESHOLD, TRIM_BYTES)
+        adjust(_MMAP_THRESHOLD, MMAP_BYTES * factor)
+        adjust(_TRIM_THRESHOLD, TRIM_BYTES * factor)
 
 
 def return_gaps() -> None:
@@ -54,6 +64,40 @@ def return_gaps() -> None:
     """
     with suppress(OSError, AttributeError):
         ctypes.CDLL(None).malloc_trim(0)
+
+
+class Allocator:
+    """Lets the allocator reuse large buffers while memory is ample.
+
+    Large values then live in the heap, and leave gaps when they are deleted. Python's small objects
+    cannot fill these gaps, so the gaps are returned whenever the node grows or the store shrinks.
+    """
+
+    def __init__(self) -> None:
+        self.stored_bytes = 0
+        """The size of the store's keys and history, which the node keeps up to date."""
+        self._is_ample = self._has_been_ample = False
+        self._least_used = self._most_stored = 0  # since the gaps were last returned
+
+    def adapt(self, used: int, limit: int) -> None:
+        """Follow the use and the limit of memory. Call this at least once a second."""
+        if is_memory_ample(used, limit) != self._is_ample:
+            self._is_ample = not self._is_ample
+            return_what_is_free(AMPLE_FACTOR if self._is_ample else 1)
+        if not self._has_been_ample:
+            self._has_been_ample, self._least_used = self._is_ample, used
+            return
+        self._least_used = min(self._least_used, used)
+        self._most_stored = max(self._most_stored, self.stored_bytes)
+        # A step below the size of the kept buffers would return them again and again.
+        step = min(max(used // GROWTH_SHARE, TRIM_BYTES * AMPLE_FACTOR), limit // LIMIT_SHARE)
+        if limit and max(used - self._least_used, self._most_stored - self.stored_bytes) > step:
+            return_gaps()
+            self._least_used, self._most_stored = resident_bytes(), self.stored_bytes
+
+
+ALLOCATOR = Allocator()
+"""The allocator of this process. `MemoryWatchdog` adapts it until the node has loaded its data."""
 
 
 def allowed_bytes(root: Path = Path("/")) -> int:
@@ -110,6 +154,7 @@ class MemoryWatchdog:
         while not self._over.wait(POLL_S):
             if (used := resident_bytes()) > allowed // 2:  # reading the limit takes a millisecond
                 allowed = allowed_bytes()
+            ALLOCATOR.adapt(used, allowed)
             if allowed and used > allowed - allowed // LAST_SHARE:
                 self._end(too_large(allowed))
 

@@ -52,6 +52,7 @@ class Housekeeping:
         self._watch_access()
         self._replica.resources.help_lagging_followers(self.memory_limit)
         self._replica.resources.free_deleted(self.memory_limit)
+        self._replica.resources.pace_snapshots(self._host.memory_used(), self.memory_limit)
 
     def _watch_disk(self) -> None:
         replica = self._replica

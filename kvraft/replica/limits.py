@@ -143,6 +143,14 @@ class ReplicaLimits:
     instead if it is larger. Snapshots bound memory use and restart time, and this rule bounds write
     amplification.
     """
+    snapshot_postponed_bytes: int = 64 << 20
+    """Log growth up to which large writes postpone a due snapshot, while memory and disk space are
+    ample. The log stays smaller than the snapshot, and other writes postpone nothing.
+    """
+    large_write_bytes: int = 64 << 10
+    """Mean size of a log entry's writes from which the entry can postpone a snapshot. Such an entry
+    replays much faster than the same amount of small writes.
+    """
     snapshot_turn_ms: int = 250
     """Delay of a due snapshot for each member with an earlier name, so that the first member's
     announcement reaches the others before they begin.
@@ -277,6 +285,15 @@ replaced recently, so the history holds many of them anyway.
 """
 SNAPSHOT_DELAY_SHARE = 4
 """A due snapshot waits for its turn until the log has grown by 1/4 of `snapshot_due_bytes`."""
+AMPLE_SPARE_BYTES = 256 << 20
+"""Memory is ample while a node leaves half of its limit unused, and at least this much. The node
+checks that once a second, and cannot grow by this much in between.
+"""
+
+
+def is_memory_ample(used: int, allowed: int) -> bool:
+    """Return whether a node may trade memory for speed. Either size is 0 if it is unknown."""
+    return used > 0 and allowed - used >= max(used, AMPLE_SPARE_BYTES)
 
 
 def snapshot_due_bytes(limits: ReplicaLimits, state_bytes: int, history_bytes: int) -> int:

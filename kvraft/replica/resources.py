@@ -9,6 +9,7 @@ from kvraft.replica.cluster.disk_space import DiskSpace, Level
 from kvraft.replica.cluster.reports import Reports
 from kvraft.replica.large_commands import LargeCommands
 from kvraft.replica.leader_state import LeaderView
+from kvraft.replica.limits import is_memory_ample
 from kvraft.replica.snapshots import Snapshotter
 from kvraft.replica.streams.watches import WatchHub
 from kvraft.replica.view_budget import ViewBudget
@@ -58,6 +59,11 @@ class Resources:
         disk.update(self._node.store, self._batcher.queue_bytes)
         if disk.level is not before and max(disk.level, before) >= Level.LOW:
             self._reports.amend(self._problems(), disk.free_bytes)
+
+    def pace_snapshots(self, memory_used: int, memory_limit: int) -> None:
+        """Let large writes postpone snapshots only while memory and disk space are ample."""
+        is_ample = is_memory_ample(memory_used, memory_limit) and not self._disk.is_near_limit
+        self._snapshotter.allow_long_log(is_allowed=is_ample)
 
     def help_lagging_followers(self, memory_limit: int) -> None:
         """Update the log retention and the write throttle for lagging followers."""

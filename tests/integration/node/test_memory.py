@@ -161,6 +161,60 @@ print(full - free >> 20, free - memory.resident_bytes() >> 20)
     assert before < 5 < 40 < after
 
 
+def printed_with_allocator(program):
+    """Run a program that can adapt the allocator of its process, and return what it prints."""
+    start = """
+import resource
+from kvraft.node import memory
+MIB = 1 << 20
+memory.return_what_is_free()
+
+def adapt(limit, stored):
+    memory.ALLOCATOR.stored_bytes = stored
+    memory.ALLOCATOR.adapt(memory.resident_bytes(), limit)
+"""
+    run = subprocess.run([sys.executable, "-c", start + program], check=True, capture_output=True)
+    return [int(each) for each in run.stdout.split()]
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only that allocator is set")
+def test_large_buffers_cause_page_faults_only_while_memory_is_short():
+    short, ample, short_again = printed_with_allocator("""
+for limit in (200 * MIB, 1024 * MIB, 200 * MIB):
+    adapt(limit, 0)
+    memory.return_gaps()
+    before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+    for _ in range(20):
+        copies = [b"v" * MIB for _ in range(8)]
+        del copies
+    print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+""")
+
+    assert 5 * ample < min(short, short_again)
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only that allocator is set")
+@pytest.mark.parametrize(
+    "change", ["stored = 0", "small = [b'%0300d' % each for each in range(150_000)]"]
+)
+def test_the_memory_of_deleted_large_values_is_returned(change):
+    kept, returned = printed_with_allocator(f"""
+adapt(1024 * MIB, 0)
+values, stored = [b"v" * MIB for _ in range(100)], 100 * MIB
+adapt(1024 * MIB, stored)
+full = memory.resident_bytes()
+values = values[9::10]
+adapt(1024 * MIB, stored)
+print(full - memory.resident_bytes() >> 20)
+{change}
+full = memory.resident_bytes()
+adapt(1024 * MIB, stored)
+print(full - memory.resident_bytes() >> 20)
+""")
+
+    assert kept < 10 < 80 < returned
+
+
 @pytest.mark.parametrize("share", [2, 1])
 def test_a_node_that_would_be_killed_while_it_loads_ends_by_itself(monkeypatch, share):
     monkeypatch.setattr(memory, "allowed_bytes", lambda: 300 * MIB)

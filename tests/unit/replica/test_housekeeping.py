@@ -47,6 +47,14 @@ def test_a_peer_port_that_bypasses_access_control_is_logged_once_each_time():
     assert host.lines == ["open", "open"]
 
 
+def test_snapshots_follow_the_current_use_and_limit_of_memory():
+    host, replica = Host(used=100 * MIB), fake_replica(leader="n2")
+    housekeeping = Housekeeping(replica, host, host.limit)
+    host.limit = 300 * MIB
+    housekeeping.check()
+    replica.resources.pace_snapshots.assert_called_once_with(100 * MIB, 300 * MIB)
+
+
 def test_a_limit_of_memory_that_changes_while_the_node_runs_is_told_to_all():
     """Containers can be resized in place."""
     host, replica = Host(), fake_replica(leader="n2")
