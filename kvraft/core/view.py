@@ -31,10 +31,10 @@ from kvraft.core.format.limits import RANGE_READ_KEYS, Amounts
 from kvraft.core.format.results import EtcdResult, LeaseDescription, Refused
 from kvraft.core.format.versions import JOINT_EXPIRY_SINCE
 from kvraft.core.tables.access import Owner
-from kvraft.core.tables.etcd_reads import PageRead, RangeRead, Row, Step
+from kvraft.core.tables.etcd_reads import PageRead, RangeRead, Step
 from kvraft.core.tables.history import HistoryPoint
 from kvraft.core.tables.history_search import Scan, scan
-from kvraft.core.tables.keyspace import lease_of
+from kvraft.core.tables.keyspace import Row, lease_of
 from kvraft.core.tables.quotas import LeaseQuota
 from kvraft.core.tables.state import State
 

@@ -279,13 +279,14 @@ class ListResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., more: bool = ..., reversed: bool = ..., count: _Optional[int] = ...) -> None: ...
 
 class PutRequest(_message.Message):
-    __slots__ = ("key", "value", "lease_id", "ttl_ms", "keep_lease", "return_previous", "condition", "must_understand", "fences", "identity")
+    __slots__ = ("key", "value", "lease_id", "ttl_ms", "keep_lease", "return_previous", "omit_value", "condition", "must_understand", "fences", "identity")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     KEEP_LEASE_FIELD_NUMBER: _ClassVar[int]
     RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    OMIT_VALUE_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     MUST_UNDERSTAND_FIELD_NUMBER: _ClassVar[int]
     FENCES_FIELD_NUMBER: _ClassVar[int]
@@ -296,11 +297,12 @@ class PutRequest(_message.Message):
     ttl_ms: int
     keep_lease: bool
     return_previous: bool
+    omit_value: bool
     condition: Condition
     must_understand: _containers.RepeatedScalarFieldContainer[str]
     fences: _containers.RepeatedCompositeFieldContainer[Fence]
     identity: Identity
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., return_previous: bool = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., return_previous: bool = ..., omit_value: bool = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
 
 class PutResponse(_message.Message):
     __slots__ = ("header", "entry", "previous", "unmet")
@@ -361,13 +363,14 @@ class Expect(_message.Message):
     def __init__(self, absent: bool = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., mod_revision: _Optional[int] = ..., create_revision: _Optional[int] = ...) -> None: ...
 
 class CompareAndSetRequest(_message.Message):
-    __slots__ = ("key", "value", "expect", "lease_id", "ttl_ms", "keep_lease", "release", "condition", "must_understand", "fences", "identity")
+    __slots__ = ("key", "value", "expect", "lease_id", "ttl_ms", "keep_lease", "omit_value", "release", "condition", "must_understand", "fences", "identity")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     EXPECT_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     KEEP_LEASE_FIELD_NUMBER: _ClassVar[int]
+    OMIT_VALUE_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     MUST_UNDERSTAND_FIELD_NUMBER: _ClassVar[int]
@@ -379,12 +382,13 @@ class CompareAndSetRequest(_message.Message):
     lease_id: int
     ttl_ms: int
     keep_lease: bool
+    omit_value: bool
     release: ReleaseAfter
     condition: Condition
     must_understand: _containers.RepeatedScalarFieldContainer[str]
     fences: _containers.RepeatedCompositeFieldContainer[Fence]
     identity: Identity
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., release: _Optional[_Union[ReleaseAfter, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., omit_value: bool = ..., release: _Optional[_Union[ReleaseAfter, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
 
 class CompareAndSetResponse(_message.Message):
     __slots__ = ("header", "succeeded", "entry", "released", "unmet")

@@ -63,8 +63,9 @@ async def list_entries(
             for entry in reversed(await _last_entries(caller, request, page, limit, timeout)):
                 yield entry
             return
+        cluster_id = page.header.cluster_id
         for each in page.entries:
-            yield entry_from(each, page.header.cluster_id)
+            yield entry_from(each, cluster_id)
         if limit is not None:
             limit -= len(page.entries)
         if limit == 0 or not advance(request, page):

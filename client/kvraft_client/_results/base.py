@@ -1,6 +1,6 @@
 """The base classes of results, and their support for pickles."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import fields
 from typing import Any, Self
 
@@ -61,9 +61,12 @@ class FromCluster(Replayable):
         Args:
             cluster_id: The ID of the cluster that returned this result.
         """
-        object.__setattr__(self, "_cluster_id", cluster_id)
+        set_cluster_id(self, cluster_id)
         return self
 
+
+set_cluster_id: Callable[[FromCluster, int], None] = vars(FromCluster)["_cluster_id"].__set__
+"""Sets the cluster ID of a result, although the result is frozen."""
 
 _REPLAYED = "replayed"
 """A string that is appended to a result's pickled fields to show that its `replayed` flag is set.

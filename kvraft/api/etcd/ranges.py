@@ -20,8 +20,9 @@ from kvraft.api.execution.long_responses import (
     Workspace,
 )
 from kvraft.core.format.commands import Outcome, Reason
-from kvraft.core.tables.etcd_reads import RangeRead, Row
+from kvraft.core.tables.etcd_reads import RangeRead
 from kvraft.core.tables.history import HistoryPoint
+from kvraft.core.tables.keyspace import Row
 from kvraft.etcd import kv_pb2
 
 SORTED_ROW_BYTES: Final = 64

@@ -26,7 +26,8 @@ from kvraft.core.format.etcd_commands import (
     EtcdTxn,
 )
 from kvraft.core.format.limits import ETCD_TXN_DEPTH, ETCD_TXN_ENTRIES, RANGE_READ_KEYS
-from kvraft.core.tables.etcd_reads import Row, Step
+from kvraft.core.tables.etcd_reads import Step
+from kvraft.core.tables.keyspace import Row
 from kvraft.etcd import kv_pb2
 
 LIST_ENTRIES: Final = 128

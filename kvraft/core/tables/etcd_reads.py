@@ -21,12 +21,9 @@ from sortedcontainers import SortedSet
 from kvraft.core.format.commands import Reason
 from kvraft.core.format.etcd_commands import EtcdOperation, EtcdRange, EtcdTxn, EtcdWrite, bounds
 from kvraft.core.format.limits import PAGE_READ_KEYS, RANGE_READ_EVENTS, RANGE_READ_KEYS
-from kvraft.core.format.results import EtcdResult, KeyValue, Page, Refused
+from kvraft.core.format.results import EtcdResult, Refused
 from kvraft.core.tables.history import History, HistoryPoint
-from kvraft.core.tables.keyspace import Keyspace, Record
-
-Row = tuple[bytes, Record]
-"""A key and its record: value, create_revision, mod_revision, version and lease_id."""
+from kvraft.core.tables.keyspace import Keyspace, PageRows, Record, Row
 
 
 def refuse_revision(revision: int, history: History, present: int) -> Refused | None:
@@ -195,7 +192,7 @@ class RangeRead:
         return [(key, record) for key, record in found if record is not None]
 
 
-class PageRead:
+class PageRead(PageRows):
     """Reads one page of kvraft's own API at a past revision, through `StoreView.read_past`.
 
     A `RangeRead` undoes all events of its range before it returns a row, which is slow for a large
@@ -214,12 +211,8 @@ class PageRead:
         keys_only: bool = False,
         reverse: bool = False,
     ) -> None:
-        assert limit >= 1, limit
-        self.entries: list[KeyValue] = []
-        self.more = False
-        self.size = 0
+        super().__init__(limit=limit, max_bytes=max_bytes, keys_only=keys_only)
         self._point, self._reverse = HistoryPoint(revision), reverse
-        self._limit, self._max_bytes, self._keys_only = limit, max_bytes, keys_only
         self._window: RangeRead | None = None
         self._window_keys = limit + 1
         self._rest: tuple[bytes, bytes | None] | None = (start, end)
@@ -234,18 +227,11 @@ class PageRead:
             if self._rest is None or _is_void(*self._rest):
                 return True
             self._window = self._next_window(live, *self._rest)
-        entries = self.entries
-        wanted = min(self._limit + 1 - len(entries), PAGE_READ_KEYS)
+        wanted = min(self._limit + 1 - len(self.rows), PAGE_READ_KEYS)
         rows = self._window.read(history, live, present, wanted)
         assert rows is not None, "the revision is retained"
-        for key, record in rows:
-            value = b"" if self._keys_only else record[0]
-            self.size += len(key) + len(value)
-            if entries and (len(entries) == self._limit or self.size > self._max_bytes):
-                self.more = True
-                return True
-            entries.append(KeyValue(key, value, *record[1:]))
-        return self._window.is_done and self._rest is None
+        self.extend(rows)
+        return self.more or (self._window.is_done and self._rest is None)
 
     def _next_window(self, live: Keyspace, start: bytes, end: bytes | None) -> RangeRead:
         keys = (live.descending if self._reverse else live.between)(start, end)
@@ -258,6 +244,3 @@ class PageRead:
         else:
             self._rest, end = (edge, end), edge
         return RangeRead(start, end or b"\0", self._point, reverse=self._reverse)
-
-    def page(self) -> Page:
-        return Page(tuple(self.entries), self.more)

@@ -1,8 +1,8 @@
 """The sorted table of keys and records, with read-only point-in-time views of it."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
-from itertools import compress, islice
+from itertools import compress, islice, tee
 from typing import Any, Generic, TypeVar
 
 from sortedcontainers import SortedList, SortedSet
@@ -252,6 +252,8 @@ class Owners(Table[int, tuple[int, int]]):
 
 Record = tuple[bytes, int, int, int, int]
 """A key's value, create_revision, mod_revision, version and lease_id."""
+Row = tuple[bytes, Record]
+"""A key and its record."""
 
 
 def lease_of(record: Record | None) -> int:
@@ -262,6 +264,37 @@ def lease_of(record: Record | None) -> int:
 def size_of(keys: list[bytes], records: list[Record]) -> int:
     """Return the total size of some keys and their values."""
     return sum(map(len, keys)) + sum([len(record[0]) for record in records])
+
+
+class PageRows:
+    """Collects the rows of one page of a range, up to `limit` rows and `max_bytes`.
+
+    The first row always fits. With `keys_only`, values are omitted and not counted.
+    """
+
+    def __init__(self, *, limit: int, max_bytes: int, keys_only: bool = False) -> None:
+        assert limit >= 1, limit
+        self._limit, self._max_bytes, self._keys_only = limit, max_bytes, keys_only
+        self.rows: list[Row] = []
+        self.size = 0
+        self.more = False
+        """Whether a row did not fit."""
+
+    def extend(self, following: Iterable[Row]) -> None:
+        """Add the next rows of the range, until one does not fit."""
+        if self._keys_only:
+            following = ((key, (b"", *record[1:])) for key, record in following)
+        rows, size, limit, max_bytes = self.rows, self.size, self._limit, self._max_bytes
+        for row in following:
+            size += len(row[0]) + len(row[1][0])
+            if len(rows) == limit or (size > max_bytes and rows):
+                self.more = True
+                break
+            rows.append(row)
+        self.size = size
+
+    def page(self) -> Page:
+        return Page(tuple([KeyValue(key, *record) for key, record in self.rows]), self.more)
 
 
 class Keyspace(Table[bytes, Record]):
@@ -321,7 +354,11 @@ class Keyspace(Table[bytes, Record]):
         """Return the first `limit` keys from `start` on."""
         return list(islice(self.between(start, None), limit))
 
-    def page(
+    def page(self, start: bytes, end: bytes | None, **options: Any) -> Page:
+        """Return the result of `page_rows` as entries."""
+        return self.page_rows(start, end, **options).page()
+
+    def page_rows(
         self,
         start: bytes,
         end: bytes | None,
@@ -330,21 +367,12 @@ class Keyspace(Table[bytes, Record]):
         max_bytes: int,
         keys_only: bool = False,
         reverse: bool = False,
-    ) -> Page:
-        """Read a page of the range start <= key < end, bounded by `limit` and `max_bytes`.
+    ) -> PageRows:
+        """Read a page of the range start <= key < end.
 
-        The first entry is always returned. With `keys_only`, values are omitted and not counted.
         With `reverse`, the page begins with the last key of the range.
         """
-        assert limit >= 1, limit
-        entries: list[KeyValue] = []
-        size, get = 0, self.get
-        for key in (self.descending if reverse else self.between)(start, end):
-            record = get(key)
-            assert record is not None
-            value = b"" if keys_only else record[0]
-            size += len(key) + len(value)
-            if entries and (len(entries) == limit or size > max_bytes):
-                return Page(tuple(entries), more=True)
-            entries.append(KeyValue(key, value, *record[1:]))
-        return Page(tuple(entries), more=False)
+        page = PageRows(limit=limit, max_bytes=max_bytes, keys_only=keys_only)
+        keys, again = tee((self.descending if reverse else self.between)(start, end))
+        page.extend(zip(keys, map(self._records.__getitem__, again), strict=True))
+        return page

@@ -367,8 +367,8 @@ def test_a_page_of_the_past_looks_at_a_bounded_number_of_keys_a_call(touched):
     size = 0
     while not machine.store.read_past(part):
         assert touched.pop("between", 0) <= RANGE_READ_KEYS + PAGE_READ_KEYS + 2
-        assert len(part.entries) - size <= PAGE_READ_KEYS
-        size = len(part.entries)
+        assert len(part.rows) - size <= PAGE_READ_KEYS
+        size = len(part.rows)
     assert part.page() == whole
 
 
@@ -389,7 +389,7 @@ def test_a_read_of_the_past_undoes_only_the_events_near_its_page(monkeypatch):
     part, calls = PageRead(b"", None, at, limit=3, max_bytes=1 << 20), 1
     while not machine.store.read_past(part):
         calls += 1
-    assert [entry.version for entry in part.entries] == [1, 1, 1]
+    assert [entry.version for entry in part.page().entries] == [1, 1, 1]
     assert calls == 4
     assert len(events) < 100  # the last chunk has no index
 

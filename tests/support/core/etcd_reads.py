@@ -7,8 +7,9 @@ from kvraft.core.format.etcd_commands import EtcdRange, EtcdTxn, EtcdWrite
 from kvraft.core.format.results import EtcdResult, KeyValue
 from kvraft.core.machine import StateMachine
 from kvraft.core.tables import etcd_reads
-from kvraft.core.tables.etcd_reads import RangeRead, Row
+from kvraft.core.tables.etcd_reads import RangeRead
 from kvraft.core.tables.history import HistoryPoint
+from kvraft.core.tables.keyspace import Row
 from kvraft_chaos.model.state import EtcdStep
 
 Report = Callable[[str, str], None]

@@ -144,4 +144,4 @@ def test_a_past_page_continues_beyond_windows_of_newer_keys(reverse, keys):
     apply(machine, *[EtcdPut(key, b"") for key in KEYS])
     while not read.read(machine.store.history, machine.store.keys, machine.store.revision):
         pass
-    assert ([each.key for each in read.entries], read.more) == (keys, False)
+    assert ([key for key, _ in read.rows], read.more) == (keys, False)

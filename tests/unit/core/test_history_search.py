@@ -96,4 +96,4 @@ def test_a_full_history_knows_which_revisions_it_dropped_for_space():
 
 def test_an_empty_range_has_no_past_keys(machine):
     page = PageRead(b"", b"\0", machine.store.revision - 1, limit=9, max_bytes=999)
-    assert (machine.store.read_past(page), page.entries, page.more) == (True, [], False)
+    assert (machine.store.read_past(page), page.rows, page.more) == (True, [], False)

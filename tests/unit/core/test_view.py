@@ -9,7 +9,7 @@ from tests.harness.paths import ROOT
 from tests.support.core.states import apply, encoding, full, loaded, upgraded
 
 QUERIES = {
-    "keys": {"count", "entry", "names", "page", "size_bytes"},
+    "keys": {"count", "entry", "names", "page_rows", "size_bytes"},
     "leases": {
         *("count_due", "first_expiry_ms", "granted_count"),
         *("is_implicit", "owner_of", "smallest_ttl_ms"),

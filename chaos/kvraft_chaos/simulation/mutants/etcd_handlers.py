@@ -10,8 +10,8 @@ from kvraft.api.etcd import queues
 from kvraft.api.etcd.queues import Contender, Queues
 from kvraft.api.etcd.ranges import Selection
 from kvraft.api.etcd.watches import NO_WATCH, WatchStream
-from kvraft.core.tables.etcd_reads import Row
 from kvraft.core.tables.history import HistoryPoint
+from kvraft.core.tables.keyspace import Row
 from kvraft.etcd.header_pb2 import ResponseHeader
 from kvraft.etcd.kv_pb2 import DeleteRangeRequest
 from kvraft.replica.streams.topics import Kind, WatchSpec

@@ -173,7 +173,7 @@ async def test_a_listing_of_an_older_revision_takes_several_turns(wire: Wire, mo
 
     def counted(store, page):
         asyncio.get_running_loop().call_soon(turns.append, "another")
-        turns.append(len(page.entries))
+        turns.append(len(page.rows))
         return plain(store, page)
 
     monkeypatch.setattr(StoreView, "read_past", counted)

@@ -47,6 +47,22 @@ async def test_put_answers_with_header_entry_and_previous(wire: Wire) -> None:
     assert not third.HasField("previous")
 
 
+async def test_omit_value_leaves_out_only_the_value_that_the_client_has_sent(wire: Wire) -> None:
+    await fill(wire, b"k", value=b"old")
+    write = {"key": b"k", "value": b"new", "omit_value": True}
+    put = await wire.kv.Put(kv_pb2.PutRequest(**write, return_previous=True))
+    cas = kv_pb2.CompareAndSetRequest(**write, expect={"version": 2})
+    swapped, refused = await wire.kv.CompareAndSet(cas), await wire.kv.CompareAndSet(cas)
+
+    entries = put.previous, put.entry, swapped.entry, refused.entry
+    assert [(each.version, each.value, each.value_omitted) for each in entries] == [
+        (1, b"old", False),
+        (2, b"", True),
+        (3, b"", True),
+        (3, b"new", False),
+    ]
+
+
 async def test_put_passes_on_every_field(wire: Wire) -> None:
     await wire.kv.Put(kv_pb2.PutRequest(key=b"a", value=b"v", ttl_ms=2_000, return_previous=True))
     await wire.kv.Put(kv_pb2.PutRequest(key=b"a", value=b"v", keep_lease=True))
