@@ -17,14 +17,12 @@ from tests.harness.relay import Cut, Relay
 from tests.harness.tools import REFERENCE_CLIENTS, reference_client
 from tests.harness.waiting import LIMIT_S, until
 from tests.interop.reference.client import ReferenceClient
-from tests.interop.reference.workload import TTL_MS, Workload
+from tests.interop.reference.workload import SLOWEST_S, TTL_MS, Workload
 from tests.support.namespaces import unshared
 from tests.support.processes.closable import wait_until_closable
 
 # The first test of a client downloads and compiles it.
 pytestmark = pytest.mark.timeout(900)
-
-SLOWEST_S = 6.0
 
 
 class Site:

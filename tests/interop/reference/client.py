@@ -44,13 +44,16 @@ class Call:
 
 
 class ReferenceClient:
-    """`settings` are `ca`, `cert`, `key`, `serverName`, `token` and `withoutRequestIds`."""
+    """`settings` are `ca`, `cert`, `key`, `serverName`, `token` and `withoutRequestIds`.
 
-    def __init__(self, language: str, endpoints: str, **settings) -> None:
+    `command` starts the driver elsewhere, such as in a pod.
+    """
+
+    def __init__(self, language: str, endpoints: str, command=(), **settings) -> None:
         self.language = language
         argument = json.dumps({"endpoints": endpoints.split(","), **settings})
         self.process = subprocess.Popen(
-            [*tools.reference_program(language, "driver"), argument],
+            [*(command or tools.reference_program(language, "driver")), argument],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             encoding="utf-8",

@@ -10,6 +10,8 @@ from tests.harness.waiting import own_time, until
 from tests.interop.reference.client import ReferenceClient
 
 TTL_MS = 10_000
+SLOWEST_S = 6.0
+"""The limit of a call while a majority is healthy."""
 INCREMENTERS = 4
 PAUSE_S = 0.03
 """Between the steps of a thread, so that the nodes keep a share of the processors."""

@@ -44,9 +44,11 @@ func main() {
 	must(0, json.Unmarshal([]byte(os.Args[1]), &given))
 	config := kv.Config{Endpoints: given.Endpoints, Token: given.Token}
 	if given.CA != "" {
-		own := must(tls.LoadX509KeyPair(given.Cert, given.Key))
-		config.TLS = &tls.Config{RootCAs: x509.NewCertPool(), ServerName: given.ServerName, Certificates: []tls.Certificate{own}}
+		config.TLS = &tls.Config{RootCAs: x509.NewCertPool(), ServerName: given.ServerName}
 		config.TLS.RootCAs.AppendCertsFromPEM(must(os.ReadFile(given.CA)))
+	}
+	if given.Cert != "" {
+		config.TLS.Certificates = []tls.Certificate{must(tls.LoadX509KeyPair(given.Cert, given.Key))}
 	}
 	if given.WithoutRequestIDs {
 		config.DialOptions = []grpc.DialOption{grpc.WithUnaryInterceptor(removeRequestID)}
