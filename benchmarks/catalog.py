@@ -11,6 +11,7 @@ from benchmarks.speed import (
     events,
     failover,
     growth,
+    large_values,
     memory,
     mixed,
     outage,
@@ -24,6 +25,7 @@ _SPEED = {
     "contention": throughput.CONTENTION,
     "crowded-key": crowded_key.PART,
     "sync": synchronous.PART,
+    "large-values": large_values.PART,
     "distance": distance.PART,
     "events": events.PART,
     "access": access.PART,
@@ -66,6 +68,7 @@ PUBLISHED: dict[str, dict[str, Any]] = {
         ],
         "size": {"seconds": 0.7},
     },
+    "large-values": {},
     "failover": {},
     "distance": {
         "case": ["50 ms: put, 16", "50 ms: linearizable read,"],

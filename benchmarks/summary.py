@@ -27,7 +27,7 @@ class Medians(NamedTuple):
 def medians() -> dict[str, Medians]:
     """Return the medians of each case that has been measured beside etcd."""
     found = {}
-    for text in tables.published().values():
+    for text in filter(str.strip, tables.published().values()):  # a new table is empty at first
         head, *rows = (
             line.split(" | ") for line in re.findall(r"^\| (.+) \|$", text, re.MULTILINE)
         )

@@ -8,7 +8,7 @@ from google.protobuf.message import Message
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, SETTINGS, PING, WINDOW_UPDATE = 0, 1, 4, 6, 8
 END_STREAM, ACK, END_HEADERS = 1, 1, 4
-FRAME_HEADER, MESSAGE_HEADER = 9, 5
+FRAME_HEADER, MESSAGE_HEADER, FRAME_BYTES = 9, 5, 16 << 10
 INITIAL_WINDOW_SIZE, WINDOW = b"\0\4", (1 << 30).to_bytes(4)
 BANDWIDTH_PING = bytes.fromhex("02041010090e0707")
 """The payload of the ping that grpc-go sends after a response, unless one is unacknowledged."""
@@ -104,4 +104,7 @@ class Connection:
 
     def _message(self, request: Message, flags: int = 0) -> bytes:
         body = request.SerializeToString()
-        return _frame(DATA, flags, self._stream, struct.pack(">BI", 0, len(body)) + body)
+        data = struct.pack(">BI", 0, len(body)) + body
+        *full, last = (data[at : at + FRAME_BYTES] for at in range(0, len(data), FRAME_BYTES))
+        frames = b"".join(_frame(DATA, 0, self._stream, each) for each in full)
+        return frames + _frame(DATA, flags, self._stream, last)

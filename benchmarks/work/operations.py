@@ -7,11 +7,14 @@ from typing import Protocol
 
 from benchmarks.work.connection import Connection
 from kvraft.etcd import kv_pb2, lease_pb2, watch_pb2
-from kvraft.v1.kv_messages_pb2 import CompareAndSetRequest, CompareAndSetResponse
+from kvraft.v1.kv_messages_pb2 import CompareAndSetRequest, CompareAndSetResponse, PutRequest
 from kvraft.v1.kv_pb2 import PipelineReply, PipelineRequest, PipelineResponse
 
 CONNECTIONS = 32
 VALUE = b"v" * 256
+LARGE_VALUE = b"v" * 100_000
+"""A socket's buffer must hold the request, because the node cannot read while a client sends."""
+LISTED_KEYS, TXN_KEYS = 1_000, 100
 LONE_S, UNARY_S, STREAM_S = 0.002, 0.005, 0.02
 """The virtual duration of a round."""
 TTL_S = 3600
@@ -92,6 +95,27 @@ def lone_lock(leader: Leader) -> Iterator[int]:
         yield 1
 
 
+def large_put(leader: Leader) -> Iterator[int]:
+    call, request = _pipeline(leader), {"key": b"key", "value": LARGE_VALUE}
+    if "omit_value" in PutRequest.DESCRIPTOR.fields_by_name:  # since release 1.0
+        request["omit_value"] = True
+    for number in count(1):
+        request["identity"] = {"idempotency_key": b"%d" % number}
+        assert call(put=request).put.entry.version == number
+        yield 1
+
+
+def listing(leader: Leader) -> Iterator[int]:
+    """One operation lists all keys in one page."""
+    call = _pipeline(leader)
+    for first in range(0, LISTED_KEYS, TXN_KEYS):
+        keys = (b"key/%d" % number for number in range(first, first + TXN_KEYS))
+        call(txn={"then": [{"put": {"key": key, "value": VALUE}} for key in keys]})
+    while True:
+        assert len(call(list={"prefix": b"key/"}).list.entries) == LISTED_KEYS
+        yield 1
+
+
 def keepalive(leader: Leader, streams: int = CONNECTIONS, burst: int = 1) -> Iterator[int]:
     clients = leader.connect(streams)
     for client in clients * burst:
@@ -129,6 +153,8 @@ OPERATIONS: dict[str, tuple[Callable[[Leader], Iterator[int]], int]] = {
     "lone-put": (partial(put, callers=1, seconds=LONE_S), 50),
     "lone-cas": (lone_cas, 50),
     "lone-lock": (lone_lock, 25),
+    "large-put": (large_put, 20),
+    "listing": (listing, 10),
     "keepalive": (keepalive, 10),
     "keepalive-burst": (partial(keepalive, streams=1, burst=100), 10),
     "watch-event": (watch_event, 10),

@@ -117,6 +117,14 @@ def test_the_summary_gets_the_medians_of_its_cases_and_their_origins(run):
     ]
 
 
+def test_the_cases_of_a_table_that_was_never_measured_get_dashes(run):
+    tables.PAGE.write_text(PAGE.replace(OTHER, "\n\n"))
+
+    assert run([3, 3, 3], [1, 1, 1], "--write") == 0
+
+    assert rows(summary.PAGES[0].read_text())[2] == ["pause, s", "-", "-", "Go"]
+
+
 @pytest.mark.parametrize(("options", "rounds", "keys"), [([], 2, 7), (["--quick"], 1, 1)])
 def test_a_published_run_gives_a_part_its_own_options(
     run, trials, monkeypatch, options, rounds, keys
