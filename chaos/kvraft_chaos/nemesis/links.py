@@ -155,7 +155,7 @@ class _BadLinks(ReversibleFault):
     on_actions = ()
     slows_nodes = True
     costs_of_all: ClassVar[Cost] = Cost.MAJORITY
-    """The fault's effect on the cluster's availability if it is applied to all nodes."""
+    """The cost of the fault on all nodes: MINORITY if it only slows the quorum down."""
 
     @classmethod
     def cost(cls, arguments: Mapping[str, Any]) -> Cost:
@@ -184,8 +184,6 @@ class _Toxics(_BadLinks):
 
 class Delay(_Toxics):
     name = "delay"
-    # Even when applied to all nodes, this fault only slows the cluster down. It does not break the
-    # quorum.
     costs_of_all = Cost.MINORITY
     sentence = "messages are delayed, with latency and jitter in each direction"
     takes = taking(
@@ -213,8 +211,6 @@ class Bandwidth(_Toxics):
 
 class Slicing(_Toxics):
     name = "slicing"
-    # Even when applied to all nodes, this fault only slows the cluster down. It does not break the
-    # quorum.
     costs_of_all = Cost.MINORITY
     sentence = "data arrives in small pieces, with pauses in between"
     takes = taking(

@@ -12,7 +12,7 @@ from kvraft.cli.process_status import PROCESSES, status_of
 from kvraft_chaos.cluster.local import ChaosCluster
 from kvraft_chaos.cluster.observer import ClusterError, NodeClient, NodeError
 from kvraft_chaos.cluster.topology import NODES, around, client_link, peer_link, peer_links
-from kvraft_chaos.machine import EPHEMERAL, free_ports
+from kvraft_chaos.machine import free_ports
 from kvraft_chaos.proxy.toxiproxy_client import ProxySpec, ToxiproxyError, embedded_server
 from tests.harness.waiting import until
 
@@ -51,14 +51,6 @@ def test_every_pair_has_two_links_and_every_node_a_client_link(sleepers, proxies
     assert proxies.names() == sorted(expected)
     for a, b in peer_links():
         assert proxies.show(peer_link(a, b))["upstream"] == sleepers.nodes[b].peer_listen
-
-
-def test_ports_are_distinct_free_and_not_the_kernels_own():
-    ports = free_ports(50)
-    assert len(set(ports)) == 50
-    assert max(ports) < int(EPHEMERAL.read_text().split()[0])
-    with socket.create_server(("127.0.0.1", ports[0])):
-        assert ports[0] not in free_ports(50)
 
 
 def test_a_refusal_of_the_toxiproxy_server_is_quoted(proxies):

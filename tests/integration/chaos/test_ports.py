@@ -26,9 +26,10 @@ def test_runs_use_different_ports():
     assert not others & set(range(first, first + BLOCK))
 
 
-def test_ports_are_not_reused_soon():
+def test_ports_are_not_reused_soon_and_are_not_ephemeral():
     given = [port for _ in range(10) for port in free_ports(10)]
     assert len(set(given)) == 100
+    assert max(given) < int(machine.EPHEMERAL.read_text().split()[0])
 
 
 def test_ports_in_use_are_skipped():

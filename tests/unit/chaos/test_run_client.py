@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from contextlib import closing
+from contextlib import closing, nullcontext
 
 import pytest
 
@@ -14,14 +14,6 @@ from kvraft_chaos.workloads.script import Answer, Call
 from tests.harness.waiting import until
 
 PATIENCE_S = 10.0
-
-
-class Connection:
-    async def __aenter__(self):
-        return self
-
-    async def __aexit__(self, *_exc):
-        return None
 
 
 class Performer:
@@ -64,7 +56,7 @@ def loop():
 
 
 def client(script, recorder, performer):
-    return Client("1", script, recorder, Connection, lambda _client: performer)
+    return Client("1", script, recorder, nullcontext, lambda _client: performer)
 
 
 def events(recorder):

@@ -24,14 +24,6 @@ LONG_MS = 600_000
 PATIENCE_S = 20.0
 
 
-class Connection:
-    async def __aenter__(self):
-        return self
-
-    async def __aexit__(self, *_exc):
-        return None
-
-
 class FakePerformer:
     breaks_at, hangs_at = "", ""
 
@@ -131,7 +123,7 @@ def run(tmp_path, monkeypatch):
     """`run(nemesis, duration_ms)`: with this in the place of the conductor of faults."""
     monkeypatch.setattr(runner, "WORKLOADS", {"fake": FakeWorkload})
     monkeypatch.setattr(runner, "Performer", FakePerformer)
-    monkeypatch.setattr(runner, "ordinary", lambda *_where: Connection())
+    monkeypatch.setattr(runner, "ordinary", lambda *_where: contextlib.nullcontext())
     monkeypatch.setattr(runner, "observing", lambda *_whom: contextlib.nullcontext())
     monkeypatch.setattr(runner.probes.ProbeScripts, "for_node", lambda *_where: ())
     monkeypatch.setattr(runner, "Sweeps", lambda *_given: contextlib.nullcontext(Mock()))

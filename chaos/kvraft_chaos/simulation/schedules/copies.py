@@ -1,6 +1,7 @@
 """Scripted tests in which nodes run on copies of data directories."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import wraps
 
 from kvraft.consensus.settings import Switches
 from kvraft.problems import Code
@@ -20,6 +21,25 @@ from kvraft_chaos.simulation.schedules.scripting import (
 @schedule(guards={"keep_holder": "violation", "renew_disks": "violation"})
 def a_copy_of_the_cluster_runs_under_the_same_names(world: World) -> Findings:
     return run_mistakes(world, "neighbours", seeds=(4, 16, 25, 31))
+
+
+Method = Callable[["Copied"], Findings]
+
+
+def _on_copies(
+    *, guards: Mapping[str, str] | None = None, seed: int = 1
+) -> Callable[[Method], Method]:
+    """Return a decorator that registers a method of `Copied` as a schedule."""
+
+    def register(method: Method) -> Method:
+        @schedule(guards=guards)
+        @wraps(method)
+        def script(world: World) -> Findings:
+            return method(Copied(seed, len(world.names), world.settings.switches))
+
+        return method
+
+    return register
 
 
 class Copied(Operators):
@@ -47,6 +67,7 @@ class Copied(Operators):
         """Make node `name` reach `machine` when it dials `peer`."""
         self._machines[name].addresses = {**self._machines[name].addresses, peer: machine}
 
+    @_on_copies(guards={"renew_disks": "both-serve"})
     def each_node_finds_another_one_of_the_absent(self) -> Findings:
         """Two copies of the same node must not give the cluster two quorums.
 
@@ -86,6 +107,7 @@ class Copied(Operators):
                 violation=world.invariants.violations,
             )
 
+    @_on_copies()
     def a_cut_off_member_finds_a_copy_of_the_leader(self) -> Findings:
         """A follower must keep running if it connects to a diverged copy of its leader.
 
@@ -123,6 +145,7 @@ class Copied(Operators):
                 violation=world.invariants.violations,
             )
 
+    @_on_copies()
     def a_second_copy_comes_after_a_lost_connection(self) -> Findings:
         """Each time the cluster detects a copied node, every data directory must get a new ID.
 
@@ -159,6 +182,7 @@ class Copied(Operators):
         copy.crash()
         world.restart("C")
 
+    @_on_copies()
     def a_restart_does_not_go_back_in_the_member_table(self) -> Findings:
         """Replaying the log after a restart must not restore outdated data directory IDs.
 
@@ -175,6 +199,7 @@ class Copied(Operators):
             engines = [process(world, name).engine for name in world.names]
             return findings(goes_back=any(engine.hello().next_disk_id for engine in engines))
 
+    @_on_copies()
     def who_has_joined_again_votes_after_a_power_loss(self) -> Findings:
         """A node that has just rejoined must be able to vote after a power loss.
 
@@ -204,6 +229,7 @@ class Copied(Operators):
         a.speed.hangs = False
         return copy
 
+    @_on_copies()
     def a_member_ends_before_its_log_has_its_new_identity(self) -> Findings:
         """A node must still be able to vote after losing the log entry with its new data directory
         ID.
@@ -224,6 +250,7 @@ class Copied(Operators):
                 violation=world.invariants.violations,
             )
 
+    @_on_copies()
     def a_member_without_the_new_identities_finds_a_copy(self) -> Findings:
         """A node that has missed a change of data directory IDs must not form a quorum with a copy.
 
@@ -247,6 +274,7 @@ class Copied(Operators):
                 violation=world.invariants.violations,
             )
 
+    @_on_copies(guards={"know_successors": "both-serve"})
     def a_member_is_cut_off_before_it_has_its_new_identity(self) -> Findings:
         """A node that is partitioned during a change of data directory IDs must not form a quorum
         with a copy.
@@ -291,6 +319,7 @@ class Copied(Operators):
                 violation=world.invariants.violations,
             )
 
+    @_on_copies()
     def all_lose_power_before_they_have_new_identities(self) -> Findings:
         """A change of data directory IDs must resume after a power loss.
 
@@ -317,6 +346,7 @@ class Copied(Operators):
                 violation=world.invariants.violations,
             )
 
+    @_on_copies(guards={"compare_leader": "gave-up-committed"}, seed=3)
     def a_copy_that_has_gone_on_leads_with_a_snapshot(self) -> Findings:
         """A node must not replace its log with a snapshot from a diverged copy of the cluster.
 
@@ -360,6 +390,7 @@ class Copied(Operators):
             kept = set(world.acknowledged) <= set(nodes["A"].applied)
             return findings(gave_up_committed=not kept)
 
+    @_on_copies(guards={"keep_committed": "gave-up-committed"})
     def originals_and_copies_start_together(self) -> Findings:
         """A cluster and its copy diverge, and then restart with mixed-up addresses, so that A
         connects to the copies of B and C. All nodes must stop without losing committed entries.
@@ -392,72 +423,6 @@ class Copied(Operators):
                 not_stopped=not all(node.is_diverged for node in everyone),
                 serves=any(node.process and node.engine().quorum_reachable() for node in everyone),
             )
-
-
-@schedule(guards={"renew_disks": "both-serve"})
-def each_node_finds_another_one_of_the_absent(world: World) -> Findings:
-    run = Copied(1, len(world.names), world.settings.switches)
-    return run.each_node_finds_another_one_of_the_absent()
-
-
-@schedule()
-def a_cut_off_member_finds_a_copy_of_the_leader(world: World) -> Findings:
-    run = Copied(1, len(world.names), world.settings.switches)
-    return run.a_cut_off_member_finds_a_copy_of_the_leader()
-
-
-@schedule()
-def a_restart_does_not_go_back_in_the_member_table(world: World) -> Findings:
-    run = Copied(1, len(world.names), world.settings.switches)
-    return run.a_restart_does_not_go_back_in_the_member_table()
-
-
-@schedule()
-def a_second_copy_comes_after_a_lost_connection(world: World) -> Findings:
-    run = Copied(1, len(world.names), world.settings.switches)
-    return run.a_second_copy_comes_after_a_lost_connection()
-
-
-@schedule()
-def who_has_joined_again_votes_after_a_power_loss(world: World) -> Findings:
-    run = Copied(1, len(world.names), world.settings.switches)
-    return run.who_has_joined_again_votes_after_a_power_loss()
-
-
-@schedule()
-def a_member_ends_before_its_log_has_its_new_identity(world: World) -> Findings:
-    run = Copied(1, len(world.names), world.settings.switches)
-    return run.a_member_ends_before_its_log_has_its_new_identity()
-
-
-@schedule()
-def a_member_without_the_new_identities_finds_a_copy(world: World) -> Findings:
-    run = Copied(1, len(world.names), world.settings.switches)
-    return run.a_member_without_the_new_identities_finds_a_copy()
-
-
-@schedule(guards={"know_successors": "both-serve"})
-def a_member_is_cut_off_before_it_has_its_new_identity(world: World) -> Findings:
-    run = Copied(1, len(world.names), world.settings.switches)
-    return run.a_member_is_cut_off_before_it_has_its_new_identity()
-
-
-@schedule()
-def all_lose_power_before_they_have_new_identities(world: World) -> Findings:
-    run = Copied(1, len(world.names), world.settings.switches)
-    return run.all_lose_power_before_they_have_new_identities()
-
-
-@schedule(guards={"compare_leader": "gave-up-committed"})
-def a_copy_that_has_gone_on_leads_with_a_snapshot(world: World) -> Findings:
-    run = Copied(3, len(world.names), world.settings.switches)
-    return run.a_copy_that_has_gone_on_leads_with_a_snapshot()
-
-
-@schedule(guards={"keep_committed": "gave-up-committed"})
-def originals_and_copies_start_together(world: World) -> Findings:
-    run = Copied(1, len(world.names), world.settings.switches)
-    return run.originals_and_copies_start_together()
 
 
 @schedule(guards={"distrust_process": "refused"})
