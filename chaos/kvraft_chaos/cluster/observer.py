@@ -60,8 +60,6 @@ class NodeStatus:
     leads: bool
     term: int
     leader: str | None
-    revision: int
-    applied: int
     rejoining: bool = False
     """Whether the node is catching up after losing its data, and cannot vote yet."""
     election_timeout_ms: int = 0
@@ -106,8 +104,6 @@ class NodeClient:
             leads=answer.role == cluster_pb2.ROLE_LEADER,
             term=answer.header.raft_term,
             leader=answer.leader if answer.HasField("leader") else None,
-            revision=answer.header.revision,
-            applied=answer.applied_index,
             rejoining=answer.role == cluster_pb2.ROLE_REJOINING,
             election_timeout_ms=answer.election_timeout_ms,
             contact_ages_ms={

@@ -162,9 +162,9 @@ class Target(ABC):
     def snapshot(self, name: str) -> Callable[[], None]:
         """Request a snapshot from a node. Return a function that waits, and raises a refusal."""
 
-    def missing_effect(self, subject: str) -> str | None:
-        """Return the evidence, if any, that a stopped node or a cut link is still working."""
-        del subject
+    def missing_effect(self, action: str, subject: str) -> str | None:
+        """Return the evidence, if any, that an `--on` action on a node or link did nothing."""
+        del action, subject
         return None
 
     def set_clock(self, name: str, seconds: int) -> None:

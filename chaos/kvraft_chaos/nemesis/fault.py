@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Literal, ParamSpec
 
 from kvraft_chaos.cluster.local import Instrumentation
 from kvraft_chaos.cluster.observer import ClusterError
-from kvraft_chaos.cluster.target import Links, Target
+from kvraft_chaos.cluster.target import Links, Target, Unsupported
 from kvraft_chaos.cluster.topology import around, client_link, peer_link, peer_links
 from kvraft_chaos.proxy.toxiproxy_client import STREAMS
 
@@ -329,10 +329,11 @@ class ReversibleFault(Fault):
 
     def suspend(self, cluster: Target, node: str) -> None:
         """Suspend a node's process until this fault is healed."""
+        if not cluster.running(node):
+            raise Unsupported(f"{node} is not running")
         cluster.holds.take(f"paused {node}", self)
         self.undo(self._resume_node, cluster, node)
-        if cluster.running(node):
-            cluster.pause(node)
+        cluster.pause(node)
 
     def _resume_node(self, cluster: Target, node: str) -> None:
         if cluster.holds.release(f"paused {node}", self) and cluster.running(node):

@@ -23,13 +23,12 @@ PATIENCE_SECONDS = 3.0
 
 @dataclass(slots=True)
 class _Command:
-    action: str
     node: str
     peer: str
     ended_s: float = inf
     is_refuted: bool = False
-    is_confirmed: bool = False
-    """Whether a killed node has closed its connection. A supervisor may then restart the node."""
+    has_exited: bool = False
+    """Whether the node has closed its connection. Any later response is from a new process."""
     is_observed: bool = False
     steady_s: float = inf
     """The time since which the node has answered every poll, in one term and role, with the age of
@@ -43,9 +42,9 @@ class _Command:
         self.is_observed = asked_s > since_s + (REPORT_SECONDS if self.peer else 0)
         previous, self.role = self.role, None
         if isinstance(answer, NodeError):
-            self.is_confirmed |= (self.action, answer.failure.code) == ("kill", "UNAVAILABLE")
+            self.has_exited |= not self.peer and answer.failure.code == "UNAVAILABLE"
         elif not self.peer:
-            self.is_refuted |= asked_s > since_s
+            self.is_refuted |= asked_s > since_s and not self.has_exited
         elif (age_ms := answer.contact_ages_ms.get(self.peer)) is not None:
             self.role = answer.term, answer.leads
             if self.role != previous:
@@ -62,21 +61,21 @@ class CommandEffects:
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         self._now_s, self._polled = now_s, threading.Condition()
-        self._commands: dict[str, _Command] = {}
+        self._commands: dict[tuple[str, str], _Command] = {}
 
     @contextmanager
     def following(self, action: str, node: str, peer: str = "") -> Iterator[None]:
         """Follow the command that the block runs, even if that command fails."""
         with self._polled:
-            command = self._commands[subject_of(node, peer)] = _Command(action, node, peer)
+            command = self._commands[action, subject_of(node, peer)] = _Command(node, peer)
         try:
             yield
         finally:
             command.ended_s = self._now_s()
 
-    def forget(self, subject: str) -> None:
+    def forget(self, action: str, subject: str) -> None:
         with self._polled:
-            self._commands.pop(subject, None)
+            self._commands.pop((action, subject), None)
 
     def on_poll(self, node: str, asked_s: float, answer: NodeStatus | NodeError) -> None:
         """Evaluate a node's answer to a status request that was sent at the time `asked_s`."""
@@ -86,18 +85,18 @@ class CommandEffects:
                     command.on_poll(asked_s, self._now_s(), answer)
             self._polled.notify_all()
 
-    def missing(self, subject: str) -> str | None:
-        """Describe how the last command on a node or link missed its effect, or return None."""
+    def missing(self, action: str, subject: str) -> str | None:
+        """Describe how the last such command missed its effect, or return None."""
         with self._polled:
-            if (command := self._commands.get(subject)) is None:
+            if (command := self._commands.get((action, subject))) is None:
                 return None
             self._polled.wait_for(
-                lambda: command.is_observed or command.is_confirmed, PATIENCE_SECONDS
+                lambda: command.is_observed or command.has_exited, PATIENCE_SECONDS
             )
-        if command.is_confirmed or not command.is_refuted:
+        if not command.is_refuted or (action == "kill" and command.has_exited):
             return None
         seen = f"receiving messages from {command.peer}" if command.peer else "responding"
-        return f"--on {command.action} had no effect: {command.node} kept {seen}"
+        return f"--on {action} had no effect: {command.node} kept {seen}"
 
 
 def subject_of(node: str, peer: str) -> str:

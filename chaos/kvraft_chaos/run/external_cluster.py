@@ -232,15 +232,16 @@ class ExternalCluster(FaultProxy):
             with self._effects.following(action, node, peer):
                 self._commands.run(action, values)
             return
+        (undone,) = (it for it in UNDONE_BY if UNDONE_BY[it] == action)
         try:
             self._commands.run(action, values)
         except ClusterError:
-            if self.missing_effect(subject_of(node, peer)) is None:  # else nothing needs undoing
+            if not self.missing_effect(undone, subject_of(node, peer)):  # else there is no damage
                 raise
-        self._effects.forget(subject_of(node, peer))
+        self._effects.forget(undone, subject_of(node, peer))
 
-    def missing_effect(self, subject: str) -> str | None:
-        return self._effects.missing(subject)
+    def missing_effect(self, action: str, subject: str) -> str | None:
+        return self._effects.missing(action, subject)
 
     def host(self, node: str) -> str:
         """Return the host part of a node's address."""

@@ -51,7 +51,7 @@ def test_every_kind_strikes_and_heals_in_the_order_of_the_plan():
     assert order(campaign.marks.made) == [
         (what, name, number) for number, name in enumerate(kinds) for what in ("strike", "heal")
     ]
-    assert [mark for mark in campaign.marks.made if mark.detail.startswith("failed")] == []
+    assert not any(mark.is_failed_heal for mark in campaign.marks.made)
 
 
 def test_a_rejoin_is_skipped_while_another_node_has_no_data():
@@ -60,6 +60,13 @@ def test_a_rejoin_is_skipped_while_another_node_has_no_data():
     run = PlannedCampaign(planned(*steps), 1, Switches()).run()
 
     assert (run.violations, run.skipped) == ([], ("rejoin: n2 is still rejoining",))
+
+
+def test_a_fault_that_failed_is_named(monkeypatch):
+    monkeypatch.setattr(FAULTS["ring"], "inject", lambda *_: 1 / 0)
+    run = PlannedCampaign(planned(Step(100, 100, "ring")), 1, Switches()).run()
+
+    assert run.skipped == ("ring: failed: division by zero",)
 
 
 def test_kinds_that_are_not_simulated_are_named(tmp_path, capsys):

@@ -53,7 +53,7 @@ def test_the_log_of_a_node_shows_the_terms_it_led():
 
 def test_the_observer_reports_each_term_of_a_leader_once():
     terms, facts = iter([1, 1, 2]), []
-    node = SimpleNamespace(status=lambda _s: NodeStatus("n1", True, next(terms, 2), "n1", 1, 1))
+    node = SimpleNamespace(status=lambda _s: NodeStatus("n1", True, next(terms, 2), "n1"))
     with observing(("n1",), lambda _name: nullcontext(node), facts.append, lambda *_: None):
         until(lambda: len(facts) >= 2)
     assert [fact.term for fact in facts] == [1, 2]

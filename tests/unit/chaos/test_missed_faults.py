@@ -58,7 +58,7 @@ def test_a_cut_without_effect_is_withdrawn_back_to_its_start():
 
 def hearing(age_ms=None, *, leads=False):
     ages_ms = {} if age_ms is None else {"n2": age_ms}
-    return NodeStatus("n1", leads, 1, None, 1, 1, contact_ages_ms=ages_ms)
+    return NodeStatus("n1", leads, 1, None, contact_ages_ms=ages_ms)
 
 
 CLOSED, SILENT = (
@@ -76,6 +76,8 @@ CLOSED, SILENT = (
         ("kill", [hearing(), CLOSED, hearing()], True),  # a supervisor restarts it
         ("pause", [hearing(), SILENT, hearing()], False),
         ("pause", [hearing(), SILENT, SILENT], True),
+        ("pause", [SILENT, CLOSED, hearing()], True),  # another fault has restarted it
+        ("pause", [hearing(), hearing(), CLOSED], False),
         ("cut", [hearing(0), hearing(900), hearing(900)], False),
         ("cut", [hearing(0), hearing(900), hearing(1_900)], True),
         ("cut", [hearing(0), hearing(), hearing()], True),
@@ -92,5 +94,7 @@ def test_only_a_response_of_the_node_refutes_a_command(action, answers, has_effe
         pass
     for now_s[0], answer in enumerate(answers):
         effects.on_poll("n1", now_s[0], answer)
+    with effects.following("pause" if action == "kill" else "kill", "n1"):
+        pass  # an overlapping fault must not erase the evidence
 
-    assert (effects.missing(subject_of("n1", peer)) is None) == has_effect
+    assert (effects.missing(action, subject_of("n1", peer)) is None) == has_effect

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from contextlib import suppress
 from random import Random
 
 import pytest
@@ -154,6 +155,8 @@ def test_a_node_stays_paused_until_the_last_pause_ends_or_it_restarts():
     assert cluster.paused == {"n1"}
     kill = injected("kill", cluster, node="n1")
     first.heal(cluster)
+    with pytest.raises(Unsupported, match="n1 is not running"):
+        injected("pause", cluster, node="n1")
     kill.heal(cluster)
     assert (cluster.up, cluster.paused) == (set(NODES), set())
 
@@ -227,7 +230,8 @@ def test_overlapping_faults_never_heal_each_other_and_leave_nothing(seed, nodes)
         act = chance.randrange(4)
         if act <= 1 and len(ticks) < 6:
             fault = FAULTS[chance.choice(ANYWHERE)]()
-            fault.inject(cluster, fault.draw(chance, nodes))
+            with suppress(Unsupported):  # a pause of a killed node
+                fault.inject(cluster, fault.draw(chance, nodes))
             fault.at_first = toxics_of(cluster, fault)
             ticks[fault] = 0
         elif act == 2 and ticks:

@@ -30,7 +30,7 @@ class FakeClient:
         if self._status is None:
             raise down()
         leads, term, leader = self._status
-        return NodeStatus(self.name, leads, term, leader, 0, 0)
+        return NodeStatus(self.name, leads, term, leader)
 
     def put(self, _key, _value, _timeout_s):
         if self._refusals[self.name] > 0:

@@ -2,14 +2,14 @@
 
 Each seed tries a different order of events, and any failure can be repeated exactly. The simulator
 cannot inject wall clock jumps or half-open links between nodes. It also cannot limit bandwidth or
-fragment data on client links. The result lists the faults that were skipped.
+fragment data on client links. The result lists the faults that were skipped or failed.
 """
 
 from dataclasses import dataclass, field, replace
 
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.checkers.verdict import Verdict
-from kvraft_chaos.history.run_directory import Injection, Mark, MarkType
+from kvraft_chaos.history.run_directory import Mark, MarkType
 from kvraft_chaos.nemesis.plan import SKIPPED, Plan, execute_plan
 from kvraft_chaos.simulation.clients.lifecycle import Clients
 from kvraft_chaos.simulation.clients.named_workloads import WorkloadClients
@@ -72,7 +72,7 @@ class PlannedCampaign(Campaign):
         skipped = {
             f"{mark.name}: {mark.detail.removeprefix(SKIPPED)}"
             for mark in self.marks.made
-            if mark.value == Injection.SKIPPED
+            if mark.is_missed
         }
         return replace(run, skipped=tuple(sorted(skipped)))
 
