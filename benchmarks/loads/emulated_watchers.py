@@ -40,6 +40,17 @@ from kvraft_client._wire.rpc import STATUS, WATCH
 from tests.support.net.listeners import context_of
 
 FAILURES = (RefusedError, ConnectionError, TimeoutError)
+STARTING = asyncio.Semaphore(16)
+
+
+async def _own_turn() -> None:
+    """Wait for a loop iteration in which few other watchers start a request.
+
+    Thousands of starts in one iteration would take seconds. All requests would then time out
+    because of this process, however soon the nodes respond, and start again together.
+    """
+    async with STARTING:
+        await asyncio.sleep(0)
 
 
 class Watcher:
@@ -65,6 +76,7 @@ class Watcher:
         endpoints, asked = self._endpoints, set()
         while True:
             await self._await_recovery()
+            await _own_turn()
             address = self._attempts.endpoint(endpoints, now())
             is_ready = self._connection(address).is_ready
             try:
@@ -90,6 +102,7 @@ class Watcher:
         """During an outage, check one endpoint at a time."""
         outage, addresses, turns = self._outage, self._endpoints.addresses, Turns(self._outage)
         while outage.is_on(addresses):
+            await _own_turn()
             if turn := turns.take(now(), addresses, outage.unreached(addresses)):
                 turns.found(turn.address, await self._check(turn), now())
                 turns.finish(turn)
@@ -181,6 +194,7 @@ class Watcher:
                 continue
             doubt.stretch = self._stretch
             while not doubt.is_cleared(origin.pulse.heard_at):
+                await _own_turn()
                 doubt.asked(now())
                 busy = {key for key, it in self._questions.items() if not it.done()}
                 witness = doubt.witness(now(), endpoints.witnesses({address, *busy}))
