@@ -2,6 +2,7 @@
 
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from itertools import cycle, permutations, product
 from uuid import uuid4
@@ -9,13 +10,12 @@ from uuid import uuid4
 import pytest
 import trustme
 
-from kvraft_client import Client
 from kvraft_client.testing import History, assert_linearizable
 from tests.harness.cluster import Cluster, Tls
 from tests.harness.commands import captured
 from tests.harness.relay import Cut, Relay
 from tests.harness.tools import REFERENCE_CLIENTS, reference_client
-from tests.harness.waiting import LIMIT_S, until
+from tests.harness.waiting import until
 from tests.interop.reference.client import ReferenceClient
 from tests.interop.reference.workload import SLOWEST_S, TTL_MS, Workload
 from tests.support.namespaces import unshared
@@ -38,7 +38,7 @@ class Site:
             self._links[source, target] = link = stack.enter_context(Relay(target.peer))
             source.options += ["--dial", f"{target.name}={link.endpoint}"]
         stack.enter_context(self.cluster).start()
-        self._admin, self._settings = {}, {}
+        self._routes, self._settings = {}, {}
         if tls:
             self._close({name: str(file) for name, file in tls._asdict().items()})
 
@@ -48,41 +48,35 @@ class Site:
             kv.access.add_user("admin", roles="admin")
             kv.access.set_role("shop", ["read,write shop/", "lock shop/"])
             kv.access.add_user("shop", roles="shop")
-            self._admin = files | {"token": kv.access.create_token("admin").secret}
+            admin = files | {"token": kv.access.create_token("admin").secret}
             token = kv.access.create_token("shop").secret
             self._settings = files | {"token": token, "serverName": "kvraft"}
-        with self.cluster.client(**self._admin) as kv:
+        with self.cluster.client(**admin) as kv:
             kv.access.set_mode("on")
 
     def clients(self, stack: ExitStack, **settings) -> list[ReferenceClient]:
-        return [
-            stack.enter_context(
-                ReferenceClient(it, self._route(stack), **self._settings, **settings)
-            )
-            for it in REFERENCE_CLIENTS
-        ]
-
-    def _route(self, stack: ExitStack) -> str:
-        if not self._is_balanced:
-            return self.cluster.endpoints
-        balancer = stack.enter_context(Relay(self.cluster[0].endpoint))
-        balancer.offer(*(node.endpoint for node in self.cluster))
-        return balancer.endpoint
+        clients = []
+        for language in REFERENCE_CLIENTS:
+            self._routes[language] = route = stack.enter_context(Relay(self.cluster.endpoints))
+            if self._is_balanced:
+                route.offer(*(node.endpoint for node in self.cluster))
+            endpoints = route.endpoint if self._is_balanced else route.endpoints
+            client = ReferenceClient(language, endpoints, **self._settings, **settings)
+            clients.append(stack.enter_context(client))
+        return clients
 
     def node_of(self, workload: Workload, role: str):
-        """Return the node that a client uses, after giving that node the role."""
+        """Break a client's connections until it uses a node of this role, and return that node."""
 
-        def settled():
-            workload.await_progress()
-            node = self.cluster[workload.node]
+        def arrived():
+            node = self.cluster[workload.node()]
             if (self.cluster.leader() is node) == (role == "leader"):
                 return node
-            other = next(each for each in self.cluster if each is not node)
-            with Client(self.cluster.endpoints, timeout=LIMIT_S, **self._admin) as kv:
-                kv.transfer_leadership((node if role == "leader" else other).name)
+            for state in (Cut.RESET, None):
+                self._routes[workload.client.language].cut(state)
             return None
 
-        return until(settled)
+        return until(arrived)
 
     @contextmanager
     def _cut(self, links):
@@ -142,8 +136,8 @@ def site(request, tmp_path):
 
 
 def await_progress(workloads) -> None:
-    for workload in workloads:
-        workload.await_progress()
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(Workload.await_progress, workloads))
 
 
 @pytest.mark.exclusive
@@ -194,6 +188,7 @@ def test_a_client_without_request_ids_is_convicted(site):
     with ExitStack() as stack:
         for client in site.clients(stack, withoutRequestIds=True):
             with Workload(client, f"shop/{uuid4().hex}/", History()) as workload:
+                workload.await_progress()
                 with site.deaf(site.node_of(workload, "leader")):
                     workload.await_progress()
                 site.cluster.wait_ready()

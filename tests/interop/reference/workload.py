@@ -28,8 +28,6 @@ class Workload:
         self.holds: list[tuple[int, int]] = []
         """The fencing token of each hold of the lock, and the number that it wrote."""
         self.slowest: tuple[float, str] = (0.0, "")
-        self.node = ""
-        """The node that answered the latest increment."""
         self._steps = Counter()
         self._is_over = threading.Event()
 
@@ -63,6 +61,10 @@ class Workload:
         count = len(self.increments)
         self._timed("the watch", lambda: until(lambda: self._watch.events.qsize() >= count))
 
+    def node(self) -> str:
+        """Return the name of the node that the client uses."""
+        return self._call(GetRequest(key=self._counter)).header.node
+
     def surplus(self) -> int:
         """Return by how much the counter exceeds the acknowledged increments, after the block."""
         return int(self._call(GetRequest(key=self._counter)).entry.value) - len(self.increments)
@@ -93,7 +95,6 @@ class Workload:
     def _increment(self) -> None:
         response = self._call(UpdateRequest(key=self._counter, actions=[{"add": 1}]))
         self.increments.append(int(response.entry.value))
-        self.node = response.header.node
 
     def _swap(self) -> None:
         key, value = f"{self._prefix}seat", uuid4().hex
