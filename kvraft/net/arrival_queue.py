@@ -15,8 +15,6 @@ OVERLOAD_S: Final = 0.5
 """Once a new connection has waited this long, newer connections may overtake it. Some clients
 abandon a connection attempt after a second.
 """
-OVERTAKERS: Final = 1
-"""Number of the newest connections that an overloaded queue serves for each of its oldest."""
 
 
 class ArrivalQueue(Generic[T]):
@@ -33,13 +31,15 @@ class ArrivalQueue(Generic[T]):
         scheduler: Scheduler,
         priority: Priority,
         serve: Callable[[T], bool],
+        overtakers: int,
         batch: Callable[[], float] = lambda: inf,
     ) -> None:
         """`serve` returns False if the client has left, and the turn then passes to the next in
-        line. `batch` returns the maximum number of turns in the current loop iteration.
+        line. Under overload, so many `overtakers` are served for each of the oldest connections.
+        `batch` returns the maximum number of turns in the current loop iteration.
         """
         self._scheduler, self._serve, self._batch = scheduler, serve, batch
-        self._job, self._overtaking = Job(scheduler, priority, self._run), Overtaking(OVERTAKERS)
+        self._job, self._overtaking = Job(scheduler, priority, self._run), Overtaking(overtakers)
         self._started: OrderedDict[T, float] = OrderedDict()
         self._new: OrderedDict[T, float] = OrderedDict()
         """The connections without an answer, with the times at which they were queued."""

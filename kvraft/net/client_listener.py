@@ -30,6 +30,10 @@ MANY: Final = 32
 """Number of queued connections without TLS that a loop iteration starts if the node has time."""
 FEW: Final = 4
 """Replaces `MANY` while calls wait for time, so that connected clients finish first."""
+PLAIN_OVERTAKERS, TLS_OVERTAKERS = 1, 3
+"""Number of the newest connections that an overloaded node serves for each of the oldest. In a
+crowd, the oldest client is about to give up, and a wasted handshake costs more than a wasted start.
+"""
 EVICTED, EVICTED_SHARE = 16, 8
 """An evicted connection keeps its file descriptor until a later loop iteration. A listener stops
 accepting while it has 16 such connections, or an eighth of its limit.
@@ -156,11 +160,19 @@ class ClientListener:
         self._is_reviewed = is_reviewed
         self._listener: Listener | None = None
         self._acceptor: TlsAcceptor | None = None
-        self._ordinary_queue = ArrivalQueue(scheduler, Priority.HANDSHAKE, TlsHandshake.step)
-        self._returning_queue = ArrivalQueue(scheduler, Priority.HANDSHAKE, TlsHandshake.step)
-        self._over_share_queue = ArrivalQueue(scheduler, Priority.STRANGER, TlsHandshake.step)
+        handshakes = partial(
+            ArrivalQueue[TlsHandshake],
+            scheduler,
+            serve=TlsHandshake.step,
+            overtakers=TLS_OVERTAKERS,
+        )
+        self._ordinary_queue = handshakes(Priority.HANDSHAKE)
+        self._returning_queue = handshakes(Priority.HANDSHAKE)
+        self._over_share_queue = handshakes(Priority.STRANGER)
         self._plain_queues = {
-            is_over_share: ArrivalQueue(scheduler, priority, self._start_queued, self._batch)
+            is_over_share: ArrivalQueue(
+                scheduler, priority, self._start_queued, PLAIN_OVERTAKERS, self._batch
+            )
             for is_over_share, priority in ((False, Priority.HANDSHAKE), (True, Priority.STRANGER))
         }
         """The connections without TLS that wait for time, by `Admission.is_over_share`."""

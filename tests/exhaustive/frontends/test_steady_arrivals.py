@@ -27,7 +27,7 @@ async def test_new_connections_of_an_overloaded_node(has_tls, tmp_path, monkeypa
 
     async def repeat(host, port):
         nonlocal answered
-        while (before := answered) < 6 * clients:
+        while (before := answered) < 8 * clients:
             reader, writer = await asyncio.open_connection(host, port, ssl=has_tls and context)
             writer.write(b"GET /livez HTTP/1.0\r\n\r\n")
             assert (await reader.read()).endswith(b"alive\n")
@@ -41,7 +41,7 @@ async def test_new_connections_of_an_overloaded_node(has_tls, tmp_path, monkeypa
         monkeypatch.setattr(scheduler, "should_yield", lambda: True)
         await asyncio.gather(*(repeat(*http.address.split(":")) for _ in range(clients)))
 
-    assert max(overtaken) <= 3 * clients
+    assert max(overtaken) <= (5 if has_tls else 3) * clients
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ class Busy:
     def __init__(self):
         self.loop, self.batch, self.served, self.gone = ManualLoop(), 1, [], set()
         scheduler = self.loop.scheduler
-        self.queue = ArrivalQueue(scheduler, Priority.HANDSHAKE, self._serve, lambda: self.batch)
+        self.queue = ArrivalQueue(scheduler, Priority.HANDSHAKE, self._serve, 1, lambda: self.batch)
 
     def _serve(self, connection):
         if connection not in self.gone:
