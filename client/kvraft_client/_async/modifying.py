@@ -171,8 +171,9 @@ class Modification:
             with self._caller.lock:
                 self._limit.ran_out(self._caller.now())
             raise
-        with self._caller.lock:
-            self._limit.finished(self._caller.now(), waited_s=self.waited_s)
+        if self._limit.margin_s:
+            with self._caller.lock:
+                self._limit.finished(self._caller.now(), waited_s=self.waited_s)
         return ModifyResult(
             self._entry, self._attempts, self.conflicts, self.waited_s, self._is_applied
         )
@@ -224,8 +225,7 @@ class Modification:
                 limit.enter_queue(self._caller.now())
                 queue.enter(waiter)
                 self._caller.metrics.queued += 1
-            await self._wait(turn, limit.margin_s)
-            limit.take_turn(self._caller.now())
+            limit.take_turn(await self._wait(turn, limit.margin_s))
             if not queue.tail_known or len(queue.tail or b"") > GUESSED_BYTES:
                 await self._refresh()
             if len(queue.tail or b"") > GUESSED_BYTES:
@@ -324,15 +324,18 @@ class Modification:
             raise
         self._is_fresh = True
 
-    async def _wait(self, event: backend.Event, margin_s: float = 0.0) -> None:
+    async def _wait(self, event: backend.Event, margin_s: float = 0.0) -> float:
+        """Wait until `margin_s` before the deadline at most, and return the time of the event."""
         begun = self._caller.now()
         is_set = await backend.wait(event, self._limit.deadline - margin_s - begun)
-        self.waited_s += self._caller.now() - begun
+        ended = self._caller.now()
+        self.waited_s += ended - begun
         if not is_set:
             raise DeadlineExceeded(
                 f"could not modify {self._key!r}: timed out in the queue of callers that are "
                 f"waiting to modify the same key ({REMEDY}); {_not_written(margin_s)}"
             )
+        return ended
 
     @property
     def _value(self) -> bytes | None:

@@ -36,6 +36,8 @@ class Margins:
 
     def margin_s(self, names: Names, timeout_s: float, now: float) -> float:
         """Return the part of its timeout that a call should reserve for its work."""
+        if not self._margins:
+            return 0.0
         return min(max(self._left_s(name, now) for name in names), timeout_s * SHARE_MAX)
 
     def ran_out(self, names: Names, timeout_s: float, now: float, *, work_s: float) -> None:
@@ -93,8 +95,8 @@ class TimeLimit:
             self._margins.ran_out(self._names, self.timeout_s, now, work_s=now - self.turn_at)
 
     def finished(self, now: float, *, waited_s: float) -> None:
-        """Record that the call has succeeded."""
-        if self.margin_s and self.turn_at is not None:
+        """Record that a call with a margin has succeeded."""
+        if self.turn_at is not None:
             self._margins.finished(
                 self._names, self.timeout_s, now, work_s=now - self.turn_at, waited_s=waited_s
             )
