@@ -4,14 +4,17 @@ import json
 import os
 import re
 import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from queue import SimpleQueue
 from uuid import uuid4
 
 import grpc
 import pytest
 
 from kvraft.core.format.limits import ApplyLimits
-from kvraft.v1 import session_pb2, session_pb2_grpc
+from kvraft.v1 import cluster_pb2, session_pb2, session_pb2_grpc
 from kvraft.v1.kv_pb2 import GetRequest, PutRequest, UpdateRequest
 from tests.harness import tools
 from tests.harness.cluster import Cluster
@@ -94,6 +97,21 @@ def close_the_latest_session(node):
         sessions = session_pb2_grpc.SessionServiceStub(channel)
         newer = sessions.Open(session_pb2.OpenRequest(), timeout=LIMIT_S).session_id
         sessions.Close(session_pb2.CloseRequest(session_id=newer - 1), timeout=LIMIT_S)
+
+
+class OtherCluster(grpc.GenericRpcHandler):
+    """Records the methods that are called, and reports its cluster ID once `may_answer` is set."""
+
+    def __init__(self):
+        self.methods, self.may_answer = SimpleQueue(), threading.Event()
+
+    def service(self, handler_call_details):
+        self.methods.put(handler_call_details.method.rpartition("/")[2])
+        return grpc.unary_unary_rpc_method_handler(self._answer)
+
+    def _answer(self, _request, _context):
+        self.may_answer.wait(LIMIT_S)
+        return cluster_pb2.StatusResponse(header={"cluster_id": 1}).SerializeToString()
 
 
 def run_example(language, **variables):
@@ -283,3 +301,25 @@ def test_the_client_stops_when_the_cluster_changes(client, relay, tmp_path, key)
         assert {error.reason for error in (*errors, later)} == {"CLUSTER_CHANGED"}
         assert not later.is_unknown
         assert kv.get(key) is None
+
+
+def test_no_write_overtakes_the_check_of_a_new_connection(client, relay, key):
+    """Another cluster can have a session with the same ID, and would apply the write."""
+    other = OtherCluster()
+    server = grpc.server(ThreadPoolExecutor(), [other])
+    endpoint = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    server.start()
+    try:
+        relay.lead_to(endpoint)
+        read = client.start(GetRequest(key=key))
+        methods = [other.methods.get(timeout=LIMIT_S)]
+        write = client.start(increment(key))
+        methods.append(other.methods.get(timeout=LIMIT_S))
+        other.may_answer.set()
+        errors = read.error(), write.error()
+    finally:
+        other.may_answer.set()
+        server.stop(0).wait()
+
+    assert methods == ["Status", "Status"]
+    assert [(each.reason, each.is_unknown) for each in errors] == [("CLUSTER_CHANGED", False)] * 2

@@ -64,7 +64,10 @@ type Node = { channel: Promise<grpc.Client>; since: number; verified: boolean; a
 /** `window` is held once for each write from `firstUnacked` to `last`. `finished` lists the finished writes among them. */
 type Session = { id: bigint; last: bigint; firstUnacked: bigint; window: Semaphore; finished: Set<bigint> };
 
-/** Share one client within a process. A failed comparison or a false condition is a response, not an error. */
+/**
+ * Share one client within a process. A failed comparison or a false condition is a response, not an error.
+ * After a retry, a large response may lack values or a transaction's results, and then has `header.replyOmitted`.
+ */
 export class Client {
   readonly get = this.#method(KVService.method.get);
   readonly list = this.#method(KVService.method.list);

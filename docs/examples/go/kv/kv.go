@@ -56,6 +56,7 @@ type Config struct {
 
 // Client is safe for concurrent use. Share one client within a process.
 // Its KVService calls return a failed comparison or a false condition as a response, not as an error.
+// After a retry, a large response may lack values or a transaction's results, and then has Header.ReplyOmitted.
 type Client struct {
 	pb.KVServiceClient
 	config    Config
@@ -142,7 +143,7 @@ func (c *Client) Watch(ctx context.Context, r *pb.WatchRequest, handle func(*pb.
 // Lease is renewed in the background until it is revoked or lost.
 type Lease struct {
 	ID     int64
-	Alive  context.Context // ends before the store can expire the lease; context.Cause says why
+	Alive  context.Context // ends before the store can expire the lease, unless the process is paused; context.Cause says why
 	Fences []*pb.Fence     // set by Lock; send them with every write under the lock
 	client *Client
 	end    context.CancelCauseFunc
@@ -327,7 +328,8 @@ func (c *Client) retry(ctx context.Context, attempt func(context.Context, *node,
 			return err
 		}
 		began, timeout := time.Now(), attemptTimeout<<min(timeouts/3, 3)
-		if !n.verified.Load() || n.GetState() != connectivity.Ready { // a write is sent only to a node that has responded
+		if n.GetState() != connectivity.Ready || !n.verified.Load() { // a write is sent only to a node that has responded
+			n.verified.Store(false) // a new connection may lead to another cluster, so concurrent calls must check it too
 			err = c.invoke(ctx, n, timeout, pb.ClusterService_Status_FullMethodName, &pb.StatusRequest{}, &pb.StatusResponse{})
 			n.verified.Store(err == nil)
 		}
