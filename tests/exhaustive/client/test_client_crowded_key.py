@@ -5,6 +5,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
@@ -74,16 +75,16 @@ def test_threads_queue_after_their_functions_have_all_outlasted_the_timeout(star
 
     def stay(value):
         together.wait(LIMIT_S)
-        calls[0].exception(LIMIT_S)
+        first.exception(LIMIT_S)
         assert kv.modify("n", increment).applied
 
     with (
         Client(start().endpoint, clock=lambda: time.monotonic() + sum(skipped)) as kv,
         ThreadPoolExecutor() as pool,
     ):
-        functions = share_the_processor, share_the_processor, stay
-        calls = [pool.submit(kv.modify, "n", each, timeout=TIMEOUT_S) for each in functions]
-        calls[2].result(LIMIT_S)
+        submit = partial(pool.submit, kv.modify, "n", timeout=TIMEOUT_S)
+        first, _ = submit(share_the_processor), submit(share_the_processor)
+        submit(stay).result(LIMIT_S)
         assert kv.metrics().queued == 1
 
 
