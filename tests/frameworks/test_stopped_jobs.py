@@ -192,6 +192,12 @@ def test_the_next_holder_starts_after_the_last_process(cluster, run, other, name
 
 ON_A_TERMINAL = {"has_terminal": True}
 BELOW_A_SHELL = {"has_terminal": True, "by": ["sh", "-c", '"$@"; exit', "sh"]}
+FOREGROUND = "timeout -k 60 --foreground 60"
+"""Relays a signal to its child, but not to its process group."""
+KILLS_ITS_GROUP = """
+trap 'trap "" TERM; kill 0; until [ -s signals ]; do sleep 0.01; done; exit 0' INT
+WORKER & wait
+"""
 
 
 @pytest.mark.parametrize(
@@ -207,6 +213,11 @@ BELOW_A_SHELL = {"has_terminal": True, "by": ["sh", "-c", '"$@"; exit', "sh"]}
         pytest.param("WORKER deaf; :", SIGHUP, {}, [SIGHUP], 129, id="ignores repetitions"),
         pytest.param("WORKER cleans; :", SIGTERM, {}, [SIGTERM, 0], 143, id="starts a cleanup"),
         pytest.param("trap 'exit 0' TERM; WORKER & wait", SIGTERM, {}, [SIGTERM], 0, id="trap"),
+        pytest.param(KILLS_ITS_GROUP, SIGINT, {}, [SIGTERM], 0, id="trap with kill 0"),
+        pytest.param(
+            f'exec {FOREGROUND} sh -c "WORKER; :"', SIGTERM, {}, [SIGTERM], 143, id="foreground"
+        ),
+        pytest.param(f"{FOREGROUND} WORKER; :", SIGTERM, {}, [SIGTERM], 143, id="foreground child"),
     ],
 )
 def test_each_descendant_is_told_once(run, other, name, script, number, options, received, status):

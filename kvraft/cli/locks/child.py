@@ -10,7 +10,7 @@ from types import FrameType
 
 from kvraft.cli.locks.descendants import Descendant, descendants_of
 from kvraft.cli.locks.programs import start
-from kvraft.cli.locks.recipients import TERMINAL_SIGNALS, Recipients, is_relay, signal_each
+from kvraft.cli.locks.recipients import TERMINAL_SIGNALS, Recipients, relayed, signal_each
 from kvraft.cli.locks.witness import Witness
 from kvraft.platforms import require_unix, signals_named
 
@@ -119,11 +119,12 @@ class Child:
         if self._group is None:
             sent = self._forward_on_terminal(number, job)
         else:
-            if any(each.pid == self._group and is_relay(each, number) for each in job):
-                self._send_to_command(number)
+            members = [each for each in job if each.group() == self._group]
+            if relayed(number, members):
+                signal_each(number, members)
             else:
                 self._send_all(number, [])
-            sent = {each for each in job if each.group() == self._group}
+            sent = {*members}
         self._recipients.add(number, sent.intersection(heeding), job)
 
     def _forward_on_terminal(self, number: int, job: Sequence[Descendant]) -> set[Descendant]:
@@ -157,8 +158,9 @@ class Child:
         """Pass on the signal that stopped the command, and wait until no descendant is left."""
         require_unix()
         job = self._processes()
-        if job and number not in self._forwarded and self._witness.has_seen(number):
-            self._recipients.add_group(number, self._group or os.getpgrp(), job)
+        for sent in {number, signal.SIGTERM}:  # a script's trap may have run `kill 0`
+            if job and sent not in self._forwarded and self._witness.has_seen(sent):
+                self._recipients.add_group(sent, self._group or os.getpgrp(), job)
         is_changed, is_reported = True, False
         while job and not self._is_ending:
             if is_changed or self._recipients.is_due():

@@ -58,6 +58,12 @@ class Descendant(NamedTuple):
     def name(self) -> str:
         return "exited" if (status := self._status()) is None else status.name
 
+    def arguments(self) -> list[str]:
+        with suppress(OSError):
+            line = (PROCESSES / str(self.entry) / "cmdline").read_bytes()
+            return os.fsdecode(line).split("\0")[1:-1]
+        return []
+
     def _signals(self, field: str) -> set[int]:
         mask = sum(numbers_of(PROCESSES / str(self.entry), field, 16))
         return {number for number in range(1, signal.NSIG) if mask >> (number - 1) & 1}
