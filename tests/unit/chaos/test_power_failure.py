@@ -116,6 +116,7 @@ def test_nodes_without_records_are_only_killed_and_the_run_says_so(kind, tmp_pat
     segment.write_bytes(b"kept")
     cluster = MagicMock(names=NODES, nodes={"n1": MagicMock(directory=tmp_path / "n1")})
     cluster.discard_unsynced = partial(kind.discard_unsynced, cluster)
+    cluster.missing_effect.return_value = None
     plan, marks = replace(PLAN, steps=(Step(0, 1, "kill-all"),)), []
 
     execute_plan(plan, cluster, marks.append, MagicMock(wait=lambda _s: False))
