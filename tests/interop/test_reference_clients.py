@@ -5,6 +5,7 @@ import os
 import re
 import socket
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from queue import SimpleQueue
@@ -16,12 +17,14 @@ import pytest
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.v1 import cluster_pb2, session_pb2, session_pb2_grpc
 from kvraft.v1.kv_pb2 import GetRequest, PutRequest, UpdateRequest
+from kvraft.v1.lease_pb2 import GrantRequest, KeepAliveRequest
+from kvraft_client import LeaseNotFound
 from tests.harness import tools
 from tests.harness.cluster import Cluster
 from tests.harness.commands import captured
 from tests.harness.relay import Cut, Relay
 from tests.harness.waiting import LIMIT_S, until
-from tests.interop.reference.client import ReferenceClient
+from tests.interop.reference.client import CallError, ReferenceClient
 from tests.support.manual.reader import COMMAND, section
 
 # The first test of a client downloads and compiles it.
@@ -251,6 +254,47 @@ def test_a_lease_is_reported_lost_during_an_outage(client, relay):
 
     assert lease.error().reason == "LEASE_LOST"
     relay.cut(None)
+
+
+@pytest.mark.parametrize("renewals", [0, 1])
+def test_a_loss_is_reported_before_the_store_expires_the_lease(client, relay, kv, key, renewals):
+    """Responses are slow, so a client that counts the TTL from a response reports too late.
+
+    A busy machine can delay any one report, so the test repeats. A wrong client is always late.
+    """
+    grant = GrantRequest(ttl_ms=2_000).SerializeToString()
+
+    def is_reported_in_time():
+        reconnect(relay)
+        header = client.call(GetRequest(key=key)).header
+        in_response = type(header)(cluster_id=header.cluster_id).SerializeToString()
+        keepalive, sent = None, 0
+
+        def mangle(data):
+            nonlocal sent
+            is_keepalive = keepalive is not None and keepalive in data
+            sent += is_keepalive
+            if sent > renewals:
+                return b""
+            if in_response in data:
+                time.sleep(0.3)
+            elif is_keepalive or grant in data:
+                time.sleep(0.1)  # the time that the test has to ask the store
+            return data
+
+        relay.mangle = mangle
+        lease = client.lease(2_000)
+        try:
+            lease_id = lease.response().lease_id
+            request = KeepAliveRequest(lease_id=lease_id).SerializeToString()
+            keepalive = len(request).to_bytes(5) + request
+            assert lease.error().reason == "LEASE_LOST"
+            kv.leases.describe(lease_id)
+        except (CallError, LeaseNotFound):
+            return False
+        return sent > renewals
+
+    until(is_reported_in_time, 2 * LIMIT_S)
 
 
 def test_a_lock_excludes_and_fences(client, kv, key):
