@@ -132,6 +132,23 @@ async def test_a_read_starts_again_if_its_history_is_trimmed(etcd, kv, monkeypat
     assert (len(read.kvs), read.header.revision) == (601, etcd.node.store.revision)
 
 
+async def test_a_read_that_always_loses_its_history_ends_with_its_call(etcd, kv, monkeypatch):
+    fill(etcd, 600, 10)
+    revision = etcd.node.store.revision
+    between_slices(etcd, monkeypatch, lambda _: forget_history(etcd))
+    call = kv.Range(RangeRequest(**ALL))
+    await eventually(lambda: etcd.node.store.revision > revision + 20)
+    assert (await kv.Range(RangeRequest(key=b"newer"))).count == 1
+    assert call.cancel()
+
+    async def has_stopped():
+        before = etcd.node.store.revision  # each slice adds a revision
+        await kv.Range(RangeRequest(key=b"newer"))
+        return etcd.node.store.revision == before
+
+    await eventually(has_stopped)
+
+
 async def test_a_read_of_the_past_fails_if_its_history_is_trimmed(etcd, kv, monkeypatch):
     fill(etcd, 600, 10)
     between_slices(etcd, monkeypatch, lambda number: number == 2 and forget_history(etcd))

@@ -94,6 +94,16 @@ async def test_each_watch_of_a_stream_gets_its_own_events(etcd):
     assert events_of(responses) == [mvcc_pb2.Event(kv=written), deleted]
 
 
+async def test_the_watches_of_a_stream_take_turns_while_each_has_many_events(etcd):
+    limit_hub(etcd, watch_message_bytes=1)
+    stream = Stream(etcd)
+    for _ in range(2):
+        await stream.create(key=b"busy")
+    await asyncio.gather(*(put(etcd, b"busy", value=bytes(20_000)) for _ in range(20)))
+
+    assert sorted([(await stream.read()).watch_id for _ in range(10)]) == [0] * 5 + [1] * 5
+
+
 async def test_a_watch_that_always_has_events_does_not_starve_another_of_its_stream(etcd):
     limit_hub(etcd, watch_message_bytes=1)
     await put(etcd, b"quiet")

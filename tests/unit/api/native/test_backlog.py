@@ -1,5 +1,6 @@
 """The node's index of unfinished runs and dead letters, and the calls and metrics that use it."""
 
+import asyncio
 import json
 
 import pytest
@@ -96,6 +97,26 @@ async def test_each_step_is_bounded_and_a_current_index_reads_no_key(node, monke
     assert index.counts() == (2, 0, 0)
     assert read == []
     index.stop()
+
+
+async def test_a_listing_does_not_wait_for_writes_that_outrun_the_index(node, monkeypatch):
+    monkeypatch.setattr(backlog_index, "STEP_KEYS", 10)
+    scheduler = loop_scheduler(lambda: 0.0)
+    monkeypatch.setattr(scheduler, "should_yield", lambda: True)  # one step per iteration
+    index = BacklogIndex(node.store, scheduler)
+    for number in range(50):
+        node.apply(Put(b"%d" % number, b""))
+    record(node, b"a", "failed")
+    waiting = asyncio.create_task(index.catch_up())
+    for _ in range(20):
+        await asyncio.sleep(0)
+        for _ in range(20):
+            node.apply(Put(b"busy", b""))
+    is_served = waiting.done()
+    index.stop()
+    await waiting
+
+    assert (is_served, len(index.runs)) == (True, 1)
 
 
 async def test_the_index_is_rebuilt_if_it_missed_compacted_changes(node, index):

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvraft.api.native.members import RETRY_FOR_S
 from kvraft.core.checks.members import successor, with_addresses
 from kvraft.replica.cluster.reconfiguration import BUSY
 from kvraft.v1 import cluster_pb2
@@ -67,6 +68,20 @@ async def test_a_new_member_cannot_take_the_address_of_another_member(wire, chan
 
     assert refused.message == "cannot add n4: a:4380 is already the address of n1"
     assert not wire.node.submitted
+
+
+async def test_a_change_is_refused_in_time_while_other_changes_keep_the_leader_busy(wire):
+    node, began = wire.node, wire.node.now()
+    node.clock = lambda: began + len(node.submitted) * RETRY_FOR_S * 0.4
+
+    def refuse(command, deadline, done, connection=""):
+        node.submitted.append((command, deadline))
+        done(BUSY)
+
+    node.submit = refuse
+    refused = await failing(add(wire, n4="d:4380"))
+
+    assert (refused.message, len(node.submitted)) == (BUSY.message, 3)
 
 
 async def test_a_member_is_removed_before_a_new_member_takes_its_address(wire):
