@@ -151,7 +151,7 @@ def await_progress(workloads) -> None:
     ],
     indirect=["site"],
 )
-def test_the_clients_keep_their_guarantees(site, form, record_property):
+def test_the_clients_keep_their_guarantees(site, form):
     """The full form aims each fault at each client, and for longer than the TTL of the leases."""
     prefix, history, is_full = f"shop/{uuid4().hex}/", History(), form == "full"
     with ExitStack() as stack:
@@ -173,7 +173,7 @@ def test_the_clients_keep_their_guarantees(site, form, record_property):
             while is_full and min(len(each.increments) for each in workloads) < 5_000:
                 await_progress(workloads)
         for each in workloads:
-            record_property(each.client.language, (len(each.increments), each.slowest))
+            print(each.client.language, len(each.increments), "increments; slowest:", each.slowest)
             each.check()
 
     assert_linearizable(history)
