@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from itertools import compress, islice, tee
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from sortedcontainers import SortedList, SortedSet
 
@@ -374,5 +374,6 @@ class Keyspace(Table[bytes, Record]):
         """
         page = PageRows(limit=limit, max_bytes=max_bytes, keys_only=keys_only)
         keys, again = tee((self.descending if reverse else self.between)(start, end))
-        page.extend(zip(keys, map(self._records.__getitem__, again), strict=True))
+        records = cast("Iterator[Record]", map(self.get, again))  # a view replaces `get`
+        page.extend(zip(keys, records, strict=True))
         return page
