@@ -285,7 +285,7 @@ replaced recently, so the history holds many of them anyway.
 """
 SNAPSHOT_DELAY_SHARE = 4
 """A due snapshot waits for its turn until the log has grown by 1/4 of `snapshot_due_bytes`."""
-AMPLE_SPARE_BYTES = 256 << 20
+AMPLE_SPARE_BYTES = 512 << 20
 """Memory is ample while a node leaves half of its limit unused, and at least this much. The node
 checks that once a second, and cannot grow by this much in between.
 """
