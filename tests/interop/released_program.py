@@ -37,7 +37,7 @@ def main(address, folder=None):
         with kv.lease(ttl=120) as lease, kv.watch(key) as changes:
             kv.put(key, "before", lease=lease)
             assert next(changes).entry.value == b"before"
-            print(kvraft_client.__file__, flush=True)  # noqa: T201
+            print(kvraft_client.__file__, flush=True)
             sys.stdin.read()
             kv.put(key, "after", lease=lease)
             assert next(changes).entry.value == b"after"

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from contextlib import chdir, closing
 from dataclasses import replace
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -582,7 +583,7 @@ def test_the_installation(site, monkeypatch, source):
     advice = captured([site.folder / "bin/kvraft"], env=os.environ | {"PYTHONPATH": ""}).stderr
     site.done(f"{advice.split('; run: ')[1].strip()} --no-deps --no-compile")
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(sys.path))
-    assert "kvraft 0" in site.done(f"{site.folder}/bin/kvraft --version")
+    assert f"kvraft {version('kvraft')}" in site.done(f"{site.folder}/bin/kvraft --version")
 
 
 @pytest.mark.skipif(shutil.which("ping") is None, reason="ping is not installed")
