@@ -2,6 +2,7 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import grpc
 import pytest
@@ -30,8 +31,9 @@ from kvraft_client import (
 )
 from kvraft_client._wire.rpc import GET
 from kvraft_client.conditions import value
-from tests.harness.waiting import eventually
+from tests.harness.waiting import LIMIT_S, eventually
 from tests.support.client.fake_node import NO_QUORUM, FakeNode, FakeStore, bare, deny, lost
+from tests.support.steady_calls import most_overtaken
 
 Code = grpc.StatusCode
 LOST = bare(Code.UNAVAILABLE)
@@ -295,6 +297,20 @@ def test_many_callers_open_one_session(start):
     assert len(node.named("Open")) == 2
     sent = {(session, sequence) for session, sequence, _ in identities(node)}  # without retries
     assert sorted(sequence for _, sequence in sent) == sorted([*range(1, 65)] * 2)
+
+
+@pytest.mark.usefixtures("patient")
+def test_steady_calls_overtake_no_task_that_waits_to_open_a_session(start):
+    node, tasks, total = start(), 4, 12
+    node.store.limit(session_window=1)  # each request ID needs a new session
+
+    async def main():
+        async with AsyncClient(node.endpoint) as kv:
+            take_id = partial(kv._mutations._ticket, kv._caller.now() + LIMIT_S)
+            return await most_overtaken([take_id] * tasks, total)
+
+    assert asyncio.run(main()) == tasks - 1
+    assert len(node.named("Open")) >= total
 
 
 @pytest.mark.usefixtures("few_tries")

@@ -5,6 +5,7 @@ import math
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from unittest.mock import Mock
 
 import grpc
@@ -287,6 +288,28 @@ def test_the_window_grows_with_each_success_and_turns_wait_for_it():
     sent(small, b"1")
     small.succeeded()
     assert small.window == 1
+
+
+@pytest.mark.parametrize("work_s", [0, UNREAD_MAX_S])
+def test_under_steady_arrivals_a_caller_waits_only_for_the_callers_before_it(work_s):
+    """A caller arrives in each turn, and every fifth write has a conflict."""
+    line, callers, turns, ahead = KeyQueue(64), [], [], 5
+
+    def arrive():
+        callers.append(Waiter(partial(turns.append, len(callers))))
+        line.enter(callers[-1])
+
+    for _ in range(ahead):
+        arrive()
+    for number in range(50):
+        assert turns == list(range(number + 1))
+        epoch = line.sends(b"v", work_s)
+        line.leave(callers[number])
+        arrive()
+        if number % 5:
+            line.succeeded()
+        else:
+            line.failed(epoch, known=False)
 
 
 def test_after_a_slow_function_the_next_turn_waits_for_a_response():

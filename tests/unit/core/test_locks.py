@@ -24,6 +24,7 @@ from kvraft.core.format.results import (
 )
 from tests.support.core.locks import (
     COUNTED,
+    EXCLUSIVE,
     LEASE,
     SHARED,
     acquire,
@@ -84,6 +85,18 @@ def test_readers_share_the_lock_and_do_not_overtake_a_waiting_writer(machine):
     assert standings(machine, "cdv") == "ggq"
     assert changed(machine)[1:] == [("GRANTED", "c", (4,), None), ("GRANTED", "d", (5,), None)]
     assert tokens(machine, "x") == (4, 5)
+
+
+@pytest.mark.parametrize("arrivals", ["rrrrrw", "wwwwwr", "rw"])
+def test_steady_readers_and_writers_wait_only_for_the_requests_before_them(machine, arrivals):
+    """A request arrives before each release, so the lock is never free."""
+    ahead = 4
+    for number, kind in enumerate(arrivals * 10):
+        apply(machine, acquire(str(number), "x", mode=SHARED if kind == "r" else EXCLUSIVE))
+        if number >= ahead:
+            oldest = str(number - ahead)
+            assert standings(machine, [oldest]) == "g"
+            apply(machine, free(oldest))
 
 
 def test_a_reader_is_served_when_the_writer_before_it_leaves_the_queue(machine):

@@ -1,22 +1,29 @@
 """etcd's Watch service: many watches on a stream, whole revisions, and truthful progress."""
 
 import asyncio
+from collections import deque
 from dataclasses import replace
+from functools import partial
+from itertools import repeat
+from unittest.mock import Mock
 
 import grpc
 import pytest
 
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.etcd.watch_events import creation_of, fill_key_value
+from kvraft.api.etcd.watches import WatchService, WatchStream
 from kvraft.core.format.etcd_commands import Compact, EtcdDelete, EtcdPut, EtcdTxn
+from kvraft.core.tables.history import Cause, Event
 from kvraft.etcd import mvcc_pb2, watch_pb2_grpc
 from kvraft.etcd.watch_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from kvraft.frontends.grpc.nghttp2.stream import Stream as Http2Stream
-from kvraft.replica.streams.topics import Kind
+from kvraft.replica.streams.topics import Change, Kind
 from tests.harness.waiting import eventually
 from tests.support.core.states import alter
 from tests.support.nodes.etcd_calls import apply, failure
 from tests.support.nodes.grpc_wire import FRONTENDS
+from tests.support.steady_calls import most_overtaken
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
@@ -363,6 +370,20 @@ async def test_a_large_put_reaches_more_streams_than_the_budget_has_room_for(etc
 
     assert [len(response.events) for response in await reading] == [1] * 30
     assert etcd.services.buffers.evictions == 0
+
+
+async def test_steady_fragments_overtake_no_stream_that_waits_to_encode_a_large_revision():
+    calls = Mock()
+    calls.gateway.scheduler.pause = lambda _: asyncio.sleep(0)  # every step uses up its slice
+    service = WatchService(calls, Mock(), Mock())
+    streams = [WatchStream(service, Mock(), Mock()) for _ in range(5)]
+    change = Change(2, Event(b"k", None, None, Cause.REQUEST))
+
+    async def encode_fragment(stream):
+        assert await stream._encode_large(repeat(change), deque([change]), 100, previous=False)
+
+    encoders = [partial(encode_fragment, stream) for stream in streams]
+    assert await most_overtaken(encoders, 50) == len(streams) - 1
 
 
 async def test_an_event_is_encoded_once_for_all_watches(etcd, monkeypatch):
