@@ -7,6 +7,7 @@ import pytest
 
 from kvraft_client import Client, InvalidRequest, KeyReused, actions, operations
 from kvraft_client.recipes import Bookings, Queue
+from kvraft_client.recipes._sync import queue_backlog
 from tests.harness.waiting import until
 
 
@@ -44,6 +45,26 @@ def test_one_worker_takes_the_oldest_first(queue):
     assert queue.work(taken.append, at_most=2) == 2
     assert queue.work(taken.append) == 3
     assert taken == [b"0", b"1", b"2", b"3", b"4"]
+
+
+def test_steady_items_starve_neither_an_older_item_nor_a_retry(node, kv, monkeypatch):
+    """Each attempt takes a second and adds an item, so the queue outlasts every listing."""
+    queue, taken, ahead = Queue(kv, "mails", pause=1.0, ttl=60.0), [], 3
+    monkeypatch.setattr(queue_backlog, "PAGE_MIN", 2)
+    monkeypatch.setattr(queue_backlog, "now", lambda _: len(taken))
+
+    def handle(body):
+        queue.add(b"%d" % (ahead + len(taken)))
+        taken.append(int(body))
+        pass_time(node, kv, 1)
+        if taken == [0]:
+            raise ConnectionError("no")
+
+    for number in range(ahead):
+        queue.add(b"%d" % number)
+
+    assert queue.work(handle, at_most=8) == 8
+    assert taken == [0, 1, 0, 2, 3, 4, 5, 6, 7]  # the retry follows the current page
 
 
 def test_an_item_that_fails_comes_back_after_a_pause_and_is_set_aside_at_last(node, kv, queue):

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -10,6 +11,7 @@ from kvraft.api.common.buffers import STALL_S, BufferBudget
 from kvraft.api.common.response_gate import REVIEW_S, SLOW_REVIEWS, ResponseGate
 from kvraft.scheduling.scheduler import Handler, Origin
 from tests.support.frameworks.scheduling import ManualLoop
+from tests.support.steady_calls import most_overtaken
 
 MIB = 1 << 20
 
@@ -39,16 +41,21 @@ async def test_a_response_waits_only_while_it_would_evict_a_reader(unsent, is_re
 
 
 @pytest.mark.asyncio
-async def test_a_connection_with_many_streams_does_not_hold_up_another():
-    loop, order = ManualLoop(), []
+@pytest.mark.parametrize("flood_bytes", [MIB, MIB // 2])
+async def test_a_connection_with_many_steady_streams_does_not_hold_up_another(flood_bytes):
+    """The gate has room for 1 MiB, so the smaller responses could always pass the calm one."""
+    loop, order, streams = ManualLoop(), [], 5
     gate = ResponseGate(BufferBudget(8 * MIB, lambda: loop.now), loop.scheduler)
 
-    async def respond(connection):
+    async def respond(connection, size):
         loop.scheduler.handler = Handler(Origin(connection))
-        async with gate.turn(MIB):
+        async with gate.turn(size):
             order.append(connection)
             await asyncio.sleep(0)
 
-    await asyncio.gather(*map(respond, "aaaaab"))
+    flood, calm = partial(respond, "a", flood_bytes), partial(respond, "b", MIB)
+    overtaken = await most_overtaken([*[flood] * streams, calm], 60)
 
-    assert "".join(order) == "aabaaa"
+    assert streams <= overtaken <= 2 * streams
+    admitted = MIB // flood_bytes
+    assert max(map(len, "".join(order[:60]).split("b"))) == admitted + 1

@@ -98,6 +98,22 @@ def test_calls_that_give_up_do_not_delay_a_patient_call():
     assert fail(attempts(timeout_s=600.0, shared=budget), OVERLOAD) == 5.0
 
 
+def test_steady_retries_delay_a_patient_call_by_at_most_their_timeout():
+    """Calls with a timeout of 5 s arrive four times as fast as the budget's tokens."""
+    budget, waits = RetryBudget(burst=1, per_second=2.0), []
+
+    def refuse(now, timeout_s):
+        call = Attempts(Effect.IDENTIFIED, now, timeout_s, RetrySettings(), shared=budget)
+        return fail(call, OVERLOAD, now)
+
+    for number in range(1, 801):
+        refuse(number / 8, 5.0)
+        if number % 81 == 0:
+            waits.append(refuse(number / 8, 600.0))
+
+    assert 4.5 <= min(waits) <= max(waits) <= 5.0 + 0.5  # 0.5 s for the call's own token
+
+
 def test_retries_during_an_election_do_not_use_the_shared_budget():
     """Otherwise the last of 256 callers would wait for a second after the election."""
     budget = RetryBudget(burst=0, per_second=2.0)

@@ -42,6 +42,27 @@ def test_large_answers_wait_for_room_in_their_order(overloaded):
     assert answered(overloaded) == [3, 1, 2]
 
 
+def test_steady_large_answers_do_not_overtake_a_waiting_answer(overloaded, monkeypatch):
+    """The link gets room for one answer just before each new answer is ready."""
+    consensus, ahead = overloaded.consensus, 3
+    send = consensus.send_to_peer
+
+    def fill_the_link(peer, payload, *, bulk=False):
+        is_sent = send(peer, payload, bulk=bulk)
+        consensus.full |= bulk
+        return is_sent
+
+    monkeypatch.setattr(consensus, "send_to_peer", fill_the_link)
+    ask(overloaded, *[LARGE] * ahead)
+    for number in range(1, 30):
+        overloaded.replica.on_peer_message("n3", encode(Forward(ahead + number, 1000, LARGE)))
+        overloaded.tick()
+        consensus.full = False
+        consensus.commit()
+        overloaded.tick()
+        assert answered(overloaded) == list(range(1, number + 1))
+
+
 def test_an_answer_without_a_waiting_caller_is_dropped(overloaded):
     ask(overloaded, LARGE)
     overloaded.tick(seconds=1.1)

@@ -332,13 +332,13 @@ async def test_newer_logins_from_its_address_do_not_starve_the_oldest(bench):
 
 @pytest.mark.parametrize("address", [HOME, "10.{}.0.1:1"], ids=["one address", "hashing queue"])
 async def test_steady_logins_overtake_a_waiting_login_only_a_few_times(bench, address):
-    """The oldest login gets one of every `OVERTAKERS + 1` turns."""
+    """The oldest login gets one of every four turns."""
     callers = 5
 
     async def guess():
         assert await bench.login("guess", address.format(next(bench.new_hosts))) is None
 
-    assert await most_overtaken([guess] * callers, 60) < callers * (passwords.OVERTAKERS + 1)
+    assert callers - 1 <= await most_overtaken([guess] * callers, 60) < 4 * callers
 
 
 async def test_a_new_password_overtakes_all_logins(bench):

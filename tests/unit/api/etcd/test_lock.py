@@ -1,6 +1,7 @@
 """etcd's Lock and Election services: a fair queue of keys that failed waiters leave."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -10,6 +11,7 @@ from kvraft.etcd import election_pb2, election_pb2_grpc, lock_pb2, lock_pb2_grpc
 from tests.harness.waiting import eventually
 from tests.support.nodes.etcd_calls import apply, failure
 from tests.support.nodes.grpc_wire import FRONTENDS
+from tests.support.steady_calls import most_overtaken
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
@@ -79,6 +81,28 @@ async def test_waiters_get_the_lock_in_order_behind_a_key_of_the_go_client(etcd)
         held = granted.key
     assert (await queue.lock(11)).key == held
     assert (queue.keys(), len(etcd.node.watches)) == ([held], 0)
+
+
+@pytest.mark.parametrize("is_election", [False, True])
+async def test_steady_contenders_overtake_no_waiter(etcd, is_election):
+    """Each holder queues again at once. The calls skip gRPC, whose timing varies."""
+    queue, context = await Queue.of(etcd), etcd.services.gateway.context("test", None, None)
+
+    def call(method, request):
+        return etcd.services.etcd.methods[method].handler(request, context)
+
+    async def lock(lease):
+        held = await call("/v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"q", lease=lease))
+        await call("/v3lockpb.Lock/Unlock", lock_pb2.UnlockRequest(key=held.key))
+
+    async def lead(lease):
+        request = election_pb2.CampaignRequest(name=b"q", lease=lease)
+        won = await call("/v3electionpb.Election/Campaign", request)
+        await call("/v3electionpb.Election/Resign", election_pb2.ResignRequest(leader=won.leader))
+
+    contenders = [partial(lead if is_election else lock, lease) for lease in range(10, 14)]
+    assert await most_overtaken(contenders, 20) == len(contenders) - 1
+    assert queue.keys() == []
 
 
 @pytest.mark.parametrize("frontend", FRONTENDS)

@@ -7,7 +7,7 @@ import pytest
 from kvraft.api.common.errors import StatusCode
 from kvraft.frontends.grpc.nghttp2.starter import BATCH_BYTES, BATCH_CALLS, Starter
 from kvraft.v1 import cluster_pb2, kv_pb2
-from tests.support.frameworks.scheduling import loop_scheduler
+from tests.support.frameworks.scheduling import ManualLoop, loop_scheduler
 from tests.support.net import raw_http2 as h2
 from tests.support.nodes.frontend_node import serving
 
@@ -43,6 +43,19 @@ async def test_a_full_batch_starts_at_once_and_the_rest_in_the_next_iteration(si
     assert log == staged(range(count))
     await asyncio.sleep(0)
     assert log == staged(range(count)) + staged([count])
+
+
+@pytest.mark.parametrize("arrivals", [2, BATCH_CALLS + 2])
+async def test_steady_calls_delay_no_call_beyond_the_next_iteration(arrivals):
+    loop, log = ManualLoop(), []
+    starter = Starter(loop.scheduler)
+    for first in range(0, 20 * arrivals, arrivals):
+        numbers = list(range(first, first + arrivals))
+        for number in numbers:
+            starter.add(Recorded(number, log), 0)
+        loop.iterate()
+        assert [number for stage, number in log if stage == "submit"] == numbers
+        log.clear()
 
 
 async def test_writes_are_submitted_in_their_order_of_arrival():
