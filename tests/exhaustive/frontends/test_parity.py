@@ -21,6 +21,7 @@ from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest, Serv
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.services import SERVICES, Services
+from kvraft.core.checks.members import successor, with_addresses
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.frontends.grpc.server import Nghttp2Server
@@ -58,6 +59,7 @@ VALID = {
         cluster_pb2.MembersRequest(linearizable=True),
     )
 }
+ADDRESSES = {"n1": "a:4380", "n2": "b:4380", "n3": "c:4380"}
 UNDECODABLE = b"\x0a\xff"
 PADDING = b"\xfa\x7f\x7f" + bytes(127)
 """An unknown field with the number 2047."""
@@ -129,7 +131,9 @@ class Pair:
         for frontend in (Nghttp2Server, GrpcioServer):
             node = ScriptedNode()
             node.clock, node.cluster_name = lambda: 1_000.0, "shop"
-            node.form()
+            formed = node.form().store.configuration
+            # Without addresses, a membership change would wait until its deadline.
+            node.apply(with_addresses(successor(formed, formed.peers), ADDRESSES))
             services = Services(node, limits=limits)
             if error is not None:
                 make_failing(services, error)
