@@ -91,14 +91,15 @@ class Application:
             finally:
                 process.kill()
 
-    def await_stub_at(self, pods):
-        """Wait until each of these pods has acknowledged a new write of the stub."""
+    def await_stub_at(self, pods, *, except_for=0):
+        """Wait until all but `except_for` of the pods have acknowledged a new write of the stub."""
 
         def nodes():
             return self._kube.run("kubectl logs shop").split()
 
         known = len(nodes())
-        until(lambda: {*pods} <= {*nodes()[known:]}, LIMIT_S, f"the stub writes through {pods}")
+        what = f"the stub writes through {pods}"
+        until(lambda: len({*pods} - {*nodes()[known:]}) <= except_for, LIMIT_S, what)
 
 
 @contextmanager
@@ -120,15 +121,16 @@ def test_clients_work_through_a_rolling_restart_and_with_a_frozen_pod(kube, show
             with application.etcd_lease():
                 kube.run(RESTART)
             assert not pods.items() & uids(kube.pods()).items()
-            application.await_stub_at(pods)
+            # gRPC's last DNS query may have come while the last pod had no address.
+            application.await_stub_at(pods, except_for=1)
             workload.await_progress()
             show(f"rolling restart: slowest call {workload.slowest}")
 
-            with frozen(kube, victim := workload.node):
+            with frozen(kube, victim := workload.node()):
                 end = time.monotonic() + TTL_MS / 1000 + 1
                 workload.await_progress()
-                assert workload.node != victim
-                application.await_stub_at(pods.keys() - {victim})
+                assert workload.node() != victim
+                application.await_stub_at(pods.keys() - {victim}, except_for=1)
                 application.etcdctl("put", "shop/etcd", "v")
                 time.sleep(max(0, end - time.monotonic()))  # the freeze must outlast the leases
             workload.await_progress()
