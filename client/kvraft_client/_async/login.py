@@ -24,7 +24,7 @@ class Login:
         self._state, self._channels = state, channels
         self.is_needed = state.config.credential.needs_login
         """Whether the client must log in before its next call."""
-        self.attempts = SharedAttempts(self._log_in)
+        self.attempts = SharedAttempts(state, self._log_in)
         self._has_changed_token = False
         self._logged_in_at = -inf
 

@@ -49,7 +49,7 @@ class EndpointMonitor:
 
     def __init__(self, state: ClientState, channels: ChannelPool, login: Login) -> None:
         self.state, self.channels, self._login = state, channels, login
-        self.probes = SharedAttempts(self._send_probe)
+        self.probes = SharedAttempts(state, self._send_probe)
         self.recovery = Recovery(state, channels.nesting, self.probe, self._disconnect)
         self._strangers = ""  # The last logged warning about endpoints of other clusters.
         self.responses = 0

@@ -2,10 +2,12 @@
 """The error of one attempt of a call, and attempts that concurrent calls share."""
 
 from collections.abc import Callable
+from functools import partial
 
 import grpc
 
 from kvraft_client._backends import threads as backend
+from kvraft_client._backends.client_state import ClientState
 from kvraft_client._policy.failures import Failure, Outcome
 from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client._wire.responses import failure_from
@@ -68,19 +70,22 @@ class SharedAttempts:
     may start at once.
     """
 
-    def __init__(self, ask: Callable[[str, float], None]) -> None:
+    def __init__(self, state: ClientState, ask: Callable[[str, float], None]) -> None:
         """`ask(address, timeout)` must send a request to an endpoint, and raise AttemptError
         on failure.
         """
-        self._ask = ask
+        self._state, self._ask = state, ask
         self._lock = backend.Lock()
         self._under_way: dict[str, _PendingAttempt] = {}
 
     def ask(self, address: str, limit_s: float) -> bool:
         """Send the request to an endpoint. Concurrent callers share one request.
 
+        The request continues if its sender is cancelled. A caller that loops under a short timeout
+        would otherwise restart the request forever, while all other calls wait for it.
+
         Raises AttemptError if the attempt fails. Returns False if the endpoint must be asked again,
-        because the caller that sent the request was cancelled or had a shorter timeout.
+        because the request was interrupted or had a shorter timeout.
         """
         with self._lock:
             question = self._under_way.get(address)
@@ -88,17 +93,26 @@ class SharedAttempts:
                 mine = self._under_way[address] = _PendingAttempt(limit_s)
         if question is not None:
             return self._wait_for(question, address, limit_s)
+        send = partial(self._send, mine, address)
+        error = (backend.shielded(send) if self._state.checks_in_background else send())
+        if error is not None:
+            raise error
+        return True
+
+    def _send(self, attempt: _PendingAttempt, address: str) -> Exception | None:
+        """Send a request. Return its error, because a cancelled sender cannot catch it."""
         try:
-            self._ask(address, limit_s)
-            mine.answered = True
-        except AttemptError as error:
-            mine.error = error
-            raise
+            self._ask(address, attempt.limit_s)
+            attempt.answered = True
+        except Exception as error:  # noqa: BLE001 - the sender raises it
+            if isinstance(error, AttemptError):
+                attempt.error = error
+            return error
         finally:
             with self._lock:
                 del self._under_way[address]
-            mine.over.set()
-        return True
+            attempt.over.set()
+        return None
 
     def is_asking(self, address: str) -> bool:
         """Return whether a request to an endpoint is in flight."""

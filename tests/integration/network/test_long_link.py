@@ -2,6 +2,7 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -59,6 +60,26 @@ def test_both_clients_connect_with_one_endpoint_and_with_several(distant):
         entries = asyncio.run(write_twice_in_loop()) + [each.result() for each in writes]
     assert {each.version for each in entries} == {1, 2, 3, 4}
     assert errors.result() == {None}
+
+
+@pytest.mark.asyncio
+async def test_a_task_with_a_short_timeout_does_not_prevent_the_login(distant):
+    _, endpoints, options = distant
+
+    async def poll(watch):
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(0.1):
+                    await anext(watch)
+
+    async def write_beside_a_poll(count):
+        async with AsyncClient(endpoints[:count], **options) as kv, asyncio.TaskGroup() as tasks:
+            polling = tasks.create_task(poll(kv.watch("other")))
+            entry = await tasks.create_task(kv.put("k", "v"))  # the first task begins the login
+            polling.cancel()
+        return entry.version
+
+    assert {*await asyncio.gather(write_beside_a_poll(1), write_beside_a_poll(3))} == {1, 2}
 
 
 @pytest.mark.tier("release")

@@ -1,10 +1,12 @@
 """Which calls follow a probe of the endpoint, and how simultaneous calls share one probe."""
 
 import asyncio
+import gc
+from types import SimpleNamespace
 
 import pytest
 
-from kvraft_client import AsyncClient, Client, Unreachable
+from kvraft_client import AsyncClient, Client, ClientClosed, Unreachable
 from kvraft_client._async.attempts import AttemptError, SharedAttempts
 from kvraft_client._backends import aio
 from kvraft_client._policy.failures import Failure
@@ -12,6 +14,7 @@ from tests.harness.waiting import until
 from tests.support.client.moved_clock import Clock
 
 DOWN = AttemptError(Failure("UNAVAILABLE", "refused", "a:1", sent=False))
+STATE = SimpleNamespace(checks_in_background=True)
 # On a busy machine, a late probe or write is rightly followed by another status request.
 pytestmark = pytest.mark.usefixtures("patient")
 
@@ -50,7 +53,7 @@ async def begun(probes, *limits):
 @pytest.mark.asyncio
 async def test_all_callers_get_the_error_of_a_shared_probe():
     endpoint = Endpoint()
-    calls = await begun(SharedAttempts(endpoint.ask), 1.0, 1.0, 0.9)
+    calls = await begun(SharedAttempts(STATE, endpoint.ask), 1.0, 1.0, 0.9)
     endpoint.answers.put_nowait(DOWN)
     found = await asyncio.gather(*calls, return_exceptions=True)
 
@@ -61,7 +64,7 @@ async def test_all_callers_get_the_error_of_a_shared_probe():
 @pytest.mark.asyncio
 async def test_the_error_of_a_short_probe_does_not_count_for_other_callers():
     endpoint = Endpoint()
-    calls = await begun(SharedAttempts(endpoint.ask), 0.1, 1.0)
+    calls = await begun(SharedAttempts(STATE, endpoint.ask), 0.1, 1.0)
     endpoint.answers.put_nowait(DOWN)
 
     with pytest.raises(AttemptError):
@@ -70,21 +73,37 @@ async def test_the_error_of_a_short_probe_does_not_count_for_other_callers():
 
 
 @pytest.mark.asyncio
-async def test_cancelling_the_first_caller_leaves_the_others_without_an_answer():
+async def test_a_probe_outlasts_the_cancellation_of_its_sender():
     endpoint = Endpoint()
-    probes = SharedAttempts(endpoint.ask)
-    first, second = await begun(probes, 1.0, 1.0)
+    first, second = await begun(SharedAttempts(STATE, endpoint.ask), 1.0, 1.0)
     first.cancel()
-
-    assert await second is False
+    await asyncio.wait([first])
     endpoint.answers.put_nowait(None)
-    assert await probes.ask("a:1", 1.0) is True
-    assert endpoint.asked == 2
+
+    assert await second is True
+    assert endpoint.asked == 1
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("is_closed", [False, True])
+async def test_the_error_of_an_abandoned_probe_is_not_logged(is_closed, caplog):
+    endpoint = Endpoint()
+    probes = SharedAttempts(STATE, endpoint.ask)
+    (call,) = await begun(probes, 1.0)
+    call.cancel()
+    await asyncio.wait([call])
+    endpoint.answers.put_nowait(ClientClosed("closed") if is_closed else AttemptError(DOWN.failure))
+    await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()})
+    del call
+    gc.collect()  # asyncio logs an unretrieved exception when it frees the task
+
+    assert not probes.is_asking("a:1")
+    assert not caplog.records
 
 
 @pytest.mark.asyncio
 async def test_each_caller_waits_for_the_probe_until_its_own_deadline():
-    (first, second) = await begun(SharedAttempts(Endpoint().ask), 5.0, 0.01)
+    (first, second) = await begun(SharedAttempts(STATE, Endpoint().ask), 5.0, 0.01)
 
     with pytest.raises(AttemptError, match="in time"):
         await second
