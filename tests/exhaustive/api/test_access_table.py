@@ -80,6 +80,8 @@ async def outcomes(closed, frontend, api, mode):
         if not closed.serves(frontend, path) or path.startswith("/kvraft.v1.") != (api == "kvraft"):
             continue
         for user in CALLERS[:1] if path.endswith(("Login", "Authenticate")) else CALLERS:
+            # The store's clock stops during a stall, and a dry run tells calls apart by their time.
+            closed.node.environment.advance(0.001)
             closed.refusals.clear()
             machine = closed.node.machine
             revision, access_revision = machine.store.revision, machine.store.access.revision
