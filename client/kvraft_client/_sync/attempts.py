@@ -61,7 +61,7 @@ class _PendingAttempt:
     def __init__(self, limit_s: float) -> None:
         self.limit_s = limit_s
         self.over = backend.Event()
-        self.answered = False
+        self.is_running = self.answered = False
         self.error: AttemptError | None = None
 
 
@@ -87,14 +87,21 @@ class SharedAttempts:
         Raises AttemptError if the attempt fails. Returns False if the endpoint must be asked again,
         because the request was interrupted or had a shorter timeout.
         """
-        with self._lock:
-            question = self._under_way.get(address)
-            if question is None:
-                mine = self._under_way[address] = _PendingAttempt(limit_s)
-        if question is not None:
-            return self._wait_for(question, address, limit_s)
-        send = partial(self._send, mine, address)
-        error = (backend.shielded(send) if self._state.checks_in_background else send())
+        mine = None
+        try:
+            with self._lock:
+                if address not in self._under_way:
+                    mine = self._under_way[address] = _PendingAttempt(limit_s)
+                question = self._under_way[address]
+            if mine is None:
+                return self._wait_for(question, address, limit_s)
+            send = partial(self._send, mine, address)
+            # Another task would change the order of events in tests and the race finder's replays.
+            error = (backend.shielded(send) if self._state.checks_in_background else send())
+        finally:
+            # The request's task can be cancelled before it starts, and a signal handler can raise.
+            if mine is not None and not mine.is_running:
+                self._end(mine, address)
         if error is not None:
             raise error
         return True
@@ -102,6 +109,7 @@ class SharedAttempts:
     def _send(self, attempt: _PendingAttempt, address: str) -> Exception | None:
         """Send a request. Return its error, because a cancelled sender cannot catch it."""
         try:
+            attempt.is_running = True
             self._ask(address, attempt.limit_s)
             attempt.answered = True
         except Exception as error:  # noqa: BLE001 - the sender raises it
@@ -109,10 +117,16 @@ class SharedAttempts:
                 attempt.error = error
             return error
         finally:
-            with self._lock:
-                del self._under_way[address]
-            attempt.over.set()
+            attempt.is_running = False
+            self._end(attempt, address)
         return None
+
+    def _end(self, attempt: _PendingAttempt, address: str) -> None:
+        """Wake the callers that wait for an attempt. A repetition has no effect."""
+        with self._lock:
+            if self._under_way.get(address) is attempt:
+                del self._under_way[address]
+        attempt.over.set()
 
     def is_asking(self, address: str) -> bool:
         """Return whether a request to an endpoint is in flight."""

@@ -1,5 +1,6 @@
-"""A signal handler's exception, such as a job's time limit, leaves the client sound."""
+"""A signal handler's exception, or the cancellation of all tasks, leaves the client sound."""
 
+import asyncio
 import sys
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
@@ -8,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from kvraft_client import Client, KvraftError
+from kvraft_client import AsyncClient, Client, KvraftError
 from kvraft_client._backends import standby
 from tests.harness.waiting import until
 
@@ -21,14 +22,14 @@ class TimeLimitError(Exception):
 
 
 @contextmanager
-def interrupted(point):
-    """Raise at the nth place in `STARTERS` at which Python can run a signal handler: the start of a
+def interrupted(point, modules=STARTERS):
+    """Raise at the nth place in `modules` at which Python can run a signal handler: the start of a
     function, or the return of a C function. Yield a list that gets the name of that place.
     """
     places, hit = count(), []
 
     def profile(frame, event, _argument):
-        is_ours = Path(frame.f_code.co_filename).name in STARTERS
+        is_ours = Path(frame.f_code.co_filename).name in modules
         if event in ("call", "c_return") and is_ours and next(places) == point:
             hit.append(f"{frame.f_code.co_name}:{frame.f_lineno}")
             raise TimeLimitError
@@ -92,3 +93,32 @@ def test_a_release_without_a_thread_does_not_stay_pending(start, monkeypatch):
             kv._releases.later(b"key", owns_lease=True, lease=None)
 
         assert not kv._keeper.cleanup.is_open
+
+
+def test_a_client_connects_wherever_its_first_probe_was_interrupted(start):
+    node = start()
+    for point in count():
+        with Client(node.endpoint) as kv:
+            with interrupted(point, {"attempts.py"}) as hit:
+                kv.get("k")
+
+            assert kv.put("k", str(point)).value == str(point).encode(), hit
+        if not hit:
+            break
+    assert point > 3
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("iterations", range(8))
+async def test_a_client_connects_after_all_tasks_were_cancelled(start, iterations):
+    """A program's shutdown cancels the client's tasks too, even those that have not started."""
+    async with AsyncClient(start().endpoint) as kv:
+        first = asyncio.create_task(kv.get("k"))
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        tasks = {first, *asyncio.all_tasks()} - {asyncio.current_task()}
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+        assert (await kv.put("k", "v")).version == 1
