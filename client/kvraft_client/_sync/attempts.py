@@ -96,10 +96,10 @@ class SharedAttempts:
             if mine is None:
                 return self._wait_for(question, address, limit_s)
             send = partial(self._send, mine, address)
-            # Another task would change the order of events in tests and the race finder's replays.
+            # In-memory and simulated stores send inline, which keeps their order of events stable.
             error = (backend.shielded(send) if self._state.checks_in_background else send())
         finally:
-            # The request's task can be cancelled before it starts, and a signal handler can raise.
+            # `_send` skips its cleanup if it is cancelled before it starts, or a signal aborts it.
             if mine is not None and not mine.is_running:
                 self._end(mine, address)
         if error is not None:
