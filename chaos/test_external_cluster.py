@@ -146,6 +146,7 @@ def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
         }
 
 
+@pytest.mark.exclusive
 def test_a_closed_cluster_is_tested_with_a_password_and_without_lock_rights(operate, tmp_path):
     operated = operate()
     wait_until_closable(operated.endpoints)
@@ -199,6 +200,7 @@ def test_commands_without_effect_make_the_run_unknown(operate, tmp_path, command
     assert "secret" not in done.stdout + (tmp_path / "run/timeline.html").read_text()
 
 
+@pytest.mark.exclusive
 def test_ctrl_c_heals_everything(operate, tmp_path):
     operated = operate()
     out = tmp_path / "run"

@@ -80,6 +80,7 @@ def busy_processes(count):
         yield
 
 
+@pytest.mark.exclusive
 def test_every_node_is_probed_and_minorities_refuse(run, tmp_path):
     run("valid")
 

@@ -157,6 +157,7 @@ def test_the_scenarios_cover_every_workload():
     assert {workload_of(each) for each in SCENARIOS} == set(WORKLOADS)
 
 
+@pytest.mark.exclusive
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_scenario(scenario, proxies, progress, tmp_path):
     steps = SCENARIOS[scenario]

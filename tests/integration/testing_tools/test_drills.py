@@ -36,9 +36,6 @@ PAGE = ROOT / "docs/chaos.md"
 DRILL_SECONDS = 60
 """Under 10 where nothing else runs; a machine that builds something needs a few times that."""
 
-NO_ANSWER = 3
-"""Exit status of a command whose outcome is unknown."""
-
 
 @pytest.fixture
 def begin(tmp_path):
@@ -73,12 +70,10 @@ def left_behind(folder):
     return found
 
 
+@pytest.mark.exclusive
 def test_a_drill_as_a_command(begin, tmp_path):
-    for _ in range(3):  # where the machine halts, the store does not answer in time
-        process = begin("paused-worker", "--no-input", "--json")
-        output, errors = process.communicate(timeout=DRILL_SECONDS)
-        if process.returncode != NO_ANSWER:
-            break
+    process = begin("paused-worker", "--no-input", "--json")
+    output, errors = process.communicate(timeout=DRILL_SECONDS)
     assert process.returncode == 0, errors + output
     report = json.loads(output)
 
