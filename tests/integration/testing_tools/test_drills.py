@@ -27,9 +27,10 @@ from kvraft_chaos.drills.environment import Environment
 from kvraft_chaos.drills.output import Output
 from kvraft_chaos.drills.run import DRILLS, run
 from kvraft_chaos.proxy.toxiproxy_client import embedded_server
-from kvraft_client import OutcomeUnknown, Unavailable
 from tests.harness.paths import ROOT
 from tests.harness.waiting import own_time
+
+pytestmark = pytest.mark.exclusive  # on a busy machine, a drill's calls can time out
 
 KVRAFT = (sys.executable, "-m", "kvraft", "drill")
 PAGE = ROOT / "docs/chaos.md"
@@ -70,7 +71,6 @@ def left_behind(folder):
     return found
 
 
-@pytest.mark.exclusive
 def test_a_drill_as_a_command(begin, tmp_path):
     process = begin("paused-worker", "--no-input", "--json")
     output, errors = process.communicate(timeout=DRILL_SECONDS)
@@ -121,11 +121,8 @@ def played(drill, environment, text=None):
 @pytest.mark.tier("release")
 @pytest.mark.parametrize("drill", DRILLS.values(), ids=DRILLS)
 def test_a_drill_shows_the_naive_program_and_the_store(drill, environment):
-    for is_last in False, False, True:  # where the machine halts, the store does not answer in time
-        with contextlib.suppress(*() if is_last else (Unavailable, OutcomeUnknown)):
-            text = StringIO()
-            report = played(drill, environment, text)
-            break
+    text = StringIO()
+    report = played(drill, environment, text)
 
     assert report.passed, text.getvalue()
     assert "\nAct 2: " in text.getvalue()
@@ -153,15 +150,9 @@ def test_a_drill_fails_if_the_store_makes_the_naive_mistake(broken, environment,
     module, replaced = BROKEN[broken]
     for store, naive in replaced.items():
         monkeypatch.setattr(module, store, getattr(module, naive))
-    failed = []
-    for _ in range(3):  # where the machine halts, two that should meet can miss each other
-        with contextlib.suppress(Unavailable):
-            report = played(module.DRILL, environment)
-            failed = [each.what for each in report.checks if each.side == "store" and not each.held]
-        if failed:
-            break
+    report = played(module.DRILL, environment)
 
-    assert failed
+    assert [check for check in report.checks if check.side == "store" and not check.held]
     assert not report.passed
 
 
