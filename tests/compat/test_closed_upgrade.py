@@ -1,11 +1,12 @@
 """A closed cluster of a release is upgraded under that release's client and clientv3.
 
-If the release has an older cluster version, the upgrade also switches that version.
+If the release has an older cluster version, the upgrade also switches that version. Otherwise the
+nodes are also rolled back to the release, and upgraded again.
 """
 
 import sys
 import time
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ from tests.compat.access import Access, issue_certificates, tls_options
 from tests.compat.programs import LIMIT_S
 from tests.compat.workloads import Workload, check_watches, check_writes, running
 from tests.harness import tools
-from tests.harness.cluster import Cluster, Tls
+from tests.harness.cluster import Cluster, Node, Tls
 from tests.harness.releases import LAST_RELEASE, environment_of, folder_of
 from tests.harness.waiting import until
 from tests.support.net.certificate_files import certificates
@@ -80,16 +81,22 @@ def upgrade(cluster: Cluster, *workloads: Workload) -> list[float]:
         for workload in workloads:
             workload.burst()
 
+    def restart(node: Node, release: str | None) -> None:
+        run(f"status --wait {LIMIT_S}")
+        begin_step()
+        install(release, node)
+        run("get any-key", node.endpoint, status=2)
+
     run("snapshot save backup.kvraft")
     first = cluster.leader()  # the other two nodes restart as followers
     for node in (first, *(each for each in cluster if each is not first)):
-        run(f"status --wait {LIMIT_S}")
-        begin_step()
-        install(None, node)
-        run("get any-key", node.endpoint, status=2)
+        restart(node, None)
         if node is first and has_new_format:
             run(f"transfer {node.name}")
             run("upgrade hold")
+    if not has_new_format:
+        for release, node in product((cluster.release, None), cluster):
+            restart(node, release)
     assert versions(cluster) == {VERSIONS[cluster.release]}
     begin_step()
     if has_new_format:
