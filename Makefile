@@ -51,9 +51,9 @@ lint-types:
 lint-imports:
 	@$(BIN)/lint-imports --no-logo
 
-# The exclusive tests run first, and alone. Many of the others wait, so there are more processes than
-# cores. The remaining chaos runs share one process, because several runs at once would starve each
-# other. The tests of FRAMEWORKS follow them, so that the number of processes does not grow.
+# The exclusive tests run first, one at a time. The other tests often wait, so they use more processes
+# than there are cores. One process runs the remaining chaos tests, because concurrent chaos runs would
+# starve each other. The tests of FRAMEWORKS start when that process ends.
 FRAMEWORKS := tests/frameworks
 SLOW = $(BIN)/pytest -q --tier slow --junitxml=build/slow/$@.xml
 slow: ## run the tests that CI adds to `make test`: real processes, other programs, and the chaos suite
