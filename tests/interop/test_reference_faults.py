@@ -185,9 +185,11 @@ def test_the_clients_keep_their_guarantees(site, form):
 @pytest.mark.tier("slow")
 @pytest.mark.parametrize("site", ["closed"], indirect=True)
 def test_a_client_without_request_ids_is_convicted(site):
+    """After the cut, the leader may replicate only one more entry, which must have an increment."""
     with ExitStack() as stack:
         for client in site.clients(stack, withoutRequestIds=True):
-            with Workload(client, f"shop/{uuid4().hex}/", History()) as workload:
+            prefix = f"shop/{uuid4().hex}/"
+            with Workload(client, prefix, History(), only_increments=True) as workload:
                 workload.await_progress()
                 with site.deaf(site.node_of(workload, "leader")):
                     workload.await_progress()

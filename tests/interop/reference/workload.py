@@ -20,8 +20,11 @@ PAUSE_S = 0.03
 class Workload:
     """The workloads with one `prefix` share a register and a lock. No call may fail."""
 
-    def __init__(self, client: ReferenceClient, prefix: str, history) -> None:
+    def __init__(
+        self, client: ReferenceClient, prefix: str, history, *, only_increments: bool = False
+    ) -> None:
         self.client, self._prefix, self._history = client, prefix, history
+        self._other_steps = [] if only_increments else [self._swap, self._hold_the_lock]
         self._counter = f"{prefix}{client.language}/counter".encode()
         self.increments: list[int] = []
         """The counter's value in each response."""
@@ -37,7 +40,7 @@ class Workload:
         self._leased = PutRequest(key=self._counter + b"/alive", lease_id=lease_id)
         revision = self._call(self._leased).header.revision
         self._watch = self.client.watch(key=self._counter, start_revision=revision + 1)
-        steps = [*[self._increment] * INCREMENTERS, self._swap, self._hold_the_lock]
+        steps = [*[self._increment] * INCREMENTERS, *self._other_steps]
         self._pool = ThreadPoolExecutor(len(steps))
         self._threads = [self._pool.submit(self._repeat, *each) for each in enumerate(steps)]
         return self
