@@ -1,6 +1,6 @@
 # Build stage: builds the wheel and installs it with pinned dependencies into a virtual environment. The wheel is kept,
 # so that application images can install the client from it.
-FROM python:3.11-slim-bookworm AS build
+FROM python:3.15-slim-bookworm AS build
 WORKDIR /src
 COPY pyproject.toml README.md LICENSE constraints.txt ./
 COPY kvraft kvraft
@@ -22,9 +22,9 @@ RUN printf '#!/bin/sh\nexec python -P -m kvraft.cli.deploy "$@"\n' >/opt/kvraft/
     && chmod +x /opt/kvraft/bin/kvraft-deploy
 
 # Runtime stage: contains no compiler or source tree, and runs as an unprivileged user.
-FROM python:3.11-slim-bookworm
+FROM python:3.15-slim-bookworm
 # The base image has no bytecode for the standard library, so every process would compile the modules that it imports.
-RUN python -m compileall -q -x '/(idlelib|lib2to3|site-packages|test|tkinter|turtledemo)/' \
+RUN python -m compileall -q -x '/(idlelib|site-packages|test|tkinter|turtledemo)/' \
     "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 RUN groupadd --system --gid 10001 kvraft \
     && useradd --system --uid 10001 --gid kvraft --no-create-home --shell /usr/sbin/nologin kvraft \

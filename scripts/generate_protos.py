@@ -16,7 +16,7 @@ import tempfile
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
-TOOLS_VERSION = "1.71.2"
+TOOLS_VERSION = "1.86.1"
 ROOT = Path(__file__).resolve().parent.parent
 PROTOS = ROOT / "protos"
 GENERATED = ("kvraft/*/*_pb2.py", "kvraft/*/*_pb2.pyi", "kvraft/*/*_pb2_grpc.py")

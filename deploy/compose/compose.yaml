@@ -5,7 +5,7 @@
 name: shop # prefixes the volume names, so it must be unique
 
 x-container: &container
-  image: kvraft:1.0
+  image: kvraft:2.0
   pull_policy: never
   read_only: true
   tmpfs: [/tmp]

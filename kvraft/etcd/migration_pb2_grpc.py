@@ -5,7 +5,7 @@ import warnings
 
 from kvraft.etcd import migration_pb2 as kvraft_dot_etcd_dot_migration__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in kvraft/etcd/migration_pb2_grpc.py depends on'
+        + ' but the generated code in kvraft/etcd/migration_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class MigrationStub(object):
+class MigrationStub:
     """Credentials, fencing tokens and errors are as in the other services of etcd's API.
     """
 
@@ -47,7 +47,7 @@ class MigrationStub(object):
                 _registered_method=True)
 
 
-class MigrationServicer(object):
+class MigrationServicer:
     """Credentials, fencing tokens and errors are as in the other services of etcd's API.
     """
 
@@ -87,7 +87,7 @@ def add_MigrationServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Migration(object):
+class Migration:
     """Credentials, fencing tokens and errors are as in the other services of etcd's API.
     """
 

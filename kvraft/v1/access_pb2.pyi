@@ -3,7 +3,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -59,7 +60,7 @@ class AccessRole(_message.Message):
     grants: _containers.RepeatedCompositeFieldContainer[AccessGrant]
     built_in: bool
     backup: bool
-    def __init__(self, name: _Optional[str] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., built_in: bool = ..., backup: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., built_in: _Optional[bool] = ..., backup: _Optional[bool] = ...) -> None: ...
 
 class User(_message.Message):
     __slots__ = ("name", "enabled", "roles", "certificate_names", "has_password", "tokens", "common_names", "lease_quota")
@@ -79,7 +80,7 @@ class User(_message.Message):
     tokens: _containers.RepeatedCompositeFieldContainer[TokenSummary]
     common_names: _containers.RepeatedScalarFieldContainer[str]
     lease_quota: LeaseQuota
-    def __init__(self, name: _Optional[str] = ..., enabled: bool = ..., roles: _Optional[_Iterable[str]] = ..., certificate_names: _Optional[_Iterable[str]] = ..., has_password: bool = ..., tokens: _Optional[_Iterable[_Union[TokenSummary, _Mapping]]] = ..., common_names: _Optional[_Iterable[str]] = ..., lease_quota: _Optional[_Union[LeaseQuota, _Mapping]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., enabled: _Optional[bool] = ..., roles: _Optional[_Iterable[str]] = ..., certificate_names: _Optional[_Iterable[str]] = ..., has_password: _Optional[bool] = ..., tokens: _Optional[_Iterable[_Union[TokenSummary, _Mapping]]] = ..., common_names: _Optional[_Iterable[str]] = ..., lease_quota: _Optional[_Union[LeaseQuota, _Mapping]] = ...) -> None: ...
 
 class LeaseQuota(_message.Message):
     __slots__ = ("max_leases", "used_leases")
@@ -109,7 +110,7 @@ class LoginRequest(_message.Message):
     user: str
     password: str
     revocable: bool
-    def __init__(self, user: _Optional[str] = ..., password: _Optional[str] = ..., revocable: bool = ...) -> None: ...
+    def __init__(self, user: _Optional[str] = ..., password: _Optional[str] = ..., revocable: _Optional[bool] = ...) -> None: ...
 
 class LoginResponse(_message.Message):
     __slots__ = ("header", "token")
@@ -129,7 +130,7 @@ class LogoutResponse(_message.Message):
     ENDED_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     ended: bool
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., ended: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., ended: _Optional[bool] = ...) -> None: ...
 
 class WhoAmIRequest(_message.Message):
     __slots__ = ()
@@ -153,7 +154,7 @@ class WhoAmIResponse(_message.Message):
     token_id: int
     cluster_version: int
     backup: bool
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., mode: _Optional[_Union[AccessMode, str]] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., token_id: _Optional[int] = ..., cluster_version: _Optional[int] = ..., backup: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., mode: _Optional[_Union[AccessMode, str]] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., grants: _Optional[_Iterable[_Union[AccessGrant, _Mapping]]] = ..., token_id: _Optional[int] = ..., cluster_version: _Optional[int] = ..., backup: _Optional[bool] = ...) -> None: ...
 
 class AddUserRequest(_message.Message):
     __slots__ = ("name", "roles", "certificate_names", "identity")
@@ -189,7 +190,7 @@ class UpdateUserRequest(_message.Message):
     add_certificate_names: _containers.RepeatedScalarFieldContainer[str]
     remove_certificate_names: _containers.RepeatedScalarFieldContainer[str]
     identity: _kv_messages_pb2.Identity
-    def __init__(self, name: _Optional[str] = ..., enabled: bool = ..., add_roles: _Optional[_Iterable[str]] = ..., remove_roles: _Optional[_Iterable[str]] = ..., add_certificate_names: _Optional[_Iterable[str]] = ..., remove_certificate_names: _Optional[_Iterable[str]] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., enabled: _Optional[bool] = ..., add_roles: _Optional[_Iterable[str]] = ..., remove_roles: _Optional[_Iterable[str]] = ..., add_certificate_names: _Optional[_Iterable[str]] = ..., remove_certificate_names: _Optional[_Iterable[str]] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
 
 class UpdateUserResponse(_message.Message):
     __slots__ = ("header", "warning")
@@ -249,7 +250,7 @@ class ListUsersResponse(_message.Message):
     header: _kv_messages_pb2.ResponseHeader
     users: _containers.RepeatedCompositeFieldContainer[User]
     more: bool
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class SetRoleRequest(_message.Message):
     __slots__ = ("name", "grants", "identity")
@@ -319,7 +320,7 @@ class ListRolesResponse(_message.Message):
     header: _kv_messages_pb2.ResponseHeader
     roles: _containers.RepeatedCompositeFieldContainer[AccessRole]
     more: bool
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., roles: _Optional[_Iterable[_Union[AccessRole, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., roles: _Optional[_Iterable[_Union[AccessRole, _Mapping]]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class CreateTokenRequest(_message.Message):
     __slots__ = ("user", "ttl_ms", "label", "token_sha256", "identity")
@@ -439,7 +440,7 @@ class AccessRefusal(_message.Message):
     missing: AccessGrant
     count: int
     missing_backup: bool
-    def __init__(self, user: _Optional[str] = ..., address: _Optional[str] = ..., message: _Optional[str] = ..., missing: _Optional[_Union[AccessGrant, _Mapping]] = ..., count: _Optional[int] = ..., missing_backup: bool = ...) -> None: ...
+    def __init__(self, user: _Optional[str] = ..., address: _Optional[str] = ..., message: _Optional[str] = ..., missing: _Optional[_Union[AccessGrant, _Mapping]] = ..., count: _Optional[int] = ..., missing_backup: _Optional[bool] = ...) -> None: ...
 
 class CheckAccessRequest(_message.Message):
     __slots__ = ("user", "right")
@@ -459,7 +460,7 @@ class CheckAccessResponse(_message.Message):
     allowed: bool
     roles: _containers.RepeatedCompositeFieldContainer[AccessRole]
     message: str
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., allowed: bool = ..., roles: _Optional[_Iterable[_Union[AccessRole, _Mapping]]] = ..., message: _Optional[str] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., allowed: _Optional[bool] = ..., roles: _Optional[_Iterable[_Union[AccessRole, _Mapping]]] = ..., message: _Optional[str] = ...) -> None: ...
 
 class Quota(_message.Message):
     __slots__ = ("prefix", "max_keys", "max_bytes", "used_keys", "used_bytes", "counting")
@@ -475,7 +476,7 @@ class Quota(_message.Message):
     used_keys: int
     used_bytes: int
     counting: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., max_keys: _Optional[int] = ..., max_bytes: _Optional[int] = ..., used_keys: _Optional[int] = ..., used_bytes: _Optional[int] = ..., counting: bool = ...) -> None: ...
+    def __init__(self, prefix: _Optional[bytes] = ..., max_keys: _Optional[int] = ..., max_bytes: _Optional[int] = ..., used_keys: _Optional[int] = ..., used_bytes: _Optional[int] = ..., counting: _Optional[bool] = ...) -> None: ...
 
 class SetQuotaRequest(_message.Message):
     __slots__ = ("quota", "identity")
@@ -505,7 +506,7 @@ class ListQuotasResponse(_message.Message):
     header: _kv_messages_pb2.ResponseHeader
     quotas: _containers.RepeatedCompositeFieldContainer[Quota]
     more: bool
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class SetLeaseQuotaRequest(_message.Message):
     __slots__ = ("user", "max_leases", "identity")

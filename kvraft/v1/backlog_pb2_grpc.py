@@ -5,7 +5,7 @@ import warnings
 
 from kvraft.v1 import backlog_pb2 as kvraft_dot_v1_dot_backlog__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in kvraft/v1/backlog_pb2_grpc.py depends on'
+        + ' but the generated code in kvraft/v1/backlog_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class BacklogServiceStub(object):
+class BacklogServiceStub:
     """Lists the work that waits for an operator, from the records that the Python client keeps in the store. The
     node answers from an index, so the cost does not grow with the number of other keys. The first call after a
     node's start waits for that index.
@@ -49,7 +49,7 @@ class BacklogServiceStub(object):
                 _registered_method=True)
 
 
-class BacklogServiceServicer(object):
+class BacklogServiceServicer:
     """Lists the work that waits for an operator, from the records that the Python client keeps in the store. The
     node answers from an index, so the cost does not grow with the number of other keys. The first call after a
     node's start waits for that index.
@@ -90,7 +90,7 @@ def add_BacklogServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class BacklogService(object):
+class BacklogService:
     """Lists the work that waits for an operator, from the records that the Python client keeps in the store. The
     node answers from an index, so the cost does not grow with the number of other keys. The first call after a
     node's start waits for that index.

@@ -5,7 +5,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -95,7 +96,7 @@ class StatusResponse(_message.Message):
     warnings: _containers.RepeatedCompositeFieldContainer[NodeWarning]
     access_mode: _access_pb2.AccessMode
     election_timeout_ms: int
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., leader: _Optional[str] = ..., leader_endpoint: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., durable_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., cluster_time_ms: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., state_bytes: _Optional[int] = ..., version: _Optional[str] = ..., disk_id: _Optional[str] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., counters: _Optional[_Mapping[str, int]] = ..., quorum_reachable: bool = ..., problems: _Optional[_Iterable[str]] = ..., disk_free_bytes: _Optional[int] = ..., state_limit_bytes: _Optional[int] = ..., certificate_end_s: _Optional[int] = ..., command_version: _Optional[int] = ..., upgrade_waits_for: _Optional[_Iterable[str]] = ..., cluster_name: _Optional[str] = ..., voters: _Optional[_Iterable[str]] = ..., learners: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[_Union[NodeWarning, _Mapping]]] = ..., access_mode: _Optional[_Union[_access_pb2.AccessMode, str]] = ..., election_timeout_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., leader: _Optional[str] = ..., leader_endpoint: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., durable_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., cluster_time_ms: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., state_bytes: _Optional[int] = ..., version: _Optional[str] = ..., disk_id: _Optional[str] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., counters: _Optional[_Mapping[str, int]] = ..., quorum_reachable: _Optional[bool] = ..., problems: _Optional[_Iterable[str]] = ..., disk_free_bytes: _Optional[int] = ..., state_limit_bytes: _Optional[int] = ..., certificate_end_s: _Optional[int] = ..., command_version: _Optional[int] = ..., upgrade_waits_for: _Optional[_Iterable[str]] = ..., cluster_name: _Optional[str] = ..., voters: _Optional[_Iterable[str]] = ..., learners: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[_Union[NodeWarning, _Mapping]]] = ..., access_mode: _Optional[_Union[_access_pb2.AccessMode, str]] = ..., election_timeout_ms: _Optional[int] = ...) -> None: ...
 
 class NodeWarning(_message.Message):
     __slots__ = ("code", "fact", "advice", "fields")
@@ -130,7 +131,7 @@ class PeerStatus(_message.Message):
     contact_age_ms: int
     problems: _containers.RepeatedScalarFieldContainer[str]
     warnings: _containers.RepeatedCompositeFieldContainer[NodeWarning]
-    def __init__(self, name: _Optional[str] = ..., connected: bool = ..., match_index: _Optional[int] = ..., contact_age_ms: _Optional[int] = ..., problems: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[_Union[NodeWarning, _Mapping]]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., connected: _Optional[bool] = ..., match_index: _Optional[int] = ..., contact_age_ms: _Optional[int] = ..., problems: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[_Union[NodeWarning, _Mapping]]] = ...) -> None: ...
 
 class BeginRequest(_message.Message):
     __slots__ = ("without",)
@@ -209,7 +210,7 @@ class HoldUpgradeRequest(_message.Message):
     __slots__ = ("hold",)
     HOLD_FIELD_NUMBER: _ClassVar[int]
     hold: bool
-    def __init__(self, hold: bool = ...) -> None: ...
+    def __init__(self, hold: _Optional[bool] = ...) -> None: ...
 
 class HoldUpgradeResponse(_message.Message):
     __slots__ = ("header",)
@@ -235,7 +236,7 @@ class MembersRequest(_message.Message):
     NO_LINGER_FIELD_NUMBER: _ClassVar[int]
     linearizable: bool
     no_linger: bool
-    def __init__(self, linearizable: bool = ..., no_linger: bool = ...) -> None: ...
+    def __init__(self, linearizable: _Optional[bool] = ..., no_linger: _Optional[bool] = ...) -> None: ...
 
 class MembersResponse(_message.Message):
     __slots__ = ("header", "members")
@@ -284,7 +285,7 @@ class Member(_message.Message):
     waits_for: str
     reachable: bool
     replaces: str
-    def __init__(self, name: _Optional[str] = ..., disk_id: _Optional[str] = ..., endpoint: _Optional[str] = ..., command_version: _Optional[int] = ..., peer_address: _Optional[str] = ..., is_learner: bool = ..., waits_for: _Optional[str] = ..., reachable: bool = ..., replaces: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., disk_id: _Optional[str] = ..., endpoint: _Optional[str] = ..., command_version: _Optional[int] = ..., peer_address: _Optional[str] = ..., is_learner: _Optional[bool] = ..., waits_for: _Optional[str] = ..., reachable: _Optional[bool] = ..., replaces: _Optional[str] = ...) -> None: ...
 
 class AddMembersRequest(_message.Message):
     __slots__ = ("peer_addresses",)
@@ -315,7 +316,7 @@ class RemoveMemberRequest(_message.Message):
     allow_single: bool
     force: bool
     allow_removed: bool
-    def __init__(self, name: _Optional[str] = ..., allow_single: bool = ..., force: bool = ..., allow_removed: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., allow_single: _Optional[bool] = ..., force: _Optional[bool] = ..., allow_removed: _Optional[bool] = ...) -> None: ...
 
 class RemoveMemberResponse(_message.Message):
     __slots__ = ("header",)
@@ -335,7 +336,7 @@ class ReplaceMemberRequest(_message.Message):
     peer_address: str
     force: bool
     must_understand: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, old_name: _Optional[str] = ..., name: _Optional[str] = ..., peer_address: _Optional[str] = ..., force: bool = ..., must_understand: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, old_name: _Optional[str] = ..., name: _Optional[str] = ..., peer_address: _Optional[str] = ..., force: _Optional[bool] = ..., must_understand: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReplaceMemberResponse(_message.Message):
     __slots__ = ("header",)
@@ -377,7 +378,7 @@ class SnapshotResponse(_message.Message):
     chunk: bytes
     cut_off_ms: int
     is_incomplete: bool
-    def __init__(self, index: _Optional[int] = ..., revision: _Optional[int] = ..., total_bytes: _Optional[int] = ..., chunk: _Optional[bytes] = ..., cut_off_ms: _Optional[int] = ..., is_incomplete: bool = ...) -> None: ...
+    def __init__(self, index: _Optional[int] = ..., revision: _Optional[int] = ..., total_bytes: _Optional[int] = ..., chunk: _Optional[bytes] = ..., cut_off_ms: _Optional[int] = ..., is_incomplete: _Optional[bool] = ...) -> None: ...
 
 class StateHashRequest(_message.Message):
     __slots__ = ()
@@ -417,7 +418,7 @@ class Invariant(_message.Message):
     min: int
     max: int
     immutable: bool
-    def __init__(self, key: _Optional[bytes] = ..., is_prefix: bool = ..., min: _Optional[int] = ..., max: _Optional[int] = ..., immutable: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., is_prefix: _Optional[bool] = ..., min: _Optional[int] = ..., max: _Optional[int] = ..., immutable: _Optional[bool] = ...) -> None: ...
 
 class SetInvariantRequest(_message.Message):
     __slots__ = ("invariant", "must_understand", "fences", "identity")
@@ -457,7 +458,7 @@ class Guard(_message.Message):
     prefix: bytes
     lock: bytes
     per_key: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., lock: _Optional[bytes] = ..., per_key: bool = ...) -> None: ...
+    def __init__(self, prefix: _Optional[bytes] = ..., lock: _Optional[bytes] = ..., per_key: _Optional[bool] = ...) -> None: ...
 
 class GuardPrefixRequest(_message.Message):
     __slots__ = ("guard", "must_understand", "fences", "identity")

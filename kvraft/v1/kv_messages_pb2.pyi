@@ -2,7 +2,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -83,7 +84,7 @@ class ResponseHeader(_message.Message):
     reply_omitted: bool
     age_ms: int
     filtered: bool
-    def __init__(self, cluster_id: _Optional[int] = ..., node: _Optional[str] = ..., revision: _Optional[int] = ..., raft_term: _Optional[int] = ..., replayed: bool = ..., reply_omitted: bool = ..., age_ms: _Optional[int] = ..., filtered: bool = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[int] = ..., node: _Optional[str] = ..., revision: _Optional[int] = ..., raft_term: _Optional[int] = ..., replayed: _Optional[bool] = ..., reply_omitted: _Optional[bool] = ..., age_ms: _Optional[int] = ..., filtered: _Optional[bool] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
     __slots__ = ("node", "raft_term", "interval_ms")
@@ -111,7 +112,7 @@ class Entry(_message.Message):
     version: int
     lease_id: int
     value_omitted: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., version: _Optional[int] = ..., lease_id: _Optional[int] = ..., value_omitted: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., version: _Optional[int] = ..., lease_id: _Optional[int] = ..., value_omitted: _Optional[bool] = ...) -> None: ...
 
 class Literal(_message.Message):
     __slots__ = ("raw", "integer", "number", "text", "flag", "null")
@@ -127,7 +128,7 @@ class Literal(_message.Message):
     text: str
     flag: bool
     null: bool
-    def __init__(self, raw: _Optional[bytes] = ..., integer: _Optional[int] = ..., number: _Optional[float] = ..., text: _Optional[str] = ..., flag: bool = ..., null: bool = ...) -> None: ...
+    def __init__(self, raw: _Optional[bytes] = ..., integer: _Optional[int] = ..., number: _Optional[float] = ..., text: _Optional[str] = ..., flag: _Optional[bool] = ..., null: _Optional[bool] = ...) -> None: ...
 
 class Clause(_message.Message):
     __slots__ = ("key", "target", "pointer", "operator", "operands")
@@ -192,7 +193,7 @@ class ReleaseAfter(_message.Message):
     END_LEASE_FIELD_NUMBER: _ClassVar[int]
     lock: bytes
     end_lease: bool
-    def __init__(self, lock: _Optional[bytes] = ..., end_lease: bool = ...) -> None: ...
+    def __init__(self, lock: _Optional[bytes] = ..., end_lease: _Optional[bool] = ...) -> None: ...
 
 class SessionIdentity(_message.Message):
     __slots__ = ("session_id", "sequence", "first_unacked")
@@ -262,7 +263,7 @@ class ListRequest(_message.Message):
     max_age_ms: int
     reverse: bool
     count_only: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., limit: _Optional[int] = ..., after: _Optional[bytes] = ..., keys_only: bool = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_revision: _Optional[int] = ..., revision: _Optional[int] = ..., max_age_ms: _Optional[int] = ..., reverse: bool = ..., count_only: bool = ...) -> None: ...
+    def __init__(self, prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., limit: _Optional[int] = ..., after: _Optional[bytes] = ..., keys_only: _Optional[bool] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_revision: _Optional[int] = ..., revision: _Optional[int] = ..., max_age_ms: _Optional[int] = ..., reverse: _Optional[bool] = ..., count_only: _Optional[bool] = ...) -> None: ...
 
 class ListResponse(_message.Message):
     __slots__ = ("header", "entries", "more", "reversed", "count")
@@ -276,7 +277,7 @@ class ListResponse(_message.Message):
     more: bool
     reversed: bool
     count: int
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., more: bool = ..., reversed: bool = ..., count: _Optional[int] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., more: _Optional[bool] = ..., reversed: _Optional[bool] = ..., count: _Optional[int] = ...) -> None: ...
 
 class PutRequest(_message.Message):
     __slots__ = ("key", "value", "lease_id", "ttl_ms", "keep_lease", "return_previous", "omit_value", "condition", "must_understand", "fences", "identity")
@@ -302,7 +303,7 @@ class PutRequest(_message.Message):
     must_understand: _containers.RepeatedScalarFieldContainer[str]
     fences: _containers.RepeatedCompositeFieldContainer[Fence]
     identity: Identity
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., return_previous: bool = ..., omit_value: bool = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: _Optional[bool] = ..., return_previous: _Optional[bool] = ..., omit_value: _Optional[bool] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
 
 class PutResponse(_message.Message):
     __slots__ = ("header", "entry", "previous", "unmet")
@@ -334,7 +335,7 @@ class DeleteRequest(_message.Message):
     must_understand: _containers.RepeatedScalarFieldContainer[str]
     fences: _containers.RepeatedCompositeFieldContainer[Fence]
     identity: Identity
-    def __init__(self, key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., return_previous: bool = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., return_previous: _Optional[bool] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
 
 class DeleteResponse(_message.Message):
     __slots__ = ("header", "deleted", "previous", "unmet")
@@ -360,7 +361,7 @@ class Expect(_message.Message):
     version: int
     mod_revision: int
     create_revision: int
-    def __init__(self, absent: bool = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., mod_revision: _Optional[int] = ..., create_revision: _Optional[int] = ...) -> None: ...
+    def __init__(self, absent: _Optional[bool] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., mod_revision: _Optional[int] = ..., create_revision: _Optional[int] = ...) -> None: ...
 
 class CompareAndSetRequest(_message.Message):
     __slots__ = ("key", "value", "expect", "lease_id", "ttl_ms", "keep_lease", "omit_value", "release", "condition", "must_understand", "fences", "identity")
@@ -388,7 +389,7 @@ class CompareAndSetRequest(_message.Message):
     must_understand: _containers.RepeatedScalarFieldContainer[str]
     fences: _containers.RepeatedCompositeFieldContainer[Fence]
     identity: Identity
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., omit_value: bool = ..., release: _Optional[_Union[ReleaseAfter, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: _Optional[bool] = ..., omit_value: _Optional[bool] = ..., release: _Optional[_Union[ReleaseAfter, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
 
 class CompareAndSetResponse(_message.Message):
     __slots__ = ("header", "succeeded", "entry", "released", "unmet")
@@ -402,7 +403,7 @@ class CompareAndSetResponse(_message.Message):
     entry: Entry
     released: bool
     unmet: Unmet
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: bool = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., released: bool = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: _Optional[bool] = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., released: _Optional[bool] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
 
 class UpdateRequest(_message.Message):
     __slots__ = ("key", "actions", "lease_id", "ttl_ms", "detach", "condition", "must_understand", "fences", "identity")
@@ -424,7 +425,7 @@ class UpdateRequest(_message.Message):
     must_understand: _containers.RepeatedScalarFieldContainer[str]
     fences: _containers.RepeatedCompositeFieldContainer[Fence]
     identity: Identity
-    def __init__(self, key: _Optional[bytes] = ..., actions: _Optional[_Iterable[_Union[Action, _Mapping]]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., detach: bool = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., actions: _Optional[_Iterable[_Union[Action, _Mapping]]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., detach: _Optional[bool] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
 
 class Action(_message.Message):
     __slots__ = ("set", "delete", "add", "min", "max", "append", "set_if_absent", "json_set", "json_add", "json_remove")
@@ -540,7 +541,7 @@ class OperationList(_message.Message):
     range: KeyRange
     limit: int
     keys_only: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., limit: _Optional[int] = ..., keys_only: bool = ...) -> None: ...
+    def __init__(self, prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., limit: _Optional[int] = ..., keys_only: _Optional[bool] = ...) -> None: ...
 
 class OperationPut(_message.Message):
     __slots__ = ("key", "value", "lease_id", "ttl_ms", "keep_lease", "return_previous")
@@ -556,7 +557,7 @@ class OperationPut(_message.Message):
     ttl_ms: int
     keep_lease: bool
     return_previous: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: bool = ..., return_previous: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: _Optional[bool] = ..., return_previous: _Optional[bool] = ...) -> None: ...
 
 class OperationDelete(_message.Message):
     __slots__ = ("key", "prefix", "range", "return_previous")
@@ -568,7 +569,7 @@ class OperationDelete(_message.Message):
     prefix: bytes
     range: KeyRange
     return_previous: bool
-    def __init__(self, key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., return_previous: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[KeyRange, _Mapping]] = ..., return_previous: _Optional[bool] = ...) -> None: ...
 
 class OperationUpdate(_message.Message):
     __slots__ = ("key", "actions", "lease_id", "ttl_ms", "detach")
@@ -582,7 +583,7 @@ class OperationUpdate(_message.Message):
     lease_id: int
     ttl_ms: int
     detach: bool
-    def __init__(self, key: _Optional[bytes] = ..., actions: _Optional[_Iterable[_Union[Action, _Mapping]]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., detach: bool = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., actions: _Optional[_Iterable[_Union[Action, _Mapping]]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., detach: _Optional[bool] = ...) -> None: ...
 
 class OperationTxn(_message.Message):
     __slots__ = ("condition", "then", "otherwise")
@@ -606,7 +607,7 @@ class TxnResponse(_message.Message):
     results: _containers.RepeatedCompositeFieldContainer[OperationResult]
     released: bool
     unmet: Unmet
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: bool = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., released: bool = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: _Optional[bool] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., released: _Optional[bool] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
 
 class OperationResult(_message.Message):
     __slots__ = ("get", "list", "put", "delete", "update", "txn")
@@ -636,7 +637,7 @@ class ListResult(_message.Message):
     MORE_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
     more: bool
-    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class PutResult(_message.Message):
     __slots__ = ("entry", "previous")
@@ -670,4 +671,4 @@ class TxnResult(_message.Message):
     succeeded: bool
     results: _containers.RepeatedCompositeFieldContainer[OperationResult]
     unmet: Unmet
-    def __init__(self, succeeded: bool = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
+    def __init__(self, succeeded: _Optional[bool] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...

@@ -6,7 +6,7 @@ import warnings
 from kvraft.v1 import kv_messages_pb2 as kvraft_dot_v1_dot_kv__messages__pb2
 from kvraft.v1 import kv_pb2 as kvraft_dot_v1_dot_kv__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -19,14 +19,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in kvraft/v1/kv_pb2_grpc.py depends on'
+        + ' but the generated code in kvraft/v1/kv_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class KVServiceStub(object):
+class KVServiceStub:
     """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its response
     is sent. If the condition of a conditional write is false, the call returns a normal response, not an
     error.
@@ -82,7 +82,7 @@ class KVServiceStub(object):
                 _registered_method=True)
 
 
-class KVServiceServicer(object):
+class KVServiceServicer:
     """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its response
     is sent. If the condition of a conditional write is false, the call returns a normal response, not an
     error.
@@ -199,7 +199,7 @@ def add_KVServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class KVService(object):
+class KVService:
     """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its response
     is sent. If the condition of a conditional write is false, the call returns a normal response, not an
     error.

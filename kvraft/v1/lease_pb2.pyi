@@ -2,7 +2,8 @@ from kvraft.v1 import kv_messages_pb2 as _kv_messages_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -90,7 +91,7 @@ class DescribeResponse(_message.Message):
     key_count: int
     user: str
     user_removed: bool
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., key_count: _Optional[int] = ..., user: _Optional[str] = ..., user_removed: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., key_count: _Optional[int] = ..., user: _Optional[str] = ..., user_removed: _Optional[bool] = ...) -> None: ...
 
 class LeaseServiceListRequest(_message.Message):
     __slots__ = ("after", "limit", "user")
@@ -112,7 +113,7 @@ class LeaseServiceListResponse(_message.Message):
     leases: _containers.RepeatedCompositeFieldContainer[LeaseSummary]
     more: bool
     user: str
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., leases: _Optional[_Iterable[_Union[LeaseSummary, _Mapping]]] = ..., more: bool = ..., user: _Optional[str] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., leases: _Optional[_Iterable[_Union[LeaseSummary, _Mapping]]] = ..., more: _Optional[bool] = ..., user: _Optional[str] = ...) -> None: ...
 
 class LeaseSummary(_message.Message):
     __slots__ = ("lease_id", "ttl_ms", "remaining_ms", "keys", "user", "user_removed")
@@ -128,4 +129,4 @@ class LeaseSummary(_message.Message):
     keys: int
     user: str
     user_removed: bool
-    def __init__(self, lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., keys: _Optional[int] = ..., user: _Optional[str] = ..., user_removed: bool = ...) -> None: ...
+    def __init__(self, lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., keys: _Optional[int] = ..., user: _Optional[str] = ..., user_removed: _Optional[bool] = ...) -> None: ...

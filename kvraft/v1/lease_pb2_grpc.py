@@ -5,7 +5,7 @@ import warnings
 
 from kvraft.v1 import lease_pb2 as kvraft_dot_v1_dot_lease__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in kvraft/v1/lease_pb2_grpc.py depends on'
+        + ' but the generated code in kvraft/v1/lease_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class LeaseServiceStub(object):
+class LeaseServiceStub:
     """Manages leases. Grants, keepalives, revocations and expiry all go through the Raft log, so they need a
     quorum. TTLs are measured in cluster time, a clock that is replicated in the log; wall clocks are never
     used.
@@ -64,7 +64,7 @@ class LeaseServiceStub(object):
                 _registered_method=True)
 
 
-class LeaseServiceServicer(object):
+class LeaseServiceServicer:
     """Manages leases. Grants, keepalives, revocations and expiry all go through the Raft log, so they need a
     quorum. TTLs are measured in cluster time, a clock that is replicated in the log; wall clocks are never
     used.
@@ -141,7 +141,7 @@ def add_LeaseServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class LeaseService(object):
+class LeaseService:
     """Manages leases. Grants, keepalives, revocations and expiry all go through the Raft log, so they need a
     quorum. TTLs are measured in cluster time, a clock that is replicated in the log; wall clocks are never
     used.

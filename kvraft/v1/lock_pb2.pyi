@@ -3,7 +3,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -111,7 +112,7 @@ class ConfirmResponse(_message.Message):
     HELD_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     held: bool
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., held: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., held: _Optional[bool] = ...) -> None: ...
 
 class ReleaseRequest(_message.Message):
     __slots__ = ("key", "fence", "end_lease", "must_understand", "fences", "identity")
@@ -127,7 +128,7 @@ class ReleaseRequest(_message.Message):
     must_understand: _containers.RepeatedScalarFieldContainer[str]
     fences: _containers.RepeatedCompositeFieldContainer[_kv_messages_pb2.Fence]
     identity: _kv_messages_pb2.Identity
-    def __init__(self, key: _Optional[bytes] = ..., fence: _Optional[_Union[_kv_messages_pb2.Fence, _Mapping]] = ..., end_lease: bool = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[_kv_messages_pb2.Fence, _Mapping]]] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., fence: _Optional[_Union[_kv_messages_pb2.Fence, _Mapping]] = ..., end_lease: _Optional[bool] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[_kv_messages_pb2.Fence, _Mapping]]] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
 
 class ReleaseResponse(_message.Message):
     __slots__ = ("header", "released")
@@ -135,7 +136,7 @@ class ReleaseResponse(_message.Message):
     RELEASED_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     released: bool
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., released: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., released: _Optional[bool] = ...) -> None: ...
 
 class CheckFenceRequest(_message.Message):
     __slots__ = ("fence",)
@@ -149,7 +150,7 @@ class CheckFenceResponse(_message.Message):
     HELD_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     held: bool
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., held: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., held: _Optional[bool] = ...) -> None: ...
 
 class LockServiceDescribeRequest(_message.Message):
     __slots__ = ("name",)
@@ -183,7 +184,7 @@ class LockServiceListResponse(_message.Message):
     header: _kv_messages_pb2.ResponseHeader
     locks: _containers.RepeatedCompositeFieldContainer[LockDescription]
     more: bool
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., locks: _Optional[_Iterable[_Union[LockDescription, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., locks: _Optional[_Iterable[_Union[LockDescription, _Mapping]]] = ..., more: _Optional[bool] = ...) -> None: ...
 
 class LockDescription(_message.Message):
     __slots__ = ("name", "capacity", "holders", "waiters", "holder_count", "waiter_count")

@@ -5,7 +5,7 @@ import warnings
 
 from kvraft.v1 import lock_pb2 as kvraft_dot_v1_dot_lock__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in kvraft/v1/lock_pb2_grpc.py depends on'
+        + ' but the generated code in kvraft/v1/lock_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class LockServiceStub(object):
+class LockServiceStub:
     """Provides distributed locks. Each lock is a replicated first-in, first-out queue. Each grant has a
     fencing token, which the holder sends in the `fences` field of its writes. The store rejects
     writes with a stale token.
@@ -69,7 +69,7 @@ class LockServiceStub(object):
                 _registered_method=True)
 
 
-class LockServiceServicer(object):
+class LockServiceServicer:
     """Provides distributed locks. Each lock is a replicated first-in, first-out queue. Each grant has a
     fencing token, which the holder sends in the `fences` field of its writes. The store rejects
     writes with a stale token.
@@ -163,7 +163,7 @@ def add_LockServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class LockService(object):
+class LockService:
     """Provides distributed locks. Each lock is a replicated first-in, first-out queue. Each grant has a
     fencing token, which the holder sends in the `fences` field of its writes. The store rejects
     writes with a stale token.

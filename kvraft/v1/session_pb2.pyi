@@ -3,7 +3,8 @@ from kvraft.v1 import lease_pb2 as _lease_pb2
 from kvraft.v1 import lock_pb2 as _lock_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -75,7 +76,7 @@ class ResolveResponse(_message.Message):
     unmet: _kv_messages_pb2.Unmet
     release: _lock_pb2.ReleaseResponse
     guard: GuardReply
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., answered: bool = ..., revision: _Optional[int] = ..., reply_omitted: bool = ..., put: _Optional[_Union[_kv_messages_pb2.PutResponse, _Mapping]] = ..., delete: _Optional[_Union[_kv_messages_pb2.DeleteResponse, _Mapping]] = ..., compare_and_set: _Optional[_Union[_kv_messages_pb2.CompareAndSetResponse, _Mapping]] = ..., update: _Optional[_Union[_kv_messages_pb2.UpdateResponse, _Mapping]] = ..., txn: _Optional[_Union[_kv_messages_pb2.TxnResponse, _Mapping]] = ..., grant: _Optional[_Union[_lease_pb2.GrantResponse, _Mapping]] = ..., revoke: _Optional[_Union[_lease_pb2.RevokeResponse, _Mapping]] = ..., refused: _Optional[_Union[RefusedReply, _Mapping]] = ..., invariant: _Optional[_Union[InvariantReply, _Mapping]] = ..., unmet: _Optional[_Union[_kv_messages_pb2.Unmet, _Mapping]] = ..., release: _Optional[_Union[_lock_pb2.ReleaseResponse, _Mapping]] = ..., guard: _Optional[_Union[GuardReply, _Mapping]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., answered: _Optional[bool] = ..., revision: _Optional[int] = ..., reply_omitted: _Optional[bool] = ..., put: _Optional[_Union[_kv_messages_pb2.PutResponse, _Mapping]] = ..., delete: _Optional[_Union[_kv_messages_pb2.DeleteResponse, _Mapping]] = ..., compare_and_set: _Optional[_Union[_kv_messages_pb2.CompareAndSetResponse, _Mapping]] = ..., update: _Optional[_Union[_kv_messages_pb2.UpdateResponse, _Mapping]] = ..., txn: _Optional[_Union[_kv_messages_pb2.TxnResponse, _Mapping]] = ..., grant: _Optional[_Union[_lease_pb2.GrantResponse, _Mapping]] = ..., revoke: _Optional[_Union[_lease_pb2.RevokeResponse, _Mapping]] = ..., refused: _Optional[_Union[RefusedReply, _Mapping]] = ..., invariant: _Optional[_Union[InvariantReply, _Mapping]] = ..., unmet: _Optional[_Union[_kv_messages_pb2.Unmet, _Mapping]] = ..., release: _Optional[_Union[_lock_pb2.ReleaseResponse, _Mapping]] = ..., guard: _Optional[_Union[GuardReply, _Mapping]] = ...) -> None: ...
 
 class RefusedReply(_message.Message):
     __slots__ = ("reason", "message")

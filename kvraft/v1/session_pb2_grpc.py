@@ -5,7 +5,7 @@ import warnings
 
 from kvraft.v1 import session_pb2 as kvraft_dot_v1_dot_session__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in kvraft/v1/session_pb2_grpc.py depends on'
+        + ' but the generated code in kvraft/v1/session_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class SessionServiceStub(object):
+class SessionServiceStub:
     """Provides exactly-once mutations. A session stores the result of each mutation until the client acknowledges
     it. An idempotency key gives the same protection for ten minutes without a session.
     """
@@ -53,7 +53,7 @@ class SessionServiceStub(object):
                 _registered_method=True)
 
 
-class SessionServiceServicer(object):
+class SessionServiceServicer:
     """Provides exactly-once mutations. A session stores the result of each mutation until the client acknowledges
     it. An idempotency key gives the same protection for ten minutes without a session.
     """
@@ -106,7 +106,7 @@ def add_SessionServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class SessionService(object):
+class SessionService:
     """Provides exactly-once mutations. A session stores the result of each mutation until the client acknowledges
     it. An idempotency key gives the same protection for ten minutes without a session.
     """

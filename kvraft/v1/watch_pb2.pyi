@@ -3,7 +3,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -47,7 +48,7 @@ class WatchRequest(_message.Message):
     no_puts: bool
     no_deletes: bool
     progress_ms: int
-    def __init__(self, key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[_kv_messages_pb2.KeyRange, _Mapping]] = ..., start_revision: _Optional[int] = ..., previous: bool = ..., no_puts: bool = ..., no_deletes: bool = ..., progress_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., range: _Optional[_Union[_kv_messages_pb2.KeyRange, _Mapping]] = ..., start_revision: _Optional[int] = ..., previous: _Optional[bool] = ..., no_puts: _Optional[bool] = ..., no_deletes: _Optional[bool] = ..., progress_ms: _Optional[int] = ...) -> None: ...
 
 class Event(_message.Message):
     __slots__ = ("type", "cause", "entry", "previous", "time_ms", "user")

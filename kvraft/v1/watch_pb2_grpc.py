@@ -5,7 +5,7 @@ import warnings
 
 from kvraft.v1 import watch_pb2 as kvraft_dot_v1_dot_watch__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in kvraft/v1/watch_pb2_grpc.py depends on'
+        + ' but the generated code in kvraft/v1/watch_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class WatchServiceStub(object):
+class WatchServiceStub:
     """Streams changes of keys. Each event is delivered once and in revision order, and the events of one revision
     arrive together. A watch can resume from a revision on any node. Watches are not linearizable, because the
     serving node may lag.
@@ -49,7 +49,7 @@ class WatchServiceStub(object):
                 _registered_method=True)
 
 
-class WatchServiceServicer(object):
+class WatchServiceServicer:
     """Streams changes of keys. Each event is delivered once and in revision order, and the events of one revision
     arrive together. A watch can resume from a revision on any node. Watches are not linearizable, because the
     serving node may lag.
@@ -92,7 +92,7 @@ def add_WatchServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class WatchService(object):
+class WatchService:
     """Streams changes of keys. Each event is delivered once and in revision order, and the events of one revision
     arrive together. A watch can resume from a revision on any node. Watches are not linearizable, because the
     serving node may lag.
