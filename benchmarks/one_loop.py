@@ -3,12 +3,10 @@
 import asyncio
 from collections.abc import Coroutine
 from functools import cache
-from typing import Any, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 
-def run(coroutine: Coroutine[Any, Any, Result]) -> Result:
+def run[Result](coroutine: Coroutine[Any, Any, Result]) -> Result:
     """Run a coroutine like `asyncio.run`, but keep the loop for the next one."""
     return _runner().run(coroutine)
 

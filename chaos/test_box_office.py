@@ -31,7 +31,7 @@ class Sales:
         while True:
             try:
                 answer = call(self.kv, order, **options)
-            except (OutcomeUnknown, TransactionConflict, Unavailable):
+            except OutcomeUnknown, TransactionConflict, Unavailable:
                 continue
             self.answers.append((call.__name__, answer))
             return answer

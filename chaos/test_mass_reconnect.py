@@ -48,7 +48,7 @@ class Client:
         while True:
             try:
                 await kv.put(self._key, "back", fence=lock)
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 await asyncio.sleep(0.1)
             else:
                 return

@@ -29,7 +29,7 @@ class Nights:
             night = self.night()
             try:
                 ran = await until_answered(self.job(kv).run, f"{night}", self.work(kv))
-            except (LookupError, LockLost):
+            except LookupError, LockLost:
                 continue
             self.ran[night] += ran  # only now: others count while this one waits
             await asyncio.sleep(0.01)
@@ -174,7 +174,7 @@ class Shards:
                         for part, lock in (await until_answered(shards.rebalance)).items():
                             await self.write(kv, part, lock)
                         await asyncio.sleep(0.02)
-            except (LeaseLost, LockLost, Unavailable, OutcomeUnknown):
+            except LeaseLost, LockLost, Unavailable, OutcomeUnknown:
                 self.refused += 1
 
     def is_done(self, stop):

@@ -36,7 +36,7 @@ class Mails:
         try:
             if not await queue.work(self.handle, at_most=10):
                 await asyncio.sleep(0.05)
-        except (LeaseLost, LeaseNotFound, OutcomeUnknown, Unavailable):
+        except LeaseLost, LeaseNotFound, OutcomeUnknown, Unavailable:
             pass  # its items come back
 
     async def handle(self, body):

@@ -113,7 +113,7 @@ class Calls:
             asked = boot_time()
             try:
                 allowed = await limiter.take()
-            except (OutcomeUnknown, Unavailable):
+            except OutcomeUnknown, Unavailable:
                 self.lost += 1  # perhaps taken, certainly not used
                 continue
             if allowed:

@@ -71,7 +71,7 @@ class BackupStream:
             await self._scheduler.pause(Priority.BULK)
         return file_bytes(state_bytes, self._meta)
 
-    async def chunks(self, chunk_bytes: int) -> AsyncGenerator[bytes, None]:
+    async def chunks(self, chunk_bytes: int) -> AsyncGenerator[bytes]:
         """Yield the file in chunks of `chunk_bytes`. The last chunk can be shorter."""
         encoder = SnapshotEncoder(self._view.index, 0, self._meta)  # a restore ignores the term
         pending = bytearray(encoder.header())

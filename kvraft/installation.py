@@ -20,7 +20,7 @@ def extra_advice(extras: str) -> str:
     """Return the advice for missing extras, such as "server,cli". It ends with a shell command."""
     try:
         requirement = _requirement(json.loads(_recorded("direct_url.json")), f"[{extras}]")
-    except (ValueError, LookupError, TypeError):  # the record is absent or malformed
+    except ValueError, LookupError, TypeError:  # the record is absent or malformed
         requirement = None
     if requirement is None:
         command = install_command(f"/path/to/kvraft[{extras}]")

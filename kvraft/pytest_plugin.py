@@ -110,7 +110,7 @@ def _isolated(endpoints: str, patch: pytest.MonkeyPatch, config: pytest.Config) 
 @pytest.fixture
 def kvraft_store(
     monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config
-) -> Iterator["MemoryStore"]:
+) -> Iterator[MemoryStore]:
     """A new in-memory store for each test, which replaces the application's cluster.
 
     `Client("memory:")` and $KVRAFT_ENDPOINTS point to this store. Clients kept from an earlier
@@ -129,8 +129,8 @@ def _kvraft_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
 
 @pytest.fixture
 def kvraft_cluster(
-    _kvraft_nodes: "LocalCluster", monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config
-) -> Iterator["LocalCluster"]:
+    _kvraft_nodes: LocalCluster, monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config
+) -> Iterator[LocalCluster]:
     """A local three-node cluster with fault injection, which replaces the application's cluster.
 
     $KVRAFT_ENDPOINTS points to this cluster, also in child processes, and the shell's credentials
@@ -148,7 +148,7 @@ def kvraft_cluster(
 
 
 @pytest.fixture
-def kvraft_history(tmp_path_factory: pytest.TempPathFactory) -> Iterator["History"]:
+def kvraft_history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[History]:
     """Record the application's calls in `history.jsonl` in a temporary directory."""
     history = _testing("History")(tmp_path_factory.mktemp("kvraft") / "history.jsonl")
     yield history

@@ -35,7 +35,7 @@ class Callers:
     """Whether clientv3 logs in, and uses the TLS files in the cluster's folder."""
     stretch: int = 1
     """Factor for the measuring time, for operations that take about a second."""
-    background: "Callers | None" = None
+    background: Callers | None = None
     """Other callers, which run at the same time and are not measured."""
 
     def measure(self, cluster: Cluster, seconds: float) -> dict[str, float]:

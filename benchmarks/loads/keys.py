@@ -2,21 +2,18 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 VALUE = b"v" * 256
 STRIDE = 7919
 """A prime step between key numbers, so that successive puts are spread over all keys."""
 CALLERS = 128
 
-Item = TypeVar("Item")
-
 
 def key(number: int) -> str:
     return f"bench/{number:08d}"
 
 
-async def for_each(items: Iterable[Item], call: Callable[[Item], Awaitable[object]]) -> None:
+async def for_each[Item](items: Iterable[Item], call: Callable[[Item], Awaitable[object]]) -> None:
     """Make a call for each item, with many concurrent callers."""
     pending = iter(items)
 

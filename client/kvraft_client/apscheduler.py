@@ -323,12 +323,12 @@ class OnceExecutor(BaseExecutor):
         self._in_threads.add(future)
         future.add_done_callback(partial(self._on_thread_done, batch))
 
-    def _on_thread_done(self, batch: Batch, future: "Future[list[Any]]") -> None:
+    def _on_thread_done(self, batch: Batch, future: Future[list[Any]]) -> None:
         self._in_threads.discard(future)
         self._wakeup.set()
         self._report(batch, future)
 
-    def _report(self, batch: Batch, future: "Future[list[Any]]") -> None:
+    def _report(self, batch: Batch, future: Future[list[Any]]) -> None:
         """Pass the events of a job's finished runs to the scheduler's listeners."""
         try:
             found = future.result()
@@ -428,7 +428,7 @@ class AsyncIOOnceExecutor(OnceExecutor):
         self._tasks.add(asyncio.current_task())
         return await batch.run_coroutine()
 
-    def _report(self, batch: Batch, future: "Future[list[Any]]") -> None:
+    def _report(self, batch: Batch, future: Future[list[Any]]) -> None:
         """Call the scheduler's listeners on the event loop, as APScheduler's own executor does."""
         if not self._loop.is_closed():
             self._call_soon(super()._report, batch, future)

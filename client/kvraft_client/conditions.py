@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from kvraft_client._arguments.conversions import (
     number_operand,
@@ -32,7 +32,6 @@ for `json()`.
 JsonScalar = int | float | Decimal | str | bool | None
 Data = str | bytes
 
-Operand = TypeVar("Operand")
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 
@@ -74,13 +73,13 @@ class Condition:
 
     __slots__ = ()
 
-    def __and__(self, other: "Condition") -> "Condition":
+    def __and__(self, other: Condition) -> Condition:
         return All(_joined(All, self) + _joined(All, _condition(other)))
 
-    def __or__(self, other: "Condition") -> "Condition":
+    def __or__(self, other: Condition) -> Condition:
         return AnyOf(_joined(AnyOf, self) + _joined(AnyOf, _condition(other)))
 
-    def __invert__(self) -> "Condition":
+    def __invert__(self) -> Condition:
         return Not(self)
 
     def __bool__(self) -> bool:
@@ -150,7 +149,7 @@ def _condition(given: object) -> Condition:
     return given
 
 
-def _joined(kind: type[All] | type[AnyOf], condition: Condition) -> tuple[Condition, ...]:
+def _joined(kind: type[All | AnyOf], condition: Condition) -> tuple[Condition, ...]:
     """Return the operands of an AND or OR condition, so that `a & b & c` becomes one flat list
     instead of nested pairs.
     """
@@ -159,7 +158,7 @@ def _joined(kind: type[All] | type[AnyOf], condition: Condition) -> tuple[Condit
     return (condition,)
 
 
-class Place(Generic[Operand]):
+class Place[Operand]:
     """The left side of a comparison, such as `number(key)`.
 
     The operators `==`, `!=`, `<`, `<=`, `>` and `>=` return a `Clause`.
@@ -297,7 +296,7 @@ def is_above(low: Scalar, high: Scalar) -> bool:
     return type(low) is type(high) and low is not None and bool(pair[0] > pair[1])
 
 
-class Text(Place[Operand]):
+class Text[Operand](Place[Operand]):
     """The left side of a comparison with bytes or JSON. Also supports `startswith`."""
 
     __slots__ = ()

@@ -7,7 +7,7 @@ from math import inf, isfinite
 from os import getpid
 from threading import Condition, RLock, Thread, local
 from types import MappingProxyType
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 from weakref import WeakValueDictionary
 
 from kvraft_client import shared
@@ -47,8 +47,6 @@ STALL_S = 5.0
 POLL_S = 1.0
 """Maximum age of the cached values in a uWSGI master process, which polls instead of watching."""
 _REQUIRED: Any = object()
-
-Default = TypeVar("Default")
 
 
 class InvalidSetting(WrongType, ValueError):  # noqa: N818 - like the client's other errors
@@ -110,7 +108,7 @@ class Settings(Mapping[str, str]):
     right, a read that would raise `Unavailable` during an outage raises `AccessDenied` instead.
     """
 
-    _copy: "_Copy"
+    _copy: _Copy
 
     def __init__(
         self,
@@ -170,11 +168,11 @@ class Settings(Mapping[str, str]):
     @overload
     def get(self, name: str, /) -> str | None: ...
     @overload
-    def get(self, name: str, /, default: Default) -> str | Default: ...
+    def get[Default](self, name: str, /, default: Default) -> str | Default: ...
     @overload
     def get(self, *, name: str) -> str | None: ...
     @overload
-    def get(self, *, name: str, default: Default) -> str | Default: ...
+    def get[Default](self, *, name: str, default: Default) -> str | Default: ...
     def get(self, name: str, default: Any = None) -> Any:
         """Return one setting from the cache, as a string.
 
@@ -193,7 +191,7 @@ class Settings(Mapping[str, str]):
     @overload
     def get_bool(self, name: str) -> bool: ...
     @overload
-    def get_bool(self, name: str, default: Default) -> bool | Default: ...
+    def get_bool[Default](self, name: str, default: Default) -> bool | Default: ...
     def get_bool(self, name: str, default: Any = _REQUIRED) -> Any:
         """Return one setting as a bool.
 
@@ -214,7 +212,7 @@ class Settings(Mapping[str, str]):
     @overload
     def get_int(self, name: str) -> int: ...
     @overload
-    def get_int(self, name: str, default: Default) -> int | Default: ...
+    def get_int[Default](self, name: str, default: Default) -> int | Default: ...
     def get_int(self, name: str, default: Any = _REQUIRED) -> Any:
         """Return one setting as an integer.
 
@@ -232,7 +230,7 @@ class Settings(Mapping[str, str]):
     @overload
     def get_float(self, name: str) -> float: ...
     @overload
-    def get_float(self, name: str, default: Default) -> float | Default: ...
+    def get_float[Default](self, name: str, default: Default) -> float | Default: ...
     def get_float(self, name: str, default: Any = _REQUIRED) -> Any:
         """Return one setting as a float.
 
@@ -257,7 +255,7 @@ class Settings(Mapping[str, str]):
             return default
         try:
             return parse(text)
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             key = _text(self._copy.prefix) + name
             raise InvalidSetting(
                 f"cannot use the setting {key!r}, because its value is {text[:40]!r}: set it to "
@@ -338,7 +336,7 @@ class Settings(Mapping[str, str]):
             raise copy.unavailable()
         return self._fallback
 
-    def _prepared_copy(self) -> "_Copy":
+    def _prepared_copy(self) -> _Copy:
         while True:
             copy = self._running_copy()
             copy.prepare()
@@ -346,7 +344,7 @@ class Settings(Mapping[str, str]):
             if copy is self._copy:
                 return copy
 
-    def _running_copy(self) -> "_PolledCopy | _WatchedCopy":
+    def _running_copy(self) -> _PolledCopy | _WatchedCopy:
         """Return the settings cache. Create a new cache first if the current one was inherited from
         a parent process or is no longer being updated.
         """
@@ -366,7 +364,7 @@ class _Copy:
     """Base class for one process's cache of the settings. Subclasses load the values."""
 
     def __init__(
-        self, prefix: bytes, defaults: dict[str, str], previous: "_Copy | None" = None
+        self, prefix: bytes, defaults: dict[str, str], previous: _Copy | None = None
     ) -> None:
         """Create a cache. Values copied from a `previous` cache count as stale until reloaded."""
         self.prefix, self.defaults, self.pid = prefix, defaults, getpid()

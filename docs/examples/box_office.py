@@ -1,7 +1,7 @@
 """A booking service: customers hold seats for a while, and pay for them from a balance."""
 
 import os
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from pydantic import BaseModel, Field
 
@@ -10,7 +10,6 @@ from kvraft_client import Client, Entry, Transaction, actions
 ENDPOINTS = os.environ.get("KVRAFT_ENDPOINTS", "127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399")
 
 Name = Annotated[str, Field(pattern=r"^[\w-]{1,64}$")]  # A part of a key has no slash.
-Record = TypeVar("Record", bound=BaseModel)
 
 
 class Order(BaseModel):
@@ -22,7 +21,7 @@ class Order(BaseModel):
     cents: int = Field(ge=0)
 
 
-def load(kind: type[Record], entry: Entry | None) -> Record | None:
+def load[Record: BaseModel](kind: type[Record], entry: Entry | None) -> Record | None:
     """Return the record in an entry, or None for an absent key."""
     return None if entry is None else kind.model_validate_json(entry.value)
 

@@ -107,7 +107,7 @@ class Services:
         requests: RequestLimits | None = None,
         limits: ServiceLimits | None = None,
         host_status: HostStatus | None = None,
-        etcd: Callable[["Services", Node], Extension] | None = None,
+        etcd: Callable[[Services, Node], Extension] | None = None,
         recovery: Credential | None = None,
     ) -> None:
         """`etcd` is a factory for the etcd API. It is a parameter because an in-memory store must

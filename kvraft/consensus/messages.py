@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from struct import Struct
 from struct import error as struct_error
-from typing import Final, TypeVar, dataclass_transform
+from typing import Final, dataclass_transform
 
 from kvraft.consensus.interface import ProtocolError
 from kvraft.consensus.log import journal
@@ -14,11 +14,8 @@ from kvraft.consensus.log.journal import Entry
 # -- The messages
 
 
-T = TypeVar("T")
-
-
 @dataclass_transform(frozen_default=True)
-def _message(cls: type[T]) -> type[T]:
+def _message[T](cls: type[T]) -> type[T]:
     """Declare a message dataclass. Only the type checker enforces immutability, for speed."""
     return dataclass(slots=True, unsafe_hash=True)(cls)
 

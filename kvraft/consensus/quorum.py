@@ -3,9 +3,6 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TypeVar
-
-Position = TypeVar("Position", int, float)
 
 
 @dataclass(frozen=True)
@@ -36,7 +33,9 @@ class Configuration:
     def is_quorum(self, names: Iterable[str]) -> bool:
         return len(self.voters.intersection(names)) >= self.majority
 
-    def reached(self, positions: Mapping[str, Position], start: Position) -> Position:
+    def reached[Position: (int, float)](
+        self, positions: Mapping[str, Position], start: Position
+    ) -> Position:
         """Return the highest position (log index or time) that a majority of voters has reached.
 
         A voter that is missing from `positions` is at position `start`.

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import wraps
-from typing import Concatenate, NoReturn, ParamSpec, Protocol, TypeVar
+from typing import Concatenate, NoReturn, Protocol
 
 from kvraft.consensus.interface import (
     Application,
@@ -98,20 +98,15 @@ class Shared:
 # -- A failure inside the engine stops the node; SyncObj alone would go on
 
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
-
 class Guarded(Protocol):
     """An object whose methods can use the `entry_point` decorator, which makes errors fatal."""
 
     _shared: Shared
 
 
-G = TypeVar("G", bound=Guarded)
-
-
-def entry_point(method: Callable[Concatenate[G, P], R]) -> Callable[Concatenate[G, P], R]:
+def entry_point[G: Guarded, **P, R](
+    method: Callable[Concatenate[G, P], R],
+) -> Callable[Concatenate[G, P], R]:
     """Make any exception in the method fatal, except ProtocolError, which is the peer's fault."""
 
     @wraps(method)

@@ -33,7 +33,7 @@ from kvraft.core.format.layouts import I64, TEXT_8, U8, U32, sized
 from kvraft.core.format.limits import SNAPSHOT_BLOCK_BYTES, TABLE_CHUNK_RECORDS, ApplyLimits
 from kvraft.core.format.versions import FIRST_VERSION
 from kvraft.core.tables.history import NO_FLOOR, Chunk, Origin
-from kvraft.core.tables.keyspace import K, Record, Table, TableView, V
+from kvraft.core.tables.keyspace import Record, Table, TableView
 from kvraft.core.tables.locks import encode_ended, encode_lock_request
 from kvraft.core.tables.session_outcomes import FrozenSessionOutcomes
 from kvraft.core.tables.state import State
@@ -264,7 +264,7 @@ class FrozenState:
         self._removed_users = sorted(access.removed_users.items())
         self._foreign_keys = self._freeze(state.leases.foreign_keys)
 
-    def _freeze(self, table: Table[K, V]) -> TableView[K, V]:
+    def _freeze[K: (bytes, int), V](self, table: Table[K, V]) -> TableView[K, V]:
         view = table.freeze()
         self._releases.append(partial(table.release, view))
         self._views.append(view)
@@ -335,7 +335,7 @@ class FrozenState:
                 continue
             values, *numbers = zip(*records, strict=True)
             key_sizes, sizes = list(map(len, keys)), list(map(len, values))
-            heads = list(map(KEY.pack, key_sizes, sizes, *numbers))
+            heads = list(map(KEY.pack, key_sizes, sizes, *numbers, strict=False))
             yield from _rows(key_sizes, sizes, heads, keys, values)
 
     def _session_pieces(self) -> Iterator[bytes]:
@@ -381,7 +381,12 @@ class FrozenState:
             values[at], sizes[at] = value, len(value)
             numbers[at] = BEFORE.pack(created, modified, version, lease_id)
         fields = chunk.revisions[part], chunk.times[part], chunk.causes[part]
-        columns = [list(map(EVENT.pack, *fields, key_sizes, sizes)), numbers, keys, values]
+        columns = [
+            list(map(EVENT.pack, *fields, key_sizes, sizes, strict=False)),
+            numbers,
+            keys,
+            values,
+        ]
         if self._has_origins:
             columns.insert(0, list(chunk.encoded_origins(offsets, _encode_origin)))
         return _rows(key_sizes, sizes, *columns)
@@ -458,14 +463,14 @@ def _rows(key_sizes: list[int], sizes: list[int], *columns: Sequence[bytes]) -> 
     parts = [b""] * (width * len(sizes))
     for number, column in enumerate(columns):
         parts[number::width] = column
-    first, starts = 0, list(accumulate(map(add, key_sizes, sizes), initial=0))
+    first, starts = 0, list(accumulate(map(add, key_sizes, sizes, strict=False), initial=0))
     while first < len(sizes):
         end = bisect_left(starts, starts[first] + SNAPSHOT_BLOCK_BYTES, first + 1)
         yield b"".join(parts[first * width : end * width])
         first = end
 
 
-def _optional(
+def _optional[V](
     kind: Section, count: int, chunks: Iterable[Iterable[V]], encode: Callable[[V], bytes]
 ) -> Iterator[bytes]:
     """Encode a section that is omitted while it is empty. Each item has a length prefix."""

@@ -572,7 +572,7 @@ class StateLoader:
         self._offset = start + size
         return self._data[start : start + size]
 
-    def _parse(self) -> Generator[int, None, None]:
+    def _parse(self) -> Generator[int]:
         magic = yield from self._take(len(MAGIC))
         if magic != MAGIC:
             raise CodecError(
@@ -670,7 +670,7 @@ class StateLoader:
             leases.load(*LEASE.unpack((yield from self._take(LEASE.size))))
         return leases
 
-    def _rows(self, rows: LoadedRows) -> Generator[int, None, None]:
+    def _rows(self, rows: LoadedRows) -> Generator[int]:
         while rows.left:
             self._offset, end = rows.load(self._data, self._offset)
             if end > len(self._data):
@@ -765,7 +765,7 @@ class StateLoader:
 
     def _owners(
         self, kind: Section, owners: Owners, find: Callable[[int], object]
-    ) -> Generator[int, None, None]:
+    ) -> Generator[int]:
         last = 0
         for _ in (yield from self._optional(kind)):
             item_id, user_id, credential = OWNER.unpack((yield from self._take(OWNER.size)))
@@ -781,7 +781,7 @@ class StateLoader:
             quotas.append(read_quota(reader, keyspace, quotas[-1] if quotas else None))
         return quotas
 
-    def _life_cycles(self, access: Access) -> Generator[int, None, None]:
+    def _life_cycles(self, access: Access) -> Generator[int]:
         for kind, load in (
             (Section.TOKEN_DEADLINES, load_token_deadline),
             (Section.LOGINS, load_login),
@@ -793,7 +793,7 @@ class StateLoader:
                 load(access, reader)
                 reader.finish()
 
-    def _foreign_keys(self, keyspace: Keyspace, leases: Leases) -> Generator[int, None, None]:
+    def _foreign_keys(self, keyspace: Keyspace, leases: Leases) -> Generator[int]:
         last = b""
         for _ in (yield from self._optional(Section.FOREIGN_KEYS)):
             key = (yield from self._item("key")).rest()

@@ -27,7 +27,7 @@ class Entity(NamedTuple):
     key_id: bytes
     """The key identifier, or nothing if it is not given."""
 
-    def matches(self, other: "Entity") -> bool:
+    def matches(self, other: Entity) -> bool:
         return self.name == other.name and len({self.key_id, other.key_id} - {b""}) < 2
 
 

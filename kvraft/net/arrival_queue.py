@@ -4,12 +4,10 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from math import inf
 from time import monotonic
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from kvraft.scheduling.overtaking import Overtaking
 from kvraft.scheduling.scheduler import Job, Priority, Scheduler
-
-T = TypeVar("T")
 
 OVERLOAD_S: Final = 0.5
 """Once a new connection has waited this long, newer connections may overtake it. Some clients
@@ -17,7 +15,7 @@ abandon a connection attempt after a second.
 """
 
 
-class ArrivalQueue(Generic[T]):
+class ArrivalQueue[T]:
     """Gives connections their turns at one scheduler priority.
 
     When thousands of clients fail over together, FIFO order would serve each connection only after

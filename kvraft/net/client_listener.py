@@ -89,7 +89,7 @@ class _Socket(socket.socket):
 
     __slots__ = ("accepted_at", "closed", "revocable", "transport")
     accepted_at: float
-    closed: Callable[["_Socket"], None]
+    closed: Callable[[_Socket], None]
     transport: asyncio.Transport | None
     revocable: Revocable | None
 

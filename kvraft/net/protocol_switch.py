@@ -63,7 +63,7 @@ class _Undecided(asyncio.BufferedProtocol):
     def __init__(
         self,
         choose: Callable[[bytes], asyncio.BaseProtocol],
-        others: set["_Undecided"],
+        others: set[_Undecided],
         limit_s: float,
     ) -> None:
         self._choose = choose

@@ -16,7 +16,7 @@ from functools import cached_property
 from hashlib import sha256
 from pathlib import Path
 from time import monotonic
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kvraft.formats.crl import CrlError, RevocationList, certificate_id, revocation_lists
 from kvraft.formats.pem import (
@@ -39,7 +39,6 @@ from kvraft.formats.x509 import (
 )
 from kvraft.net.revocation import CheckingContext, Revocations
 
-T = TypeVar("T")
 _IGNORE_TIME: Final = 0x200000  # X509_V_FLAG_NO_CHECK_TIME
 _WRONG_LIST_SIGNATURE: Final = 8  # X509_V_ERR_CRL_SIGNATURE_FAILURE
 SESSIONS_S: Final = 10.0
@@ -305,7 +304,7 @@ class Certificates:
                 return _fault(new, self._files, self._host, is_known=is_known)
         return None
 
-    def shares_authority(self, other: "Certificates") -> bool:
+    def shares_authority(self, other: Certificates) -> bool:
         """Return whether the two configurations trust a common CA certificate."""
         return not self.accepting(()).authorities.isdisjoint(other.accepting(()).authorities)
 
@@ -440,7 +439,7 @@ def _read(files: TlsFiles) -> TlsPem:
     )
 
 
-def _file(what: str, path: str, read: Callable[[bytes], T]) -> T:
+def _file[T](what: str, path: str, read: Callable[[bytes], T]) -> T:
     try:
         return read(Path(path).read_bytes())
     except OSError as error:

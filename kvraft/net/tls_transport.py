@@ -53,7 +53,7 @@ class TlsAcceptor:
     failed: Callable[[str, ssl.SSLError], None]
     """Called with the client's IP address and the error when a handshake fails."""
     buffer: memoryview = field(default_factory=lambda: memoryview(bytearray(RECEIVE_BYTES)))
-    handshakes: set["TlsHandshake"] = field(default_factory=set)
+    handshakes: set[TlsHandshake] = field(default_factory=set)
     """The connections that have no protocol yet."""
 
 
@@ -63,8 +63,8 @@ class TlsHandshake(asyncio.BufferedProtocol):
     def __init__(
         self,
         acceptor: TlsAcceptor,
-        established: Callable[["TlsTransport"], None],
-        choose_queue: Callable[[], ArrivalQueue["TlsHandshake"]],
+        established: Callable[[TlsTransport], None],
+        choose_queue: Callable[[], ArrivalQueue[TlsHandshake]],
     ) -> None:
         """`choose_queue` returns the queue in which the handshake's next step waits."""
         self._acceptor, self._choose_queue = acceptor, choose_queue

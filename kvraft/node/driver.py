@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, NoReturn, Protocol, TypeVar
+from typing import Any, NoReturn, Protocol
 
 from kvraft import platforms
 from kvraft.consensus.interface import Application, Consensus, LinkListener
@@ -54,9 +54,6 @@ def log_event(text: str, *, warning: bool = False) -> None:
     logger.log(logging.WARNING if warning else logging.INFO, "%s", text)
 
 
-T = TypeVar("T")
-
-
 class Engine(Consensus, Protocol):
     """The consensus engine as a node runs it. `RaftEngine` documents the methods."""
 
@@ -87,7 +84,7 @@ class Transport(Protocol):
 
     def flush(self) -> None: ...
 
-    def corked(self, work: Callable[[T], None], argument: T) -> None: ...
+    def corked[T](self, work: Callable[[T], None], argument: T) -> None: ...
 
     def dial_at(self, peer: str, address: str) -> None: ...
 
@@ -116,9 +113,9 @@ class Driver:
 
     def __init__(
         self,
-        build_replica: "Callable[[Driver, Consensus], Replica]",
+        build_replica: Callable[[Driver, Consensus], Replica],
         *,
-        build_engine: "Callable[[Driver], Engine]",
+        build_engine: Callable[[Driver], Engine],
         tick_ms: int,
         disk: OpenDisk,
         writer: LogWriter,

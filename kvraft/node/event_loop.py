@@ -31,7 +31,7 @@ def busy_seconds() -> float:
     try:
         with open(SCHEDULER, encoding="ascii") as file:  # noqa: PTH123 - Path takes twice as long
             ran, waited, _ = file.read().split()
-    except (OSError, ValueError):  # not every kernel provides the file
+    except OSError, ValueError:  # not every kernel provides the file
         return time.thread_time()
     return (int(ran) + int(waited)) / 1e9
 

@@ -83,7 +83,7 @@ class _Snapshot:
 
     has_failed = False
 
-    def __init__(self, log: "Log") -> None:
+    def __init__(self, log: Log) -> None:
         self._log, self._index = log, log.index
 
     def write(self, block: bytes) -> None:

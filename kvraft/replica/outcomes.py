@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from kvraft.core.checks.rights import AccessDenial
 from kvraft.core.format.commands import Outcome, Reason
@@ -86,11 +86,7 @@ class Dated(Protocol):
         ...
 
 
-T = TypeVar("T")
-D = TypeVar("D", bound=Dated)
-
-
-class Caller(Generic[T]):
+class Caller[T]:
     """A pending request with a deadline, and a callback that is called exactly once."""
 
     __slots__ = ("_done", "deadline")
@@ -110,7 +106,7 @@ class Caller(Generic[T]):
             done(outcome)
 
 
-class Deadlines(Generic[D]):
+class Deadlines[D: Dated]:
     """A queue of objects ordered by deadline, with a resolution of 20 ms."""
 
     def __init__(self) -> None:

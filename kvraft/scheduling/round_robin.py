@@ -1,12 +1,9 @@
 """A queue in which connections take turns, so that one with much work delays mostly itself."""
 
 from collections import OrderedDict
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class RoundRobin(Generic[T]):
+class RoundRobin[T]:
     """Keeps the items of each connection in order, and alternates between the connections."""
 
     def __init__(self) -> None:

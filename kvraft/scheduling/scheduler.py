@@ -20,9 +20,8 @@ from enum import IntEnum
 from itertools import chain, filterfalse, islice
 from math import inf
 from types import coroutine
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
-T = TypeVar("T")
 Step = Callable[[], object]
 
 
@@ -203,7 +202,7 @@ class Scheduler:
         """Return whether this iteration's time budget lets a client's new work run at once."""
         return self._light.left_s > 0 and not self._light.tasks
 
-    def run(self, priority: Priority, work: Callable[..., T], *args: Any, **named: Any) -> T:
+    def run[T](self, priority: Priority, work: Callable[..., T], *args: Any, **named: Any) -> T:
         """Call `work` now, and charge its time to a class."""
         if (own := self._classes[priority]) is (outer := self._running):
             return work(*args, **named)
@@ -213,7 +212,7 @@ class Scheduler:
         finally:
             self._switch(outer)
 
-    def run_for(self, handler: Handler, work: Callable[..., T], *args: Any) -> T:
+    def run_for[T](self, handler: Handler, work: Callable[..., T], *args: Any) -> T:
         """Call `work` now, as a step of a handler whose task is waiting."""
         outer, self.handler, running = self.handler, handler, self._running
         self._switch(self._light)
@@ -312,7 +311,7 @@ class Scheduler:
         own.waited_s += self._since - queued_at
 
     @coroutine
-    def pace(
+    def pace[T](
         self, handler: Coroutine[Any, Any, T], origin: Origin = UNKNOWN_ORIGIN
     ) -> Generator[Any, None, T]:
         """Await a client's handler, but resume it only when there is time, one time slice at a

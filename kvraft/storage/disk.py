@@ -175,7 +175,7 @@ class OsDisk:
         with _explained("stat", path):  # not `Path.exists`, which can hide permission errors
             try:
                 Path(path).stat()
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 return False
             return True
 
@@ -206,13 +206,13 @@ class OsDisk:
             found = platforms.read_direct(path, offset, size)
         return self.read(path, offset, size) if found is None else found
 
-    def create(self, path: str) -> "OsFile":
+    def create(self, path: str) -> OsFile:
         with _explained("create", path):
             fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             _give_to_owner(path)
             return OsFile(path, fd)
 
-    def append(self, path: str) -> "OsFile":
+    def append(self, path: str) -> OsFile:
         with _explained("open", path):
             fd = os.open(path, os.O_WRONLY)  # with O_APPEND, writes would follow the padding
             os.lseek(fd, 0, os.SEEK_END)
@@ -274,7 +274,7 @@ class OsDisk:
         with _explained("statvfs", path):
             return _free_bytes(path, unknown=MOST_FREE_BYTES)
 
-    def lock(self, path: str, *, shared: bool = False) -> "OsFile":
+    def lock(self, path: str, *, shared: bool = False) -> OsFile:
         with _explained("lock", path):
             platforms.require_unix()
             fd = os.open(path, os.O_RDONLY if shared else os.O_RDWR | os.O_CREAT, 0o600)

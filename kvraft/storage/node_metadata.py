@@ -82,7 +82,7 @@ class NodeMetadata:
     another ID. The copied ID cannot be discarded, because the log may already contain it.
     """
 
-    def as_copy(self, move: Move) -> "NodeMetadata":
+    def as_copy(self, move: Move) -> NodeMetadata:
         """Return the metadata of a directory that must register a disk ID of its own."""
         return replace(self, move=move, shares_next_disk_id=bool(self.next_disk_id))
 

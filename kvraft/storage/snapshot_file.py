@@ -210,7 +210,7 @@ def _read_header(path: str, head: bytes) -> tuple[int, int, bytes]:
     return index, term, head[_HEADER.size : end]
 
 
-def _hash_of(index: int, term: int, meta: bytes) -> "hashlib.blake2b":
+def _hash_of(index: int, term: int, meta: bytes) -> hashlib.blake2b:
     head = _HEADER.pack(BACKUP_MAGIC, _VERSION, index, term, len(meta))
     return hashlib.blake2b(head + meta, digest_size=32)
 

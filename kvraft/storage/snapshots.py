@@ -28,7 +28,7 @@ class SnapshotWriter:
     If the disk is full, a method deletes the unfinished file before it raises DiskFull.
     """
 
-    def __init__(self, store: "SnapshotStore", path: str, encoder: SnapshotEncoder) -> None:
+    def __init__(self, store: SnapshotStore, path: str, encoder: SnapshotEncoder) -> None:
         self._store = store
         self._path = path
         self._encoder = encoder
@@ -93,7 +93,7 @@ class SnapshotStore:
         self._lock = threading.Lock()  # protects `current` and `_pins` across threads
 
     @classmethod
-    def open(cls, disk: Disk, directory: str) -> "SnapshotStore":
+    def open(cls, disk: Disk, directory: str) -> SnapshotStore:
         """Open or create the directory, and verify the current snapshot. Raises DamagedFile."""
         disk.makedirs(directory)
         store = cls(disk, directory)

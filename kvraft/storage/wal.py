@@ -107,7 +107,7 @@ class WriteAheadLog:
     @classmethod
     def open(
         cls, disk: Disk, directory: str, *, segment_bytes: int = SEGMENT_BYTES, disk_id: int = 0
-    ) -> "WriteAheadLog":
+    ) -> WriteAheadLog:
         """Create or recover the log; all recovered records are durable. Raises DamagedLog."""
         return cls(disk, directory, segment_bytes, disk_id)
 

@@ -3,18 +3,16 @@
 import threading
 from collections.abc import Callable
 from queue import SimpleQueue
-from typing import Any, Generic, TypeVar
-
-_T = TypeVar("_T")
+from typing import Any
 
 
-class Call(Generic[_T]):
+class Call[T]:
     """A blocking call and its outcome. Unlike a `Future`, it is cheap enough for each log write."""
 
     __slots__ = ("_error", "_fn", "_running", "_value", "is_done")
-    _value: _T
+    _value: T
 
-    def __init__(self, fn: Callable[[], _T]) -> None:
+    def __init__(self, fn: Callable[[], T]) -> None:
         self._fn = fn
         self._error: Exception | None = None
         self.is_done = False
@@ -34,7 +32,7 @@ class Call(Generic[_T]):
         if self._running.acquire(timeout=seconds):
             self._running.release()
 
-    def result(self) -> _T:
+    def result(self) -> T:
         """Return the value of a call that is done, or raise its exception."""
         if self._error is not None:
             raise self._error
@@ -54,7 +52,7 @@ class Worker:
         """The number of calls that have not begun."""
         return self._calls.qsize()
 
-    def call(self, fn: Callable[[], _T], wait_s: float = 0.0) -> Call[_T]:
+    def call[T](self, fn: Callable[[], T], wait_s: float = 0.0) -> Call[T]:
         """Queue `fn`, and wait for at most `wait_s` seconds until it is done."""
         call = Call(fn)
         self._calls.put(call)

@@ -3,7 +3,6 @@
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from kvraft.storage.errors import DiskFailed, StorageError
 from kvraft.storage.wal import Batch, WriteAheadLog
@@ -28,8 +27,6 @@ delays often come from a busy CPU, and should not make a fast disk appear slow.
 """
 QUICK_BYTES = 16 << 10
 """Largest batch for which the event loop waits."""
-
-_T = TypeVar("_T")
 
 
 class LogWriter:
@@ -110,7 +107,7 @@ class LogWriter:
                 self._started_at, self._marked = now, True
                 self._when_done(self._log, self._log.call(self._wal.mark), self._log_marked)
 
-    def submit(self, fn: Callable[[], _T], done: Callable[[_T], None]) -> None:
+    def submit[T](self, fn: Callable[[], T], done: Callable[[T], None]) -> None:
         """Run `fn` on a background thread, and then call `done(result)` on the event loop.
 
         An exception is reported as a storage failure, as a node that cannot snapshot must stop.
@@ -118,7 +115,7 @@ class LogWriter:
         if not self._stopped:
             self._when_done(self._tasks, self._tasks.call(fn), done)
 
-    def call(self, fn: Callable[[], _T], wait_s: float) -> Call[_T]:
+    def call[T](self, fn: Callable[[], T], wait_s: float) -> Call[T]:
         """Run `fn` after the earlier calls, and wait for it for at most `wait_s` seconds."""
         return self._calls.call(fn, wait_s)
 
@@ -128,7 +125,7 @@ class LogWriter:
         for worker in self._log, self._tasks, self._calls:
             worker.close()
 
-    def _when_done(self, worker: Worker, call: Call[_T], done: Callable[[_T], None]) -> None:
+    def _when_done[T](self, worker: Worker, call: Call[T], done: Callable[[T], None]) -> None:
         """Pass the result of the worker's newest call to `done` on the event loop."""
         worker.call(partial(self._tell, self._finish, call, done))
 
@@ -149,7 +146,7 @@ class LogWriter:
 
     # The following methods run on the event loop's thread.
 
-    def _finish(self, call: Call[_T], done: Callable[[_T], None]) -> None:
+    def _finish[T](self, call: Call[T], done: Callable[[T], None]) -> None:
         try:
             result = call.result()
         except Exception as error:  # noqa: BLE001 - any failure stops the node

@@ -32,7 +32,7 @@ class Element:
         self.proto, self._comments, self._path = proto, comments, path
         self.comment = comments.get(path, "")
 
-    def children(self, field: str) -> list["Element"]:
+    def children(self, field: str) -> list[Element]:
         """Return the elements in a repeated field of the descriptor."""
         number = self.proto.DESCRIPTOR.fields_by_name[field].number
         return [

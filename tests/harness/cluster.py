@@ -56,7 +56,7 @@ class Node:
 
     LEADER_METRIC = "kvraft_is_leader"
 
-    def __init__(self, cluster: "Cluster", folder: Path, name: str) -> None:
+    def __init__(self, cluster: Cluster, folder: Path, name: str) -> None:
         self._cluster, self.name = cluster, name
         folder.mkdir(parents=True)
         self.folder, self.data, self.log_file = folder, folder / "data", folder / "log"
@@ -75,12 +75,12 @@ class Node:
     def __repr__(self) -> str:
         return f"<node {self.name} at {self.endpoint}>"
 
-    def start(self, *options: str, peers: Iterable["Node"] | None = None) -> None:
+    def start(self, *options: str, peers: Iterable[Node] | None = None) -> None:
         """Start as one of the initial members, or of `peers`, without waiting until it is ready."""
         self.serve(*self._membership(list(peers or self._cluster.initial)), *options)
         self._is_wiped = False
 
-    def join(self, member: "Node", *options: str) -> None:
+    def join(self, member: Node, *options: str) -> None:
         """Start as a member that was added to the cluster of `member`."""
         self.serve("--join", member.peer, *options)
 
@@ -112,7 +112,7 @@ class Node:
         self._cluster.reaper.watch(self.pid)
         self.should_run = True
 
-    def _membership(self, peers: list["Node"]) -> list[str]:
+    def _membership(self, peers: list[Node]) -> list[str]:
         if peers == [self]:
             return ["--single"]
         members = ",".join(f"{each.name}={each.relay or each.peer}" for each in peers)
@@ -175,7 +175,7 @@ class Node:
         shutil.rmtree(self.data)
         self._is_wiped = True
 
-    def copy_to(self, other: "Node") -> None:
+    def copy_to(self, other: Node) -> None:
         """Copy the data directory at one moment, like a snapshot of its volume."""
         shutil.rmtree(other.data, ignore_errors=True)
         if self.is_running:
@@ -283,7 +283,7 @@ class _EtcdNode(Node):
 class Cluster:
     """Nodes named n1, n2 and so on, which are found by name or position: `cluster["n1"]`."""
 
-    open: ClassVar[list["Cluster"]] = []
+    open: ClassVar[list[Cluster]] = []
     """The clusters whose block is running. The report of a failed test shows their logs."""
 
     def __init__(

@@ -8,9 +8,7 @@ from contextlib import ExitStack, closing, suppress
 from enum import Enum
 from functools import partial
 from itertools import cycle
-from typing import Any, Self, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Self
 
 
 class Cut(Enum):
@@ -93,7 +91,7 @@ class Relay:
 
         self._run(run())
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(60)
 
     async def _set(self, how: Cut | None) -> None:

@@ -3,7 +3,6 @@
 import os
 from collections.abc import Generator
 from fnmatch import fnmatchcase
-from typing import TypeVar
 
 import pytest
 
@@ -19,8 +18,6 @@ ALLOWED_SKIPS = {
 }
 """Patterns of the IDs of the tests that CI may skip, each with the reason."""
 
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
-
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
@@ -32,7 +29,9 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
     return _fail_unlisted_skip((yield))
 
 
-def _fail_unlisted_skip(report: Report) -> Report:
+def _fail_unlisted_skip[Report: (pytest.TestReport, pytest.CollectReport)](
+    report: Report,
+) -> Report:
     if not (report.skipped and os.environ.get("CI")) or hasattr(report, "wasxfail"):
         return report
     if not has_test_extra():  # a user's CI runs chaos/ with what `make partition` has installed

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from functools import cache
 from time import monotonic, sleep  # by name, because some tests replace the module's functions
-from typing import TYPE_CHECKING, Literal, TypeVar, cast
+from typing import TYPE_CHECKING, Literal, cast
 
 from kvraft_chaos.machine import wait_until
 from kvraft_client import Client
@@ -20,7 +20,6 @@ from kvraft_client._policy.retry import Attempts, RetrySettings
 if TYPE_CHECKING:
     import pytest
 
-T = TypeVar("T")
 
 LIMIT_S = 60.0
 """The limit of a wait that should succeed. Only a failing test waits this long."""
@@ -28,7 +27,7 @@ POLL_S = 0.005
 TICK_S = 0.005
 
 
-def until(
+def until[T](
     condition: Callable[[], T | Literal[False] | None], limit_s: float = LIMIT_S, what: str = ""
 ) -> T:
     """Return the first true result of `condition`; raise AssertionError after `limit_s`.
@@ -57,7 +56,7 @@ def until(
     return cast("T", result)
 
 
-async def eventually(
+async def eventually[T](
     condition: Callable[[], Awaitable[T | Literal[False] | None] | T | Literal[False] | None],
     limit_s: float = LIMIT_S,
     what: str = "",
@@ -110,7 +109,7 @@ def use_own_time() -> None:
     loop.time = lambda: own_time() + offset  # type: ignore[method-assign]
 
 
-def be_patient(monkeypatch: "pytest.MonkeyPatch") -> None:
+def be_patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give each attempt, probe and login of a client its call's whole time, and a status `LIMIT_S`.
 
     gRPC measures these limits of 1 to 3 s in real time, so a stopped process would cause a retry.

@@ -290,7 +290,7 @@ def test_a_loss_is_reported_before_the_store_expires_the_lease(client, relay, kv
             keepalive = len(request).to_bytes(5) + request
             assert lease.error().reason == "LEASE_LOST"
             kv.leases.describe(lease_id)
-        except (CallError, LeaseNotFound):
+        except CallError, LeaseNotFound:
             return False
         return sent > renewals
 

@@ -59,7 +59,7 @@ class _Taken(NamedTuple):
     unknown: int = 0
     """A bit mask that shows which of the calls with unknown outcomes are linearized."""
 
-    def plus(self, entry: "_Entry") -> "_Taken":
+    def plus(self, entry: _Entry) -> _Taken:
         if entry.match is None:
             return self._replace(unknown=self.unknown | 1 << entry.place)
         above = self.above | 1 << entry.place - self.below
@@ -82,15 +82,15 @@ class _Entry:
     """The call's bit position in the set of linearized operations. Completed calls and calls with
     unknown outcomes are numbered separately.
     """
-    match: "_Entry | None" = None
+    match: _Entry | None = None
     observes: bool = False
     twin: int = 0
     """A bit mask that identifies the identical call that must be linearized before this call, or 0
     if there is none. Identical calls with unknown outcomes are interchangeable, so the search tries
     them only in the order of their invocation.
     """
-    before: "_Entry | None" = field(default=None, repr=False)
-    after: "_Entry | None" = field(default=None, repr=False)
+    before: _Entry | None = field(default=None, repr=False)
+    after: _Entry | None = field(default=None, repr=False)
 
     def lift(self) -> None:
         """Remove this invocation and its response from the linked list.

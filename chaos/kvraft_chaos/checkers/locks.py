@@ -63,7 +63,7 @@ class HoldPeriod:
         event = f"event {self.acquire.ended_index}"
         return f"token {self.token} ({event})" if self.token >= 0 else f"since {event}"
 
-    def overlaps(self, earlier: "HoldPeriod") -> bool:
+    def overlaps(self, earlier: HoldPeriod) -> bool:
         """Whether this period of holding the lock overlaps the period `earlier`.
 
         If this period has zero length, the client still held the lock at some moment during its

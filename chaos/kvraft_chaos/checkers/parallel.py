@@ -14,10 +14,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event, Lock
-from typing import BinaryIO, Generic, TypeVar, cast
-
-Task = TypeVar("Task")
-Result = TypeVar("Result")
+from typing import BinaryIO, cast
 
 COMMAND = (sys.executable, "-P", "-m", "kvraft_chaos.checkers.parallel")
 
@@ -42,7 +39,7 @@ def serve(requests: BinaryIO, replies: BinaryIO) -> None:
         replies.flush()
 
 
-class _Worker(Generic[Task, Result]):
+class _Worker[Task, Result]:
     """A worker process that is started on first use, and restarted if it dies."""
 
     def __init__(self, function: Callable[[Task], Result], command: Sequence[str]) -> None:
@@ -63,7 +60,7 @@ class _Worker(Generic[Task, Result]):
             pickle.dump((self._function, task), requests)
             requests.flush()
             result = pickle.load(replies)  # noqa: S301  (from our own child)
-        except (EOFError, BrokenPipeError, pickle.UnpicklingError):
+        except EOFError, BrokenPipeError, pickle.UnpicklingError:
             self.end()
             return None
         if isinstance(result, Exception):
@@ -82,7 +79,7 @@ class _Worker(Generic[Task, Result]):
         self._process = None
 
 
-def spread(
+def spread[Task, Result](
     function: Callable[[Task], Result],
     tasks: Iterator[Task],
     jobs: int,

@@ -226,7 +226,7 @@ class Versions:
             self._values[change.key].append(change.value)
         self._keys = sorted(self._revisions)
 
-    def at(self, revision: int) -> "RevisionView":
+    def at(self, revision: int) -> RevisionView:
         """Return a view of the store at a revision."""
         return RevisionView(self, revision)
 
@@ -323,7 +323,7 @@ def agrees(told: Any, right: Any) -> bool:
     if isinstance(told, dict) and isinstance(right, dict):
         return all(part in right and agrees(told[part], right[part]) for part in told)
     if isinstance(told, list) and isinstance(right, list):
-        return len(told) == len(right) and all(map(agrees, told, right))
+        return len(told) == len(right) and all(map(agrees, told, right, strict=True))
     return False
 
 

@@ -77,7 +77,7 @@ class TimedCall:
         """The positions of the call's invocation and completion events in the history."""
         return (self.invoke.index,) if self.end is None else (self.invoke.index, self.end.index)
 
-    def follows(self, other: "TimedCall") -> bool:
+    def follows(self, other: TimedCall) -> bool:
         """Whether this call started after `other` had completed."""
         return other.end is not None and other.end.index < self.invoke.index
 

@@ -77,7 +77,7 @@ class Finding:
             return None
         return SAFETY if self.missed is None else AVAILABILITY
 
-    def in_doubt(self, reason: str) -> "Finding":
+    def in_doubt(self, reason: str) -> Finding:
         """Return a copy of this finding with the verdict UNKNOWN, and with `reason` in its
         message.
         """

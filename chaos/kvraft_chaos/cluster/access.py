@@ -60,7 +60,7 @@ class Access:
         finally:
             await channel.close()
 
-    def logged_in(self, endpoints: Sequence[str]) -> "Access":
+    def logged_in(self, endpoints: Sequence[str]) -> Access:
         """Log in, and return a client factory that uses the resulting token as its credential.
 
         Unlike a password, a token can also be sent on a plain gRPC channel to one node.

@@ -23,7 +23,7 @@ from kvraft_client._wire.rpc import RESOLVE
 from kvraft_client.testing.aio_call import AioCall, Codec
 
 Headers = Sequence[tuple[str, str]]
-Answers = AsyncGenerator[Message, None]
+Answers = AsyncGenerator[Message]
 SUCCESSES, NOT_FOUND, CONDITION_FALSE = range(200, 300), 404, 412
 READ_BYTES = 1 << 16
 
@@ -36,7 +36,7 @@ class _Connection:
         self._reader, self._writer = reader, writer
         self._http = h11.Connection(h11.CLIENT)
 
-    async def ask(self, request: h11.Request, body: bytes) -> "_Head":
+    async def ask(self, request: h11.Request, body: bytes) -> _Head:
         """Send a request, and return the status and headers of the response."""
         for event in (request, h11.Data(data=body), h11.EndOfMessage()):
             self._writer.write(self._http.send(event) or b"")
@@ -100,7 +100,7 @@ class HttpNodes:
     def __init__(self) -> None:
         self._compared: set[bytes] = set()
 
-    def __call__(self, address: str, _credentials: object, _options: object) -> "HttpChannel":
+    def __call__(self, address: str, _credentials: object, _options: object) -> HttpChannel:
         """Return a channel to one node."""
         return HttpChannel(address, self._compared)
 

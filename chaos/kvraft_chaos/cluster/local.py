@@ -141,7 +141,7 @@ class LocalDisk:
     a full disk. The node exits if a write of its log fails.
     """
 
-    def __init__(self, cluster: "ChaosCluster", name: str) -> None:
+    def __init__(self, cluster: ChaosCluster, name: str) -> None:
         self._cluster, self._node = cluster, cluster.nodes[name]
 
     def slow(self, sync_ms: int) -> None:

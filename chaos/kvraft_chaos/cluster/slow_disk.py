@@ -12,7 +12,6 @@ import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import ParamSpec
 
 from kvraft import platforms
 from kvraft.cli.main import main
@@ -20,8 +19,6 @@ from kvraft_chaos.cluster.power_failure import SyncRecords
 
 CONTROL = "KVRAFT_CHAOS_DISK"
 LONGEST_MS = 60_000
-
-Arguments = ParamSpec("Arguments")
 
 
 def delay_s(control: Path) -> float:
@@ -33,7 +30,9 @@ def delay_s(control: Path) -> float:
     return min(int(text), LONGEST_MS) / 1000 if text.isdecimal() else 0.0
 
 
-def slowed(sync: Callable[Arguments, None], control: Path) -> Callable[Arguments, None]:
+def slowed[**Arguments](
+    sync: Callable[Arguments, None], control: Path
+) -> Callable[Arguments, None]:
     """Wrap an fsync function so that each call first waits for the currently configured delay."""
     # used for waiting, as time.sleep fails with some libfaketime versions
     never = threading.Event()

@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TypeVar
 
 import grpc
 
@@ -194,13 +193,11 @@ def plain_calls(endpoint: str) -> Iterator[PlainCalls]:
 # -- Actors that act at the same time, each in its own thread
 
 
-Result = TypeVar("Result")
-
 ACT_SECONDS = 30.0
 """Time after which a drill's client thread is considered stuck. All its calls time out sooner."""
 
 
-def together(calls: Sequence[Callable[[], Result]]) -> list[Result]:
+def together[Result](calls: Sequence[Callable[[], Result]]) -> list[Result]:
     """Call all functions at the same time; return their results in order. Raises the first error.
 
     The threads are daemons, so a stopped drill does not wait for them.

@@ -55,7 +55,7 @@ def run(out: Output, environment: Environment) -> None:
             _late_writes(out, kv, worker, second, first)
 
 
-def _late_writes(out: Output, kv: Client, worker: "_Worker", second: Lock, first: int) -> None:
+def _late_writes(out: Output, kv: Client, worker: _Worker, second: Lock, first: int) -> None:
     out.act("the naive program: worker 1 writes without a fencing token")
     naive_error = late_write(out, worker, "naive/report", fenced=False)
     naive = _report(out, kv, "naive/report")
@@ -85,7 +85,7 @@ def _late_writes(out: Output, kv: Client, worker: "_Worker", second: Lock, first
     )
 
 
-def late_write(out: Output, worker: "_Worker", key: str, *, fenced: bool) -> str | None:
+def late_write(out: Output, worker: _Worker, key: str, *, fenced: bool) -> str | None:
     """Make worker 1 write a key. Return the name of the error, or None if the write succeeded."""
     told = worker.write(key, "by worker 1", fenced=fenced)
     how = "with its token" if fenced else "without a token"

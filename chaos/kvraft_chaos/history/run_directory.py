@@ -40,7 +40,7 @@ class Mark:
     """
 
     time_ns: int
-    type: "MarkType"
+    type: MarkType
     name: str
     """The name of the fault, node or run phase that the record is about."""
     stroke: int | None = None

@@ -172,7 +172,7 @@ class Directory:
 
     # -- Changes
 
-    def without(self, credential_ids: Collection[int]) -> "Directory":
+    def without(self, credential_ids: Collection[int]) -> Directory:
         """Return a copy of the access control state without the given credentials.
 
         The copy keeps the same revision number.
@@ -189,7 +189,7 @@ class Directory:
         """Return the credentials of all users, by ID."""
         return {it.credential_id: it for user in self.users.values() for it in user.proofs}
 
-    def changed(self, command: a.RightsCommand, now: CommandContext) -> "Directory":
+    def changed(self, command: a.RightsCommand, now: CommandContext) -> Directory:
         """Return the access control state that results from a command.
 
         Raises Refusal if the command is rejected.
@@ -234,7 +234,7 @@ class Directory:
         count = max(len(outlived), len(user.proofs) - limits.CREDENTIALS_PER_USER)
         return [it.credential_id for it in expired[:count]]
 
-    def _planned(self, command: a.RightsCommand, now: CommandContext) -> "Directory":  # noqa: PLR0911 - one for each command
+    def _planned(self, command: a.RightsCommand, now: CommandContext) -> Directory:  # noqa: PLR0911 - one for each command
         match command:
             case a.AddEtcdUser(name, password):
                 _require(name not in self.users, Reason.USER_EXISTS)
@@ -276,10 +276,10 @@ class Directory:
         _require(name in self.users, Reason.USER_NOT_FOUND)
         return self.users[name]
 
-    def _with_user(self, name: str, user: Account, new_ids: int = 0) -> "Directory":
+    def _with_user(self, name: str, user: Account, new_ids: int = 0) -> Directory:
         return replace(self, users={**self.users, name: user}, next_id=self.next_id + new_ids)
 
-    def _change_user(self, command: a.ChangeUser) -> "Directory":
+    def _change_user(self, command: a.ChangeUser) -> Directory:
         user, password = self._user(command.name), command.password
         _require(user.roles >= set(command.revoke_roles), Reason.ROLE_NOT_GRANTED)
         _require({ROOT, *BUILT_IN, *self.roles} >= set(command.grant_roles), Reason.ROLE_NOT_FOUND)
@@ -307,7 +307,7 @@ class Directory:
 
     def _change_tokens(
         self, command: a.AddToken | a.CreateToken | a.RevokeToken, unix_ms: int
-    ) -> "Directory":
+    ) -> Directory:
         if not isinstance(command, a.RevokeToken):
             user = self._user(command.user)
             if isinstance(command, a.AddToken):
@@ -323,7 +323,7 @@ class Directory:
                 return self._with_user(name, user._replace(proofs=tuple(kept)))
         raise Refusal(Reason.CREDENTIAL_NOT_FOUND)
 
-    def _change_role(self, command: a.SetRole | a.ChangeRole | a.DeleteRole) -> "Directory":
+    def _change_role(self, command: a.SetRole | a.ChangeRole | a.DeleteRole) -> Directory:
         name, roles = command.name, dict(self.roles)
         if isinstance(command, a.SetRole) and command.must_be_new:
             _require(name not in {*roles, *BUILT_IN}, Reason.ROLE_EXISTS)

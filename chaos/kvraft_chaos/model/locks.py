@@ -631,7 +631,7 @@ class Locks(State):
     def standing(self, place: Place) -> AcquireResult:
         """Return the state of an active lock request: granted or queued."""
         if place.tokens:
-            fences = tuple(map(Fence, place.names, place.tokens))
+            fences = tuple(map(Fence, place.names, place.tokens, strict=False))
             return AcquireResult(place.number, LockRequestState.GRANTED, place.lease_id, fences)
         tokens = [token for name in place.names for token, _ in self.tokens_of(name)]
         return AcquireResult(

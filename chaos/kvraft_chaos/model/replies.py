@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection
 from dataclasses import replace
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 from kvraft.core.format.results import (
     KeyValue,
@@ -17,12 +17,11 @@ from kvraft.core.format.results import (
     encode_result,
 )
 
-T = TypeVar("T")
 MISMATCHES = 256
 """Maximum number of clauses in a condition, and thus of the type mismatches that it can report."""
 
 
-def trimmed(result: T, size: int) -> T:
+def trimmed[T](result: T, size: int) -> T:
     """Limit the total size of the values in a result to `size` bytes.
 
     Values are considered in order, and each value that no longer fits is omitted.

@@ -9,7 +9,7 @@ import sys
 import zlib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 from unittest.mock import patch
 
 from pysyncobj import SyncObj, SyncObjConf, replicated
@@ -42,8 +42,6 @@ from kvraft.consensus.transport.framing import Address
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.node.driver import Driver, Engine, Transport
 from kvraft.problems import Problem
-
-T = TypeVar("T")
 
 # -- PySyncObj's node, transport and replicated object
 
@@ -429,7 +427,7 @@ class NoPeerPlane:
 
     reset = dial_at = dial_now = forget
 
-    def corked(self, work: Callable[[T], None], argument: T) -> None:
+    def corked[T](self, work: Callable[[T], None], argument: T) -> None:
         """Call the function directly, because this transport has no outgoing messages to batch."""
         work(argument)
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import Enum
 from itertools import count
 from random import Random
-from typing import Any, ClassVar, Literal, ParamSpec
+from typing import Any, ClassVar, Literal
 
 from kvraft_chaos.cluster.local import Instrumentation
 from kvraft_chaos.cluster.observer import ClusterError
@@ -237,7 +237,6 @@ class Fault(ABC):
 # Healing runs the undo actions in reverse order, and continues if one of them fails.
 
 
-Arguments = ParamSpec("Arguments")
 Stream = Literal["upstream", "downstream"]
 
 _NUMBERS = count(1)
@@ -251,7 +250,7 @@ class ReversibleFault(Fault):
         self._number = next(_NUMBERS)
         self._acts = ExitStack()
 
-    def undo(
+    def undo[**Arguments](
         self, act: Callable[Arguments, Any], *given: Arguments.args, **named: Arguments.kwargs
     ) -> None:
         """Register an action that undoes the change that the fault is about to make.

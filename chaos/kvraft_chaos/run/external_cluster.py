@@ -145,7 +145,7 @@ class ExternalLinks:
     Client connections are disrupted by proxies, and peer connections by the operator's commands.
     """
 
-    def __init__(self, proxies: Proxies, cluster: "ExternalCluster") -> None:
+    def __init__(self, proxies: Proxies, cluster: ExternalCluster) -> None:
         self._proxies, self._cluster = proxies, cluster
         self._between = {
             cluster.link(peer_link(a, b)): (a, b) for a, b in peer_links(cluster.names)

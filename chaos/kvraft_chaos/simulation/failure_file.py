@@ -13,7 +13,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
-from typing import TypeVar
 
 from pysyncobj.version import VERSION as PYSYNCOBJ_VERSION
 
@@ -30,15 +29,13 @@ from kvraft_chaos.simulation.scenarios.campaign import Run
 # removing one fault does not change the other parts.
 
 
-T = TypeVar("T")
-
 RUNS_MAX = 60
 """Maximum number of simulation runs to spend on minimizing a fault plan. A plan of 12 faults needs
 about 30 runs.
 """
 
 
-def ddmin(
+def ddmin[T](
     items: Sequence[T], fails: Callable[[list[T]], bool], runs_max: int = RUNS_MAX
 ) -> list[T]:
     """Return a minimal subsequence of `items` for which `fails` is true.

@@ -2,7 +2,6 @@
 
 import zlib
 from collections.abc import Generator, Iterable, Sequence
-from typing import TypeVar
 
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
@@ -14,10 +13,7 @@ from kvraft_chaos.simulation.scenarios.campaign import Run
 # -- A progress bar on standard error, if that is a terminal
 
 
-T = TypeVar("T")
-
-
-def shown(items: Iterable[T], count: int, what: str) -> Generator[T]:
+def shown[T](items: Iterable[T], count: int, what: str) -> Generator[T]:
     """Yield `items`, and show a progress bar whose total is `count`."""
     console = Console(stderr=True, markup=False, emoji=False)
     columns = (

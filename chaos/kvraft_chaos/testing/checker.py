@@ -13,7 +13,7 @@ from kvraft_chaos.verdict.violations import with_calls
 
 
 def assert_linearizable(
-    history: "History | Sequence[Event] | str | Path", model: str | Model = "register"
+    history: History | Sequence[Event] | str | Path, model: str | Model = "register"
 ) -> None:
     """Assert that a history is linearizable.
 
@@ -98,7 +98,7 @@ def assert_linearizable(
         raise AssertionError(f"the verdict for this {name} history is unknown: {words}")
 
 
-def _events(history: "History | Sequence[Event] | str | Path") -> Sequence[Event]:
+def _events(history: History | Sequence[Event] | str | Path) -> Sequence[Event]:
     if isinstance(history, History):
         return history.events
     if isinstance(history, str | Path):

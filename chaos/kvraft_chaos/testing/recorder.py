@@ -8,13 +8,10 @@ import os
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, Literal, ParamSpec, Self, TypeVar, cast
+from typing import Any, Literal, Self, cast
 
 from kvraft_chaos.history.events import Event, HistoryError, Recorder
 from kvraft_client import Outcome
-
-Arguments = ParamSpec("Arguments")
-Result = TypeVar("Result")
 
 
 class Call:
@@ -31,7 +28,7 @@ class Call:
     about the block's earlier requests.
     """
 
-    def __init__(self, history: "History", f: str, key: str | None, argument: Any) -> None:
+    def __init__(self, history: History, f: str, key: str | None, argument: Any) -> None:
         self._history, self._f, self._key, self._argument = history, f, key, argument
         self._said: Literal["ok", "fail", "info"] | None = None
         self._process = -1
@@ -116,7 +113,7 @@ class History:
             key = _text(key)
         return Call(self, f, None if key is None else str(key), argument)
 
-    def recorded(
+    def recorded[**Arguments, Result](
         self,
         f: str,
         *,
@@ -226,7 +223,7 @@ class History:
         """
         try:
             value = _json(result) if said == "ok" else None
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             self.end(process, "info", f, key, result=None, error="its result is not JSON")
             raise
         self._recorder.record(process, said, f, key=key, value=value, error=error)

@@ -172,7 +172,7 @@ class _Side(asyncio.Protocol):
     The data that it receives passes through the toxics (faults) to the other socket.
     """
 
-    def __init__(self, connection: "Connection") -> None:
+    def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self.transport: asyncio.Transport | None = None
         self.pipe: Pipe | None = None
@@ -184,7 +184,7 @@ class _Side(asyncio.Protocol):
         self.transport = cast("asyncio.Transport", transport)
         self.connection.made(self)
 
-    def start(self, pipe: Pipe, peer: "_Side") -> None:
+    def start(self, pipe: Pipe, peer: _Side) -> None:
         self.pipe = pipe
         self.peer = peer
         for data in self.early:
@@ -228,7 +228,7 @@ class _Side(asyncio.Protocol):
 class Connection:
     """A proxied connection: an accepted client socket and the socket to the upstream server."""
 
-    def __init__(self, proxy: "Proxy") -> None:
+    def __init__(self, proxy: Proxy) -> None:
         self.proxy = proxy
         self.client = _Side(self)
         self.upstream = _Side(self)
@@ -248,7 +248,7 @@ class Connection:
         try:
             host, port = split_address(self.proxy.upstream)
             await asyncio.get_running_loop().create_connection(lambda: self.upstream, host, port)
-        except (OSError, ApiError):
+        except OSError, ApiError:
             self.abort()
             return
         client, upstream = self.client.transport, self.upstream.transport

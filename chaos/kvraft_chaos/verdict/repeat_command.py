@@ -52,7 +52,7 @@ def public_command(directory: RunDirectory, command: str) -> str:
 def _saved_options(directory: RunDirectory) -> list[str]:
     try:
         text = directory.repeat.read_bytes().decode(errors="surrogateescape")
-    except (FileNotFoundError, PermissionError):  # another user can still check the run
+    except FileNotFoundError, PermissionError:  # another user can still check the run
         return []
     try:
         if text.startswith(SCRIPT):

@@ -12,7 +12,7 @@ import operator
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import reduce
-from typing import Any, TypeVar
+from typing import Any
 
 from kvraft_chaos.cluster.observer import entry_json
 from kvraft_chaos.workloads import conditional
@@ -642,8 +642,6 @@ def _counted_on(lock: AsyncLock | None) -> bool | None:
 # uses the recipe would. The call is recorded as unknown only if that fails.
 
 
-Result = TypeVar("Result")
-
 CHUNK = 20
 """Amount of quota that a region takes from the shared pool at a time. It covers several
 requests.
@@ -714,7 +712,7 @@ class _Recipes:
         except OutcomeUnknown as unknown:
             raise _open(unknown) from unknown
 
-    async def _with_retries(self, ask: Callable[[], Awaitable[Result]]) -> Result:
+    async def _with_retries[Result](self, ask: Callable[[], Awaitable[Result]]) -> Result:
         """Make an idempotent request. If it times out, ask the store for its outcome and retry
         once.
         """

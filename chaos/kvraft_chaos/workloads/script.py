@@ -36,7 +36,7 @@ class Answer:
         return self.type == "ok"
 
 
-Script = Generator[Call, Answer, None]
+Script = Generator[Call, Answer]
 
 
 class Workload(ABC):

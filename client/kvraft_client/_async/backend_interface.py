@@ -5,16 +5,16 @@ declaration. A method that differs between the backends is documented in each of
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
+
+from google.protobuf.message import Message
 
 from kvraft_client._backends import aio as backend
 from kvraft_client._backends.base import Pool
 from kvraft_client._config.connection import ClientConfig
 from kvraft_client._policy.failures import Effect
 from kvraft_client._wire.pipeline import CallFailed
-from kvraft_client._wire.rpc import Method, Request, Response
-
-Result = TypeVar("Result")
+from kvraft_client._wire.rpc import Method
 
 
 class Replies(Protocol):
@@ -52,7 +52,7 @@ class Channel(Protocol):
     def is_in_use(self) -> bool:
         """Whether a call, a watch or a lock request expects a response."""
 
-    async def unary(
+    async def unary[Request: Message, Response: Message](
         self, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response:
         """Make a call and return its first response. Raises grpc.RpcError.
@@ -60,7 +60,7 @@ class Channel(Protocol):
         If the server supports multiplexing, the call shares one gRPC stream with other calls.
         """
 
-    async def together(
+    async def together[Request: Message, Response: Message](
         self, method: Method[Request, Response], requests: Sequence[Request], timeout_s: float
     ) -> list[Response]:
         """Send several requests in as few messages as possible, and return all responses.
@@ -68,12 +68,12 @@ class Channel(Protocol):
         Raises grpc.RpcError if any request fails.
         """
 
-    def stream(
+    def stream[Request: Message, Response: Message](
         self, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> AsyncGenerator[Response]:
         """Make a call and yield the responses. Raises grpc.RpcError."""
 
-    def follow(
+    def follow[Request: Message, Response: Message](
         self, method: Method[Request, Response], request: Request, timeout_s: float | None = None
     ) -> Stream:
         """Start a server-streaming call and return its stream. By default, there is no timeout."""
@@ -156,12 +156,14 @@ class Backend(Protocol):
     async def wait(self, event: backend.Event, timeout_s: float) -> bool:
         """Wait for the event with a time limit; return whether it is set."""
 
-    async def gather(self, functions: Sequence[Callable[[], Awaitable[Result]]]) -> list[Result]:
+    async def gather[Result](
+        self, functions: Sequence[Callable[[], Awaitable[Result]]]
+    ) -> list[Result]:
         """Run the functions concurrently, and return their results in order."""
 
     async def sleep(self, seconds: float) -> None: ...
-    async def run_blocking(self, function: Callable[[], Result]) -> Result: ...
-    async def shielded(self, function: Callable[[], Awaitable[Result]]) -> Result: ...
+    async def run_blocking[Result](self, function: Callable[[], Result]) -> Result: ...
+    async def shielded[Result](self, function: Callable[[], Awaitable[Result]]) -> Result: ...
     def owner(self) -> bytes: ...
     def max_block_s(self, given: float | None) -> float: ...
     def later(

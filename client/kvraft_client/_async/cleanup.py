@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from itertools import count
 
-from kvraft_client._async.caller import Caller, Result
+from kvraft_client._async.caller import Caller
 from kvraft_client._backends import aio as backend
 from kvraft_client._config.connection import CLOSE_TIMEOUT_S
 from kvraft_client._policy.outage import CleanupDeadline
@@ -31,7 +31,7 @@ class Cleanup:
         with self._caller.lock:
             return self._deadline.left_s(self._caller.now(), self._caller.monitor.responses)
 
-    async def attempt(self, send: Callable[[float], Awaitable[Result]]) -> Result | None:
+    async def attempt[Result](self, send: Callable[[float], Awaitable[Result]]) -> Result | None:
         """Call `send(timeout)` with the time that is left for cleanup, and return its result.
 
         Return None without a call if earlier cleanup has used up that time in the present outage.

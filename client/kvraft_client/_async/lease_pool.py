@@ -108,7 +108,7 @@ class AsyncLeasePool:
         sent_at = self._now()
         try:
             renewed = await self._kv.leases.keep_alive(lease.lease_id)
-        except (LeaseNotFound, PermissionDenied):
+        except LeaseNotFound, PermissionDenied:
             lease.left = 0
             return False
         lease.expires_at = sent_at + renewed.ttl_ms / 1_000

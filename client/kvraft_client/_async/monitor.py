@@ -8,6 +8,7 @@ from enum import Enum, auto
 from sys import modules
 
 import grpc
+from google.protobuf.message import Message
 
 from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_client._async.attempts import AttemptError, SharedAttempts
@@ -19,7 +20,7 @@ from kvraft_client._backends.client_state import ClientState
 from kvraft_client._policy.failures import OLDER_NODE, OTHER_CLUSTER, Failure
 from kvraft_client._process import telemetry
 from kvraft_client._wire.responses import failure_from
-from kvraft_client._wire.rpc import STATUS, Method, Request, Response
+from kvraft_client._wire.rpc import STATUS, Method
 
 _LOG = logging.getLogger("kvraft_client")
 
@@ -161,7 +162,7 @@ class EndpointMonitor:
         failure = Failure("UNAVAILABLE", text, address, sent=sent, reason=OTHER_CLUSTER)
         raise AttemptError(failure)
 
-    async def ask(
+    async def ask[Request: Message, Response: Message](
         self,
         address: str,
         method: Method[Request, Response],
@@ -181,7 +182,7 @@ class EndpointMonitor:
             return await self._ask_once(address, method, request, timeout_s)
         return answer
 
-    async def _ask_once(
+    async def _ask_once[Request: Message, Response: Message](
         self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response | Failure:
         try:

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from kvraft_client._arguments.conversions import as_switch
 from kvraft_client._arguments.misuse import warn
@@ -48,8 +48,6 @@ _LOG = logging.getLogger("kvraft_client")
 OUTAGE_MAX_S = 240.0
 """Seconds for which a job repeats a request for its run record, if its lock lasts that long."""
 
-Result = TypeVar("Result")
-
 
 class AsyncOnce(ProcessLocal):
     """A job that runs at most once per key. Returned by `kv.once()`.
@@ -82,7 +80,7 @@ class AsyncOnce(ProcessLocal):
 
     def __init__(
         self,
-        client: "OnceMethods",
+        client: OnceMethods,
         caller: Caller,
         new_lock: Callable[[], AsyncLock],
         marker: bytes,
@@ -203,7 +201,7 @@ class AsyncOnce(ProcessLocal):
             if conflict.current is None or conflict.current.value != self._mark.text:
                 raise
 
-    async def _persist(self, request: Callable[[], Awaitable[Result]]) -> Result:
+    async def _persist[Result](self, request: Callable[[], Awaitable[Result]]) -> Result:
         """Repeat an idempotent request through an outage, while the lock is held.
 
         If any attempt may have been applied, a failure is OutcomeUnknown.
@@ -312,7 +310,7 @@ class AsyncOnce(ProcessLocal):
             )
 
 
-async def state_of(client: "OnceMethods", marker: Entry) -> JobState | None:
+async def state_of(client: OnceMethods, marker: Entry) -> JobState | None:
     """Return the state of a job from its record in the store, or None if the job should run
     again.
     """

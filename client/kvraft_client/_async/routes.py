@@ -51,7 +51,7 @@ class Streams:
         """Whether the client is reading a watch or a lock request."""
         return any(each.origin.is_read for each in self.followed)
 
-    def unanswered_since(self, then: float) -> "Streams":
+    def unanswered_since(self, then: float) -> Streams:
         """Return the streams that were open at that time, and have never received a message."""
 
         def is_late(origin: Origin) -> bool:

@@ -102,7 +102,7 @@ class _LoopMonitor:
         self._lock = threading.RLock()
         self._clients: set[LoopWatchdog] = set()
 
-    def add(self, client: "LoopWatchdog") -> bool:
+    def add(self, client: LoopWatchdog) -> bool:
         """Start checking the loop for a client. Return False if no thread can be started."""
         with self._lock:
             if _monitors.get(self.loop) is not self:  # The monitor is new, or has just exited.
@@ -112,7 +112,7 @@ class _LoopMonitor:
             self._clients.add(client)
             return True
 
-    def remove(self, client: "LoopWatchdog") -> None:
+    def remove(self, client: LoopWatchdog) -> None:
         """Stop checking the loop for a client."""
         with self._lock:
             self._clients.discard(client)
@@ -127,7 +127,7 @@ class _LoopMonitor:
             if pauses := self._pauses():
                 self._check(min(pauses.values()))
 
-    def _pauses(self) -> dict["LoopWatchdog", float]:
+    def _pauses(self) -> dict[LoopWatchdog, float]:
         """Return the check interval of each client that still needs checks."""
         with self._lock:
             clients = list(self._clients)
@@ -277,7 +277,7 @@ class LoopWatchdog:
             self._limit_s,
         )
 
-    def _send(self, own: "ThreadCaller", blocked_at: float) -> None:
+    def _send(self, own: ThreadCaller, blocked_at: float) -> None:
         """Renew leases on behalf of the blocked event loop.
 
         Every lease is renewed once right away, and then whenever its renewal is due. Expired leases
@@ -294,10 +294,10 @@ class LoopWatchdog:
         for first in range(0, len(due), RENEWED_TOGETHER):
             self._renew(own, due[first : first + RENEWED_TOGETHER], limit_s)
 
-    def _renew(self, own: "ThreadCaller", leases: Sequence[HeldLease], limit_s: float) -> None:
+    def _renew(self, own: ThreadCaller, leases: Sequence[HeldLease], limit_s: float) -> None:
         requests = [lease_pb2.KeepAliveRequest(lease_id=each.id) for each in leases]
 
-        def send(channel: "Channel", left_s: float) -> Sequence[lease_pb2.KeepAliveResponse]:
+        def send(channel: Channel, left_s: float) -> Sequence[lease_pb2.KeepAliveResponse]:
             responses = channel.together(KEEP_ALIVE, requests, left_s)
             own.monitor.learn(channel.address, responses[0].header)
             return responses

@@ -2,12 +2,9 @@
 
 import threading
 from collections import deque
-from typing import TypeVar
-
-Message = TypeVar("Message")
 
 
-class Mailbox(deque[Message]):
+class Mailbox[Message](deque[Message]):
     """A queue for one reader, which calls `wait` and then `popleft`. Ctrl-C during the wait
     therefore loses no message. Any thread, signal handler or finaliser may call `put`.
 

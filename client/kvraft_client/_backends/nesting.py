@@ -19,7 +19,7 @@ class Nesting(threading.local):
     # attributes are thread-local.
     __slots__ = ("_callers", "io_threads")
 
-    io_threads: "WeakSet[threading.Thread]"
+    io_threads: WeakSet[threading.Thread]
     """The threads that do gRPC's I/O for these connections."""
     _callers: set[object]
     """The IDs of the threads that are inside a client call, and the streams that are waiting for

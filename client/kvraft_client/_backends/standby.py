@@ -19,7 +19,7 @@ from kvraft_client.errors import KvraftError
 
 Function = Callable[[], None]
 
-_idle: dict["Standby", bool] = {}
+_idle: dict[Standby, bool] = {}
 """The threads whose function was cancelled."""
 
 

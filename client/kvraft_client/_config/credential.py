@@ -47,7 +47,7 @@ class Credential:
     def needs_login(self) -> bool:
         return bool(self.user) and not self.token
 
-    def reread(self) -> "Credential":
+    def reread(self) -> Credential:
         """Return this credential with the token or password read again from its file. If there is
         no readable file, return the credential unchanged.
         """

@@ -297,7 +297,7 @@ class Endpoints:
         verb = "is" if len(others) == 1 else "are"
         return f"{', '.join(others)} {verb} in a different cluster than {own[0]}"
 
-    def successor(self, addresses: Sequence[str]) -> "Endpoints":
+    def successor(self, addresses: Sequence[str]) -> Endpoints:
         """Return a tracker for another cluster's endpoints. It accepts reports about this tracker's
         addresses too, because calls to them may still be in progress.
         """
@@ -305,12 +305,12 @@ class Endpoints:
         tracker.use(dict.fromkeys(addresses))
         return tracker
 
-    def recall(self, other: "Endpoints") -> None:
+    def recall(self, other: Endpoints) -> None:
         """Copy the endpoints in use and their cluster IDs from another instance."""
         self.cluster_id = other.cluster_id
         self.use(dict.fromkeys(other.addresses))
         for address in self.addresses:
-            self._known[address].cluster_id = other._known[address].cluster_id  # noqa: SLF001 - same class
+            self._known[address].cluster_id = other._known[address].cluster_id
 
     def leader_is(self, name: str | None, term: int, endpoint: str = "") -> None:
         """Record the leader that a node has reported. Reports from older terms are ignored.

@@ -14,7 +14,7 @@ from functools import cache, lru_cache
 from sys import modules
 from time import perf_counter
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from kvraft_client._policy.failures import Failure
 from kvraft_client.errors import KvraftError
@@ -30,7 +30,6 @@ _CALL_BUCKETS_S = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0)
 _WAIT_BUCKETS_S = (*_CALL_BUCKETS_S, 30.0, 60.0, 300.0)
 _ADDRESS = re.compile(r"\[?(?P<host>.+?)\]?:(?P<port>[0-9]+)")
 
-Result = TypeVar("Result")
 Attributes = dict[str, Any]
 
 
@@ -316,7 +315,7 @@ def _instruments_of(*providers: Any) -> _Instruments | None:
     return _Instruments(*providers)
 
 
-def start_rpc(start: Callable[..., Result], *arguments: Any, **options: Any) -> Result:
+def start_rpc[Result](start: Callable[..., Result], *arguments: Any, **options: Any) -> Result:
     """Start a gRPC call with OpenTelemetry's gRPC instrumentation suppressed.
 
     That instrumentation would replace a stream by a generator, which cannot be cancelled. It would

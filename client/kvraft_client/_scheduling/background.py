@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from threading import Thread
-from typing import Any, TypeVar
+from typing import Any
 
 from kvraft_client import shared
 from kvraft_client._process.forks import reset_in_child
@@ -12,11 +12,10 @@ from kvraft_client._process.telemetry import mark_as_background
 WAIT_S = 3.0
 """Maximum time to wait for a background call to the store, after a job or during shutdown."""
 
-Result = TypeVar("Result")
-_pending: "set[Future[Any]]" = set()
+_pending: set[Future[Any]] = set()
 
 
-def in_background(function: Callable[[], Result]) -> "Future[Result]":
+def in_background[Result](function: Callable[[], Result]) -> Future[Result]:
     """Call a function on a new daemon thread, and return its future, which cannot be cancelled."""
     future: Future[Result] = Future()
     future.set_running_or_notify_cancel()

@@ -197,7 +197,7 @@ class Batch:
             )
             return None
 
-    def _end(self, run: Run | None, events: list[Any]) -> "Future[None]":
+    def _end(self, run: Run | None, events: list[Any]) -> Future[None]:
         self.events += events
         error = _error_in(events)
 

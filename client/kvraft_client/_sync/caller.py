@@ -12,10 +12,11 @@ from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from math import inf
 from sys import is_finalizing, modules
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 from weakref import WeakMethod
 
 import grpc
+from google.protobuf.message import Message
 
 from kvraft.v1 import kv_pb2
 from kvraft_client._sync.attempts import (
@@ -40,11 +41,8 @@ from kvraft_client._process import telemetry
 from kvraft_client._process.forks import detect_fork, notify_of_forks
 from kvraft_client._process.thread_checks import check_not_finalizing
 from kvraft_client._wire.requests import check_size
-from kvraft_client._wire.rpc import Method, Request, Response
+from kvraft_client._wire.rpc import Method
 from kvraft_client.errors import KvraftError, error_for
-
-Result = TypeVar("Result")
-Sender = TypeVar("Sender", bound=Callable[..., Any])
 
 _LOG = logging.getLogger("kvraft_client")
 _UNREPEATABLE = Effect.MUTATION
@@ -57,7 +55,7 @@ def _final_error(failure: Failure, attempts: Attempts) -> KvraftError:
 
 
 @dataclass(slots=True)
-class Answered(Generic[Result]):
+class Answered[Result]:
     """A response, together with the send time of the first attempt that may have taken effect."""
 
     result: Result
@@ -88,7 +86,7 @@ class Caller(ClientState):
         notify_of_forks(self.channels)
         redirection.register(self)
 
-    def call(
+    def call[Request: Message, Response: Message](
         self,
         method: Method[Request, Response],
         request: Request,
@@ -111,7 +109,7 @@ class Caller(ClientState):
         finally:
             caller.channels.end_call(before)
 
-    def ask(
+    def ask[Request: Message, Response: Message](
         self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response | Failure:
         """Send a request to one specific endpoint, which gets the whole timeout to respond."""
@@ -121,7 +119,9 @@ class Caller(ClientState):
         with self.liveness.pinned(address):
             return self.monitor.ask(address, method, request, timeout_s)
 
-    def observed(self, method: Method[Any, Any], send: Sender) -> Sender:
+    def observed[Sender: Callable[..., Any]](
+        self, method: Method[Any, Any], send: Sender
+    ) -> Sender:
         """Wrap a function that returns an `Answered`, so that OpenTelemetry records the call."""
         observation = telemetry.of_call(method.path, self.config.cluster)
         if observation is telemetry.UNOBSERVED:
@@ -135,7 +135,7 @@ class Caller(ClientState):
 
         return cast("Sender", observe)
 
-    def for_current_thread(self) -> "Caller":
+    def for_current_thread(self) -> Caller:
         """Return the `Caller` object that the current thread must use to send a request.
 
         This is normally `self`. However, a signal handler may call the client in the middle of
@@ -154,7 +154,7 @@ class Caller(ClientState):
                 self._spare.endpoints.recall(self.endpoints)
             return self._spare.for_current_thread()
 
-    def exchange(
+    def exchange[Request: Message, Response: Message](
         self,
         method: Method[Request, Response],
         request: Request,
@@ -211,7 +211,7 @@ class Caller(ClientState):
             backend.sleep(wait_s)
         return self._until_answered(send, attempts)
 
-    def run(
+    def run[Result](
         self,
         effect: Effect,
         send: Callable[[backend.Channel, float], Result],
@@ -234,7 +234,7 @@ class Caller(ClientState):
         finally:
             caller.channels.end_call(before)
 
-    def _until_answered(
+    def _until_answered[Result](
         self,
         send: Callable[[backend.Channel, float], Result],
         attempts: Attempts,
@@ -393,7 +393,7 @@ class Caller(ClientState):
             elif reached is not None:
                 return reached
 
-    def _send(
+    def _send[Result](
         self,
         send: Callable[[backend.Channel, float], Result],
         address: str,

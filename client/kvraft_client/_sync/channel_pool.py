@@ -218,7 +218,7 @@ class ChannelPool:
         return was_connected
 
 
-def _report(listener: "WeakMethod[Callable[[str], object]] | None", address: str) -> None:
+def _report(listener: WeakMethod[Callable[[str], object]] | None, address: str) -> None:
     if listener is not None and (method := listener()) is not None:
         method(address)
 

@@ -4,7 +4,7 @@
 from collections.abc import Callable
 from itertools import count
 
-from kvraft_client._sync.caller import Caller, Result
+from kvraft_client._sync.caller import Caller
 from kvraft_client._backends import threads as backend
 from kvraft_client._config.connection import CLOSE_TIMEOUT_S
 from kvraft_client._policy.outage import CleanupDeadline
@@ -32,7 +32,7 @@ class Cleanup:
         with self._caller.lock:
             return self._deadline.left_s(self._caller.now(), self._caller.monitor.responses)
 
-    def attempt(self, send: Callable[[float], Result]) -> Result | None:
+    def attempt[Result](self, send: Callable[[float], Result]) -> Result | None:
         """Call `send(timeout)` with the time that is left for cleanup, and return its result.
 
         Return None without a call if earlier cleanup has used up that time in the present outage.

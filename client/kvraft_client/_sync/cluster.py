@@ -82,7 +82,7 @@ class ClusterMethods:
         ]
 
     def _statuses(self, limit_s: float) -> list[NodeStatus]:
-        def asker(address: str) -> "_StatusOf":
+        def asker(address: str) -> _StatusOf:
             return _StatusOf(self._caller, address, limit_s)
 
         found = backend.gather([asker(each).ask for each in self._caller.addresses])

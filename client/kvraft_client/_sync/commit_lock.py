@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from itertools import accumulate
 from math import inf
 from types import TracebackType
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
 from kvraft.v1 import kv_pb2
 from kvraft_client._arguments.conversions import plain_bytes
@@ -29,8 +29,6 @@ from kvraft_client.errors import NotApplied
 LockLike = Names | Lock
 """The type of the `lock=` argument: a name, several names, or a lock that is not acquired yet."""
 Keys = Data | Iterable[Data]
-Commit = TypeVar("Commit", kv_pb2.TxnRequest, kv_pb2.CompareAndSetRequest)
-Committed = TypeVar("Committed", kv_pb2.TxnResponse, kv_pb2.CompareAndSetResponse)
 
 GRANT_KEYS, GRANT_KEY_BYTES = 64, 8 << 10
 """Limits on the keys whose entries a lock request may ask for. Further keys are read as usual."""
@@ -118,7 +116,10 @@ class CommitLock:
         entries = [optional_entry(each, grant.header.cluster_id) for each in grant.granted.results]
         return GrantedEntries(dict(zip(reads, entries, strict=True)), grant.header)
 
-    def commit(
+    def commit[
+        Commit: (kv_pb2.TxnRequest, kv_pb2.CompareAndSetRequest),
+        Committed: (kv_pb2.TxnResponse, kv_pb2.CompareAndSetResponse),
+    ](
         self,
         method: Method[Commit, Committed],
         request: Commit,

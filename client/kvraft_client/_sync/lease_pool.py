@@ -109,7 +109,7 @@ class LeasePool:
         sent_at = self._now()
         try:
             renewed = self._kv.leases.keep_alive(lease.lease_id)
-        except (LeaseNotFound, PermissionDenied):
+        except LeaseNotFound, PermissionDenied:
             lease.left = 0
             return False
         lease.expires_at = sent_at + renewed.ttl_ms / 1_000

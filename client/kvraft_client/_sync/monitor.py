@@ -9,6 +9,7 @@ from enum import Enum, auto
 from sys import modules
 
 import grpc
+from google.protobuf.message import Message
 
 from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_client._sync.attempts import AttemptError, SharedAttempts
@@ -20,7 +21,7 @@ from kvraft_client._backends.client_state import ClientState
 from kvraft_client._policy.failures import OLDER_NODE, OTHER_CLUSTER, Failure
 from kvraft_client._process import telemetry
 from kvraft_client._wire.responses import failure_from
-from kvraft_client._wire.rpc import STATUS, Method, Request, Response
+from kvraft_client._wire.rpc import STATUS, Method
 
 _LOG = logging.getLogger("kvraft_client")
 
@@ -162,7 +163,7 @@ class EndpointMonitor:
         failure = Failure("UNAVAILABLE", text, address, sent=sent, reason=OTHER_CLUSTER)
         raise AttemptError(failure)
 
-    def ask(
+    def ask[Request: Message, Response: Message](
         self,
         address: str,
         method: Method[Request, Response],
@@ -182,7 +183,7 @@ class EndpointMonitor:
             return self._ask_once(address, method, request, timeout_s)
         return answer
 
-    def _ask_once(
+    def _ask_once[Request: Message, Response: Message](
         self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response | Failure:
         try:

@@ -6,7 +6,7 @@ and do not say whether a method can be retried.
 
 import math
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -22,12 +22,9 @@ from kvraft.v1 import (
 )
 from kvraft_client._policy.failures import Effect
 
-Request = TypeVar("Request", bound=Message)
-Response = TypeVar("Response", bound=Message)
-
 
 @dataclass(frozen=True, slots=True)
-class Method(Generic[Request, Response]):
+class Method[Request: Message, Response: Message]:
     """One gRPC method."""
 
     path: str
@@ -73,7 +70,7 @@ class _Service:
     def __init__(self, name: str) -> None:
         self._prefix = f"/kvraft.v1.{name}Service/"
 
-    def __call__(
+    def __call__[Request: Message, Response: Message](
         self,
         request: type[Request],
         response: type[Response],

@@ -72,7 +72,7 @@ class Response:
         """
         return next((value.strip() for each, value in self.headers if each.lower() == name), "")
 
-    def without(self, names: frozenset[str]) -> "Response":
+    def without(self, names: frozenset[str]) -> Response:
         """Return a copy of the response without the given headers. The names must be in lower
         case.
         """
@@ -121,7 +121,7 @@ def _decompressed(response: Response) -> Response:
     try:
         body = gzip.decompress(response.body)
     # Release 0.3.0 may have stored a truncated response, which must not be replayed.
-    except (OSError, EOFError, zlib.error):
+    except OSError, EOFError, zlib.error:
         return problem(HTTPStatus.CONFLICT, _NOT_KEPT)
     headers = (*response.without(_ABOUT_ENCODED_BODY).headers, ("Content-Length", str(len(body))))
     return Response(response.status, headers, body)

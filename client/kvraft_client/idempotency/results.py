@@ -230,5 +230,5 @@ def _has_more_fields(data: Any, other: Any) -> bool:
             name not in other or _has_more_fields(each, other[name]) for name, each in data.items()
         )
     if isinstance(data, list) and isinstance(other, list):
-        return any(map(_has_more_fields, data, other))
+        return any(map(_has_more_fields, data, other, strict=False))
     return False

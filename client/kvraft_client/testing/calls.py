@@ -34,7 +34,7 @@ class Store(Protocol):
 
     is_cut: bool
     """Whether the store is simulating an outage."""
-    lines: "set[Line]"
+    lines: set[Line]
     """The calls in progress."""
 
     def soon(self, function: Callable[[], object]) -> None:
@@ -49,7 +49,7 @@ class Line:
 
     def __init__(
         self,
-        channel: "Channel",
+        channel: Channel,
         path: str,
         *,
         heard: Callable[[bytes], object],
@@ -103,7 +103,7 @@ class Line:
             late = CallFailed(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
             asyncio.get_running_loop().call_later(max(0.0, timeout_s), self.end, late)
 
-    def _done(self, task: "asyncio.Task[Any]") -> None:
+    def _done(self, task: asyncio.Task[Any]) -> None:
         end = None if task.cancelled() else task.result()
         self.end(None if end is None else CallFailed(end.code, end.details, end.trailer))
 

@@ -15,7 +15,7 @@ from itertools import count
 from math import inf
 from numbers import Real
 from types import TracebackType
-from typing import Any, ClassVar, Self, TypeVar, cast
+from typing import Any, ClassVar, Self, cast
 
 import grpc
 import grpc.aio
@@ -44,7 +44,6 @@ except ModuleNotFoundError as error:
 
 _LOG = logging.getLogger("kvraft_client")
 
-Result = TypeVar("Result")
 
 ADVANCE_MAX_S = 1_000 * 365 * 86_400.0
 """The longest jump of the clock, which keeps the store's timestamps far from their limit."""
@@ -83,7 +82,7 @@ class MemoryStore:
     immediately. However, a job of `kv.once` repeats its own requests while it holds its lock.
     """
 
-    _all: ClassVar[dict[str, "MemoryStore"]] = {}
+    _all: ClassVar[dict[str, MemoryStore]] = {}
     _numbers: ClassVar[Iterator[int]] = count(1)
 
     def __init__(self) -> None:
@@ -144,7 +143,7 @@ class MemoryStore:
         with suppress(RuntimeError):  # the store is closed, and has already failed all its calls
             self._loop.call_soon_threadsafe(function)
 
-    def run(self, function: Callable[[], Result]) -> Result:
+    def run[Result](self, function: Callable[[], Result]) -> Result:
         """Internal: run a function on the store's thread, and return its result.
 
         Args:
@@ -247,7 +246,7 @@ class MemoryStore:
         return self._outage
 
     @classmethod
-    def at(cls, address: str) -> "MemoryStore":
+    def at(cls, address: str) -> MemoryStore:
         """Return the store that has an address.
 
         Args:

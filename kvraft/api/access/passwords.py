@@ -116,7 +116,7 @@ class _Attempt(NamedTuple):
     stored: Password
     rank: float
     """The priority (lowest first): the address's penalty in seconds, minus the arrival time."""
-    token: "asyncio.Future[bytes | None]"
+    token: asyncio.Future[bytes | None]
 
 
 class _Job(NamedTuple):
@@ -127,7 +127,7 @@ class _Job(NamedTuple):
     rank: Callable[[], float]
     is_suspect: Callable[[], bool]
     """Whether the caller's address has other recent logins that have not succeeded."""
-    token: "asyncio.Future[bytes]"
+    token: asyncio.Future[bytes]
 
 
 class _Hasher:
@@ -188,7 +188,7 @@ class _Hasher:
     def _may_start(self, job: _Job) -> bool:
         return not self._running or (all(self._running.values()) and not job.is_suspect())
 
-    def _finish(self, task: "asyncio.Task[None]") -> None:
+    def _finish(self, task: asyncio.Task[None]) -> None:
         del self._running[task]
         if not task.cancelled():
             for _ in range(self.THREADS):
@@ -346,7 +346,7 @@ class Passwords:
         return bytes(self._cost) + secrets.token_bytes(SALT_BYTES)
 
 
-async def _fulfil(future: "asyncio.Future[Any]", work: Callable[[], Awaitable[object]]) -> None:
+async def _fulfil(future: asyncio.Future[Any], work: Callable[[], Awaitable[object]]) -> None:
     """Pass the outcome of `work` to a future. Work that has begun outlasts a cancellation."""
     if future.done():
         return
@@ -359,7 +359,7 @@ async def _fulfil(future: "asyncio.Future[Any]", work: Callable[[], Awaitable[ob
             future.set_result(result)
 
 
-def _fail(future: "asyncio.Future[Any]", error: Exception) -> None:
+def _fail(future: asyncio.Future[Any], error: Exception) -> None:
     if not future.done():
         future.set_exception(error)
 

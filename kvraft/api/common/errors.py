@@ -175,7 +175,7 @@ class CallError(Exception):
         advice = f"; {self.advice}" if self.advice else ""
         return self.fact[: MESSAGE_CHARACTERS - len(advice)] + advice
 
-    def at(self, path: str) -> "CallError":
+    def at(self, path: str) -> CallError:
         """Return a copy of the error whose message starts with the path of the invalid field."""
         fact, limit, actual = f"{path}: {self.fact}", self.limit, self.actual
         return CallError(

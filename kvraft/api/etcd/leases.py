@@ -16,7 +16,7 @@ from kvraft.api.common.requests import LINEARIZABLE
 from kvraft.api.common.requirements import ANY_USER
 from kvraft.api.etcd.headers import Headers
 from kvraft.api.etcd.permissions import lease_denial, sees_all_keys
-from kvraft.api.etcd.results import R, result_of
+from kvraft.api.etcd.results import result_of
 from kvraft.api.execution.calls import Calls, OpenStreams, Send, sending_all
 from kvraft.api.execution.executor import CommandCall, ReadCall, long_read
 from kvraft.api.execution.keepalives import KeepAliveMessages, KeepAliveStream
@@ -26,7 +26,7 @@ from kvraft.core.checks.rights import AccessDenial, Rights
 from kvraft.core.format.commands import LeaseRevoke, Outcome, Reason
 from kvraft.core.format.etcd_commands import EtcdLeaseGrant
 from kvraft.core.format.limits import ETCD_TTL_MAX_MS
-from kvraft.core.format.results import LeaseDescription, LeaseResult, RevokeResult
+from kvraft.core.format.results import LeaseDescription, LeaseResult, Result, RevokeResult
 from kvraft.core.tables.leases import lease_not_found
 from kvraft.core.view import StoreView
 from kvraft.etcd import lease_pb2
@@ -152,7 +152,7 @@ class LeaseService:
     ) -> None:
         self._result_of(response.header, answer, RevokeResult)
 
-    def _result_of(
+    def _result_of[R: Result](
         self, header: ResponseHeader, answer: Answer | RequestFailure, kind: type[R]
     ) -> R:
         """Return a command's result and fill the response header. Raise CallError on failure."""

@@ -161,7 +161,7 @@ class Queues:
         return None
 
     async def _leave(
-        self, context: RequestContext, name: bytes, joining: "asyncio.Task[Contender]"
+        self, context: RequestContext, name: bytes, joining: asyncio.Task[Contender]
     ) -> None:
         """Delete the key of a failed call, unless another call with the same lease may need it."""
         try:

@@ -1,15 +1,11 @@
 """Turns the outcome of a command into its result, or into the error of the call."""
 
-from typing import TypeVar
-
 from kvraft.api.common.errors import failure_error, refused_error
 from kvraft.core.format.results import Refused, Replayed, Result
 from kvraft.replica.outcomes import Answer, RequestFailure
 
-R = TypeVar("R", bound=Result)
 
-
-def result_of(answer: Answer | RequestFailure, kind: type[R]) -> R:
+def result_of[R: Result](answer: Answer | RequestFailure, kind: type[R]) -> R:
     """Return a command's result, which is the same for a retry as for the first attempt. Raise
     CallError if the command failed.
     """

@@ -67,7 +67,7 @@ class WatchStream:
     buffers or in the store's history.
     """
 
-    def __init__(self, service: "WatchService", context: RequestContext, send: Send[bytes]) -> None:
+    def __init__(self, service: WatchService, context: RequestContext, send: Send[bytes]) -> None:
         self._calls = calls = service.calls
         self._gateway, self._headers = calls.gateway, service.headers
         self._scheduler, self._encoding_large = calls.gateway.scheduler, service.encoding_large

@@ -4,7 +4,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import closing, suppress
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from kvraft.api.common.buffers import BufferBudget
 from kvraft.api.common.context import RequestContext
@@ -23,9 +23,7 @@ from kvraft.replica.access.credentials import Requirement
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
 
-R = TypeVar("R", bound=Result)
-T = TypeVar("T")
-Send = Callable[[T], Awaitable[None]]
+type Send[T] = Callable[[T], Awaitable[None]]
 """Sends one response on a stream; blocks while the client is not reading."""
 Waits = Iterator[Callable[[], Awaitable[None]]]
 """Work that needs a task only to wait. It runs as it is iterated, and yields a coroutine function
@@ -91,7 +89,7 @@ class DirectStream(ABC):
         """Wait while the client is not reading."""
 
 
-def arrived(requests: AsyncIterator[T], most: int) -> list[T]:
+def arrived[T](requests: AsyncIterator[T], most: int) -> list[T]:
     """Return up to `most` requests that have already arrived, without waiting. The result is empty
     if the frontend does not support batches.
     """
@@ -108,7 +106,7 @@ def sending_all(requests: AsyncIterator[Any], send: Send[Any]) -> Send[Responses
     return requests.send_all if isinstance(requests, Bursts) else send_each
 
 
-async def granted(start: Callable[[Callable[[T | RequestFailure], None]], object]) -> T:
+async def granted[T](start: Callable[[Callable[[T | RequestFailure], None]], object]) -> T:
     """Call `start` with a callback and await the result; raise CallError if the request fails."""
     outcome = await future_of(start)
     if isinstance(outcome, RequestFailure):
@@ -142,7 +140,9 @@ class Calls:
         execution.start()
         return execution
 
-    async def run(self, context: RequestContext, work: Call, response_type: Callable[[], T]) -> T:
+    async def run[T](
+        self, context: RequestContext, work: Call, response_type: Callable[[], T]
+    ) -> T:
         """Run a read or a write, and return its response. Cancelling stops only the retries."""
         with closing(self.start(context, work)) as execution:
             try:
@@ -166,7 +166,7 @@ class Calls:
         await self.run(context, CommandCall(command, list.append), lambda: outcomes)
         return outcomes[0]
 
-    async def view(
+    async def view[T](
         self,
         context: RequestContext,
         view: Callable[[StoreView], T],
@@ -185,7 +185,7 @@ class Calls:
         )
         return found[0]
 
-    def spawn(self, function: Callable[[], Coroutine[Any, Any, None]]) -> "asyncio.Task[None]":
+    def spawn(self, function: Callable[[], Coroutine[Any, Any, None]]) -> asyncio.Task[None]:
         """Run a part of a handler in a separate task, which the scheduler throttles like the
         handler itself.
         """
@@ -205,7 +205,7 @@ class Calls:
             left = None
         return RequestContext(call.caller, call.cluster, now, left, *call[4:])
 
-    def result_of(
+    def result_of[R: Result](
         self,
         header: kv_pb2.ResponseHeader,
         answer: Answer | RequestFailure,

@@ -68,7 +68,7 @@ class EncodedResponse:
             parts.append(data)
         self.size += len(data)
 
-    def add_field(self, number: int, message: "EncodedResponse") -> None:
+    def add_field(self, number: int, message: EncodedResponse) -> None:
         """Append a nested message as the field with the given number, which must be below 16."""
         head, size = bytearray((number << 3 | 2,)), message.size
         while size >= 0x80:
@@ -153,7 +153,7 @@ class LongResponse:
             space = self._running[0]
             space.may_defer, space.lacks_memory = True, lacks_memory
 
-    def begin(self, get_state: GetState, queue: "SliceQueue", on_slice: Callable[[], None]) -> None:
+    def begin(self, get_state: GetState, queue: SliceQueue, on_slice: Callable[[], None]) -> None:
         """Prepare the response, so that `take` can build its first slice. `on_slice` is called
         after each later slice.
         """

@@ -81,7 +81,7 @@ class Allowance:
         self._evicted_at = -inf
         self._is_due = False
 
-    def record(self, reservation: "Reservation", amount: int) -> None:
+    def record(self, reservation: Reservation, amount: int) -> None:
         """Set the amount that a reservation holds. If the total then exceeds the limit,
         reservations are evicted in the next event loop iteration.
         """
@@ -120,7 +120,7 @@ class Allowance:
         while self.used > self.limit:
             self.make_room()
 
-    def make_room(self, newcomer: "Reservation | None" = None) -> bool:
+    def make_room(self, newcomer: Reservation | None = None) -> bool:
         """Evict one reservation, but not `newcomer`. Return False if there is no other."""
         while len(self._amounts) > (newcomer in self._amounts):
             others = (
@@ -168,7 +168,7 @@ class Reservation:
 
     def __init__(
         self,
-        strangers: "Strangers",
+        strangers: Strangers,
         allowance: Allowance,
         address: str,
         credential: Credential,
@@ -281,7 +281,7 @@ class Strangers:
         """Return the reservation of a new call."""
         return Reservation(self, self.calls, address, credential, evict)
 
-    def listener(self, name: str, limit: int) -> "ListenerAllowance":
+    def listener(self, name: str, limit: int) -> ListenerAllowance:
         """Return the allowance of a listener that accepts up to `limit` connections."""
         most = min(limit, self._limits.stranger_connections)
         return ListenerAllowance(self, self._allow(f"{name}_connections", most, FAIR_SHARE_COUNT))

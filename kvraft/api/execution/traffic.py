@@ -133,7 +133,7 @@ class Timed:
 
     __slots__ = ("_began", "_method", "_traffic", "log_index")
 
-    def __init__(self, traffic: "Traffic", method: MethodStatistics) -> None:
+    def __init__(self, traffic: Traffic, method: MethodStatistics) -> None:
         self._traffic = traffic
         self._method = method
         self.log_index: int | None = None

@@ -1,7 +1,7 @@
 """BacklogService: the lists of unfinished runs and dead letters."""
 
 from collections.abc import Callable, Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.requests import page_limit
@@ -16,7 +16,6 @@ PAGE_MAX: Final = 200
 STATES: Final = {"failed": backlog_pb2.RUN_STATE_FAILED, "crashed": backlog_pb2.RUN_STATE_CRASHED}
 
 Request = backlog_pb2.ListRunsRequest | backlog_pb2.ListDeadLettersRequest
-Response = TypeVar("Response", backlog_pb2.ListRunsResponse, backlog_pb2.ListDeadLettersResponse)
 
 
 class BacklogService:
@@ -37,7 +36,7 @@ class BacklogService:
         response = backlog_pb2.ListDeadLettersResponse()
         return await self._list(request, context, self._index.letters, _add_letter, response)
 
-    async def _list(
+    async def _list[Response: (backlog_pb2.ListRunsResponse, backlog_pb2.ListDeadLettersResponse)](
         self,
         request: Request,
         context: RequestContext,

@@ -56,7 +56,7 @@ def run_at(store: StoreView, key: bytes) -> Run | None:
     try:
         record = json.loads(entry.value.decode())
         state, token, lock = record["state"], record.get("token"), record.get("lock", "").encode()
-    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+    except ValueError, TypeError, LookupError, AttributeError, RecursionError:
         return None
     if state == "failed":
         return Run("failed")

@@ -44,9 +44,9 @@ class _Group:
     key: str
     interval_s: float
     """The interval that the client was last told."""
-    pipelines: "dict[Subscription, Callable[[], bool]]" = field(default_factory=dict)
+    pipelines: dict[Subscription, Callable[[], bool]] = field(default_factory=dict)
     """Each pipeline has a function that returns whether it carries a queued lock request."""
-    streams: "dict[Subscription, None]" = field(default_factory=dict)
+    streams: dict[Subscription, None] = field(default_factory=dict)
     lock_streams: int = 0
     due_at: float = inf
     weight: int = 0

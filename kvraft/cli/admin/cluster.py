@@ -147,7 +147,7 @@ def _reporting_stopped(cluster: LocalCluster) -> Iterator[None]:
     except KeyboardInterrupt:
         report("the start was interrupted", cluster.nodes)
         raise
-    except (ClusterError, OSError):
+    except ClusterError, OSError:
         report("the start failed", running)
         raise
 
@@ -340,7 +340,7 @@ def _cut_links(cluster: LocalCluster, links: Sequence[str]) -> str:
     return f"cut links: {', '.join(links)}; to heal: {printable(cluster.command('heal'))}"
 
 
-def _condition(side: "Side") -> str:
+def _condition(side: Side) -> str:
     if not side.has_quorum:
         text = "no quorum, so leases, writes and linearizable reads are refused"
     else:
@@ -350,7 +350,7 @@ def _condition(side: "Side") -> str:
     return "; ".join([text, *notes])
 
 
-def _side_json(side: "Side") -> dict[str, Any]:
+def _side_json(side: Side) -> dict[str, Any]:
     return {
         "nodes": [node.name for node in side.nodes],
         "endpoints": ",".join(node.endpoint for node in side.nodes),
@@ -360,7 +360,7 @@ def _side_json(side: "Side") -> dict[str, Any]:
     }
 
 
-def _print_side(title: str, side: "Side") -> None:
+def _print_side(title: str, side: Side) -> None:
     shown = _side_json(side)
     typer.echo(f"\n{title} {side}: {_condition(side)}")
     typer.echo(f"  endpoints {shown['endpoints']}")
@@ -399,7 +399,7 @@ def _rows(cluster: LocalCluster) -> list[dict[str, Any]]:
     found = statuses(cluster)
     if any(each.access_denied for each in found):
         note("access control is on: set $KVRAFT_TOKEN to see the nodes' roles and indexes")
-    return list(map(_row, cluster.nodes, found))
+    return list(map(_row, cluster.nodes, found, strict=True))
 
 
 def _row(node: LocalNode, answer: NodeStatus) -> dict[str, Any]:

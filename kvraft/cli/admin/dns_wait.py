@@ -22,7 +22,7 @@ POLL_S = 0.5
 
 
 def bootstrap_after_dns(
-    kv: "Client", statuses: Sequence[NodeStatus], without: Sequence[str], *, timeout: float | None
+    kv: Client, statuses: Sequence[NodeStatus], without: Sequence[str], *, timeout: float | None
 ) -> None:
     """Bootstrap the cluster. If that is refused while a host name does not resolve, retry."""
     end, told = time.monotonic() + WAIT_S, set[str]()

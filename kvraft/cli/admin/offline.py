@@ -46,7 +46,7 @@ def read_directories(
     *,
     only_whole: bool = False,
     allow_outdated: bool = False,
-) -> "StoredState":
+) -> StoredState:
     """Return the key-value state stored in the given data directories, or raise BadParameter.
 
     With `only_whole`, only the first directory is read, and any damage to it is an error. With
@@ -86,8 +86,8 @@ def read_directories(
 
 
 def leave_out(
-    stored: "StoredState", leases: Sequence[int], tokens: Sequence[int], *, outcomes: bool
-) -> "StoredState":
+    stored: StoredState, leases: Sequence[int], tokens: Sequence[int], *, outcomes: bool
+) -> StoredState:
     """Return the state without the items whose expiry crashes the nodes, or raise BadParameter."""
     from kvraft.core.omissions import Omissions, UnknownItemError  # noqa: PLC0415 - server code
 

@@ -36,7 +36,7 @@ def certificate_problem(nodes: Iterable[NodeStatus]) -> str | None:
 
 def voter_problem(
     nodes: Sequence[NodeStatus],
-    connect: Callable[[str], "AbstractContextManager[Client]"],
+    connect: Callable[[str], AbstractContextManager[Client]],
     leaving: str = "",
 ) -> str | None:
     """Return why some voter other than `leaving` is not healthy, or None if all of them are.

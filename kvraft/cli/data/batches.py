@@ -1,15 +1,12 @@
 """Splits the writes of an import into transactions."""
 
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 BYTES = 1 << 20
 """Maximum bytes per transaction, below the 1.5 MiB request limit. A larger entry is sent alone."""
 
-T = TypeVar("T")
 
-
-def batches(sized: Iterable[tuple[T, int]], max_items: int) -> Iterator[list[T]]:
+def batches[T](sized: Iterable[tuple[T, int]], max_items: int) -> Iterator[list[T]]:
     """Group items, each given with its size in bytes, into lists that fit in one transaction."""
     batch: list[T] = []
     total = 0

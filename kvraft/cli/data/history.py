@@ -52,7 +52,7 @@ def history(settings: Settings, key: Key, *, limit: Limit = 100) -> None:
     _note_end(found)
 
 
-def _row(event: "Event") -> tuple[object, ...]:
+def _row(event: Event) -> tuple[object, ...]:
     value = event.entry.value
     rest = f"\n... ({len(value)} bytes)" if len(value) > CELL_BYTES else ""
     change = event.type if event.cause == "request" else f"{event.type} ({event.cause})"
@@ -60,7 +60,7 @@ def _row(event: "Event") -> tuple[object, ...]:
     return event.revision, time_text(event.time), user, change, printable(value[:CELL_BYTES]) + rest
 
 
-def _note_end(found: "History") -> None:
+def _note_end(found: History) -> None:
     if found.more:
         note("there may be older changes; raise --limit to see them")
     elif found.oldest_revision > FIRST_CHANGE:

@@ -92,7 +92,7 @@ def get(
 
 
 def _with_ttl(
-    kv: "Client", read: Callable[[], Entry | None]
+    kv: Client, read: Callable[[], Entry | None]
 ) -> tuple[Entry | None, dict[str, int | None]]:
     """Read an entry, and the TTL and the remaining time of its lease."""
     for _ in range(TTL_READS):

@@ -111,7 +111,7 @@ def _print_results(result: TxnResult, texts: list[str]) -> None:
             typer.echo(f"  {line}")
 
 
-def _parsed(texts: list[str], option: str, values: "Values") -> "list[Operation]":
+def _parsed(texts: list[str], option: str, values: Values) -> list[Operation]:
     from kvraft.cli.data.operation_text import parse_operation  # noqa: PLC0415 - loads gRPC
 
     with naming_option(option):

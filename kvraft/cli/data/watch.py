@@ -116,7 +116,7 @@ def _exit_when_unread(output: int) -> None:
         os._exit(1)
 
 
-def _begin(wanted: "Callable[..., Watch]", settings: Settings, given: int | None) -> int:
+def _begin(wanted: Callable[..., Watch], settings: Settings, given: int | None) -> int:
     """Return the watch's start revision. Fail if no node responds, instead of retrying forever."""
     from kvraft_client._config.connection import DEFAULT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
 
@@ -126,14 +126,14 @@ def _begin(wanted: "Callable[..., Watch]", settings: Settings, given: int | None
     return now + 1 if given is None else given
 
 
-def _show(event: "Event", *, as_json: bool) -> None:
+def _show(event: Event, *, as_json: bool) -> None:
     if as_json:
         print_json(event_json(event))
     else:
         typer.echo(event_line(event))
 
 
-def event_json(event: "Event") -> dict[str, Any]:
+def event_json(event: Event) -> dict[str, Any]:
     """Return an event as JSON. Only a put has a `value`."""
     is_put = event.type == "put"
     return {
@@ -148,7 +148,7 @@ def event_json(event: "Event") -> dict[str, Any]:
     }
 
 
-def event_line(event: "Event") -> str:
+def event_line(event: Event) -> str:
     value = f" {printable(event.entry.value)}" if event.type == "put" else ""
     cause = "" if event.cause == "request" else f" ({event.cause})"
     before = "" if event.previous is None else f" (was {printable(event.previous.value)})"

@@ -61,7 +61,7 @@ def contention(
             _live(kv, limit, interval)
 
 
-def _live(kv: "Client", limit: int, interval_s: float) -> None:
+def _live(kv: Client, limit: int, interval_s: float) -> None:
     from rich.live import Live  # noqa: PLC0415
 
     def exit_at_once(*_signal: object) -> None:

@@ -60,7 +60,7 @@ def discard(settings: Settings, queue: QueueName, item_id: ItemId) -> None:
     print_done(settings, f"{item_id} is discarded", {"discarded": True})
 
 
-def _queue(kv: "Client", prefix: str) -> "Queue":
+def _queue(kv: Client, prefix: str) -> Queue:
     from kvraft_client.recipes import Queue  # noqa: PLC0415 - loads gRPC
 
     return Queue(kv, prefix)
@@ -70,13 +70,13 @@ def _absent(queue: str, item_id: str) -> typer.BadParameter:
     return typer.BadParameter(f"the queue {queue} has no dead letter with the ID {item_id}")
 
 
-def _row(letter: "DeadLetter") -> tuple[object, ...]:
+def _row(letter: DeadLetter) -> tuple[object, ...]:
     body = printable(letter.body[:BODY_SHOWN]) + ("..." if len(letter.body) > BODY_SHOWN else "")
     names = printable(letter.queue), printable(letter.item_id)
     return *names, letter.attempts, body, printable(letter.error)
 
 
-def _json(letter: "DeadLetter") -> dict[str, Any]:
+def _json(letter: DeadLetter) -> dict[str, Any]:
     return {
         "queue": letter.queue,
         "id": letter.item_id,

@@ -130,7 +130,7 @@ def lock(
             if wait != 0 and not shared and capacity is None:
                 _refuse_own(kv, name)
             held.acquire()
-        except (InvalidRequest, AccessDenied):
+        except InvalidRequest, AccessDenied:
             raise
         except NotApplied as error:
             settings.explain(error)
@@ -145,7 +145,7 @@ def lock(
     raise typer.Exit(status)
 
 
-def _client(settings: Settings) -> "AbstractContextManager[Client]":
+def _client(settings: Settings) -> AbstractContextManager[Client]:
     try:
         return settings.client()
     except NoEndpointReachable as error:
@@ -156,7 +156,7 @@ def _not_acquired(error: Exception) -> typer.Exit:
     return failure(f"lock not acquired: {' '.join(str(error).split())}", NOT_ACQUIRED)
 
 
-def _refuse_own(kv: "Client", name: str) -> None:
+def _refuse_own(kv: Client, name: str) -> None:
     """Raise AlreadyHeld if an enclosing `kvraft lock` holds this lock, to avoid a deadlock."""
     token = os.environ.get("KVRAFT_FENCE", "")
     if os.environ.get("KVRAFT_LOCK") != name or not token.isdecimal():

@@ -28,10 +28,10 @@ _PT_INTERP = 3
 
 def start(
     command: Sequence[str], environment: Mapping[str, str], *, has_group: bool
-) -> "subprocess.Popen[bytes]":
+) -> subprocess.Popen[bytes]:
     """Start a command, or raise OSError. The shell runs a text file that has no `#!` line."""
 
-    def run(*words: str) -> "subprocess.Popen[bytes]":
+    def run(*words: str) -> subprocess.Popen[bytes]:
         return subprocess.Popen(  # noqa: S603 - runs the user's command
             words,
             env=environment,

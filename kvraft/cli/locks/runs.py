@@ -75,20 +75,20 @@ def repeat(settings: Settings, name: Name, key: Key) -> None:
     print_done(settings, f"{name} {key} will run again on the next call", {"settled": True})
 
 
-def _runs(kv: Any) -> "Runs":
+def _runs(kv: Any) -> Runs:
     from kvraft_client._sync.runs import Runs  # noqa: PLC0415 - loads gRPC
 
     return Runs(kv)
 
 
-def _one(runs: "Runs", name: str, key: str) -> "Job":
+def _one(runs: Runs, name: str, key: str) -> Job:
     for each in runs.list(name):
         if each.key == key.encode(errors="surrogateescape"):
             return each
     raise typer.BadParameter(f"{name} has no unfinished run with the key {key}")
 
 
-def _json(job: "Job") -> dict[str, Any]:
+def _json(job: Job) -> dict[str, Any]:
     return {
         **bytes_json("name", job.name),
         **bytes_json("key", job.key),

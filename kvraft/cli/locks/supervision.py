@@ -77,7 +77,7 @@ def _is_command_line(word: str) -> bool:
 class SupervisedCommand:
     """A command that runs under a lock with a dedicated lease."""
 
-    def __init__(self, settings: Settings, name: str, held: "Lock", grace_s: float) -> None:
+    def __init__(self, settings: Settings, name: str, held: Lock, grace_s: float) -> None:
         self._settings, self._name, self._held, self._grace_s = settings, name, held, grace_s
         self._lease = cast("Lease", held.lease)
         self._now = self._lease.caller.now

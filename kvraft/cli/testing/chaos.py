@@ -87,7 +87,7 @@ def names_in(text: str) -> list[str]:
     return [each.strip() for each in text.split(",") if each.strip()]
 
 
-def conclude(directory: "RunDirectory", *, as_json: bool, verbose: bool) -> int:
+def conclude(directory: RunDirectory, *, as_json: bool, verbose: bool) -> int:
     """Check a chaos run's history, report the verdict, and return the exit status."""
     judge = chaos_module("verdict.judge")
     judgement: Judgement = judge.concluded(directory)
@@ -232,7 +232,7 @@ def run(
             http=http,
         )
 
-        def view(plan: "Plan") -> Any:
+        def view(plan: Plan) -> Any:
             progress = chaos_module("run.progress")
             return progress.ProgressDisplay(console(to_stderr=as_json), plan, verbose)
 
@@ -242,18 +242,18 @@ def run(
 
 
 def _run(
-    asked: "Request",
+    asked: Request,
     out: Path | None,
-    view: "Callable[[Plan], Any]",
+    view: Callable[[Plan], Any],
     endpoints: str | None,
     on: Sequence[str],
     settings: Settings,
-) -> "RunDirectory":
+) -> RunDirectory:
     # Injected faults make clients lose their leases, so suppress the client's warnings.
     logging.getLogger("kvraft_client").addHandler(logging.NullHandler())
     session = chaos_module("run.session")
 
-    def path(plan: "Plan") -> Path:
+    def path(plan: Plan) -> Path:
         now = time.strftime("%Y%m%d-%H%M%S")
         return out or RUNS / f"{now}-{plan.workload}-{plan.seed}"
 
@@ -421,7 +421,7 @@ def _play(module: Any, asked: Any, *, as_json: bool) -> None:
         out.print(line)
         out.file.flush()
 
-    def opening(front: "FaultProxy") -> None:
+    def opening(front: FaultProxy) -> None:
         for name in front.names:
             say(f"{name}  {front.endpoint(name)} -> {front.addresses[name]}")
         say(f"seed {asked.seed}; Toxiproxy {front.server.version()}; Ctrl-C heals and exits")

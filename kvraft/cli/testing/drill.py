@@ -52,7 +52,7 @@ def drill(
     raise typer.Exit(_play(drills[name], wait=not no_input, as_json=as_json))
 
 
-def _list(drills: "dict[str, Drill]", *, as_json: bool) -> None:
+def _list(drills: dict[str, Drill], *, as_json: bool) -> None:
     if as_json:
         print_json([{"drill": each.name, "question": each.question} for each in drills.values()])
         return
@@ -61,7 +61,7 @@ def _list(drills: "dict[str, Drill]", *, as_json: bool) -> None:
         typer.echo(f"{each.name:<{width}}  {each.question}")
 
 
-def _play(drill: "Drill", *, wait: bool, as_json: bool) -> int:
+def _play(drill: Drill, *, wait: bool, as_json: bool) -> int:
     output, runs = chaos_module("drills.output"), chaos_module("drills.run")
     with ExitStack() as stack:
         waiting: dict[str, Any] = {}

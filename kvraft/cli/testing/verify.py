@@ -105,7 +105,7 @@ def _initial_state(text: str) -> Any:
     """Parse `--initial`, the value that every register has before the history starts."""
     try:
         value = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         value = None if text == "nil" else text.removeprefix(":")
     if isinstance(value, list | dict) or (isinstance(value, float) and math.isnan(value)):
         problem = f"--initial must be a number, a string or nil, got {text!r}"

@@ -23,7 +23,7 @@ def value_of(number: int) -> bytes:
 class Workloads:
     """Benchmark operations. Each caller has its own key or lock, but `update` shares one key."""
 
-    def __init__(self, client: "AsyncClient", prefix: str) -> None:
+    def __init__(self, client: AsyncClient, prefix: str) -> None:
         self.operations: Mapping[str, Operation] = {
             "cas": self._cas,
             "put": self._put,

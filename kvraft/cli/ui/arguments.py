@@ -234,12 +234,12 @@ _UNSET = (
 """Hint shown if `--fence "$KVRAFT_LOCK=$KVRAFT_FENCE"` was expanded with both variables unset."""
 
 
-def fences_in(texts: list[str]) -> "list[Fence] | None":
+def fences_in(texts: list[str]) -> list[Fence] | None:
     """Parse `--fence` values. A lock name may contain `=`, so the token follows the last `=`."""
     return [_fence(text) for text in texts] or None
 
 
-def _fence(text: str) -> "Fence":
+def _fence(text: str) -> Fence:
     from kvraft_client._wire.fences import fence_of  # noqa: PLC0415 - loads gRPC
 
     name, sign, token = text.rpartition("=")

@@ -37,7 +37,7 @@ def exit_status(run: Callable[[], Any]) -> int:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         result = run()
-    except (KeyboardInterrupt, typer.Abort):
+    except KeyboardInterrupt, typer.Abort:
         return INTERRUPTED
     except BrokenPipeError:  # the reader closed the pipe, as with `| head`
         _print_no_more()
@@ -119,7 +119,7 @@ def printing_result(done: str) -> Iterator[None]:
 
 
 @contextmanager
-def asking(kv: "Client", question: str) -> Iterator[None]:
+def asking(kv: Client, question: str) -> Iterator[None]:
     """If Ctrl-C interrupts a write, tell the user which command shows whether it was applied."""
     try:
         yield
@@ -176,7 +176,7 @@ def _advice(error: Any) -> str:
     )
 
 
-def _question(identity: "Identity") -> str:
+def _question(identity: Identity) -> str:
     from kvraft_client._policy.identity import KeyIdentity  # noqa: PLC0415 - slow to import
 
     if isinstance(identity, KeyIdentity):

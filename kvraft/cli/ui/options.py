@@ -139,7 +139,7 @@ class Settings:
         options = {name: value for name, value in given.items() if value is not None}
         return options | credential_variables(credential)
 
-    def client(self) -> "AbstractContextManager[Client]":
+    def client(self) -> AbstractContextManager[Client]:
         """Create a client for a `with` block, or raise NoEndpointReachable."""
         self._require_listener()
         # Import only this module, because importing all of `kvraft_client` slows down startup.
@@ -149,7 +149,7 @@ class Settings:
         # A command writes only once, so opening and closing a session would waste two log entries.
         return _closing(Client(self._endpoints(), sessions=False, **self._reached()))
 
-    def async_client(self) -> "AsyncClient":
+    def async_client(self) -> AsyncClient:
         """Create a client for many concurrent calls. The caller must close it."""
         self._require_listener()
         with importing():
@@ -157,7 +157,7 @@ class Settings:
 
         return AsyncClient(self._endpoints(), **self._reached())
 
-    def statuses(self, kv: "Client") -> "list[NodeStatus]":
+    def statuses(self, kv: Client) -> list[NodeStatus]:
         """Return each endpoint's status. Without --timeout, an endpoint gets one second."""
         return kv.status() if self.timeout is None else kv.status(timeout=self.timeout)
 
@@ -219,7 +219,7 @@ class Settings:
 
 
 @contextmanager
-def _closing(client: "Client") -> Iterator["Client"]:
+def _closing(client: Client) -> Iterator[Client]:
     """Close the client after the block, ignoring Ctrl-C so that the result is still printed."""
     try:
         yield client

@@ -101,6 +101,6 @@ def _absence_at(address: str) -> _Absence | None:
         return _Absence.REFUSED
     except socket.gaierror as error:
         return _Absence.UNKNOWN_HOST if error.errno == socket.EAI_NONAME else None
-    except (OSError, UnicodeError):  # the client library will report a malformed host name
+    except OSError, UnicodeError:  # the client library will report a malformed host name
         return None
     return None

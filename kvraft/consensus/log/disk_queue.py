@@ -7,12 +7,10 @@ the call takes longer, the loop goes on, and its timers poll for the result.
 from collections import deque
 from collections.abc import Callable, Hashable
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from kvraft.storage.wal import WriteAheadLog
 from kvraft.storage.worker import Call
-
-T = TypeVar("T")
 
 READ_WAIT_S: Final = 0.02
 """Longest wait of the event loop for a read: one timer tick, after which polling is as fast."""
@@ -28,10 +26,10 @@ class Writer(Protocol):
     def kick(self) -> None:
         """Write and fsync the buffered log records."""
 
-    def submit(self, fn: Callable[[], T], done: Callable[[T], None]) -> None:
+    def submit[T](self, fn: Callable[[], T], done: Callable[[T], None]) -> None:
         """Queue `fn` for the worker thread, and pass its result to `done` on the event loop."""
 
-    def call(self, fn: Callable[[], T], wait_s: float) -> Call[T]:
+    def call[T](self, fn: Callable[[], T], wait_s: float) -> Call[T]:
         """Run `fn` after the earlier calls, and wait for it for at most `wait_s` seconds."""
 
 
@@ -52,7 +50,7 @@ class DiskQueue:
     def kick(self) -> None:
         self._writer.kick()
 
-    def submit(self, fn: Callable[[], T], done: Callable[[T], None]) -> None:
+    def submit[T](self, fn: Callable[[], T], done: Callable[[T], None]) -> None:
         if self.is_saving:
             self._deferred.append(partial(self.submit, fn, done))
             return
@@ -64,7 +62,7 @@ class DiskQueue:
         self._submitted += 1
         self._writer.submit(fn, completed)
 
-    def call(self, fn: Callable[[], T], wait_s: float) -> Call[T]:
+    def call[T](self, fn: Callable[[], T], wait_s: float) -> Call[T]:
         """Like `Writer.call`, but do not wait while an earlier call is overdue."""
         call = self._writer.call(fn, 0.0 if self.oldest_call() else wait_s)
         if not call.is_done:
@@ -115,7 +113,7 @@ class ReadPending(Exception):  # noqa: N818 - not an error
     """The disk has not returned the data yet. The caller repeats the read later."""
 
 
-class DiskReader(Generic[T]):
+class DiskReader[T]:
     """Reads for one consumer, which has at most one read in flight."""
 
     def __init__(self, queue: DiskQueue) -> None:

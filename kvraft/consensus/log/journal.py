@@ -153,8 +153,8 @@ class Replay:
     sequences: list[int] = field(default_factory=list)
     vote: Vote = field(default_factory=Vote)
     members: Members = field(default_factory=Members)
-    sizes: "array[int]" = field(default_factory=lambda: array("I"))
-    checksums: "array[int]" = field(default_factory=lambda: array("I"))
+    sizes: array[int] = field(default_factory=lambda: array("I"))
+    checksums: array[int] = field(default_factory=lambda: array("I"))
     """The sizes and checksums of the oldest commands, which `evict` has passed."""
     recent_bytes: int = 0
     """Total size of the other commands."""

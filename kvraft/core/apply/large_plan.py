@@ -63,7 +63,7 @@ class LargePlan(Plan):
         opening, closing = [] if first & 1 else [low], [] if last & 1 else [high]
         gaps = [*opening, *edges[first:last], *closing]
         edges[first:last] = opening + closing
-        new = list(filter(None, map(range, gaps[::2], gaps[1::2])))
+        new = list(filter(None, map(range, gaps[::2], gaps[1::2], strict=False)))
         self._order += new
         return sum(map(len, new))
 

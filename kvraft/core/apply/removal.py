@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Generator, Iterable, Iterator,
 from dataclasses import dataclass
 from heapq import merge
 from itertools import repeat
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 from kvraft.core.tables.history import Cause, Event
 from kvraft.core.tables.keyspace import Keyspace, Record, Table, size_of
@@ -24,8 +24,7 @@ from kvraft.core.tables.large_events import Deleted, batches
 from kvraft.core.tables.leases import Lease, LeaseRecord, Leases, samples_of
 from kvraft.core.tables.quotas import Growth, Quotas
 
-T = TypeVar("T")
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 """Yields after each step of bounded work, and returns a result."""
 
 
@@ -190,5 +189,5 @@ class Unfinished:
         return self
 
 
-def _followed(steps: Steps[Any], finish: Callable[[Any], T]) -> Steps[T]:
+def _followed[T](steps: Steps[Any], finish: Callable[[Any], T]) -> Steps[T]:
     return finish((yield from steps))

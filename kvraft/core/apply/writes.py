@@ -6,7 +6,7 @@ from functools import partial
 from heapq import merge
 from itertools import islice
 from math import isfinite
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from sortedcontainers import SortedList
 
@@ -357,9 +357,6 @@ class Plan:
 # Each function below computes one mutation's changes and result, without applying them.
 
 
-R = TypeVar("R", PutResult, UpdateResult)
-
-
 def put(plan: Plan, command: Put) -> PutResult | Refused:
     key = command.key
     old = plan.keyspace.get(key)
@@ -424,7 +421,7 @@ def update(plan: Plan, command: Update) -> UpdateResult | Refused:
     return _bounded(plan, UpdateResult(None, previous)) if refused is None else refused
 
 
-def _bounded(plan: Plan, result: R) -> R:
+def _bounded[R: (PutResult, UpdateResult)](plan: Plan, result: R) -> R:
     """Apply the response size limit. A transaction applies it later, to its whole result."""
     return result if plan.overlay is not None else bounded(result, plan.limits.reply_bytes)
 

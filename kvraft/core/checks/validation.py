@@ -657,12 +657,12 @@ class _Writes:
             return next((key for key in self.keys if _within(key, bounds)), None)
         return None
 
-    def copy(self) -> "_Writes":
+    def copy(self) -> _Writes:
         other = _Writes()
         other.join(self)
         return other
 
-    def join(self, other: "_Writes") -> None:
+    def join(self, other: _Writes) -> None:
         self.keys |= other.keys
         self.ranges |= other.ranges
 

@@ -80,11 +80,11 @@ class Grant(NamedTuple):
     end: bytes | None = None
 
     @classmethod
-    def of_key(cls, verb: Verb, key: bytes) -> "Grant":
+    def of_key(cls, verb: Verb, key: bytes) -> Grant:
         return cls(verb, key, key + b"\0")
 
     @classmethod
-    def of_prefix(cls, verb: Verb, prefix: bytes) -> "Grant":
+    def of_prefix(cls, verb: Verb, prefix: bytes) -> Grant:
         return cls(verb, prefix, prefix_end(prefix))
 
 

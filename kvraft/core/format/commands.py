@@ -288,8 +288,8 @@ class Txn:
     """
 
     condition: Condition | None
-    then: tuple["Operation", ...]
-    orelse: tuple["Operation", ...] = ()
+    then: tuple[Operation, ...]
+    orelse: tuple[Operation, ...] = ()
 
     LAYOUT = _txn_layout
 

@@ -110,17 +110,17 @@ class Clause:
 
 @value
 class All:
-    parts: tuple["Condition", ...]
+    parts: tuple[Condition, ...]
 
 
 @value
 class AnyOf:
-    parts: tuple["Condition", ...]
+    parts: tuple[Condition, ...]
 
 
 @value
 class Not:
-    part: "Condition"
+    part: Condition
 
 
 Condition = Clause | All | AnyOf | Not

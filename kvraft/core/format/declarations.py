@@ -13,11 +13,10 @@ read a command's content or the state stay in their own layers.
 from collections.abc import Callable
 from dataclasses import field
 from enum import Enum, auto
-from typing import Any, NamedTuple, TypeVar, dataclass_transform, get_args
+from typing import Any, NamedTuple, dataclass_transform, get_args
 
 from kvraft.core.format.layouts import Form, Reader, layout, value
 
-T = TypeVar("T")
 Layout = Callable[[Any], Form[Any]]
 """Returns the codec of a class. It is a function because a class does not exist within its body."""
 
@@ -57,7 +56,7 @@ DECLARATIONS: dict[type, Declaration] = {}
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
-def declare(
+def declare[T](
     number: int, *, since: int, right: Right, audited: bool
 ) -> Callable[[type[T]], type[T]]:
     """Make a class a `value`, and declare it as a command that is encoded by its `LAYOUT`.

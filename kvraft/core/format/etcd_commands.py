@@ -137,7 +137,7 @@ _ENCODERS = {form.kind: (U8.pack(kind), form.encode) for kind, form in _SINGLE.i
 _COUNTS = Struct("<HHH")
 
 
-def _encode_txn(txn: "EtcdTxn", depth: int = 1) -> bytes:
+def _encode_txn(txn: EtcdTxn, depth: int = 1) -> bytes:
     if depth > ETCD_TXN_DEPTH:
         raise CodecError(f"cannot encode a transaction of more than {ETCD_TXN_DEPTH} levels")
     parts = [_COUNTS.pack(len(txn.compares), len(txn.success), len(txn.failure))]
@@ -151,7 +151,7 @@ def _encode_txn(txn: "EtcdTxn", depth: int = 1) -> bytes:
     return b"".join(parts)
 
 
-def _read_txn(reader: Reader, depth: int = 1) -> "EtcdTxn":
+def _read_txn(reader: Reader, depth: int = 1) -> EtcdTxn:
     if depth > ETCD_TXN_DEPTH:
         refused(reader, f"a transaction of more than {ETCD_TXN_DEPTH} levels")
     compared, succeeding, failing = reader.unpack(_COUNTS)
@@ -189,8 +189,8 @@ class EtcdTxn:
     """
 
     compares: tuple[Compare, ...]
-    success: tuple["EtcdOperation", ...]
-    failure: tuple["EtcdOperation", ...] = ()
+    success: tuple[EtcdOperation, ...]
+    failure: tuple[EtcdOperation, ...] = ()
 
     LAYOUT = custom(_encode_txn, _read_txn)
 

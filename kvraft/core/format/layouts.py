@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from itertools import repeat
 from struct import Struct
-from typing import Any, Generic, NamedTuple, NoReturn, TypeVar, dataclass_transform
+from typing import Any, NamedTuple, NoReturn, dataclass_transform
 
 # -- Immutable values that are cheap to create
 # Every command and result creates several small immutable objects. A frozen dataclass sets each
@@ -29,12 +29,8 @@ from typing import Any, Generic, NamedTuple, NoReturn, TypeVar, dataclass_transf
 # immutability.
 
 
-T = TypeVar("T")
-E = TypeVar("E", bound=IntEnum)
-
-
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
-def value(cls: type[T]) -> type[T]:
+def value[T](cls: type[T]) -> type[T]:
     """Make a class a hashable dataclass with slots. Only the type checker enforces immutability."""
     return dataclass(slots=True, unsafe_hash=True)(cls)
 
@@ -106,7 +102,7 @@ class Reader:
         self.offset += len(expected)
         return True
 
-    def part(self, size: int, subject: str) -> "Reader":
+    def part(self, size: int, subject: str) -> Reader:
         """Return a reader for the next `size` bytes, without copying them."""
         start = self.offset
         end = start + size
@@ -152,7 +148,7 @@ def sized(length: Struct, data: bytes) -> bytes:
 # -- Codecs
 
 
-class Form(NamedTuple, Generic[T]):
+class Form[T](NamedTuple):
     """The encoder and decoder for one type of value. Only `encode` and `read` are required.
 
     The string fields are optional source code templates, in which {0} stands for a field name. The
@@ -247,7 +243,7 @@ def _functions(
     return known["encode"], known["read"]
 
 
-def layout(kind: type[T], options: str = "", /, **fields: Form[Any]) -> Form[T]:
+def layout[T](kind: type[T], options: str = "", /, **fields: Form[Any]) -> Form[T]:
     """Return a codec that encodes a class's fields in the order of the keyword arguments.
 
     `options` names the boolean and optional fields. The first encoded byte has one flag for each,
@@ -320,34 +316,34 @@ REST: Form[bytes] = _field("", tail="{0}", decoded="reader.rest()")
 """Codec for a byte string that takes up the rest of the input, without a length prefix."""
 
 
-def one_of(kind: type[E]) -> Form[E]:
+def one_of[E: IntEnum](kind: type[E]) -> Form[E]:
     """Return the one-byte codec for an enum whose values start at 1."""
     refusal = f"refused(reader, {{0}}, 'is not a valid {kind.__name__}')"
     members = {member.value: member for member in kind}
     return _field("B", decoded=f"inner_{{0}}.get({{0}}) or {refusal}", inner=members)
 
 
-def one_or_none(kind: type[E]) -> Form[E | None]:
+def one_or_none[E: IntEnum](kind: type[E]) -> Form[E | None]:
     """Return the one-byte codec for an optional enum; None is encoded as 0."""
     form = one_of(kind)
     return _field("B", "{0} or 0", decoded=f"{form.decoded} if {{0}} else None", inner=form.inner)
 
 
-def maybe(form: Form[T]) -> Form[T | None]:
+def maybe[T](form: Form[T]) -> Form[T | None]:
     """Return the codec for an optional value: a presence byte, followed by the value."""
     tail = "(b'' if {0} is None else inner_{0}.encode({0}))"
     decoded = f"inner_{{0}}.read(reader) if ({FLAG.decoded}) else None"
     return _field("B", "{0} is not None", tail, decoded, inner=form)
 
 
-def many(count: Struct, form: Form[T]) -> Form[tuple[T, ...]]:
+def many[T](count: Struct, form: Form[T]) -> Form[tuple[T, ...]]:
     """Return the codec for a tuple of values, prefixed with their count."""
     tail = "b''.join(map(inner_{0}.encode, {0}))"
     decoded = "tuple(map(inner_{0}.read, repeat(reader, {0})))"
     return _field(count.format[1:], "len({0})", tail, decoded, inner=form)
 
 
-def framed(length: Struct, form: Form[T]) -> Form[T]:
+def framed[T](length: Struct, form: Form[T]) -> Form[T]:
     """Return a codec that prefixes a value with the length of its encoding."""
     encode, read = form.encode, form.read
 
@@ -360,7 +356,7 @@ def framed(length: Struct, form: Form[T]) -> Form[T]:
     return Form(lambda value: sized(length, encode(value)), read_part, form.kind)
 
 
-def constant(value: T) -> Form[T]:
+def constant[T](value: T) -> Form[T]:
     """Return a codec that writes no bytes, for a constant that its type tag alone identifies."""
     return Form(lambda _: b"", lambda _: value, type(value))
 

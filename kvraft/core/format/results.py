@@ -8,7 +8,7 @@ from dataclasses import replace
 from enum import IntEnum
 from struct import Struct
 from struct import error as struct_error
-from typing import Any, NamedTuple, TypeVar, get_args
+from typing import Any, NamedTuple, get_args
 
 from kvraft.core.format.commands import FENCES, LIMITS, Fence, Reason
 from kvraft.core.format.layouts import (
@@ -112,7 +112,7 @@ class TxnResult:
     """
 
     unmet: Unmet | None
-    results: tuple["OperationResult", ...]
+    results: tuple[OperationResult, ...]
 
 
 def has_succeeded(result: object) -> bool:
@@ -183,7 +183,7 @@ class Resolved:
     If `omitted` is set, the result was truncated, and the missing values can be read at `revision`.
     """
 
-    result: "Result | None"
+    result: Result | None
     revision: int = 0
     omitted: bool = False
 
@@ -192,7 +192,7 @@ class Resolved:
 class Replayed:
     """The response to a retried mutation: the stored result and revision of the first attempt."""
 
-    result: "Result"
+    result: Result
     revision: int
     omitted: bool = False
     """Whether the stored result was truncated. The missing values can be read at `revision`."""
@@ -446,10 +446,7 @@ def value_bytes(result: Result | OperationResult) -> int:
     return 0
 
 
-R = TypeVar("R", bound=OperationResult)
-
-
-def bounded(result: R, reply_bytes: int) -> R:
+def bounded[R: OperationResult](result: R, reply_bytes: int) -> R:
     """Return a result without the values that exceed the response size limit."""
     if value_bytes(result) <= reply_bytes:  # the hot path
         return result

@@ -367,7 +367,7 @@ class Deduplication:
         self.outcomes.age_out(now_ms - limits.key_retention_ms, budget)
         self.outcomes.sequences.prune(budget)
 
-    def successor(self, leap: int) -> "Deduplication":
+    def successor(self, leap: int) -> Deduplication:
         """Return the state for a restored cluster, which keeps idempotency keys but no sessions."""
         self.outcomes.sequences = SessionOutcomes()
         return Deduplication(self.sessions.next_id + leap, outcomes=self.outcomes)

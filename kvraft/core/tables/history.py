@@ -115,7 +115,7 @@ class Chunk:
     def is_full(self) -> bool:
         return self.size_bytes >= HISTORY_CHUNK_BYTES or len(self.keys) >= HISTORY_CHUNK_EVENTS
 
-    def without_records(self) -> "Chunk":
+    def without_records(self) -> Chunk:
         """Return a chunk that shares all columns with this one, but lacks the new records."""
         shared = Chunk(self.first)
         for name in self.__slots__:
@@ -147,13 +147,13 @@ class Chunk:
         self.totals.append(total + size)
         return size
 
-    def extend(self, revision: "Revision", events: Sequence[Event], count: int, total: int) -> int:
+    def extend(self, revision: Revision, events: Sequence[Event], count: int, total: int) -> int:
         """Append events of one revision, and return their estimated memory use.
 
         `count` and `total` are the history's running totals, as in `append`.
         """
         keys, records, befores, causes = zip(*events, strict=True)
-        assert all(map(is_not, records, befores)), "no event: absent before and after"
+        assert all(map(is_not, records, befores, strict=False)), "no event: absent before and after"
         self.revisions.extend(array("q", (revision.revision,)) * len(keys))
         self.times.extend(array("q", (revision.time_ms,)) * len(keys))
         self._begin_origin(revision.user, revision.unix_ms)
@@ -175,13 +175,13 @@ class Chunk:
         revisions, times, origins, causes, keys, befores = zip(*events, strict=True)
         self.revisions.extend(array("q", revisions))
         self.times.extend(array("q", times))
-        is_new = map(ne, origins, (self._origins[-1], *origins))
+        is_new = map(ne, origins, (self._origins[-1], *origins), strict=False)
         for start, origin in compress(enumerate(origins, len(self.keys)), is_new):
             self._origins.append(origin)
             self._origin_starts.append(start)
         self._user, self._unix_ms = self._origins[-1]
         revision, count = last
-        counts = accumulate(map(ne, revisions, (revision, *revisions)), initial=count)
+        counts = accumulate(map(ne, revisions, (revision, *revisions), strict=False), initial=count)
         self.counts.extend(islice(counts, 1, None))
         return self._extend_changes(keys, map(record_of, keys), befores, causes, total)
 
@@ -218,8 +218,11 @@ class Chunk:
         starts = self._origin_starts
         low, high = bisect_right(starts, offsets.start), bisect_left(starts, offsets.stop)
         bounds = [offsets.start, *starts[low:high], offsets.stop]
-        origins, lengths = self._origins[low - 1 : max(low, high)], map(sub, bounds[1:], bounds)
-        return chain.from_iterable(map(repeat, map(encode, origins), lengths))
+        origins, lengths = (
+            self._origins[low - 1 : max(low, high)],
+            map(sub, bounds[1:], bounds, strict=False),
+        )
+        return chain.from_iterable(map(repeat, map(encode, origins), lengths, strict=False))
 
     def event(self, offset: int) -> Event:
         return Event(
@@ -231,7 +234,7 @@ class Chunk:
 
     def replacements(
         self, low: int, high: int, wanted: tuple[bytes, bytes | None] | None
-    ) -> Iterable["Replacement"]:
+    ) -> Iterable[Replacement]:
         """Return the key, previous record and new record of each event with low <= offset < high.
 
         If a key range `wanted` is given, events outside that range may be left out.

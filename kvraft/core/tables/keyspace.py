@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from itertools import compress, islice, tee
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from sortedcontainers import SortedList, SortedSet
 
@@ -18,14 +18,11 @@ from kvraft.core.format.results import KeyValue, Page
 # instead would slow down every read.
 
 
-K = TypeVar("K", bytes, int)
-V = TypeVar("V")
-
 SAVED_KEY_BYTES, SAVED_RECORD_BYTES = 60, 200
 """Estimated memory of a key and of a record that a view has saved, without their byte strings."""
 
 
-class _Records(dict[K, V]):
+class _Records[K: (bytes, int), V](dict[K, V]):
     """A dict subclass that avoids long garbage collection pauses.
 
     `gc.freeze` exempts only objects that the collector currently tracks. CPython untracks a plain
@@ -36,7 +33,7 @@ class _Records(dict[K, V]):
     __slots__ = ()
 
 
-class Table(Generic[K, V]):
+class Table[K: (bytes, int), V]:
     """A sorted map of keys to records. Records are immutable and never None."""
 
     __slots__ = ("_keys", "_records", "_views", "discarded", "get")
@@ -91,13 +88,13 @@ class Table(Generic[K, V]):
         high: int = len(self._keys) if end is None else self._keys.bisect_left(end)
         return max(0, high - low)
 
-    def freeze(self) -> "TableView[K, V]":
+    def freeze(self) -> TableView[K, V]:
         """Return a read-only point-in-time view of the table, which the caller must release."""
         view = TableView(self._records, self._keys)
         self._views.append(view)
         return view
 
-    def release(self, view: "TableView[K, V]") -> None:
+    def release(self, view: TableView[K, V]) -> None:
         """Release a view. The old records that it saved are freed later, in small steps."""
         self._views.remove(view)
         remembered = view.forget()
@@ -115,7 +112,7 @@ class Table(Generic[K, V]):
                 self.discarded.pop()
 
 
-class TableView(Generic[K, V]):
+class TableView[K: (bytes, int), V]:
     """A read-only view of a table as it was when the view was created."""
 
     __slots__ = (
@@ -205,7 +202,7 @@ class TableView(Generic[K, V]):
             keys = visited = list(dict.fromkeys(following) if self._gone else following)
             found: list[Any] = list(map(records.get, keys))
             if before and not before.keys().isdisjoint(keys):
-                found = list(map(before.get, keys, found))
+                found = list(map(before.get, keys, found, strict=False))
                 existed = [record is not None for record in found]
                 keys, found = list(compress(keys, existed)), list(compress(found, existed))
             if (count := fitting(found)) < len(found):

@@ -8,12 +8,10 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, compress, islice
 from operator import eq
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from kvraft.core.tables.history import Cause, Event
 from kvraft.core.tables.keyspace import Record
-
-T = TypeVar("T")
 
 
 class Deleted:
@@ -53,7 +51,7 @@ class Part(NamedTuple):
     records: Sequence[Record | None] | None = None
     """The new record of the event at each offset; None if all events are deletions."""
 
-    def only(self, *, puts: bool) -> "Part":
+    def only(self, *, puts: bool) -> Part:
         """Return only the puts, or only the deletions."""
         if (records := self.records) is None:
             return self._replace(offsets=()) if puts else self
@@ -82,7 +80,7 @@ class LargeEvents(Sequence[Event]):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Sequence):
             return NotImplemented
-        return len(other) == self._count and all(map(eq, self, other))
+        return len(other) == self._count and all(map(eq, self, other, strict=False))
 
     __hash__ = None  # type: ignore[assignment]
 
@@ -95,7 +93,7 @@ class LargeEvents(Sequence[Event]):
             first = max(first - len(offsets), 0)
         return chain.from_iterable(pieces)
 
-    def only(self, *, puts: bool) -> "LargeEvents":
+    def only(self, *, puts: bool) -> LargeEvents:
         """Return only the puts, or only the deletions."""
         return LargeEvents(part.only(puts=puts) for part in self.parts)
 
@@ -137,7 +135,7 @@ def _has_any(keys: list[bytes], start: bytes, end: bytes | None) -> bool:
     return end is None or (keys[0] < end and keys[bisect_left(keys, start)] < end)
 
 
-def batches(items: Iterable[T], size: int) -> Iterator[list[T]]:
+def batches[T](items: Iterable[T], size: int) -> Iterator[list[T]]:
     """Split items into lists of at most `size`."""
     rest = iter(items)
     while batch := list(islice(rest, size)):

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from math import inf
 from struct import Struct
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from sortedcontainers import SortedList
 
@@ -28,8 +28,6 @@ from kvraft.core.tables.keyspace import Owners, Table
 #
 # The requests for one lock are granted in ID order, so holders are also ordered by fencing token.
 
-
-K = TypeVar("K", bytes, int)
 
 _ID_BITS = 63
 _ID_MASK = (1 << _ID_BITS) - 1
@@ -362,7 +360,7 @@ class LockRequests:
             self._due.remove(record.deadline_ms << _ID_BITS | request_id)
 
 
-def _discard(index: dict[K, set[int]], key: K, request_id: int) -> None:
+def _discard[K: (bytes, int)](index: dict[K, set[int]], key: K, request_id: int) -> None:
     members = index[key]
     members.remove(request_id)
     if not members:
@@ -468,7 +466,7 @@ _BLOCKERS_SHOWN = 16  # maximum length of a reported chain of owners that wait f
 def request_state(requests: LockRequests, request_id: int) -> AcquireResult:
     record = requests.live(request_id)
     if record.tokens:
-        fences = tuple(map(Fence, record.names, record.tokens))
+        fences = tuple(map(Fence, record.names, record.tokens, strict=False))
         return AcquireResult(request_id, LockRequestState.GRANTED, record.lease_id, fences)
     locks = [requests.locks[name] for name in record.names]
     tokens = (token for lock in locks for token in lock.holders)

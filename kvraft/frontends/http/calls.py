@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from http import HTTPStatus
 from math import ceil
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
 from google.protobuf import json_format
@@ -30,7 +30,6 @@ from kvraft.v1 import kv_pb2, session_pb2
 JSON_TYPE: Final = "application/json"
 REPLAYED: Final = ("Kvraft-Replayed", "true")
 """The header of a response, or a rejection, that was stored for an earlier attempt."""
-T = TypeVar("T")
 
 # -- Browser security headers
 #
@@ -291,7 +290,7 @@ class Rpcs:
         method = self._methods[name]
         return await method.handler(message, self.context(request, seconds, method.name))
 
-    async def call_json(self, request: Request, query: "Query") -> Response:
+    async def call_json(self, request: Request, query: Query) -> Response:
         """Serve a gRPC method over HTTP POST, using protobuf's JSON mapping for both bodies."""
         name = request.path
         method = self._methods.get(name)
@@ -353,7 +352,7 @@ does not delay small requests.
 """
 
 
-async def parsed(size: int, parse: Callable[[], T]) -> T:
+async def parsed[T](size: int, parse: Callable[[], T]) -> T:
     """Parse a request body. A large one needs a thread, because JSON parsers cannot pause."""
     return await asyncio.to_thread(parse) if size > LARGE_BYTES else parse()
 

@@ -80,7 +80,7 @@ class Request:
     headers: Mapping[str, str]
     """Headers by lower-case name. The values of a repeated header are joined with commas."""
     body: bytes
-    connection: "Connection" = field(repr=False)
+    connection: Connection = field(repr=False)
     is_begun: bool = False
     """Whether the status line and headers of the response have been sent."""
     stall_s: float | None = None
@@ -124,7 +124,7 @@ class Connection(asyncio.Protocol):
         self,
         answer: Answer,
         refusal: Rejection,
-        others: set["Connection"],
+        others: set[Connection],
         limits: HttpLimits,
         services: Services,
     ) -> None:
@@ -238,7 +238,7 @@ class Connection(asyncio.Protocol):
         """Announce in the next response that the connection closes, and close it afterwards."""
         self._is_last = True
 
-    def finish(self) -> "asyncio.Task[None] | None":
+    def finish(self) -> asyncio.Task[None] | None:
         """Close the connection after the current response. Return the task that is sending it."""
         self._is_last = True
         if self._task is None and not self._is_closing:
@@ -462,7 +462,7 @@ class Connection(asyncio.Protocol):
             else:
                 self._write_whole(response, with_body=request.method != "HEAD")
             await self.drain()
-        except (ClientGoneError, asyncio.CancelledError):  # a cancelled task would form a cycle
+        except ClientGoneError, asyncio.CancelledError:  # a cancelled task would form a cycle
             self._transport.abort()
         except Exception:  # a failed request must not stop the node
             logger.exception("HTTP: failed to send a response")

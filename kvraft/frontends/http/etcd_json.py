@@ -147,7 +147,7 @@ def _set(message: Any, field: _Field, given: object, depth: int) -> None:
             getattr(message, field.name).append(parse(given))
         else:
             setattr(message, field.name, parse(given))
-    except (ValueError, TypeError, ArithmeticError):
+    except ValueError, TypeError, ArithmeticError:
         kind = message.DESCRIPTOR.name
         raise JsonError(f"the field {field.name} of {kind} must be {expected}") from None
 

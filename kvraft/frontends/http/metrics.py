@@ -820,7 +820,7 @@ class _Writer:
             seen.texts[kind] = encode(self._registry)
         return kind, seen.texts[kind]
 
-    def _new_registry(self) -> "CollectorRegistry":
+    def _new_registry(self) -> CollectorRegistry:
         from prometheus_client import (  # noqa: PLC0415 - see above
             CollectorRegistry,
             GCCollector,
@@ -835,7 +835,7 @@ class _Writer:
         registry.register(self)
         return registry
 
-    def collect(self) -> "Iterator[Family]":
+    def collect(self) -> Iterator[Family]:
         from prometheus_client.core import Metric as Family  # noqa: PLC0415 - see above
 
         for metric in METRICS:
@@ -854,7 +854,7 @@ class Samples:
         self._labels = labels
         self._values = values
 
-    def __iter__(self) -> "Iterator[Sample]":
+    def __iter__(self) -> Iterator[Sample]:
         """Yield the samples, and sleep regularly so that the event loop gets the GIL."""
         from prometheus_client.samples import Sample  # noqa: PLC0415 - see above
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum
 from itertools import islice
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kvraft.core.checks.field_checks import shown
 from kvraft.core.checks.rights import INVALID_CREDENTIAL, NO_CREDENTIAL, AccessDenial, Rights, lacks
@@ -24,7 +24,6 @@ credential.
 """
 UnixClock = Callable[[], int]
 """Returns the wall-clock time in milliseconds, or 0 if the node has no wall clock."""
-T = TypeVar("T")
 
 GRANTS_AT_ONCE: Final = 10_000
 """Number of grants that a review of streams compiles (about 10 ms) before it defers the rest."""
@@ -93,7 +92,7 @@ class LoginUse:
         login = access.login(self.digest)
         return self._admitted if login is None else login.caller
 
-    def again(self) -> "LoginUse":
+    def again(self) -> LoginUse:
         """Return a copy of this token for a new call, without the cached result of validation."""
         return LoginUse(self.kind, self.digest)
 
@@ -118,7 +117,7 @@ class Credential(NamedTuple):
     """Whether this is a login token that is derived from the password instead of stored."""
 
     @classmethod
-    def of_token(cls, token: bytes) -> "Credential":
+    def of_token(cls, token: bytes) -> Credential:
         digest = token_digest(token)
         kind = _LOGIN_KINDS.get(token[: token.rfind(b"_") + 1])
         if kind is None:
@@ -128,7 +127,7 @@ class Credential(NamedTuple):
         return cls("token", (digest,), login=LoginUse(kind, digest))
 
     @classmethod
-    def of_certificate(cls, others: Iterable[str], common: Sequence[str] = ()) -> "Credential":
+    def of_certificate(cls, others: Iterable[str], common: Sequence[str] = ()) -> Credential:
         """Return the credential of a verified client certificate.
 
         `others` are the certificate's URIs and DNS names, and `common` its common names. If there
@@ -143,7 +142,7 @@ class Credential(NamedTuple):
         login = self.login
         return login.digest if login is not None and login.kind is LoginKind.REVOCABLE else None
 
-    def for_new_call(self, access: Access, unix_ms: UnixClock) -> "Credential":
+    def for_new_call(self, access: Access, unix_ms: UnixClock) -> Credential:
         """Return a copy of this login credential for one new call.
 
         A `TIMED` token is validated now. If it is valid, it stays valid for the whole call.
@@ -234,7 +233,7 @@ class Permit(NamedTuple):
 ANONYMOUS_PERMIT: Final = Permit()
 
 
-class Permits(Generic[T]):
+class Permits[T]:
     """Checks open streams again whenever rights change, a token expires or a login ends."""
 
     def __init__(self, unix_ms: UnixClock, end: Callable[[T, Refused], None]) -> None:

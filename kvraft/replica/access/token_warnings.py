@@ -53,7 +53,7 @@ class Expiries:
         self.admin_unix_ms = max(ends) if ends and all(ends) else None
         """Time at which the last administrator credential expires; None if any never expires."""
 
-    def of(self, access: Access) -> "Expiries":
+    def of(self, access: Access) -> Expiries:
         """Return this object if it is up to date with `access`, or else recompute the expiries."""
         is_current = access is self._access and access.revision == self._revision
         return self if is_current else Expiries(access)

@@ -25,10 +25,10 @@ class Activity(NamedTuple):
     commit_seconds: float = 0.0
     """The total latency of those commits."""
 
-    def plus(self, other: "Activity") -> "Activity":
+    def plus(self, other: Activity) -> Activity:
         return Activity._make(a + b for a, b in zip(self, other, strict=True))
 
-    def minus(self, other: "Activity") -> "Activity":
+    def minus(self, other: Activity) -> Activity:
         return Activity._make(a - b for a, b in zip(self, other, strict=True))
 
 

@@ -6,7 +6,6 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice
-from typing import Generic, TypeVar
 
 from kvraft.core.format.commands import Acquire, Command, CompareAndSet, Request, Txn
 from kvraft.core.format.conditions import Condition, Target, clauses_of
@@ -31,10 +30,7 @@ from kvraft.core.tables.locks import LockChange, LockRequest
 # and starts from that count. Counts can thus only be too high; each row records by how much.
 
 
-R = TypeVar("R", bound="KeyRow | LockRow")
-
-
-class SpaceSaving(Generic[R]):
+class SpaceSaving[R: "KeyRow | LockRow"]:
     """Tracks the top `size` items by weight, such as the keys with the most conflicts."""
 
     def __init__(self, size: int, new: Callable[[], R]) -> None:

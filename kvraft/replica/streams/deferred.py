@@ -12,7 +12,7 @@ from kvraft.replica.streams.topics import Change, Chunk, LargeChunk, Topic
 class Deferred:
     """The changes that follow the revision `after`."""
 
-    def __init__(self, after: int, events: "Batch | LargeRevision | None") -> None:
+    def __init__(self, after: int, events: Batch | LargeRevision | None) -> None:
         self.after = after
         self.events = events
         """None if the watches must read these changes from the store's history."""

@@ -36,7 +36,7 @@ from kvraft.scheduling.scheduler import Job, Priority
 class Waiter:
     """Tracks one client's lock request for the Acquire stream that reports the request's state."""
 
-    _hub: "LockHub"
+    _hub: LockHub
     command: Acquire
     _on_news: Callable[[], None]
     permit: Permit = ANONYMOUS_PERMIT

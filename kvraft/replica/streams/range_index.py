@@ -3,9 +3,7 @@
 from bisect import bisect_left, bisect_right
 from functools import total_ordering
 from itertools import accumulate
-from typing import Any, Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 NODE_ENTRIES: Final = 32
 """A node of the tree splits when it has more entries. A lookup scans a node only if the node holds
@@ -83,7 +81,7 @@ class _Node:
         return [(node, node.spans[0], node.reach[-1]) for node in nodes]
 
 
-class RangeIndex(Generic[T]):
+class RangeIndex[T]:
     """An interval tree: a B-tree sorted by range start that stores each subtree's highest end."""
 
     def __init__(self) -> None:

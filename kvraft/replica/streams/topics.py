@@ -110,7 +110,7 @@ class Chunk:
         self.size = size
 
     @staticmethod
-    def of(revision: int, changes: list[Change], *, previous: bool) -> "Chunk":
+    def of(revision: int, changes: list[Change], *, previous: bool) -> Chunk:
         return Chunk(revision, changes, sum([it.size(previous=previous) for it in changes]))
 
     @property

@@ -4,16 +4,13 @@ from bisect import bisect_right, insort
 from collections import OrderedDict
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Final, Generic, TypeVar
-
-K = TypeVar("K")
-T = TypeVar("T")
+from typing import Final
 
 _AFTER: Final = attrgetter("after")
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Page(Generic[T]):
+class Page[T]:
     """All events of one group of watches with after < revision <= through."""
 
     after: int
@@ -22,7 +19,7 @@ class Page(Generic[T]):
     size_bytes: int
 
 
-class Pages(Generic[K, T]):
+class Pages[K, T]:
     """The most recently used pages of each group of watches.
 
     A watch that reads a cached page continues at the page's end. Watches that resume at different

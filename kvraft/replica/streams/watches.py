@@ -9,7 +9,6 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, islice
 from math import ceil, inf
-from typing import Generic, TypeVar
 
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.core.format.results import Refused
@@ -25,8 +24,6 @@ from kvraft.replica.streams.watch_pages import Pages
 from kvraft.replica.streams.watcher import CLOSED, OnNews, WatchEnd, Watcher
 from kvraft.scheduling.reserve import Reserve
 from kvraft.scheduling.scheduler import Job, Priority, Scheduler
-
-R = TypeVar("R", bound=Reader)
 
 WATCH_ENDS = (
     CLOSED,
@@ -51,7 +48,7 @@ PAGES_SHARE = 4
 """Pages of past events take at most a quarter as much memory as the buffers of new events."""
 
 
-class _Sweep(Generic[R]):
+class _Sweep[R: Reader]:
     """Applies an action to queued watches, in as many loop iterations as the scheduler requires."""
 
     def __init__(

@@ -87,7 +87,7 @@ class InputPolicy:
     with half of their time used up, and be rejected there at several times the cost.
     """
 
-    def __init__(self, limits: ReplicaLimits, retries: "RetryPolicy") -> None:
+    def __init__(self, limits: ReplicaLimits, retries: RetryPolicy) -> None:
         self._retries = retries
         self.wait_s, self._burst_s = limits.queue_wait_ms / 1000, limits.burst_ms / 1000
         self._most_writes = limits.waiting_writes

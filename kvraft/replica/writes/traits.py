@@ -84,7 +84,7 @@ class EntryCosts:
     and in the `earlier` entries that are still in flight.
     """
 
-    def __init__(self, store: StoreView, wide: int, earlier: Sequence["EntryCosts"] = ()) -> None:
+    def __init__(self, store: StoreView, wide: int, earlier: Sequence[EntryCosts] = ()) -> None:
         self._store = store
         self._earlier = [each._written_bytes for each in earlier]  # noqa: SLF001 - the same class
         self._wide = wide
@@ -238,7 +238,7 @@ def _is_set(command: GuardPrefix | SetInvariant) -> bool:
     return not command.is_removal
 
 
-def traits_of(command: Command) -> "Traits":
+def traits_of(command: Command) -> Traits:
     """Return the traits of a command, or of the mutation that it wraps."""
     if command.__class__ is As:
         command = command.command

@@ -9,7 +9,7 @@ from decimal import Decimal
 from enum import Enum, Flag
 from http import HTTPStatus
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, NewType, TypedDict, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -61,7 +61,7 @@ class EqualByNumber(Fee):
         return True
 
 
-class Envelope(BaseModel, Generic[T]):
+class Envelope[T](BaseModel):
     content: T
 
 
@@ -83,7 +83,7 @@ class Receipt:
     id: UUID
     total: Decimal
     state: State = State.PAID
-    previous: "Receipt | None" = None
+    previous: Receipt | None = None
 
 
 @dataclass
@@ -97,7 +97,7 @@ class Refunded(Paid):
 
 
 @dataclass
-class Page(Generic[T]):
+class Page[T]:
     items: list[T]
     count: int = field(init=False, default=0)
 
@@ -299,7 +299,7 @@ def test_a_type_alias_is_followed(node):
 
 
 def test_only_the_return_annotation_must_resolve(node):
-    def order(order: "OnlyForTypeCheckers") -> "Order":  # noqa: F821
+    def order(order: OnlyForTypeCheckers) -> Order:  # noqa: F821
         return ORDER
 
     call = idempotent("call", key="order")(order)

@@ -94,7 +94,7 @@ async def shout(address: str, data: bytes, *, listen: bool) -> None:
         await writer.drain()
         if listen:
             await asyncio.wait_for(reader.read(1 << 16), 0.05)
-    except (ConnectionError, TimeoutError):
+    except ConnectionError, TimeoutError:
         pass
     finally:
         writer.transport.abort()  # a reset, not a farewell
@@ -158,7 +158,9 @@ async def test_random_bytes_as_requests_are_refused_or_answered(wire: Wire, seed
     chance = random.Random(seed)
     for round_number in range(10):
         bodies = [chance.randbytes(chance.randrange(60)) for _ in METHODS]
-        answers = await asyncio.gather(*map(partial(call_raw, wire.channel), METHODS, bodies))
+        answers = await asyncio.gather(
+            *map(partial(call_raw, wire.channel), METHODS, bodies, strict=False)
+        )
         for method, body, (code, _) in zip(METHODS, bodies, answers, strict=True):
             assert code is not grpc.StatusCode.DEADLINE_EXCEEDED, (method, body)
         await still_serves(wire, b"%d" % round_number)
@@ -174,7 +176,7 @@ async def keep_alive_badly(wire: Wire, chance: random.Random) -> None:
             await stream.write(chance.choice((good, good, good, b"", b"\xff")))
             if not wire.node.hold and chance.random() < 0.3:
                 await stream.read()
-    except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+    except grpc.aio.AioRpcError, asyncio.InvalidStateError:
         pass
     stream.cancel()
 
@@ -260,7 +262,9 @@ async def test_meaningless_messages_are_refused_with_a_reason(wire: Wire, seed: 
     for round_number in range(30):
         requests = [meaningless(path, chance) for path, *_ in METHODS]
         bodies = [request.SerializeToString() for request in requests]
-        answers = await asyncio.gather(*map(partial(call_raw, wire.channel), METHODS, bodies))
+        answers = await asyncio.gather(
+            *map(partial(call_raw, wire.channel), METHODS, bodies, strict=False)
+        )
         for (path, *_), request, (code, details) in zip(METHODS, requests, answers, strict=True):
             seen.add(code)
             if code is grpc.StatusCode.OK:

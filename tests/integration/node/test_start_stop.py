@@ -258,7 +258,7 @@ def test_a_start_that_gives_up_on_stalled_nodes_names_its_time_limit(dev_cluster
 def test_two_clusters_on_the_same_ports_are_not_mixed(tmp_path) -> None:
     base = str(free_base_port(3, PORT_STEP))
 
-    def begin(name: str) -> "subprocess.CompletedProcess[str]":
+    def begin(name: str) -> subprocess.CompletedProcess[str]:
         words = "cluster", "start", "--dir", name, "--base-port", base
         return run_python("-m", "kvraft", *words, cwd=tmp_path, timeout=60)
 

@@ -45,7 +45,7 @@ def checkout(tmp_path: Path) -> Path:
     return folder
 
 
-def bootstrap(checkout: Path, python: str | None = None) -> "subprocess.CompletedProcess[str]":
+def bootstrap(checkout: Path, python: str | None = None) -> subprocess.CompletedProcess[str]:
     environment = os.environ | {"PYTHON": python or str(checkout.parent / "python")}
     return captured(["sh", "scripts/bootstrap.sh", "dev"], cwd=checkout, env=environment)
 

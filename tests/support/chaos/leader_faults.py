@@ -2,15 +2,11 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import ParamSpec, TypeVar
 
 from kvraft_chaos.checkers.leaders import LeaderFact, facts_in_log
 from kvraft_chaos.cluster.local import ChaosCluster
 from kvraft_chaos.cluster.topology import around
 from kvraft_client import AsyncClient, OutcomeUnknown, Unavailable
-
-Result = TypeVar("Result")
-Arguments = ParamSpec("Arguments")
 
 HEALTHY_SECONDS = 0.3
 """Time for which the workload runs before and after each fault."""
@@ -23,14 +19,14 @@ and writing, so that their race occurs regardless of timing.
 """
 
 
-async def until_answered(
+async def until_answered[**Arguments, Result](
     call: Callable[Arguments, Awaitable[Result]], *given: Arguments.args, **named: Arguments.kwargs
 ) -> Result:
     """Retry a call with the same arguments until the store responds."""
     while True:
         try:
             return await call(*given, **named)
-        except (OutcomeUnknown, Unavailable):
+        except OutcomeUnknown, Unavailable:
             await asyncio.sleep(0.01)
 
 

@@ -15,7 +15,7 @@ UNKNOWN_MEMBER = deny(grpc.StatusCode.NOT_FOUND, "MEMBER_UNKNOWN")
 class MemberNode(FakeNode):
     """A node that answers from the table of its cluster, unless it is cut off."""
 
-    def __init__(self, name: str, cluster: "FakeCluster", port: int = 0) -> None:
+    def __init__(self, name: str, cluster: FakeCluster, port: int = 0) -> None:
         self.cluster = cluster
         self.old_table: list[cluster_pb2.Member] | None = None
         """What it knew when it was cut off."""

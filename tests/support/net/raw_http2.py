@@ -193,7 +193,7 @@ class RawClient:
                 try:
                     head = await self._reader.readexactly(9)
                     payload = await self._reader.readexactly(int.from_bytes(head[:3]))
-                except (EOFError, ConnectionError, ssl.SSLError):
+                except EOFError, ConnectionError, ssl.SSLError:
                     self.is_closed = True
                 else:
                     self._take(*unpack_from(">BBI", head, 3), payload)

@@ -44,11 +44,11 @@ class FakePast:
         self.history.append(self.everything[-1])
         return self.everything[-1:] if events else []
 
-    def replace(self, other: "FakePast") -> None:
+    def replace(self, other: FakePast) -> None:
         """Show another history from now on, as after a snapshot install."""
         vars(self).update(vars(other))
 
-    def successor(self) -> "FakePast":
+    def successor(self) -> FakePast:
         """Return a copy, as a snapshot contains it."""
         newer = FakePast()
         for each in self.everything:

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import TypeVar, cast
+from typing import cast
 
 from kvraft.core.format.commands import (
     Action,
@@ -320,8 +320,6 @@ class Changes:
 # -- Reads, now and at a past revision, checked against the log
 
 
-T = TypeVar("T")
-
 PAGE_ENTRIES = 5
 """Page size of list requests. It is small so that a listing needs several pages."""
 PAGE_BYTES = 1 << 20
@@ -355,7 +353,7 @@ class Reads:
         self._seen = seen
         self._anywhere = anywhere
 
-    async def ask(self, look: Callable[[StoreView], T]) -> Answered[T] | Failed:
+    async def ask[T](self, look: Callable[[StoreView], T]) -> Answered[T] | Failed:
         """Run a linearizable read on the node that the client would choose, or on a random node."""
         seconds = self._chance.between(*TIMEOUT)
         if self._chance.happens(self._anywhere):
@@ -555,7 +553,7 @@ class RandomOperations:
                 return cast("Callable[[], Awaitable[object]]", found)
         raise AssertionError(kind)
 
-    async def _operate(self, burst: "_Burst") -> None:
+    async def _operate(self, burst: _Burst) -> None:
         kind = self._chance.pick(self._records.profile.kinds)
         await self._operations[kind]()
         burst.left -= 1

@@ -31,7 +31,7 @@ class RealClientProcess:
             lambda text: world.report("exception", f"client {name}: {text}"),
         )
 
-    def begin(self, work: Callable[[], Any]) -> "asyncio.Task[Any]":
+    def begin(self, work: Callable[[], Any]) -> asyncio.Task[Any]:
         """Start a coroutine function as a task of this process."""
         return self.loop.run(lambda: self.loop.create_task(work()))
 

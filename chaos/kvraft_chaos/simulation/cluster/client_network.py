@@ -9,13 +9,11 @@ already timed out.
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from kvraft_chaos.simulation.cluster.node import Process, SimulatedNode
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.runtime.scheduler import Promise, Scheduler
-
-T = TypeVar("T")
 
 DELAY = (0.0002, 0.002)
 """Minimum and maximum latency of a healthy link, in seconds."""
@@ -51,8 +49,8 @@ class NoAnswer:
 
 TOO_LATE, BROKEN = NoAnswer("DEADLINE_EXCEEDED"), NoAnswer("UNAVAILABLE")
 
-Answering = Callable[[T], None]
-Serve = Callable[[SimulatedNode, float, Answering[T]], None]
+type Answering[T] = Callable[[T], None]
+type Serve[T] = Callable[[SimulatedNode, float, Answering[T]], None]
 """A request handler. Its arguments are the node, the deadline on the node's clock, and a callback
 for the response.
 """
@@ -79,12 +77,12 @@ class ClientLink:
     """Probability that the connection breaks just before a response would be delivered."""
     process: Process | None = None
     """The node process that the client is connected to, or None if there is no connection."""
-    calls: "list[Call[object]]" = field(default_factory=list)
-    streams: "dict[Breakable, None]" = field(default_factory=dict)
+    calls: list[Call[object]] = field(default_factory=list)
+    streams: dict[Breakable, None] = field(default_factory=dict)
     """Streaming calls in progress."""
 
 
-class Call(Promise[T | NoAnswer]):
+class Call[T](Promise[T | NoAnswer]):
     """A pending request, which the client awaits to get the result."""
 
     __slots__ = ("answers", "deadline", "limit", "link", "process", "sent_at", "serve")
@@ -131,7 +129,9 @@ class ClientNetwork:
         """Whether the client believes that it has an open connection to the node."""
         return self.links[client, node].process is not None
 
-    def ask(self, client: str, node: str, serve: Serve[T], limit: float) -> Promise[T | NoAnswer]:
+    def ask[T](
+        self, client: str, node: str, serve: Serve[T], limit: float
+    ) -> Promise[T | NoAnswer]:
         """Send a request, and return a future that receives the response, or a failure after at
         most `limit` seconds.
         """
@@ -187,14 +187,14 @@ class ClientNetwork:
         if process is not None and link.process is process and not link.cut:
             self.reset(client, node)
 
-    def _hold(self, call: Call[T], again: Callable[[], object]) -> None:
+    def _hold[T](self, call: Call[T], again: Callable[[], object]) -> None:
         """Schedule a retransmission of a message that a partition has blocked. Drop the message
         instead if the request was sent too long ago.
         """
         if self._scheduler.now - call.sent_at < GIVE_UP:
             self._scheduler.after(RESEND, again)
 
-    def _arrive(self, call: Call[T]) -> None:
+    def _arrive[T](self, call: Call[T]) -> None:
         link = call.link
         if link.cut:
             self._hold(call, partial(self._arrive, call))
@@ -209,12 +209,12 @@ class ClientNetwork:
         link.process = call.process = process
         node.post(lambda: self._serve(node, call))
 
-    def _broken(self, call: Call[T]) -> None:
+    def _broken[T](self, call: Call[T]) -> None:
         if call.link.process is call.process:
             call.link.process = None
         self._end(call, BROKEN)
 
-    def _serve(self, node: SimulatedNode, call: Call[T]) -> None:
+    def _serve[T](self, node: SimulatedNode, call: Call[T]) -> None:
         """Run the request on the node's event loop. As in gRPC, the server's timeout starts when
         the request arrives.
         """
@@ -222,7 +222,7 @@ class ClientNetwork:
         call.deadline = self._scheduler.now + left
         call.serve(node, node.local_time() + left, lambda answer: self._answer(call, answer))
 
-    def _answer(self, call: Call[T], answer: T) -> None:
+    def _answer[T](self, call: Call[T], answer: T) -> None:
         call.answers += 1
         link = call.link
         if call.answers > 1:
@@ -232,13 +232,13 @@ class ClientNetwork:
         else:
             self._later(link, lambda: self._return(call, answer))
 
-    def _return(self, call: Call[T], answer: T) -> None:
+    def _return[T](self, call: Call[T], answer: T) -> None:
         if call.link.cut or call.link.mute:
             self._hold(call, partial(self._return, call, answer))
         else:
             self._end(call, answer)
 
-    def _end(self, call: Call[T], outcome: T | NoAnswer) -> None:
+    def _end[T](self, call: Call[T], outcome: T | NoAnswer) -> None:
         if call.done:
             return
         call.link.calls.remove(call)  # type: ignore[arg-type]  # see `ask`
@@ -246,7 +246,7 @@ class ClientNetwork:
             self._expect_answer(call)
         call.keep(outcome)
 
-    def _expect_answer(self, call: Call[T]) -> None:
+    def _expect_answer[T](self, call: Call[T]) -> None:
         """Check that the node eventually responds, even though the client has stopped waiting."""
         assert call.deadline is not None
         node, process = self._nodes[call.link.node], call.process

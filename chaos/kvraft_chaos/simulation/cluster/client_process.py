@@ -6,7 +6,7 @@ may be retried, and when a lease counts as lost.
 
 from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from kvraft.core.format.commands import Outcome as StoreOutcome
 from kvraft.core.format.commands import Reason
@@ -18,8 +18,6 @@ from kvraft_chaos.simulation.runtime.scheduler import NodeClock, Promise, Schedu
 from kvraft_client._policy.endpoints import Endpoints
 from kvraft_client._policy.failures import Effect, Failure, Outcome
 from kvraft_client._policy.retry import Attempts, RetrySettings
-
-T = TypeVar("T")
 
 QUIET = 2.0
 """If an endpoint has been idle for this many seconds, the client checks its status before sending a
@@ -33,7 +31,7 @@ RETRY = RetrySettings(resend_s=RESEND_S)
 
 
 @dataclass(slots=True)
-class Answered(Generic[T]):
+class Answered[T]:
     """A successful response, with the time at which the request was sent."""
 
     reply: Reply[T]
@@ -91,7 +89,7 @@ class ClientProcess:
         self._scheduler.after(seconds / self.clock.rate, lambda: promise.keep(None))
         return promise
 
-    async def call(
+    async def call[T](
         self,
         effect: Effect,
         serve: Serve[CallResult[T]],
@@ -111,7 +109,7 @@ class ClientProcess:
             if wait > 0:
                 await self.sleep(wait)
 
-    async def once(self, serve: Serve[CallResult[T]], seconds: float) -> Answered[T] | Failed:
+    async def once[T](self, serve: Serve[CallResult[T]], seconds: float) -> Answered[T] | Failed:
         """Send a request to a random node without retries, as a plain gRPC client would."""
         address = self.chance.pick(self._endpoints.addresses)
         sent_at, sent_true = self.now(), self._scheduler.now
@@ -121,7 +119,9 @@ class ClientProcess:
         failure = failure_of(told, address)
         return Failed(failure, failure.outcome_of(Effect.MUTATION))
 
-    async def _try(self, attempts: Attempts, serve: Serve[CallResult[T]]) -> Answered[T] | Failure:
+    async def _try[T](
+        self, attempts: Attempts, serve: Serve[CallResult[T]]
+    ) -> Answered[T] | Failure:
         address = await self.reach(attempts)
         if isinstance(address, Failure):
             return address
@@ -143,11 +143,11 @@ class ClientProcess:
             return Answered(told, sent_at, sent_true)
         return failure_of(told, address)
 
-    def send_copy(self, serve: Serve[CallResult[T]], seconds: float) -> None:
+    def send_copy[T](self, serve: Serve[CallResult[T]], seconds: float) -> None:
         """Send a duplicate of a request to a random node, and ignore the response."""
         self._network.ask(self.name, self.chance.pick(self._endpoints.addresses), serve, seconds)
 
-    async def ask(
+    async def ask[T](
         self, address: str, serve: Serve[CallResult[T]], seconds: float
     ) -> Reply[T] | Failure:
         """Send a request to one endpoint, without retries."""

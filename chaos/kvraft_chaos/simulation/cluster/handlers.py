@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from kvraft.core.format.commands import Command, Reason, Request
 from kvraft.core.format.commands import Outcome as StoreOutcome
@@ -14,14 +13,12 @@ from kvraft_chaos.simulation.cluster.application import Store
 from kvraft_chaos.simulation.cluster.client_network import Answering, Serve
 from kvraft_chaos.simulation.cluster.node import SimulatedNode
 
-T = TypeVar("T")
-
 # The following dataclasses are not frozen, because they are created for every call and frozen
 # dataclasses are five times slower to create.
 
 
 @dataclass(slots=True)
-class Reply(Generic[T]):
+class Reply[T]:
     """A response, with the name, term and log index of the node that sent it."""
 
     value: T
@@ -39,7 +36,7 @@ class Status:
     term: int
 
 
-CallResult = Reply[T] | RequestFailure
+type CallResult[T] = Reply[T] | RequestFailure
 
 
 @dataclass(slots=True)
@@ -122,14 +119,14 @@ def _identified(
         _mutated(node, store, done, outcome)
 
 
-def view(look: Callable[[StoreView], T]) -> Serve[CallResult[T]]:
+def view[T](look: Callable[[StoreView], T]) -> Serve[CallResult[T]]:
     """Return a request handler for a linearizable read. The handler waits for a read barrier, and
     then calls `look` to read from the state machine.
     """
     return lambda node, deadline, done: _view(look, node, deadline, done)
 
 
-def _view(
+def _view[T](
     look: Callable[[StoreView], T],
     node: SimulatedNode,
     deadline: float,
@@ -139,7 +136,7 @@ def _view(
     store.read_barrier(deadline, lambda denied: _viewed(look, node, store, done, denied))
 
 
-def _viewed(
+def _viewed[T](
     look: Callable[[StoreView], T],
     node: SimulatedNode,
     store: Store,

@@ -58,13 +58,13 @@ class Grpc:
         """Return the endpoints at which a client reaches these nodes."""
         return [f"{name}:1" for name in names]
 
-    def dial(self, client: str, address: str, loop: SimulatedLoop) -> "SimulatedChannel":
+    def dial(self, client: str, address: str, loop: SimulatedLoop) -> SimulatedChannel:
         """Return a client's channel to the node at `address`, which has the form `name:port`."""
         return SimulatedChannel(
             self, self.network.links[client, address.split(":", maxsplit=1)[0]], loop
         )
 
-    def served(self, node: SimulatedNode, process: Process) -> "ServedNode":
+    def served(self, node: SimulatedNode, process: Process) -> ServedNode:
         """Return the gRPC services of a node's process, and create them on first use."""
         served = self._served.get(node.name)
         if served is None or served.process is not process:
@@ -150,7 +150,7 @@ class SimulatedCall(AioCall):
 
     def __init__(
         self,
-        channel: "SimulatedChannel",
+        channel: SimulatedChannel,
         path: str,
         encode: Codec,
         decode: Codec,
@@ -240,7 +240,7 @@ class SimulatedCall(AioCall):
 
         node.post(serve)
 
-    def _at_node(self, action: "Callable[[_Served], object]") -> None:
+    def _at_node(self, action: Callable[[_Served], object]) -> None:
         """Run a function on the node's event loop, after all earlier messages of this call."""
         node = self._world.nodes[self._link.node]
         if self._process is not None and node.process is self._process:
@@ -291,7 +291,7 @@ class _Served:
         self._call.answered(end and CallFailed(end.code, end.details, end.trailer))
 
 
-def _raise_failure(task: "asyncio.Task[None]") -> None:
+def _raise_failure(task: asyncio.Task[None]) -> None:
     """Let the loop report a bug in a handler now, and not when the task is collected."""
     if not task.cancelled():
         task.result()

@@ -78,7 +78,7 @@ def cancelled_waiter_deletes_the_key_of_its_retry() -> Patch:
     """Bug: a cancelled lock call deletes its key, although a later call has written it again."""
 
     async def leave(
-        self: Queues, context: RequestContext, _name: bytes, joining: "asyncio.Task[Contender]"
+        self: Queues, context: RequestContext, _name: bytes, joining: asyncio.Task[Contender]
     ) -> None:
         with suppress(CallError):
             await self.call("KV/DeleteRange", DeleteRangeRequest(key=(await joining).key), context)

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 from kvraft.storage.disk import FileId
 from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageError, UnreadableFile
@@ -99,7 +99,7 @@ class FileNode:
         self.pending.clear()
         self.cached = bytearray(self.durable)
 
-    def copy(self) -> "FileNode":
+    def copy(self) -> FileNode:
         """Return an independent copy."""
         contents = bytearray(self.cached), bytearray(self.durable), list(self.pending)
         return FileNode(*contents, self.unreadable, dict(self.rotten))
@@ -143,7 +143,7 @@ class DirectoryNode:
         self.durable: dict[str, Node] = {}
         self.pending: list[dict[str, Node | None]] = []
 
-    def bind(self, change: dict[str, "Node | None"]) -> None:
+    def bind(self, change: dict[str, Node | None]) -> None:
         """Atomically add, replace or remove directory entries. A name that `change` maps to None is
         removed.
         """
@@ -176,7 +176,7 @@ class DirectoryNode:
             else:
                 node.lose(chance, choose())
 
-    def copy(self, copies: "dict[Node, Node]") -> "DirectoryNode":
+    def copy(self, copies: dict[Node, Node]) -> DirectoryNode:
         """Return a deep copy of the directory. `copies` tracks the files that are already copied,
         so that a file with two names is copied only once.
         """
@@ -235,8 +235,6 @@ def _by_sector(offset: int, data: bytes) -> list[tuple[int, bytes]]:
 
 
 UNLIMITED_BYTES = 1 << 50
-
-_N = TypeVar("_N", FileNode, DirectoryNode)
 
 
 @dataclass(frozen=True, slots=True)
@@ -329,22 +327,22 @@ class SimulatedDisk:
         twin.mend()
         return bytes(twin.cached)
 
-    def mount(self, name: str, other: "SimulatedDisk") -> None:
+    def mount(self, name: str, other: SimulatedDisk) -> None:
         """Mount another disk as a directory of this disk."""
-        self._root.bind({name: other._root})  # noqa: SLF001 - of this class
+        self._root.bind({name: other._root})
 
     def fill(self, *, left: int) -> None:
         """Shrink the disk's capacity so that only `left` bytes are free."""
         self.capacity_bytes = _used(self._root) + left
 
-    def clone(self) -> "SimulatedDisk":
+    def clone(self) -> SimulatedDisk:
         """Return a block-level clone, which has the same file IDs, but no locks or open files."""
         twin = SimulatedDisk(self.capacity_bytes)
         twin._root, twin.damaged = self._root.copy({}), self.damaged
         twin._generation = self._generation
         return twin
 
-    def copy_files(self) -> "SimulatedDisk":
+    def copy_files(self) -> SimulatedDisk:
         """Return a disk with a copy of every file, as `cp -a` makes it: the file IDs are new."""
         twin = self.clone()
         twin._generation += 1  # noqa: SLF001 - of this class
@@ -402,7 +400,7 @@ class SimulatedDisk:
             _put(content, at, data)
         return _piece(node, path, content, offset, size)
 
-    def create(self, path: str) -> "SimulatedFile":
+    def create(self, path: str) -> SimulatedFile:
         parent, name = self._parent(path)
         if name in parent.cached:
             raise DiskFailed(path, "create", "File exists")
@@ -411,7 +409,7 @@ class SimulatedDisk:
         parent.bind({name: node})
         return SimulatedFile(self, path, node)
 
-    def append(self, path: str) -> "SimulatedFile":
+    def append(self, path: str) -> SimulatedFile:
         return SimulatedFile(self, path, self._file(path))
 
     def rewrite(self, path: str, offset: int, data: bytes, *, sync: bool = True) -> None:
@@ -461,7 +459,7 @@ class SimulatedDisk:
         self._resolve(_parts(path), DirectoryNode)
         return max(0, self.capacity_bytes - _used(self._root))
 
-    def lock(self, path: str, *, shared: bool = False) -> "SimulatedLock":
+    def lock(self, path: str, *, shared: bool = False) -> SimulatedLock:
         del shared  # a simulated disk never has two readers
         if path in self._locks:
             raise AlreadyLocked(f"{path} is locked by another process")
@@ -512,7 +510,7 @@ class SimulatedDisk:
     def _file(self, path: str) -> FileNode:
         return self._resolve(_parts(path), FileNode)
 
-    def _resolve(self, parts: list[str], kind: type[_N]) -> _N:
+    def _resolve[N: (FileNode, DirectoryNode)](self, parts: list[str], kind: type[N]) -> N:
         node: Node | None = self._root
         for part in parts:
             node = node.cached.get(part) if isinstance(node, DirectoryNode) else None
@@ -558,7 +556,7 @@ class SimulatedFile:
 class SimulatedLock:
     """A held file lock."""
 
-    def __init__(self, locks: "dict[str, SimulatedLock]", path: str) -> None:
+    def __init__(self, locks: dict[str, SimulatedLock], path: str) -> None:
         self._locks = locks
         self._path = path
 
@@ -598,8 +596,6 @@ def _used(directory: DirectoryNode) -> int:
 # during that delay, the simulator performs a random number of the batch's I/O steps, which leaves a
 # partial batch on disk.
 
-
-_T = TypeVar("_T")
 
 STALL_PROBABILITY = 0.01
 
@@ -663,13 +659,13 @@ class SimulatedWriter:
         if self._batch is not None and not self._speed.hangs:
             self._after(self._speed.draw(self._chance, self._speed.fsync), self._write)
 
-    def submit(self, fn: Callable[[], _T], done: Callable[[_T], None]) -> None:
+    def submit[T](self, fn: Callable[[], T], done: Callable[[T], None]) -> None:
         """Queue `fn` on the simulated background thread, and pass its result to `done`."""
         self._tasks.append((fn, done))  # type: ignore[arg-type]  # the pair belongs together
         if len(self._tasks) == 1:
             self._after(self._speed.draw(self._chance, self._speed.task), self._run_task)
 
-    def call(self, fn: Callable[[], _T], wait_s: float) -> Call[_T]:
+    def call[T](self, fn: Callable[[], T], wait_s: float) -> Call[T]:
         """Run `fn` at once, or on a frozen disk as soon as the disk works again."""
         del wait_s
         self._calls.append(call := Call(fn))
@@ -757,7 +753,7 @@ def _half_done(disk: SimulatedDisk, chance: RandomStream, work: Callable[[], obj
     disk.on_step = crash_at(chance.below(8), chance.below(3000))
     try:
         work()
-    except (Crash, StorageError):
+    except Crash, StorageError:
         pass
     finally:
         disk.on_step = before

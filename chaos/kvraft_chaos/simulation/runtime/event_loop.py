@@ -5,9 +5,7 @@ import contextlib
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from functools import partial
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 After = Callable[[float, Callable[[], object]], object]
 """Schedules a callback after a delay in seconds, measured on the process's clock."""
@@ -70,20 +68,20 @@ class SimulatedLoop:
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         """Do nothing. A cancelled timer stays in the scheduler, and is skipped when it is due."""
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         loop: Any = self
         future: asyncio.Future[Any] = asyncio.Future(loop=loop)
         if self._is_over:
             future.cancel()  # The cleanup code of a killed process must not wait.
         return future
 
-    def create_task(
+    def create_task[T](
         self,
         coro: Coroutine[Any, Any, T],
         *,
         name: str | None = None,
         context: Context | None = None,
-    ) -> "asyncio.Task[T]":
+    ) -> asyncio.Task[T]:
         if self._is_over:
             coro.close()  # A killed process must not start new tasks.
         loop: Any = self
@@ -92,9 +90,9 @@ class SimulatedLoop:
         task.add_done_callback(lambda done: self._tasks.pop(done, None))
         return task
 
-    def run_in_executor(
+    def run_in_executor[T](
         self, _executor: None, work: Callable[..., T], *args: object
-    ) -> "asyncio.Future[T]":
+    ) -> asyncio.Future[T]:
         """Run the work of a thread at once, because simulated work takes no time."""
         future: asyncio.Future[T] = self.create_future()
         try:
@@ -116,7 +114,7 @@ class SimulatedLoop:
         if not self._is_over:
             self._report(f"{context.get('message')}: {context.get('exception')!r}")
 
-    def run(self, action: Callable[[], T]) -> T:
+    def run[T](self, action: Callable[[], T]) -> T:
         """Call `action` with this loop installed as asyncio's running loop."""
         before = asyncio._get_running_loop()  # noqa: SLF001 - as every loop does
         loop: Any = self

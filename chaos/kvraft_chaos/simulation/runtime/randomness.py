@@ -8,9 +8,7 @@ has its own stream, so removing a fault from a plan does not change the other pa
 import math
 from collections.abc import Mapping, Sequence
 from random import Random
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 SHARES: Final = (0, 1, 1, 4)
 """Each run multiplies the frequency of each fault and operation by one of these factors, chosen at
@@ -44,7 +42,7 @@ class RandomStream:
         """Return an integer in [low, high]."""
         return low + self.below(high - low + 1)
 
-    def pick(self, options: Sequence[T]) -> T:
+    def pick[T](self, options: Sequence[T]) -> T:
         """Return a uniformly chosen element of `options`."""
         return options[int(self.random() * len(options))]
 
@@ -59,7 +57,7 @@ class RandomStream:
         words = shares if any(shares.values()) else weights
         return tuple(word for word in words for _ in range(words[word]))
 
-    def sample(self, options: Sequence[T], count: int) -> list[T]:
+    def sample[T](self, options: Sequence[T], count: int) -> list[T]:
         """Return `count` distinct elements of `options`, in random order."""
         left = list(options)
         return [left.pop(self.below(len(left))) for _ in range(count)]

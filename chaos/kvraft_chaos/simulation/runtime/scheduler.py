@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Coroutine, Generator
 from heapq import heappop, heappush
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 # -- The event queue, which is the only source of simulated time
 
@@ -81,10 +81,7 @@ class NodeClock:
 # -- Coroutines in simulated time, for simulated clients
 
 
-T = TypeVar("T")
-
-
-class Promise(Generic[T]):
+class Promise[T]:
     """A minimal future. Only the first attempt to set its value has an effect."""
 
     __slots__ = ("_resume", "_value", "done")
@@ -109,7 +106,7 @@ class Promise(Generic[T]):
         assert self._resume is None
         self._resume = resume
 
-    def __await__(self) -> Generator["Promise[T]", None, T]:
+    def __await__(self) -> Generator[Promise[T], None, T]:
         if not self.done:
             yield self
         return self._value  # type: ignore[return-value]  # it was given

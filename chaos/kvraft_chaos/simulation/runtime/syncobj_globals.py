@@ -7,11 +7,9 @@ whenever it switches to another node.
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from pysyncobj import syncobj
-
-T = TypeVar("T")
 
 
 class CurrentNode(Protocol):
@@ -52,7 +50,7 @@ def world_of_nodes() -> Iterator[None]:
         syncobj.monotonicTime, syncobj.random = before
 
 
-def run_as(node: CurrentNode, action: Callable[[], T]) -> T:
+def run_as[T](node: CurrentNode, action: Callable[[], T]) -> T:
     """Run `action` while PySyncObj uses the clock and random source of `node`."""
     seen = _globals
     before = seen["random"]

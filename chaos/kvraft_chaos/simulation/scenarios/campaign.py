@@ -112,7 +112,7 @@ class Run:
     released: Path | None = None
     """Source directory of the older release from which the run upgraded the nodes."""
 
-    def without_details(self) -> "Run":
+    def without_details(self) -> Run:
         """Return a copy without the log and fault plan, to save memory when running many seeds."""
         return replace(self, log=[], plan=[])
 

@@ -58,7 +58,7 @@ class SimulatedDns:
         """Whether any copied node has exchanged a handshake with any original node."""
         self.met_at = inf
 
-    def share(self, machines: Sequence["Machine"], copies: Sequence["Machine"] = ()) -> None:
+    def share(self, machines: Sequence[Machine], copies: Sequence[Machine] = ()) -> None:
         """Replace the DNS records, so that each member name resolves to every given machine that
         runs a node with that name.
         """
@@ -66,7 +66,7 @@ class SimulatedDns:
         for machine in (*machines, *copies):
             self._machines.setdefault(machine.node.name, []).append(machine)
 
-    def hears(self, machine: "Machine", hello: Hello) -> None:
+    def hears(self, machine: Machine, hello: Hello) -> None:
         """Inspect a received handshake, to detect the first contact between a copied node and an
         original node.
         """
@@ -75,7 +75,7 @@ class SimulatedDns:
             self.have_met = (machine in self._copies) is not (hello.boot_id in boots)
             self.met_at = machine.network.now if self.have_met else inf
 
-    def look_up(self, member: str) -> "Machine | None":
+    def look_up(self, member: str) -> Machine | None:
         """Return a random machine that runs the member, or None if the name is not registered."""
         found = self._machines.get(member, [])
         running = [machine for machine in found if machine.node.process is not None]
@@ -137,7 +137,7 @@ class Machine:
         self.addresses = {**self.addresses, member: found.name}
         return found.name
 
-    def engine(self) -> "Machine":
+    def engine(self) -> Machine:
         """Return this object as the receiver of network events. It translates machine names to
         member names, and forwards the events to the consensus engine.
         """

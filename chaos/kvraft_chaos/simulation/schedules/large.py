@@ -128,7 +128,7 @@ def a_large_expiry_is_seen_whole_or_not_at_all(world: World) -> Findings:
         return observed(world, store, None)
 
 
-def begin_delete(world: World, store: Store, name: str) -> "asyncio.Task[Any]":
+def begin_delete(world: World, store: Store, name: str) -> asyncio.Task[Any]:
     """Fill the store, and return the pending delete once the named node has applied a part."""
     fill(store)
     world.shared.load.fraction = 1.0

@@ -6,7 +6,6 @@ covers is disabled, the schedule must find a specific violation.
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from kvraft.consensus import messages as wire
 from kvraft.consensus.messages import Message
@@ -18,7 +17,6 @@ from kvraft_chaos.simulation.runtime.disk import Loss
 
 Findings = set[str]
 Script = Callable[[World], Findings]
-M = TypeVar("M", bound=Message)
 
 
 @dataclass(frozen=True)
@@ -72,7 +70,7 @@ def findings(**bad: object) -> Findings:
     return {name.replace("_", "-") for name, fact in bad.items() if fact}
 
 
-def decoded(messages: Iterable[bytes], kind: type[M]) -> list[M]:
+def decoded[M: Message](messages: Iterable[bytes], kind: type[M]) -> list[M]:
     """Decode peer messages, and return those of the given type."""
     return [m for m in map(wire.decode, messages) if isinstance(m, kind)]
 

@@ -3,7 +3,7 @@
 import logging
 from asyncio import sleep
 from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from kvraft_client.errors import (
     Compacted,
@@ -19,7 +19,6 @@ from kvraft_client.errors import (
 )
 
 _LOG = logging.getLogger("kvraft_client")
-Result = TypeVar("Result")
 
 _NO_SPACE = frozenset({"NO_SPACE", "QUOTA_EXCEEDED", "LEASE_FULL", "TOO_MANY_LEASES"})
 _OUTAGE = (Unavailable, Exhausted, OutcomeUnknown, SessionExpired)
@@ -58,7 +57,7 @@ class AsyncOutages:
         """Whether the worker was asked to stop."""
         return self._stop is not None and self._stop.is_set()
 
-    async def retry(self, call: Callable[[], Awaitable[Result]]) -> Result:
+    async def retry[Result](self, call: Callable[[], Awaitable[Result]]) -> Result:
         """Retry an idempotent call until the store responds or the worker is stopped."""
         while True:
             try:

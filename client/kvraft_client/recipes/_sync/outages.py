@@ -4,7 +4,7 @@
 import logging
 from kvraft_client.recipes.toolkit import sleep
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from kvraft_client.errors import (
     Compacted,
@@ -20,7 +20,6 @@ from kvraft_client.errors import (
 )
 
 _LOG = logging.getLogger("kvraft_client")
-Result = TypeVar("Result")
 
 _NO_SPACE = frozenset({"NO_SPACE", "QUOTA_EXCEEDED", "LEASE_FULL", "TOO_MANY_LEASES"})
 _OUTAGE = (Unavailable, Exhausted, OutcomeUnknown, SessionExpired)
@@ -59,7 +58,7 @@ class Outages:
         """Whether the worker was asked to stop."""
         return self._stop is not None and self._stop.is_set()
 
-    def retry(self, call: Callable[[], Result]) -> Result:
+    def retry[Result](self, call: Callable[[], Result]) -> Result:
         """Retry an idempotent call until the store responds or the worker is stopped."""
         while True:
             try:

@@ -139,7 +139,7 @@ class Worker:
             try:
                 lock = self._kv.lock(name, lease=self._lease, ttl=ttl, wait=0)
                 attempt.lock = lock.acquire()
-            except (LockTimeout, AlreadyHeld):
+            except LockTimeout, AlreadyHeld:
                 self._backlog.note_full()
                 return False
             except PermissionDenied:  # a worker needs only the rights to read and write

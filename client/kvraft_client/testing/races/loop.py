@@ -8,7 +8,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from math import inf
 from selectors import SelectSelector
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from kvraft_client._backends import aio
@@ -16,8 +16,6 @@ from kvraft_client._process.telemetry import is_background
 from kvraft_client.testing.races.scheduler import Actor, Fiber, Scheduler
 from kvraft_client.testing.races.source import Line, current_line, started_at
 
-Result = TypeVar("Result")
-Arguments = TypeVarTuple("Arguments")
 AWAITED_THREAD = (
     "an async function waits for a thread that the race finder does not control: use "
     "asyncio.to_thread() or loop.run_in_executor() instead"
@@ -91,7 +89,7 @@ class Loop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._scheduler.now
 
-    def call_soon(
+    def call_soon[*Arguments](
         self,
         callback: Callable[[*Arguments], object],
         *args: *Arguments,
@@ -100,7 +98,7 @@ class Loop(asyncio.SelectorEventLoop):
         self._idle.has_work = True
         return super().call_soon(callback, *args, context=context)
 
-    def call_soon_threadsafe(
+    def call_soon_threadsafe[*Arguments](
         self,
         callback: Callable[[*Arguments], object],
         *args: *Arguments,
@@ -110,7 +108,7 @@ class Loop(asyncio.SelectorEventLoop):
             self._scheduler.refuse(AWAITED_THREAD)
         return self.call_soon(callback, *args, context=context)
 
-    def call_at(
+    def call_at[*Arguments](
         self,
         when: float,
         callback: Callable[[*Arguments], object],
@@ -138,7 +136,7 @@ class Loop(asyncio.SelectorEventLoop):
             actor.timers[timer] = when
         return timer
 
-    def create_task(self, coro: Any, **options: Any) -> "asyncio.Task[Any]":
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         if options.get("context") is None:
             options["context"] = context = copy_context()
             context.run(started_at.set, current_line())
@@ -150,9 +148,9 @@ class Loop(asyncio.SelectorEventLoop):
             task.add_done_callback(self._running_tasks.discard)
         return task
 
-    def run_in_executor(
+    def run_in_executor[Result, *Arguments](
         self, executor: Any, func: Callable[[*Arguments], Result], *args: *Arguments
-    ) -> "asyncio.Future[Result]":
+    ) -> asyncio.Future[Result]:
         """Run a function on a new fiber, so that `asyncio.to_thread` is explored too."""
         del executor
         future: Future[Result] = Future()
@@ -167,7 +165,7 @@ class Loop(asyncio.SelectorEventLoop):
         Fiber(self._scheduler.actor() or self._actor, run, copy_context())
         return wrap_future(future, loop=self)
 
-    def finish(self, actor: Actor, awaitable: Awaitable[Result]) -> Result:
+    def finish[Result](self, actor: Actor, awaitable: Awaitable[Result]) -> Result:
         """Run a coroutine on the loop, while the actor's fiber waits for its result."""
         __tracebackhide__ = True
         if asyncio.iscoroutine(awaitable):  # An eager task factory would run it on this thread.

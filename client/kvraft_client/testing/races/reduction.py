@@ -74,7 +74,7 @@ class _Node:
 class _Guided(Order):
     """Follows the nodes, and extends them by turns that are not in the sleep set."""
 
-    def __init__(self, search: "_Search") -> None:
+    def __init__(self, search: _Search) -> None:
         super().__init__([each.choice for each in search.nodes])
         self._search, self._counts = search, Counter[str]()
         self.steps: Steps | None = None

@@ -31,7 +31,7 @@ EPOCH_NS = 1_800_000_000 * 10**9
 class Fiber:
     """A thread that runs only from the time that the scheduler resumes it until its next wait."""
 
-    def __init__(self, actor: "Actor", run: Callable[[], object], context: Context) -> None:
+    def __init__(self, actor: Actor, run: Callable[[], object], context: Context) -> None:
         self.actor, self._scheduler = actor, actor.scheduler
         self.is_ready: Callable[[], bool] = lambda: True
         self.wake_at = inf
@@ -112,7 +112,7 @@ class Scheduler:
             self.hand_over()
             fiber.resumed.get()
 
-    def actor(self) -> "Actor | None":
+    def actor(self) -> Actor | None:
         """Return the actor of the running code, or None on a thread that is not of this run."""
         fiber, actor = self._running, runtime.simulation.get()
         if fiber is None or fiber.thread is not threading.current_thread():

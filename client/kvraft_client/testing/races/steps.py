@@ -79,7 +79,7 @@ class Gate:
 class Racer(Actor):
     """One of the functions that were passed to `Race.run`."""
 
-    def __init__(self, steps: "Steps", name: str, main: Callable[["Racer"], None]) -> None:
+    def __init__(self, steps: Steps, name: str, main: Callable[[Racer], None]) -> None:
         super().__init__(steps.scheduler, name, seed=steps.order.seed())
         self._steps, self.main, self.context = steps, main, copy_context()
         self.has_started = self.has_ended = False

@@ -49,7 +49,7 @@ class Call:
         """Return whether the client can read a response or an error."""
         return bool(self.inbox) and not (self.is_held or self.is_gated or self.is_orphaned)
 
-    def copy(self) -> "Call":
+    def copy(self) -> Call:
         """Return the same request as a call whose responses nobody reads."""
         copy = Call(self.actor, self.method, self.request, self.metadata)
         copy.line = self.line

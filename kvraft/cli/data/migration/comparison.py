@@ -67,7 +67,7 @@ class Step(NamedTuple):
         """The step's bytes in a transaction, which holds the key twice: to compare and write."""
         return 2 * len(self.key) + (0 if self.source is None else self.source.size)
 
-    def without_values(self) -> "Step":
+    def without_values(self) -> Step:
         key, source, target, kind, action, turn = self
         source, target = (each and each.without_value() for each in (source, target))
         return Step(key, source, target, kind, action, turn)

@@ -6,7 +6,7 @@ Every call that a migration makes is safe to repeat, so the client retries any c
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 import grpc
 from google.protobuf.message import Message
@@ -61,9 +61,6 @@ _ADVICE = {
 }
 
 _Metadata = Sequence[tuple[str, str]]
-_Response = TypeVar("_Response", bound=Message)
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
 
 class CopyFailed(Exception):  # noqa: N818 - named like the client's errors
@@ -209,12 +206,12 @@ class Connection:
 
         return self._retried(send)
 
-    def _unary(
-        self, name: str, request: Message, kind: type[_Response], added: _Metadata = ()
-    ) -> _Response:
-        def send(channel: grpc.Channel, limit_s: float, metadata: _Metadata) -> _Response:
+    def _unary[Response: Message](
+        self, name: str, request: Message, kind: type[Response], added: _Metadata = ()
+    ) -> Response:
+        def send(channel: grpc.Channel, limit_s: float, metadata: _Metadata) -> Response:
             method = _method(channel, name, kind)
-            response: _Response = method(request, limit_s, (*metadata, *added))
+            response: Response = method(request, limit_s, (*metadata, *added))
             return response
 
         response = self._retried(send)
@@ -227,7 +224,7 @@ class Connection:
         self.cluster_id = cluster_id
         return response
 
-    def _retried(self, send: Callable[[grpc.Channel, float, _Metadata], _Result]) -> _Result:
+    def _retried[Result](self, send: Callable[[grpc.Channel, float, _Metadata], Result]) -> Result:
         """Send a call to one endpoint after another, until it succeeds or its time is over."""
         access = self._access
         # A store that has never answered is probably misaddressed, so give up early.
@@ -282,7 +279,9 @@ class Connection:
         return self._token != refused
 
 
-def concurrently(call: Callable[[_Item], _Result], items: Iterable[_Item]) -> list[_Result]:
+def concurrently[Item, Result](
+    call: Callable[[Item], Result], items: Iterable[Item]
+) -> list[Result]:
     """Make a call for each item, several at a time, and return the results in order."""
     with ThreadPoolExecutor(CONCURRENT_CALLS) as threads:
         return list(threads.map(call, items))

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class ImportedAccounts:
-    def __init__(self, kv: "Client", comparison: Comparison, *, has_logins: bool) -> None:
+    def __init__(self, kv: Client, comparison: Comparison, *, has_logins: bool) -> None:
         """Read the accounts of both stores, if etcd requires logins."""
         self._plan: AccountPlan | None = None
         self._problems: list[str] = []

@@ -18,7 +18,7 @@ _TYPES = {"read": Permission.READ, "write": Permission.WRITE}
 
 
 class Inventory:
-    def __init__(self, kv: "Client", guarded: Sequence[bytes]) -> None:
+    def __init__(self, kv: Client, guarded: Sequence[bytes]) -> None:
         self.accounts: set[Fact] = set()
         self.with_password: list[str] = []
         self.problems: list[str] = []
@@ -43,7 +43,7 @@ class Inventory:
         self._lose("disabled_users", (each.name for each in users if not each.enabled))
         self._add_accounts(roles, [each for each in users if each.enabled])
 
-    def _add_accounts(self, roles: "list[Role]", users: "list[User]") -> None:
+    def _add_accounts(self, roles: list[Role], users: list[User]) -> None:
         granted = {role for user in users for role in user.roles}
         stored, names = {role.name for role in roles}, {}
         for role in roles:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from kvraft.cli.data.batches import batches
 from kvraft.cli.data.migration.connection import COMPACTED, Connection, CopyFailed, Rejected
@@ -19,7 +19,6 @@ LISTING_KEYS = 5_000
 FETCHED_KEYS = 128
 """Maximum single keys that one transaction reads, which is etcd's limit."""
 
-_Response = TypeVar("_Response")
 Read = Callable[[kv_pb2.RangeRequest], kv_pb2.RangeResponse]
 
 
@@ -33,7 +32,7 @@ class Entry(NamedTuple):
     size: int
     """The length of the value, also in an entry from `without_value`."""
 
-    def without_value(self) -> "Entry":
+    def without_value(self) -> Entry:
         return Entry(self.key, b"", *self[2:])
 
 
@@ -199,7 +198,7 @@ class Source:
 
         return self._at_revision(read)
 
-    def _at_revision(self, read: Callable[[int], _Response]) -> _Response:
+    def _at_revision[Response](self, read: Callable[[int], Response]) -> Response:
         """Call `read`. After a compaction, use a later revision if it has the same keys."""
         while True:
             try:

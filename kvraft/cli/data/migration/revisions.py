@@ -35,7 +35,7 @@ class Separation(NamedTuple):
     """Whether a watch that resumes from one of etcd's revisions gets an error."""
 
 
-def separate(kv: "Client", comparison: Comparison, plan: Plan) -> Separation:
+def separate(kv: Client, comparison: Comparison, plan: Plan) -> Separation:
     """Raise kvraft's revision, and compact its history if that cannot disturb other programs.
 
     The new revision exceeds etcd's by `REVISION_LEAP`. That margin covers the revisions that etcd

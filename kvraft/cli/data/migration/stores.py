@@ -35,7 +35,7 @@ def connected(
 
 
 def begin(
-    kv: "Client",
+    kv: Client,
     source: Connection,
     target: Connection,
     options: EtcdOptions,
@@ -59,7 +59,7 @@ def begin(
     return comparison
 
 
-def _leases_of(kv: "Client", options: EtcdOptions) -> "list[LeaseSummary]":
+def _leases_of(kv: Client, options: EtcdOptions) -> list[LeaseSummary]:
     """Return kvraft's leases. Raise CopyFailed if `kv` reaches etcd instead."""
     try:
         return list(kv.leases.list())

@@ -37,7 +37,7 @@ class Shared(NamedTuple):
 
     router: Router
     flusher: Flusher
-    connections: set["Connection"]
+    connections: set[Connection]
     buffer: memoryview
     log: ThrottledLog
     http: Connect | None

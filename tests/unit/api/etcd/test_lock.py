@@ -27,7 +27,7 @@ class Queue:
         self.elections = election_pb2_grpc.ElectionStub(etcd.channel)
 
     @classmethod
-    async def of(cls, etcd) -> "Queue":
+    async def of(cls, etcd) -> Queue:
         for lease_id in range(10, 14):
             await apply(etcd, EtcdLeaseGrant(600_000, lease_id))
         return cls(etcd)

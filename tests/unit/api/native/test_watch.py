@@ -32,7 +32,7 @@ class Watching:
         self.responses: list[watch_pb2.WatchResponse] = []
 
     @classmethod
-    async def begin(cls, wire: Wire, **fields) -> "Watching":
+    async def begin(cls, wire: Wire, **fields) -> Watching:
         """Open one, and wait until it says from when."""
         watching = cls(wire, **fields)
         await watching.more()

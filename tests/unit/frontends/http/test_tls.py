@@ -56,7 +56,7 @@ async def alive(address, context):
 async def is_let_in(address, context):
     try:
         return (await alive(address, context))[0]
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return False
 
 
