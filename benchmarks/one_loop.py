@@ -12,7 +12,7 @@ def run[Result](coroutine: Coroutine[Any, Any, Result]) -> Result:
 
 
 def close() -> None:
-    """Close the event loop. This cannot wait for interpreter exit, when Python 3.12 refuses to
+    """Close the event loop. This cannot wait for interpreter exit, when Python refuses to
     start threads.
     """
     _runner().close()

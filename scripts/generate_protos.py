@@ -1,4 +1,4 @@
-"""Generate `kvraft/v1` and `kvraft/etcd` from `protos/`, with the oldest supported grpcio-tools.
+"""Generate `kvraft/v1` and `kvraft/etcd` from `protos/`, with the pinned grpcio-tools.
 
 Code of an older generator runs on every newer runtime; newer code refuses an older runtime when it
 is imported. So exactly one version may generate, and the result is checked in.
@@ -31,7 +31,7 @@ def require_tools() -> None:
     if found != TOOLS_VERSION:
         raise SystemExit(
             f"generate_protos: needs grpcio-tools=={TOOLS_VERSION}, found {found}; "
-            f"with Python 3.13 or older, run: pip install grpcio-tools=={TOOLS_VERSION}"
+            f"run: pip install grpcio-tools=={TOOLS_VERSION}"
         )
 
 

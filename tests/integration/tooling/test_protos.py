@@ -1,4 +1,4 @@
-"""The protos and what is generated from them: no drift, clean, importable with every runtime."""
+"""The protos and what is generated from them: no drift, clean and importable."""
 
 import importlib
 import os
@@ -19,9 +19,6 @@ MODULES = [
     for path in sorted(ROOT.glob("protos/kvraft/*/*.proto"))
     for suffix in ("_pb2", "_pb2_grpc")
 ]
-needs_generator = pytest.mark.skipif(
-    sys.version_info >= (3, 14), reason="the pinned grpcio-tools has no wheel for this Python"
-)
 
 
 def check(protos: Path) -> subprocess.CompletedProcess[str]:
@@ -29,7 +26,6 @@ def check(protos: Path) -> subprocess.CompletedProcess[str]:
     return captured(command)
 
 
-@needs_generator
 def test_the_generated_code_is_what_the_protos_say() -> None:
     done = check(ROOT / "protos")
     assert done.returncode == 0, done.stderr
@@ -47,7 +43,6 @@ def protos(tmp_path: Path) -> Path:
     return Path(shutil.copytree(ROOT / "protos", tmp_path / "protos"))
 
 
-@needs_generator
 def test_drift_is_found_in_each_of_its_forms(protos: Path) -> None:
     files = protos / "kvraft" / "v1"
     kv = files / "kv_messages.proto"
@@ -103,6 +98,6 @@ assert error_pb2.ErrorInfo.FromString(info.SerializeToString()).metadata["outcom
 
 
 def test_the_generated_code_runs_without_a_warning() -> None:
-    """scripts/versions.sh also runs this test with the other versions of protobuf."""
+    """scripts/versions.sh also runs this test with the newest protobuf."""
     done = run_python("-W", "error", "-c", ROUND_TRIP)
     assert (done.returncode, done.stderr) == (0, "")

@@ -1,6 +1,7 @@
 """The scripts behind `make up`, with an interpreter and a `kvraft` that only pretend."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -112,10 +113,10 @@ def test_a_folder_with_a_space_is_no_trouble(checkout: Path) -> None:
 def test_another_python_is_not_taken_than_the_one_that_was_named(checkout: Path) -> None:
     found = bootstrap(checkout, "/nowhere/python")
     assert found.returncode == 1
-    assert "3.11 or newer is needed, but was not found at /nowhere/python" in found.stderr
+    assert "3.15 or newer is needed, but was not found at /nowhere/python" in found.stderr
 
 
-@pytest.mark.parametrize("name", ["python3.11", "python3.15", "python3.42", "python"])
+@pytest.mark.parametrize("name", ["python3.15", "python3.42", "python"])
 def test_a_new_python_is_found_beside_an_old_default(checkout: Path, name: str) -> None:
     folder = checkout.parent / "some programs"
     folder.mkdir()
@@ -123,7 +124,7 @@ def test_a_new_python_is_found_beside_an_old_default(checkout: Path, name: str) 
         (folder / tool).symlink_to(str(shutil.which(tool)))
     new = PRETENDER.replace("--version*)", "-c*) echo fits ;;\n--version*)")
     old, other = "#!/bin/sh\nexit 1\n", "#!/bin/sh\necho best\n"
-    programs = {"python3": old, "python3.10": old, "python3.15-config": other, name: new}
+    programs = {"python3": old, "python3.14": old, "python3.15-config": other, name: new}
     for program, text in programs.items():
         (folder / program).write_text(text)
         (folder / program).chmod(0o755)
@@ -131,15 +132,25 @@ def test_a_new_python_is_found_beside_an_old_default(checkout: Path, name: str) 
     assert "creating .venv with Python 3.99" in found.stdout, found.stderr
 
 
-@pytest.mark.parametrize("has_environment", [False, True])
-def test_an_old_python_is_named_as_the_cause(checkout: Path, has_environment: bool) -> None:
-    python = checkout.parent / "python"
-    if has_environment:
-        subprocess.run([python, "-m", "venv"], cwd=checkout, check=True)
-        python = checkout / ".venv/bin/python"
-    python.write_text('#!/bin/sh\n[ "$1" != -P ] || exit 2\necho Python 3.10\n')
+OLD_PYTHON = '#!/bin/sh\n[ "$1" != -P ] || exit 1\necho Python 3.11\n'
+
+
+@pytest.mark.parametrize("has_new_python", [False, True])
+def test_an_environment_of_an_old_python_is_replaced(checkout: Path, has_new_python: bool) -> None:
+    bootstrap(checkout)
+    (checkout / ".venv/bin/python").write_text(OLD_PYTHON)
+    (checkout / "pyproject.toml").write_text("# the next release")
+    (checkout / ".kvraft").mkdir()
+    if not has_new_python:
+        (checkout.parent / "python").write_text(OLD_PYTHON)
+
     found = bootstrap(checkout)
-    assert (found.returncode, "3.11 or newer is needed" in found.stderr) == (1, True)
+
+    assert (found.returncode, "install 3.15" in found.stderr) == (not has_new_python,) * 2
+    assert (checkout / ".venv/bin/python").read_text() == (
+        PRETENDER if has_new_python else OLD_PYTHON
+    )
+    assert (checkout / ".kvraft").exists()
 
 
 @pytest.mark.tier("release")
@@ -165,68 +176,32 @@ def test_the_walkthrough_writes_to_the_cluster_of_this_checkout(checkout: Path) 
     assert set((checkout / "asked").read_text().split()) == {"h:1,h:2"}
 
 
-DEPENDENCIES = """
-  "Programming Language :: Python :: 3.12",
-  "Programming Language :: Python :: 3.13",
-  "Programming Language :: Python :: 3.14",
-dependencies = ["one>=1.2,<3"]
-test = ["two>=4.5.6,<5", "three==7"]
-"""
-OTHER_PYTHON = """#!/bin/sh
-case "$1 $2" in
---version*) echo Python 3.99 ;;
--c*) echo "$0" ;;
-"-m venv") for last; do :; done; mkdir -p "$last/bin"; cp "$0" "$last/bin/python" ;;
-"-m pip") cp "$0" "$(dirname "$0")/uv" ;;
--m* | "-q pip") echo "$0 $*" >>asked ;;
+@pytest.mark.parametrize("failing", ["nothing", "tests/unit/client/", "chaos/test_partition.py"])
+def test_the_newest_libraries_are_tested_without_the_pins(checkout: Path, failing: str) -> None:
+    python = checkout / ".venv/bin/python"
+    python.parent.mkdir(parents=True)
+    python.write_text(f"""#!/bin/sh
+echo "$*" >>asked
+case "$*" in
+"-m venv"*) mkdir -p "$4/bin" && cp "$0" "$4/bin/python" ;;
+*freeze*) printf '%s\\n' Pinned_One==1 newer==2 ;;
+*{failing}*) exit 1 ;;
 esac
-case "$0 $2" in *newest*pytest) exit "$STATUS" ;; esac
-"""
-MICROMAMBA = """#!/bin/sh
-mkdir -p "$5/bin" && cp "$(command -v python3.12)" "$5/bin/python"
-"""
+""")
+    python.chmod(0o755)
+    (checkout / "constraints.txt").write_text("pinned-one==1\nnewer==1\n")
+
+    done = captured(["sh", "scripts/versions.sh"], cwd=checkout)
+
+    asked = (checkout / "asked").read_text()
+    assert (done.returncode, asked.count("-m pytest")) == (failing != "nothing", 2)
+    assert "constraints.txt" not in asked
+    assert [line for line in done.stdout.splitlines() if line[0] != "="] == ["newer==2"]
 
 
-def run_versions(checkout: Path, programs: dict[str, str], status: int = 0):
-    """Run the script with only these programs, a compiler and the usual tools on PATH."""
-    folder = checkout.parent / "bin"
-    folder.mkdir()
-    for name in ("dirname", "grep", "sed", "paste", "mkdir", "cp"):
-        (folder / name).symlink_to(str(shutil.which(name)))
-    for name, text in {"cc": "", **programs}.items():
-        (folder / name).write_text(text)
-        (folder / name).chmod(0o755)
-    (checkout / "pyproject.toml").write_text(DEPENDENCIES)
-    command = [str(shutil.which("sh")), "scripts/versions.sh"]
-    return captured(command, cwd=checkout, env={"PATH": str(folder), "STATUS": str(status)})
-
-
-def test_a_missing_python_is_named_before_any_test_runs(checkout: Path) -> None:
-    done = run_versions(checkout, dict.fromkeys(["python3.12", "python3.14"], OTHER_PYTHON))
-
-    assert (done.returncode, "python3.13" in done.stderr) == (1, True)
-    assert not (checkout / "asked").exists()
-
-
-@pytest.mark.parametrize(
-    ("name", "status"), [("python3.14", 0), ("micromamba", 0), ("python3.14", 1)]
-)
-def test_the_oldest_and_the_newest_versions_are_tested(
-    checkout: Path, name: str, status: int
-) -> None:
-    programs = dict.fromkeys(["python3.12", "python3.13"], OTHER_PYTHON)
-    programs[name] = MICROMAMBA if name == "micromamba" else OTHER_PYTHON
-    assert run_versions(checkout, programs, status).returncode == status
-
-    asked = [line.split() for line in (checkout / "asked").read_text().splitlines()]
-    tested = [Path(words[0]).parts[-3] for words in asked if words[2] == "pytest"]
-    assert tested == ["python3.14-newest", "python3.13-newest", *["python3.12-oldest"] * 4]
-    oldest_runs = " ".join(" ".join(it) for it in asked if "-oldest/" in it[0])
-    assert ("chaos/test_partition.py" in oldest_runs, "test_plugin.py" in oldest_runs) == (
-        True,
-        True,
+def test_the_check_of_the_newest_libraries_names_existing_tests() -> None:
+    names = re.findall(
+        r"^(?:tests|chaos)/[^:\n]+", (SCRIPTS / "versions.sh").read_text(), re.MULTILINE
     )
-    bound = [Path(it[it.index("--python") + 1]).parts[-3] for it in asked if "-c" in it]
-    assert set(bound) == {"python3.12-oldest"}
-    oldest = checkout / "build" / "versions" / "oldest.txt"
-    assert oldest.read_text().split() == ["one==1.2", "two==4.5.6"]
+    assert names
+    assert [name for name in names if not (ROOT / name).exists()] == []
