@@ -9,7 +9,7 @@ from typing import Any
 import griffe
 
 from scripts.reference.markdown import code, fenced, line, prose, table
-from scripts.reference.python_types import Types, default_text, is_backend_class, is_type_variable
+from scripts.reference.python_types import Types, default_text, is_backend_class
 from scripts.reference.source import definition
 
 WIDTH = 88
@@ -142,8 +142,6 @@ def _section(name: str, member: Any, level: int, types: Types, twin: Any = None)
     yield f"{'#' * level} {name}"
     if member.is_function:
         yield fenced("python", _signature(name.rpartition(".")[2], member, types))
-    elif is_type_variable(member):
-        yield "A type variable."
     elif member.is_attribute and member.value is not None:
         yield fenced("python", f"{name} = {types.text(member.value)}")
     if twin is not None:
@@ -210,6 +208,11 @@ def _signature(name: str, function: Any, types: Types) -> str:
         default = f" = {default_text(each.default)}" if has_default else ""
         shown = each.name.lstrip("_") if stars else each.name  # the prefix marks it as unused
         parts.append(f"{stars}{shown}{annotation}{default}")
+    generics = [
+        f"{'**' if each.kind is griffe.TypeParameterKind.param_spec else ''}{each.name}"
+        for each in function.type_parameters
+    ]
+    name += f"[{', '.join(generics)}]" if generics else ""
     start = f"{'async ' if 'async' in function.labels else ''}{name}("
     has_result = function.returns and function.name != "__init__"
     end = f") -> {types.text(function.returns)}" if has_result else ")"

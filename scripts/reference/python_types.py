@@ -31,8 +31,8 @@ class Types:
             return "".join(map(self.text, expression.iterate(flat=False)))
         if is_backend_class(expression):
             return str(found.bases[0])
-        is_alias = found.is_attribute and not is_type_variable(found)
-        if is_alias and not found.docstring and found.canonical_path not in self._exported:
+        is_plain_alias = found.is_attribute and not found.docstring
+        if is_plain_alias and found.canonical_path not in self._exported:
             return self.text(found.value)
         self.used[found.canonical_path] = found
         return str(found.name)
@@ -57,15 +57,11 @@ def is_backend_class(annotation: Any) -> bool:
     return found is not None and found.canonical_path.startswith(BACKENDS)
 
 
-def is_type_variable(member: Any) -> bool:
-    """Return whether a definition is a `TypeVar` or a `ParamSpec`."""
-    return member.is_attribute and str(member.value).startswith(("TypeVar(", "ParamSpec("))
-
-
 def _own_definition(expression: Any) -> Any:
     """Return the definition of a name from kvraft's code, or None for any other expression."""
     is_name = isinstance(expression, griffe.ExprName | griffe.ExprAttribute)
-    if is_name and expression.canonical_path.startswith("kvraft"):
-        found = definition(expression.canonical_path)
+    path = expression.canonical_path if is_name else ""
+    if path.startswith("kvraft") and not path.endswith("]"):  # a type parameter is `function[T]`
+        found = definition(path)
         return found.final_target if isinstance(found, griffe.Alias) else found
     return None
