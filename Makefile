@@ -56,6 +56,7 @@ lint-imports:
 # starve each other. The tests of FRAMEWORKS start when that process ends.
 FRAMEWORKS := tests/frameworks
 SLOW = $(BIN)/pytest -q --tier slow --junitxml=build/slow/$@.xml
+EXCLUSIVE = $(shell grep -rl --include="test_*.py" mark.exclusive chaos tests | sort)
 slow: ## run the tests that CI adds to `make test`: real processes, other programs, and the chaos suite
 	@scripts/bootstrap.sh dev,frameworks
 	@$(MAKE) $(RUN_ALL) -j1 slow-exclusive slow-parallel
@@ -70,7 +71,7 @@ slow-frameworks:
 slow-tests:
 	@$(SLOW) -m "not exclusive" -n 3 --dist loadfile --no-loadscope-reorder --durations 20 tests --ignore $(FRAMEWORKS)
 slow-exclusive:
-	@$(SLOW) -m exclusive chaos tests
+	@$(SLOW) -m exclusive $(EXCLUSIVE)
 
 frameworks: ## test the integrations against real web servers, PostgreSQL and workers of the last release
 	@scripts/bootstrap.sh dev,frameworks

@@ -147,6 +147,7 @@ def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
 
 
 @pytest.mark.exclusive
+@pytest.mark.tier("release")
 def test_a_closed_cluster_is_tested_with_a_password_and_without_lock_rights(operate, tmp_path):
     operated = operate()
     wait_until_closable(operated.endpoints)
@@ -201,6 +202,7 @@ def test_commands_without_effect_make_the_run_unknown(operate, tmp_path, command
 
 
 @pytest.mark.exclusive
+@pytest.mark.tier("release")
 def test_ctrl_c_heals_everything(operate, tmp_path):
     operated = operate()
     out = tmp_path / "run"

@@ -24,6 +24,7 @@ from kvraft_chaos.run.session import run
 from kvraft_chaos.simulation.scenarios.stored_plan import PlannedCampaign
 from kvraft_chaos.verdict.judge import UNKNOWN_SHARE_MAX, concluded
 from kvraft_chaos.workloads.catalogue import WORKLOADS
+from tests.harness.tiers import sampled
 
 LIMIT_MS = 90_000
 """Only a scenario that never meets `has_enough_evidence` runs this long."""
@@ -110,6 +111,8 @@ SCENARIOS = {
     ),
 }  # fmt: skip
 """By workload, and a word where it has more than one."""
+IN_CI = "register-each", "mix", "bank", "fenced-counter", "register-disks"
+"""`register-each` injects every kind of fault."""
 NOT_SIMULATED = {"clock-jump"}
 
 
@@ -158,7 +161,7 @@ def test_the_scenarios_cover_every_workload():
 
 
 @pytest.mark.exclusive
-@pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.parametrize("scenario", sampled(SCENARIOS, *IN_CI))
 def test_scenario(scenario, proxies, progress, tmp_path):
     steps = SCENARIOS[scenario]
     missing = unsupported(step.fault for step in steps)

@@ -84,6 +84,7 @@ def start_pytest(argument: str) -> Part:
         "--continue-on-collection-errors",
     ]
     plugin = ["-p", "tests.harness.outcomes", f"--outcomes={outcomes_of(name)}"]
+    pytest.append(f"--junitxml={LOGS / name}.xml")
     return Part(name, [*pytest, *plugin, *shlex.split(words)])
 
 

@@ -150,7 +150,6 @@ def plane(programs, store, access, tmp_path):
         yield started
 
 
-@pytest.mark.tier("slow")
 @pytest.mark.parametrize("store", ["open"], indirect=True)
 def test_the_api_server_stores_objects(plane):
     plane.restart("--watch-cache=false")

@@ -3,15 +3,12 @@
 import json
 import subprocess
 
-import pytest
-
 from tests.compat.programs import LIMIT_S, environment
 from tests.harness import tools
 
 LOGIN = {"username": "root", "password": "a-long-password"}
 
 
-@pytest.mark.tier("slow")
 def test_patroni_leads_with_a_new_lease_after_its_lease_has_ended(start_cluster, etcdctl):
     endpoint = start_cluster("kvraft", 1).endpoints
     without_logins, with_logins = tools.OLD_PATRONIS

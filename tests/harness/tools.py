@@ -33,8 +33,6 @@ GRPC_CLIENTS = (
     *("grpcio-oldest", "grpcio-newest", "grpc-go", "grpc-js"),
     *("grpc-java-netty", "grpc-java-okhttp"),
 )
-CI_GRPC_CLIENTS = ("grpcio-oldest", "grpc-js", "grpc-java-okhttp")
-"""The clients that CI tests too. The others take longer to install."""
 REFERENCE_CLIENTS = ("go", "typescript")
 OLD_ETCD_CLIENTS = ("3.4", "3.5.0")
 OLD_PATRONIS = ("3.0.2", "4.1.1")
@@ -258,9 +256,8 @@ def main() -> int:
     """Install the tools of CI, and return 1 if any cannot be installed."""
     status = 0
     for install, *arguments in (
-        *zip((etcd, etcdctl, kubernetes, current_nginx)),
-        *((old_patroni, release) for release in OLD_PATRONIS),
-        *((grpc_client, name) for name in CI_GRPC_CLIENTS),
+        *zip((etcd, etcdctl, current_nginx)),
+        (grpc_client, "grpc-js"),
         *((reference_client, language) for language in REFERENCE_CLIENTS),
     ):
         began = time.monotonic()

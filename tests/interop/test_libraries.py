@@ -14,8 +14,7 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.v1.kv_pb2 import CompareAndSetRequest, Expect, GetRequest, PutRequest
 from kvraft.v1.lease_pb2 import GrantRequest, KeepAliveRequest
 from kvraft.v1.watch_pb2 import WatchRequest
-from tests.harness.tiers import cases_in
-from tests.harness.tools import CI_GRPC_CLIENTS, GRPC_CLIENTS
+from tests.harness.tools import GRPC_CLIENTS
 from tests.harness.waiting import until
 from tests.interop.servers import CLUSTER, NODES, PROXIES, connections, restart
 
@@ -30,7 +29,6 @@ ROUTES = [
     *((client, node) for client in GRPC_CLIENTS for node in NODES),
     *(("grpcio-newest", proxy) for proxy in PROXIES),  # the node sees only nginx's own HTTP/2
 ]
-CI_ROUTES = [(client, "tls") for client in CI_GRPC_CLIENTS]
 
 
 @pytest.fixture(params=ROUTES, ids="+".join)
@@ -79,11 +77,6 @@ def cancel(stream):
     return status
 
 
-@pytest.mark.parametrize(
-    "route",
-    [*cases_in("slow", CI_ROUTES), *(route for route in ROUTES if route not in CI_ROUTES)],
-    ids="+".join,
-)
 def test_put_get_and_compare_and_set(call, key):
     assert not call(GET, GetRequest(key=key)).result().HasField("entry")
     call(PUT, PutRequest(key=key, value=b"free")).result()

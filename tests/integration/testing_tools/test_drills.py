@@ -84,6 +84,7 @@ def test_a_drill_as_a_command(begin, tmp_path):
     assert left_behind(tmp_path) == []
 
 
+@pytest.mark.tier("release")
 def test_a_signal_stops_a_drill_and_leaves_no_processes(begin, tmp_path):
     process = begin("paused-worker", "--no-input")
     while "pauses worker 1" not in process.stdout.readline():
@@ -156,6 +157,7 @@ def test_a_drill_fails_if_the_store_makes_the_naive_mistake(broken, environment,
     assert not report.passed
 
 
+@pytest.mark.tier("release")
 def test_a_drill_fails_if_its_fence_is_switched_off(environment, monkeypatch):
     late_write = paused_worker.late_write
 
@@ -178,6 +180,7 @@ CAUTIOUS = {
 
 
 @pytest.mark.parametrize("cautious", CAUTIOUS)
+@pytest.mark.tier("release")
 def test_a_drill_fails_if_the_naive_program_succeeds(cautious, environment, monkeypatch):
     module, replaced = CAUTIOUS[cautious]
     for naive, store in replaced.items():

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from tests.harness.commands import captured
+from tests.harness.commands import captured, run_python
 from tests.harness.paths import ROOT
 
 RECORDER = """#!/bin/sh
@@ -87,3 +87,14 @@ def test_ci_refuses_an_unknown_step_before_it_runs_anything(run, name):
     done, calls = run(".ci/run", "test", name)
     assert (done.returncode, calls) == (2, [])
     assert " ".join(STEPS) in done.stderr
+
+
+def test_the_ten_costliest_files_are_summed_over_all_reports(tmp_path):
+    for name in ("one", "two"):
+        cases = (f'<testcase classname="tests.test_{it}" time="{it}"/>' for it in range(12))
+        (tmp_path / f"{name}.xml").write_text(f"<testsuite>{''.join(cases)}</testsuite>")
+
+    done = run_python(str(ROOT / "scripts/costliest_files.py"), str(tmp_path), "missing")
+
+    rows = [line.split() for line in done.stdout.splitlines()[1:]]
+    assert rows == [[str(2 * it), "s", f"tests/test_{it}.py"] for it in range(11, 1, -1)]
