@@ -10,7 +10,7 @@ from pathlib import Path
 
 from benchmarks.catalog import ALIASES, GROUPS, NAMES, PARTS, PUBLISHED, TESTS, WORK
 from benchmarks.work.operations import OPERATIONS
-from tests.harness.releases import RELEASES
+from tests.harness.releases import NEED_OLD_PYTHON, RELEASES
 
 ETCD, NONE = "etcd", "none"
 PUBLISHED_ROUNDS = 3
@@ -26,7 +26,8 @@ def parse(arguments: list[str] | None) -> Namespace:
     )
     add, repeated = parser.add_argument, {"action": "append", "default": []}
     add("parts", nargs="*", metavar="PART", help="a part or a group (speed)")
-    add("--beside", choices=[ETCD, *RELEASES, NONE], help="compare with this (etcd)", **repeated)
+    releases = [each for each in RELEASES if each not in NEED_OLD_PYTHON]
+    add("--beside", choices=[ETCD, *releases, NONE], help="compare with this (etcd)", **repeated)
     add("--case", metavar="TEXT", help="run the cases whose names contain TEXT", **repeated)
     add("--size", type=size, metavar="NAME=N", help="change a size", **repeated)
     add("--rounds", type=count, metavar="N", help="number of rounds")

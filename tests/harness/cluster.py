@@ -1,6 +1,6 @@
 """A cluster of real processes for tests and benchmarks: this code, a release, or etcd.
 
-    with Cluster(tmp_path, release="0.4") as cluster:
+    with Cluster(tmp_path, release="1.0") as cluster:
         cluster.start()
         leader = cluster.leader()
         leader.kill()
@@ -31,7 +31,7 @@ from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS, NodeClient, NodeError
 from kvraft_chaos.machine import ProcessReaper, free_ports
 from kvraft_client import Client, NodeStatus
 from tests.harness.forking import ForkedNode
-from tests.harness.releases import environment_of
+from tests.harness.releases import environment_of, python_of
 from tests.harness.waiting import LIMIT_S, until
 
 PROBE_S = 2.0
@@ -93,11 +93,18 @@ class Node:
         """Start with only these options, for a node that has its settings elsewhere."""
         assert not self.is_running, f"{self.name} is already running"
         command = [*self.command, *options]
-        inherited = os.environ if self.release is None else environment_of(self.release)
+        inherited: Mapping[str, str] = os.environ
+        if self.release is not None:
+            inherited = environment_of(self.release, old=self._cluster.old_python)
+            python = str(python_of(self.release, old=self._cluster.old_python))
+            command = [python if word == sys.executable else word for word in command]
         env = {name: inherited[name] for name in inherited if not FOREIGN_VARIABLES.fullmatch(name)}
         env |= self.environment
         with self.log_file.open("ab") as log:
-            if self._cluster.fork and tuple(self.command) == KVRAFT:
+            if (
+                self._cluster.fork
+                and tuple(command[: len(KVRAFT)]) == tuple(self.command) == KVRAFT
+            ):
                 self._process = ForkedNode(command, env, log)
             else:
                 # Linux shares the processors between sessions, so each node gets its own.
@@ -292,6 +299,7 @@ class Cluster:
         size: int = 3,
         *,
         release: str | None = None,
+        old_python: bool = False,
         etcd: Path | None = None,
         options: Sequence[str] = (),
         environment: Mapping[str, str] | None = None,
@@ -309,6 +317,7 @@ class Cluster:
                 deleted at the end, except for the logs of a failure.
             size: The number of initial members.
             release: The release that the nodes run instead of this code.
+            old_python: Whether nodes of a release run on Python 3.11, even if they need not.
             etcd: The etcd program that the nodes run instead of kvraft.
             options: More options for every node.
             environment: More environment variables for every node.
@@ -322,7 +331,7 @@ class Cluster:
         """
         self._is_temporary = folder is None
         self.folder = folder or Path(tempfile.mkdtemp(prefix="kvraft-cluster-"))
-        self.release, self.is_etcd = release, etcd is not None
+        self.release, self.old_python, self.is_etcd = release, old_python, etcd is not None
         self.command = (str(etcd),) if etcd else command
         self.options, self.environment = options, environment or {}
         self.has_http, self.has_metrics, self.tls = http, bool(metrics or etcd or tls), tls

@@ -112,10 +112,7 @@ def _origin(python_path: str) -> socket.socket:
 
 def _fork_on_request() -> None:
     signal.signal(signal.SIGHUP, signal.SIG_DFL)  # inherited; each request has its own setting
-    try:
-        import_module("kvraft.node.server")
-    except ModuleNotFoundError:
-        import_module("kvraft.server")  # before 0.4
+    import_module("kvraft.node.server")
     gc.freeze()
     with socket.socket(fileno=os.dup(0)) as requests, Path(os.devnull).open() as nothing:
         os.dup2(nothing.fileno(), 0)

@@ -159,6 +159,18 @@ def current_nginx() -> Path:
     return _conda_forge("nginx", "nginx>=1.30").with_name("sbin") / "nginx"
 
 
+def old_python() -> Path:
+    """Return the oldest Python of the releases before 2.0."""
+    return _conda_forge("python-3.11", "python=3.11") / "python"
+
+
+def python_packages(python: Path, pins: tuple[str, ...]) -> Path:
+    """Return a directory with these packages, for the PYTHONPATH of this interpreter."""
+    found = str(python.resolve())
+    name = f"packages-{sha256(repr((found, pins)).encode()).hexdigest()[:12]}"
+    return _installed(name, (found, *PIP, "--no-compile", "--target=.", *pins))
+
+
 def patroni() -> Path:
     """Return the directory with Patroni, and with a Python that has etcd's client libraries.
 

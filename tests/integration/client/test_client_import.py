@@ -10,7 +10,7 @@ import pytest
 from kvraft.installation import extra_advice
 from tests.harness.commands import run_python
 from tests.harness.paths import ROOT
-from tests.harness.releases import environment_of, folder_of
+from tests.harness.releases import LAST_RELEASE, environment_of, folder_of
 
 WARNED = """
 import warnings, kvraft_client.operations
@@ -52,11 +52,11 @@ def test_values_and_errors_need_no_grpc():
     assert run(program).startswith("False <function put")
 
 
-def test_the_package_loads_no_more_modules_than_its_release():
+def test_the_package_loads_no_more_modules_than_the_last_release():
     program = "import sys, kvraft_client; print(len(sys.modules), kvraft_client.__file__)"
-    now, released = run(program), run(program, environment_of("0.2"))
+    now, released = run(program), run(program, environment_of(LAST_RELEASE))
 
-    assert str(folder_of("0.2")) in released
+    assert str(folder_of(LAST_RELEASE)) in released
     assert int(now.split()[0]) <= int(released.split()[0])
 
 

@@ -18,7 +18,7 @@ from kvraft.v1 import kv_pb2
 from kvraft_client import AsyncClient
 from kvraft_client._backends.aio import Connection
 from kvraft_client._backends.aio_pipeline import PipelineStream
-from tests.harness.releases import environment_of
+from tests.harness.releases import LAST_RELEASE, environment_of
 from tests.support.nodes.grpc_wire import Wire, failing
 from tests.support.nodes.named_node import NamedNodes
 from tests.support.nodes.pipeline_stream import Pipe, put
@@ -154,7 +154,7 @@ class TestTheDefaultServer:
         done = await asyncio.to_thread(
             subprocess.run,
             [sys.executable, "-c", RELEASED_CLIENT, wire.server.address, cluster],
-            env=environment_of("0.3"),
+            env=environment_of(LAST_RELEASE),
             cwd=tmp_path,
             capture_output=True,
             text=True,

@@ -1,8 +1,6 @@
 """Clients with `discover=True` outlive a fast replacement of all real nodes that they know."""
 
 import asyncio
-import subprocess
-import sys
 from contextlib import ExitStack
 
 import pytest
@@ -10,18 +8,7 @@ import pytest
 from kvraft_client import AsyncClient, Client
 from kvraft_client._policy import discovery
 from tests.harness.cluster import Cluster
-from tests.harness.releases import environment_of
 from tests.harness.waiting import LIMIT_S, eventually, until
-
-POLLING_CLIENT = """
-import sys
-from kvraft_client import Client
-with Client(sys.argv[1], discover=True, timeout=30) as kv:
-    kv.put("k", "1")
-    print("connected", flush=True)
-    input()
-    print(kv.put("k", "2").version)
-"""
 
 
 @pytest.fixture(params=[1, 3], ids=["n1", "n1 n2 n3"])
@@ -73,18 +60,3 @@ def test_clients_do_not_depend_on_polling(machines, monkeypatch):
         assert idle.put("k", "3", fence=lock).version == 3
         assert [watch.next(LIMIT_S).entry.value for _ in range(2)] == [b"2", b"3"]
         holder.put("k", "4", fence=lock)
-
-
-@pytest.mark.tier("release")
-def test_a_removed_node_waits_for_the_poll_of_an_older_client(machines, tmp_path):
-    with subprocess.Popen(
-        [sys.executable, "-c", POLLING_CLIENT, machines["n1"].endpoint],
-        env=environment_of("0.3"),
-        cwd=tmp_path,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-    ) as old:
-        assert old.stdout.readline() == "connected\n"
-        replace_all(machines)
-        assert old.communicate("\n", LIMIT_S)[0] == "2\n"

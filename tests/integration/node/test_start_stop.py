@@ -24,7 +24,7 @@ from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 from tests.harness.cluster import Cluster, Node
 from tests.harness.commands import run_python
-from tests.harness.releases import environment_of
+from tests.harness.releases import LAST_RELEASE, environment_of
 from tests.harness.waiting import own_time
 from tests.support.namespaces import unshared
 from tests.support.processes.command_line import kvraft
@@ -401,7 +401,7 @@ def test_start_names_the_nodes_of_another_release_and_ignores_local_modules(tmp_
         return done.stderr
 
     try:
-        cluster(*start, env=environment_of("0.6"))
+        cluster(*start, env=environment_of(LAST_RELEASE))
         assert "another release" in cluster(*start)
         cluster("stop")
         assert "another release" not in cluster(*start) + cluster(*start)
