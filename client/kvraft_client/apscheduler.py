@@ -30,7 +30,7 @@ from apscheduler.util import iscoroutinefunction_partial
 from kvraft_client._process.telemetry import mark_as_background
 from kvraft_client._scheduling.background import WAIT_S, in_background
 from kvraft_client._scheduling.batch import Batch, Permit
-from kvraft_client._scheduling.dispatcher import Dispatcher
+from kvraft_client._scheduling.dispatcher import Dispatcher, Host
 from kvraft_client._scheduling.identity import name_of
 from kvraft_client._scheduling.name_check import NameCheck
 from kvraft_client._scheduling.records import Schedule
@@ -129,7 +129,8 @@ class OnceExecutor(BaseExecutor):
         super().start(scheduler, alias)
         self._alias = alias
         self._pool = ThreadPoolExecutor(self._max_workers)
-        self._dispatcher = Dispatcher(self._schedule, self, self._logger)
+        host = Host(self._poll, self._has_room, self._launch)
+        self._dispatcher = Dispatcher(self._schedule, host, self._logger)
         self._wakeup, self._is_closed = Event(), False
         self._permits: dict[tuple[str, str], Permit] = {}
         self._names = NameCheck()
@@ -265,15 +266,15 @@ class OnceExecutor(BaseExecutor):
         self._dispatcher.notices.append(notice)
         self._wakeup.set()
 
-    # -- The dispatcher's thread, and the `Host` interface that the dispatcher calls
+    # -- The dispatcher's thread, and the functions that the dispatcher calls
 
     def _start_thread(self) -> None:
         given = self._dispatcher, self._wakeup
         self._thread = Thread(target=_dispatch, args=given, name="kvraft-schedule", daemon=True)
         self._thread.start()
 
-    def poll(self, key: tuple[str, str]) -> bool:
-        """Internal: reload a job from APScheduler's job store, to detect changes.
+    def _poll(self, key: tuple[str, str]) -> bool:
+        """Reload a job from APScheduler's job store, to detect changes.
 
         Args:
             key: The alias of the job store, and the job's ID.
@@ -292,8 +293,8 @@ class OnceExecutor(BaseExecutor):
                 return False
         return True
 
-    def has_room(self, job: Any, ahead: int) -> bool:
-        """Internal: return whether a thread is free for a job.
+    def _has_room(self, job: Any, ahead: int) -> bool:
+        """Return whether a thread is free for a job.
 
         Args:
             job: The job that is due.
@@ -306,8 +307,8 @@ class OnceExecutor(BaseExecutor):
         is_free = len(self._in_threads) + ahead < self._max_workers
         return is_free or iscoroutinefunction_partial(job.func)
 
-    def launch(self, batch: Batch) -> bool:
-        """Internal: start executing a job's due runs. Return False if the executor has shut down.
+    def _launch(self, batch: Batch) -> bool:
+        """Start executing a job's due runs. Return False if the executor has shut down.
 
         Args:
             batch: The runs of one job that this process has reserved in the store.
@@ -383,15 +384,15 @@ class AsyncIOOnceExecutor(OnceExecutor):
     def _check(self, job: Any) -> None:
         name_of(job)
 
-    def has_room(self, job: Any, ahead: int) -> bool:
-        """Internal: return whether a job can start now, which requires a responsive event loop.
+    def _has_room(self, job: Any, ahead: int) -> bool:
+        """Return whether a job can start now, which requires a responsive event loop.
 
         Args:
             job: The job that is due.
             ahead: The number of other jobs that will start first.
         """
         if monotonic() - self._answered_at < LOOP_ALIVE_S:
-            return super().has_room(job, ahead)
+            return super()._has_room(job, ahead)
         if not self._is_asked:
             self._is_asked = True
             with suppress(RuntimeError):  # the event loop is closed

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from kvraft.v1 import kv_pb2
 from kvraft_client._arguments.conversions import as_switch
 from kvraft_client._text.named_values import Values
+from kvraft_client._wire.ranges import key_range, some_prefix, some_range
 from kvraft_client._wire.requests import (
     Data,
     HeldLease,
@@ -18,7 +19,6 @@ from kvraft_client._wire.requests import (
     as_key,
     as_limit,
     as_prefix,
-    as_range,
     attach,
     detach,
     parsed_actions,
@@ -26,7 +26,6 @@ from kvraft_client._wire.requests import (
 )
 from kvraft_client.actions import Action
 from kvraft_client.conditions import Condition
-from kvraft_client.errors import InvalidRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,14 +184,14 @@ def txn(
     """
     wanted = kv_pb2.OperationTxn(
         condition=when_proto(when, None, values),
-        then=messages(then),
-        otherwise=messages(orelse),
+        then=_messages(then),
+        otherwise=_messages(orelse),
     )
     return Operation(kv_pb2.Operation(txn=wanted))
 
 
-def messages(operations: Iterable[Operation]) -> Sequence[kv_pb2.Operation]:
-    """Internal: convert operations to protobuf messages.
+def _messages(operations: Iterable[Operation]) -> Sequence[kv_pb2.Operation]:
+    """Convert operations to protobuf messages.
 
     Args:
         operations: The operations. Any other object raises a TypeError.
@@ -211,46 +210,3 @@ def messages(operations: Iterable[Operation]) -> Sequence[kv_pb2.Operation]:
                 f"{type(each).__name__}"
             )
     return [each.message for each in given]
-
-
-def key_range(prefix: Data, start: Data | None, end: Data | None) -> kv_pb2.KeyRange:
-    """Internal: build the range `start <= key < end`.
-
-    Args:
-        prefix: The caller's prefix argument, which must be empty.
-        start: The inclusive lower bound, or None.
-        end: The exclusive upper bound, or None.
-    """
-    if as_bytes("prefix", prefix):
-        raise InvalidRequest("pass either a prefix, or start= and end=, not both")
-    return as_range(start, end)
-
-
-def some_prefix(prefix: Data) -> bytes:
-    """Internal: encode the prefix of a delete.
-
-    Args:
-        prefix: The prefix. An empty prefix is rejected, because it would delete all keys.
-    """
-    encoded = as_prefix(prefix)
-    if not encoded:
-        raise InvalidRequest(
-            "the prefix is empty, which is not allowed because it would delete everything"
-        )
-    return encoded
-
-
-def some_range(start: Data | None, end: Data | None) -> kv_pb2.KeyRange:
-    """Internal: encode the range of a delete, and reject a range without bounds.
-
-    Args:
-        start: The inclusive lower bound, or None.
-        end: The exclusive upper bound, or None.
-    """
-    span = as_range(start, end)
-    if not span.start and not span.HasField("end"):
-        raise InvalidRequest(
-            "the range needs a start or an end, because a range with no bound would delete "
-            "everything"
-        )
-    return span

@@ -571,7 +571,7 @@ class _WatchedCopy(_Copy):
             try:
                 event = watch.next(timeout=HEARTBEAT_S)
             finally:
-                if stale_s := watch.stale_s:
+                if stale_s := watch._stale_s:
                     self.fresh_at = min(self.fresh_at, boot_time() - stale_s)
             if stale_s and (outage := watch.outage) is not None:
                 self._failed(outage)

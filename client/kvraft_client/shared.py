@@ -29,13 +29,13 @@ other processes that the loop's idempotent calls are still running.
 class _ProcessRuns(Runs):
     """Tracks the idempotent calls and jobs that are running in this process."""
 
-    def leave(self, owner: Any, *, is_marked: bool = True) -> None:
+    def _leave(self, owner: Any, *, is_marked: bool = True) -> None:
         """Record that a job or idempotent call has finished.
 
         A process normally keeps its lock between jobs. uWSGI's master process releases the lock
         instead, because a thread that renews the lock would make forking unsafe.
         """
-        super().leave(owner, is_marked=is_marked and not is_uwsgi_master())
+        super()._leave(owner, is_marked=is_marked and not is_uwsgi_master())
 
 
 class _LoopRuns:

@@ -40,12 +40,12 @@ class _Links(ReversibleFault):
 class Fault:
     """An injected fault, returned by `partition`, `lose_replies`, `delay` and `pause`.
 
-    The fault is active from its creation until `heal` is called or its `with` block exits. The
-    attribute `nodes` is a tuple with the names of the affected nodes.
+    The fault is active from its creation until `heal` is called or its `with` block exits.
     """
 
     def __init__(self, undo: Callable[[], None], *nodes: str) -> None:
-        self.nodes = nodes
+        self.nodes: tuple[str, ...] = nodes
+        """The names of the affected nodes."""
         self._undo = ExitStack()
         self._undo.callback(undo)
 

@@ -69,7 +69,7 @@ class AsyncAnnouncement(ProcessLocal):
                 await self._repeating.stop()
             lease = self._put_in_place(None)
             if lease is not None:
-                lease.off_over(self._lease_over)
+                lease._off_over(self._lease_over)
                 await _end(lease)
         except BaseException as replacement:
             pass_identity(error, replacement)
@@ -88,7 +88,7 @@ class AsyncAnnouncement(ProcessLocal):
         if self._stopping.is_set():
             await _end(lease)
         else:
-            lease.on_over(self._lease_over)
+            lease._on_over(self._lease_over)
 
     async def _write(self, lease: AsyncLease) -> None:
         if not await self._client.try_cas(self.key, self.value, expect_absent=True, lease=lease):

@@ -65,26 +65,26 @@ class CommitLock:
             )
         else:
             self._lock = client.lock(lock, wait=None if timeout is None else inf, timeout=timeout)
-        self._lock.dedicate(self._caller)
-        self.names, self.has_own_wait = self._lock.names, self._lock.options.has_own_wait
+        self._lock._dedicate(self._caller)
+        self.names, self.has_own_wait = self._lock.names, self._lock._options.has_own_wait
         self._sent: kv_pb2.TxnRequest | kv_pb2.CompareAndSetRequest | None = None
         """The commit, unless it is known to have changed nothing."""
 
     def limit_wait(self, wait_s: float) -> None:
         """Replace the lock's `wait`."""
-        options = self._lock.options
+        options = self._lock._options
         patience_s = min(RESPONSE_S, options.patience_s)
-        self._lock.options = options._replace(wait_s=wait_s, patience_s=patience_s)
+        self._lock._set_options(options._replace(wait_s=wait_s, patience_s=patience_s))
 
     @property
     def _hold(self) -> LockHold:
-        assert self._lock.current_hold is not None, "the lock was acquired"
-        return self._lock.current_hold
+        assert self._lock._current_hold is not None, "the lock was acquired"
+        return self._lock._current_hold
 
     async def __aenter__(self) -> Self:
         lock = self._lock
-        lock.dedicate(self._caller)  # The program may have acquired the lock object meanwhile.
-        lock.options = lock.options._replace(reads=self._reads)
+        lock._dedicate(self._caller)  # The program may have acquired the lock object meanwhile.
+        lock._set_options(lock._options._replace(reads=self._reads))
         await lock.__aenter__()
         return self
 

@@ -115,4 +115,4 @@ class AsyncLeasePool:
         return True
 
     def _now(self) -> float:
-        return self._kv._caller.now()  # noqa: SLF001 - the same package
+        return self._kv._caller.now()

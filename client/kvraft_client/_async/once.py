@@ -90,7 +90,7 @@ class AsyncOnce(ProcessLocal):
     ) -> None:
         self._caller, self._new_lock = caller, new_lock
         self.lock, self.marker = new_lock(), marker
-        self.lock.is_warning_suppressed = True
+        self.lock._is_warning_suppressed = True
         self._block = BlockGuard()
         """Stays entered once the job has started, so that `fence=job` never means another run."""
         self._patience_s = OUTAGE_MAX_S
@@ -121,11 +121,11 @@ class AsyncOnce(ProcessLocal):
         return self.lock.fences
 
     def stale(self) -> None:
-        """Internal: record that the store rejected the job's fencing token."""
+        """Mark the job's lock as lost, because its fencing token was rejected."""
         self.lock.stale()
 
-    def stop_retrying(self) -> None:
-        """Internal: let a request for the run record fail in an outage, instead of repeating it."""
+    def _stop_retrying(self) -> None:
+        """Let a request for the run record fail in an outage, instead of repeating it."""
         self._patience_s = 0.0
 
     async def __aenter__(self) -> Self:
@@ -145,7 +145,7 @@ class AsyncOnce(ProcessLocal):
         """Forget an earlier block, so that only the run record decides whether the job is due."""
         if self._is_entered:
             self.lock = self._new_lock()
-            self.lock.is_warning_suppressed = True
+            self.lock._is_warning_suppressed = True
             self._asked = False
             self.state = None
         self._is_entered = True
@@ -170,7 +170,7 @@ class AsyncOnce(ProcessLocal):
             await self._look(found)
             return
         await self.lock.__aenter__()
-        hold = self.lock.current_hold
+        hold = self.lock._current_hold
         assert hold is not None, "the lock was acquired"
         try:
             # Only the body is cancelled, because a cancelled write would hide its outcome.
@@ -260,7 +260,7 @@ class AsyncOnce(ProcessLocal):
         trace: TracebackType | None,
     ) -> None:
         try:
-            if (hold := self.lock.current_hold) is not None and await hold.end_scope(error):
+            if (hold := self.lock._current_hold) is not None and await hold.end_scope(error):
                 _ = self.lock.fences  # Raises LockLost.
             await self._record_end(error)
         except BaseException as failure:
@@ -272,7 +272,7 @@ class AsyncOnce(ProcessLocal):
 
     async def _record_end(self, error: BaseException | None) -> None:
         if not isinstance(error, Exception | None):  # a cancellation, Ctrl-C or an exit
-            self.stop_retrying()
+            self._stop_retrying()
         try:
             mark = RunRecord("done", self.lock.token)
             if error is not None:

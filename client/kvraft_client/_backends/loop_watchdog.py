@@ -65,10 +65,10 @@ class HeldLease(Protocol):
         """The time at which the last successful renewal was sent."""
 
     @property
-    def next_renewal(self) -> float:
+    def _next_renewal(self) -> float:
         """The time at which the next renewal is due."""
 
-    def renewed(self, response: lease_pb2.KeepAliveResponse, sent_at: float, /) -> None:
+    def _renewed(self, response: lease_pb2.KeepAliveResponse, sent_at: float, /) -> None:
         """Record the response to a renewal."""
 
 
@@ -288,8 +288,8 @@ class LoopWatchdog:
             leases = list(self._leases)
         due = [
             each
-            for each in sorted(leases, key=lambda each: each.next_renewal)
-            if (each.renewed_at or 0.0) <= blocked_at or each.next_renewal <= now
+            for each in sorted(leases, key=lambda each: each._next_renewal)
+            if (each.renewed_at or 0.0) <= blocked_at or each._next_renewal <= now
         ]
         for first in range(0, len(due), RENEWED_TOGETHER):
             self._renew(own, due[first : first + RENEWED_TOGETHER], limit_s)
@@ -314,7 +314,7 @@ class LoopWatchdog:
             return
         for lease, response in zip(leases, answer.result, strict=True):
             if response.ttl_ms and response.header.cluster_id == lease.cluster_id:
-                lease.renewed(response, answer.sent_at)
+                lease._renewed(response, answer.sent_at)
             else:
                 with self._state.lock:
                     self._leases.discard(lease)

@@ -6,11 +6,12 @@ process waits for that time and tries to advance it; the process that succeeds r
 
 import logging
 from collections import deque
+from collections.abc import Callable
 from concurrent.futures import wait
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from time import monotonic
-from typing import Any, Protocol
+from typing import Any, NamedTuple
 
 from kvraft_client._scheduling.background import in_background
 from kvraft_client._scheduling.batch import Batch, is_missed
@@ -33,19 +34,17 @@ AT_ONCE = 16
 """Maximum number of jobs whose store requests are in flight at the same time."""
 
 
-class Host(Protocol):
-    """The methods of the APScheduler executor that the job dispatcher calls."""
+class Host(NamedTuple):
+    """The functions of the APScheduler executor that the job dispatcher calls."""
 
-    def poll(self, key: tuple[str, str]) -> bool:
-        """Reload a job from APScheduler's job store, and pass its state to the dispatcher. Return
-        False if the job store fails.
-        """
-
-    def has_room(self, job: Any, ahead: int) -> bool:
-        """Return whether the executor can start this job after starting `ahead` other jobs."""
-
-    def launch(self, batch: Batch) -> bool:
-        """Start executing the due runs of a job. Return False if the executor has shut down."""
+    poll: Callable[[tuple[str, str]], bool]
+    """Reloads a job from APScheduler's job store, and passes its state to the dispatcher. Returns
+    False if the job store fails.
+    """
+    has_room: Callable[[Any, int], bool]
+    """Returns whether the executor can start a job after starting a number of other jobs."""
+    launch: Callable[[Batch], bool]
+    """Starts executing the due runs of a job. Returns False if the executor has shut down."""
 
 
 class Dispatcher:

@@ -70,7 +70,7 @@ class Announcement(ProcessLocal):
                 self._repeating.stop()
             lease = self._put_in_place(None)
             if lease is not None:
-                lease.off_over(self._lease_over)
+                lease._off_over(self._lease_over)
                 _end(lease)
         except BaseException as replacement:
             pass_identity(error, replacement)
@@ -89,7 +89,7 @@ class Announcement(ProcessLocal):
         if self._stopping.is_set():
             _end(lease)
         else:
-            lease.on_over(self._lease_over)
+            lease._on_over(self._lease_over)
 
     def _write(self, lease: Lease) -> None:
         if not self._client.try_cas(self.key, self.value, expect_absent=True, lease=lease):

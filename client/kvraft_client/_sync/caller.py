@@ -50,7 +50,7 @@ _UNREPEATABLE = Effect.MUTATION
 
 def _final_error(failure: Failure, attempts: Attempts) -> KvraftError:
     error = error_for(failure, attempts.outcome)
-    error.is_permanent = attempts.is_futile
+    error._is_permanent = attempts.is_futile
     return error
 
 

@@ -116,4 +116,4 @@ class LeasePool:
         return True
 
     def _now(self) -> float:
-        return self._kv._caller.now()  # noqa: SLF001 - the same package
+        return self._kv._caller.now()

@@ -38,4 +38,4 @@ def now(kv: Client | AsyncClient) -> float:
     Args:
         kv: The client.
     """
-    return kv._caller.now()  # noqa: SLF001 - the same package
+    return kv._caller.now()

@@ -34,13 +34,13 @@ class Store(Protocol):
 
     is_cut: bool
     """Whether the store is simulating an outage."""
-    lines: set[Line]
+    _lines: set[Line]
     """The calls in progress."""
 
-    def soon(self, function: Callable[[], object]) -> None:
+    def _soon(self, function: Callable[[], object]) -> None:
         """Schedule a function on the store's thread."""
 
-    def serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> Served:
+    def _serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> Served:
         """Create the server side of a call. Must be called on the store's thread."""
 
 
@@ -79,24 +79,24 @@ class Line:
                 CallFailed(grpc.StatusCode.UNAVAILABLE, "Connection refused", sent=False)
             )
             return False
-        self._store.soon(lambda: self._serve(timeout_s, metadata or ()))
+        self._store._soon(lambda: self._serve(timeout_s, metadata or ()))
         return True
 
     def send(self, data: bytes | None) -> None:
         """Send a request message, or close the request stream if the argument is None."""
-        self._store.soon(lambda: None if self._served is None else self._served.came(data))
+        self._store._soon(lambda: None if self._served is None else self._served.came(data))
 
     def stop(self, why: BaseException) -> None:
         """Abort the call from the client's side with the given error."""
-        self._store.soon(lambda: self.end(why))
+        self._store._soon(lambda: self.end(why))
 
     def _serve(self, timeout_s: float | None, metadata: Any) -> None:
         if self._is_over:
             return
-        self._served = served = self._store.serve(
+        self._served = served = self._store._serve(
             self._path, self._heard, timeout_s=timeout_s, metadata=metadata, open_with=self._opened
         )
-        self._store.lines.add(self)
+        self._store._lines.add(self)
         self._task = asyncio.create_task(served.run())
         self._task.add_done_callback(self._done)
         if timeout_s is not None:
@@ -113,7 +113,7 @@ class Line:
         """
         if not self._is_over:
             self._is_over = True
-            self._store.lines.discard(self)
+            self._store._lines.discard(self)
             if self._task is not None:
                 self._task.cancel()
             self._tell_end(why)
@@ -131,10 +131,10 @@ class Channel:
         self.is_closed = True
 
         def end() -> None:
-            for each in [line for line in self.store.lines if line.channel is self]:
+            for each in [line for line in self.store._lines if line.channel is self]:
                 each.end(why)
 
-        self.store.soon(end)
+        self.store._soon(end)
 
 
 def _send_all(send: Callable[[Any], None], request: Any) -> None:

@@ -93,18 +93,19 @@ class MemoryStore:
         only in this process.
         """
         self.is_cut = False
+        """Whether the store is unreachable because of `cut` or `outage`."""
         self._healed_at = inf
         self._use = _Blocks(lambda: self.at(self.endpoints), self.close)
         self._outage = _Blocks(self.cut, self.heal)
-        self.lines: set[Line] = set()
-        """Internal: the calls in progress."""
+        self._lines: set[Line] = set()
+        """The calls in progress."""
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(
             target=self._loop.run_forever, name="kvraft store", daemon=True
         )
         self._thread.start()
-        self.node = self.run(MemoryNode)
-        self.now = self.node.environment.now
+        self._node = self._run(MemoryNode)
+        self.now = self._node.environment.now
         """A function that returns the store's current time in seconds. The store's clients use the
         same clock.
         """
@@ -128,14 +129,14 @@ class MemoryStore:
         if self._all.pop(self.endpoints, None) is None:
             return
         self.cut()
-        self.run(self.node.environment.stop)
-        self.run(self.node.services.stop)
+        self._run(self._node.environment.stop)
+        self._run(self._node.services.stop)
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
 
-    def soon(self, function: Callable[[], object]) -> None:
-        """Internal: schedule a function on the store's thread.
+    def _soon(self, function: Callable[[], object]) -> None:
+        """Schedule a function on the store's thread.
 
         Args:
             function: The function, which takes no arguments.
@@ -143,8 +144,8 @@ class MemoryStore:
         with suppress(RuntimeError):  # the store is closed, and has already failed all its calls
             self._loop.call_soon_threadsafe(function)
 
-    def run[Result](self, function: Callable[[], Result]) -> Result:
-        """Internal: run a function on the store's thread, and return its result.
+    def _run[Result](self, function: Callable[[], Result]) -> Result:
+        """Run a function on the store's thread, and return its result.
 
         Args:
             function: The function, which takes no arguments.
@@ -157,15 +158,15 @@ class MemoryStore:
             raise _gone(self.endpoints)
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result()
 
-    def serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> Served:
-        """Internal: create the server side of a call, on the store's thread.
+    def _serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> Served:
+        """Create the server side of a call, on the store's thread.
 
         Args:
             path: The gRPC method path.
             answer: A callback that receives each serialized response.
             more: The call's timeout, metadata and callback for initial metadata.
         """
-        return self.node.serve(path, answer, **more)
+        return self._node.serve(path, answer, **more)
 
     # -- Fault injection
 
@@ -185,7 +186,7 @@ class MemoryStore:
             raise InvalidRequest(
                 f"seconds must be a number from 0 to {ADVANCE_MAX_S:.0f}, not {seconds!r}"
             )
-        self.run(lambda: self.node.environment.advance(seconds))
+        self._run(lambda: self._node.environment.advance(seconds))
 
     def end_lease(self, lease: Lease | AsyncLease | int) -> None:
         """Revoke a lease without telling its holder. Its keys are deleted and its locks released.
@@ -194,7 +195,7 @@ class MemoryStore:
             lease: The lease or its ID.
         """
         lease_id = lease if isinstance(lease, int) else lease.id
-        self.run(lambda: self.node.end_lease(lease_id))
+        self._run(lambda: self._node.end_lease(lease_id))
 
     def take_lock(self, name: Data) -> None:
         """Release a lock without telling its holders.
@@ -203,7 +204,7 @@ class MemoryStore:
             name: The name of the lock.
         """
         encoded = as_lock_name(name)
-        self.run(lambda: self.node.take_lock(encoded))
+        self._run(lambda: self._node.take_lock(encoded))
 
     def lose_answer(self, *, skip: int = 0) -> None:
         """Apply a write but drop its response, so that the caller gets OutcomeUnknown.
@@ -219,7 +220,7 @@ class MemoryStore:
         """
         if not isinstance(skip, int) or skip < 0:
             raise InvalidRequest(f"skip must be a whole number of at least 0, not {skip!r}")
-        self.node.lose_answer(skip)
+        self._node.lose_answer(skip)
 
     def cut(self) -> None:
         """Make the store unreachable until `heal` is called. Calls in progress fail."""
@@ -227,10 +228,10 @@ class MemoryStore:
         broken = CallFailed(grpc.StatusCode.UNAVAILABLE, "connection reset")
 
         def end() -> None:
-            for each in list(self.lines):
+            for each in list(self._lines):
                 each.end(broken)
 
-        self.run(end)
+        self._run(end)
 
     def heal(self) -> None:
         """Make the store reachable again. The outage fails no call that starts afterwards, unless

@@ -37,7 +37,7 @@ class FrequentRenewals:
         self._interval_s = min(max(lease.ttl / RENEWALS_PER_TTL, INTERVAL_MIN_S), INTERVAL_MAX_S)
         self._stopping = threading.Event()
         self._lock = threading.Lock()
-        self._idle: Caller | None = lease.caller
+        self._idle: Caller | None = lease._caller
         """The connection pool to use for the next lease renewal; None while it is in use."""
         self._opened: set[Caller] = set()
         """Connections that this object opened and must close."""
@@ -61,13 +61,13 @@ class FrequentRenewals:
             threading.Thread(target=self._renew, args=(self._take(),), daemon=True).start()
             self._stopping.wait(self._interval_s / 2)
             due_at = (self._lease.renewed_at or 0.0) + self._interval_s
-            due_in_s = max(0.0, due_at - self._lease.caller.now())
+            due_in_s = max(0.0, due_at - self._lease._caller.now())
 
     def _take(self) -> Caller:
         with self._lock:
             caller, self._idle = self._idle, None
             if caller is None:
-                caller = Caller(replace(self._lease.caller.config, discover=False))
+                caller = Caller(replace(self._lease._caller.config, discover=False))
                 self._opened.add(caller)
         return caller
 
@@ -82,7 +82,7 @@ class FrequentRenewals:
         if answer.result.header.cluster_id != self._lease.cluster_id:
             self._close(caller)
             return
-        self._lease.renewed(answer.result, answer.sent_at)
+        self._lease._renewed(answer.result, answer.sent_at)
         with self._lock:
             previous, self._idle = self._idle, caller
         if previous is not None:

@@ -80,7 +80,7 @@ class SupervisedCommand:
     def __init__(self, settings: Settings, name: str, held: Lock, grace_s: float) -> None:
         self._settings, self._name, self._held, self._grace_s = settings, name, held, grace_s
         self._lease = cast("Lease", held.lease)
-        self._now = self._lease.caller.now
+        self._now = self._lease._caller.now
         self._is_over = threading.Event()
         self._was_stopped = False
 

@@ -302,7 +302,7 @@ def test_a_lease_that_is_due_before_the_others_is_renewed_in_time(store):
     """Its grant took so long that little is left of it, and the others have just been renewed."""
     with Client(store.endpoints) as kv, kv.lease(ttl=60.0):
         late = Lease(kv._caller, kv._keeper, ttl_ms=60_000)
-        late.adopt(kv.leases.grant(60.0).lease_id, 60.0, kv._caller.now() - 48.0)
+        late._adopt(kv.leases.grant(60.0).lease_id, 60.0, kv._caller.now() - 48.0)
 
         until(lambda: late.state is LeaseState.SAFE)
         late.abandon()

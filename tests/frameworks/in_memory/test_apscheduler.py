@@ -390,7 +390,7 @@ def test_a_claim_that_cannot_start_is_left_to_another_process(kv, monkeypatch):
         each.add_job(ran.append, run_date=at, args=[number], id="report")
     launched = []
     with monkeypatch.context() as patched:
-        patched.setattr(OnceExecutor, "launch", lambda _self, batch: launched.append(batch))
+        patched.setattr(OnceExecutor, "_launch", lambda _self, batch: launched.append(batch))
         with started(every[0]):
             until(lambda: launched and not list(kv.list("kvraft/")))
     with started(every[1]):

@@ -137,7 +137,7 @@ def test_the_last_run_of_a_trigger_starts_although_apscheduler_removes_the_job(
 async def test_a_coroutine_that_waits_for_the_event_loop_does_not_start(kv, monkeypatch, stop):
     ran, other, loop = [], asyncio.Event(), asyncio.get_running_loop()
     scheduler = AsyncIOScheduler(executors={"default": AsyncIOOnceExecutor("shop")}, **OPTIONS)
-    launch = AsyncIOOnceExecutor.launch
+    launch = AsyncIOOnceExecutor._launch
 
     async def job(name):
         ran.append(name)
@@ -152,7 +152,7 @@ async def test_a_coroutine_that_waits_for_the_event_loop_does_not_start(kv, monk
             loop.call_soon_threadsafe(stop_and_go_on)
         return launch(executor, batch)
 
-    monkeypatch.setattr(AsyncIOOnceExecutor, "launch", stopping)
+    monkeypatch.setattr(AsyncIOOnceExecutor, "_launch", stopping)
     scheduler.start()
     add(scheduler, job, "stopped")
     try:

@@ -32,4 +32,4 @@ async def test_steady_runs_overtake_no_task_that_waits_for_the_liveness_lock(nod
 
         assert await most_overtaken([replace_the_lock] * TASKS, 4 * TASKS) == TASKS - 1
         for owner in owners:
-            await runs.leave(owner)
+            await runs._leave(owner)

@@ -182,12 +182,12 @@ def test_a_command_under_a_lock_inherits_the_credential(node, tmp_path, verb):
 
 
 def test_bench_takes_the_credential(node):
-    before = node.store.node.store.revision
+    before = node.store._node.store.revision
     words = "bench --workload put --callers 1 --seconds 0.2 --timeout 60"
     # On a starved machine, a run may end before its first write.
     until(lambda: CliRunner().invoke(app, words).exit_code == 0)
 
-    assert node.store.node.store.revision > before
+    assert node.store._node.store.revision > before
     assert node.refusals() == ()
 
 

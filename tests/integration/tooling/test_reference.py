@@ -63,11 +63,7 @@ def test_every_exported_name_and_its_methods_have_a_section(module_name, name_of
 
 
 def public_members(kind):
-    return {
-        name: member
-        for name, member in inspect.getmembers(kind)
-        if not name.startswith("_") and not (inspect.getdoc(member) or "").startswith("Internal:")
-    }
+    return {name: member for name, member in inspect.getmembers(kind) if not name.startswith("_")}
 
 
 def methods_without_section(classes, headings):

@@ -21,10 +21,10 @@ class AccessNode:
     def __init__(self, stack):
         self._stack = stack
         self.store = stack.enter_context(MemoryStore())
-        self.services = self.store.node.services
+        self.services = self.store._node.services
         use_cheap_passwords(self.services)
-        self._loop = self.store.run(asyncio.get_running_loop)
-        server = self.store.run(lambda: Nghttp2Server(self.services, "127.0.0.1:0"))
+        self._loop = self.store._run(asyncio.get_running_loop)
+        server = self.store._run(lambda: Nghttp2Server(self.services, "127.0.0.1:0"))
         self._await(server.start())
         stack.callback(lambda: self._await(server.stop(0)))
         stack.callback(shared.close)

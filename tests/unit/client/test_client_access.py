@@ -116,7 +116,7 @@ def test_a_grant_without_a_target_does_not_mean_all_keys(node):
 def test_a_token_is_random_and_no_response_has_a_hash(node):
     node.admin.access.set_password("root", "secret")
     made = node.admin.access.create_token("root", ttl=3_600, label="laptop")
-    stored = node.store.node.store.access.users["root"]
+    stored = node.store._node.store.access.users["root"]
 
     assert re.fullmatch("kvr_[0-9a-f]{64}", made.secret)
     assert made.secret != node.admin_token

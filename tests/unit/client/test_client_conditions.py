@@ -116,7 +116,7 @@ def both():
         (lambda: actions.add("5"), TypeError, "must be an int"),
         (lambda: actions.append(5), TypeError, "must be bytes or str"),
         (lambda: actions.json_set("/a", float("nan")), InvalidRequest, "not a JSON value"),
-        (lambda: operations.messages(["put"]), TypeError, "kvraft_client.operations"),
+        (lambda: operations.txn(when=None, then=["put"]), TypeError, "kvraft_client.operations"),
         (lambda: operations.list("p", start="q"), InvalidRequest, "not both"),
         (lambda: operations.delete_prefix(""), InvalidRequest, "delete everything"),
         (lambda: operations.delete_range(None, None), InvalidRequest, "delete everything"),

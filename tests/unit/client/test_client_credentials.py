@@ -132,7 +132,7 @@ def test_a_new_secret_does_not_travel_in_clear_text():
 @pytest.mark.parametrize("cluster", [None, "shop"])
 @pytest.mark.parametrize("given", [{}, {"token": SECRET}, {"user": "root", "password": "wrong"}])
 def test_a_bad_credential_is_a_typed_error_without_a_retry(node, given, cluster, monkeypatch):
-    monkeypatch.setattr(type(node.store.node), "cluster_name", "shop")
+    monkeypatch.setattr(type(node.store._node), "cluster_name", "shop")
     kv = node.client(cluster=cluster, **given)
     for call in (lambda: kv.get("a"), lambda: kv.put("a", "1"), lambda: next(kv.watch("a"))):
         before = kv.metrics().attempts

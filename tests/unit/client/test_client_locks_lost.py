@@ -53,9 +53,9 @@ def test_a_lock_is_not_held_while_another_thread_reports_the_loss_of_its_lease(s
     with Client(start().endpoint) as kv, kv.lease(ttl=60.0) as lease, ThreadPoolExecutor(1) as pool:
         held = []
         # This callback runs before the lock's own, which is registered later.
-        lease.on_over(lambda: held.append(pool.submit(lambda: lock.held).result()))
+        lease._on_over(lambda: held.append(pool.submit(lambda: lock.held).result()))
         with kv.lock("jobs/1", lease=lease) as lock:
-            lease.ended()
+            lease._ended()
             assert held == [False]
             with pytest.raises(LockLost):
                 lock.check()
@@ -146,7 +146,7 @@ def test_several_locks_can_share_a_lease_that_outlives_them(start):
         assert lease.state is LeaseState.SAFE
         assert [each.end_lease for each in node.named("Release")] == [False, False]
         with kv.lock("a", lease=lease) as one:
-            lease.ended()
+            lease._ended()
             assert one.lost.is_set()
             assert not one.held
         with pytest.raises(LeaseLost), kv.lock("a", lease=lease):

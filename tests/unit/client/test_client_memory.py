@@ -256,7 +256,7 @@ def test_a_call_survives_a_pause_that_is_shorter_than_its_timeout(store, is_conn
     with Client(store.endpoints, timeout=60.0) as kv:
         if is_connected:
             kv.put("key", "before")
-        store.soon(lambda: time.sleep(RetrySettings().attempt_s + 0.2))
+        store._soon(lambda: time.sleep(RetrySettings().attempt_s + 0.2))
         assert kv.put("key", "after").value == b"after"
 
 

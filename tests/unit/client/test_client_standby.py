@@ -127,7 +127,7 @@ def test_each_function_runs_once_while_threads_wake_and_change_hands():
 def test_a_late_grant_ends_the_delay_of_the_renewal_thread(start):
     with Client(start().endpoint) as kv, kv.lease(ttl=HOUR_S):
         late = kv.lease(ttl=HOUR_S)
-        late.adopt(kv.leases.grant(HOUR_S).lease_id, HOUR_S, kv._caller.now() - 3_000)
+        late._adopt(kv.leases.grant(HOUR_S).lease_id, HOUR_S, kv._caller.now() - 3_000)
 
         until(lambda: late.state is LeaseState.SAFE)
         late.drop()
@@ -137,7 +137,7 @@ def test_a_late_grant_ends_the_delay_of_the_renewal_thread(start):
 async def test_a_late_grant_ends_the_delay_of_the_renewal_task(start):
     async with AsyncClient(start().endpoint, max_block=0) as kv, kv.lease(ttl=HOUR_S):
         late = kv.lease(ttl=HOUR_S)
-        late.adopt((await kv.leases.grant(HOUR_S)).lease_id, HOUR_S, kv._caller.now() - 3_000)
+        late._adopt((await kv.leases.grant(HOUR_S)).lease_id, HOUR_S, kv._caller.now() - 3_000)
 
         await eventually(lambda: late.state is LeaseState.SAFE)
         late.drop()

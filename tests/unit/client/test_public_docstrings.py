@@ -1,9 +1,10 @@
-"""Every public class, function, parameter and field of the client is documented."""
+"""The client's public objects show only public names, and each of these is documented."""
 
 import dataclasses
 import inspect
 import re
 from contextlib import suppress
+from enum import Enum
 
 import pytest
 
@@ -26,6 +27,7 @@ from kvraft_client._async import leases as async_leases
 from kvraft_client._sync import leases
 from kvraft_client.idempotency import asgi, wsgi
 from kvraft_client.recipes import toolkit
+from tests.harness.paths import ROOT
 
 MODULES = [
     kvraft_client,
@@ -151,3 +153,24 @@ def test_a_public_module_is_documented(module):
 @pytest.mark.parametrize("cls", UNEXPORTED, ids=lambda cls: cls.__module__)
 def test_an_unexported_class_is_documented(cls):
     assert problems_of(cls) == []
+
+
+@pytest.fixture(scope="module")
+def names_in_reference():
+    """The methods, attributes and fields that the Python reference lists."""
+    text = "".join(it.read_text("utf-8") for it in ROOT.glob("docs/reference/python*.md"))
+    return set(re.findall(r"^(?:#+ \w+\.|\| `)(\w+)", text, re.MULTILINE))
+
+
+@pytest.mark.parametrize("module", MODULES, ids=lambda module: module.__name__)
+def test_public_classes_show_only_the_names_of_the_reference(module, names_in_reference):
+    shown = {
+        (cls.__name__, name)
+        for cls in filter(inspect.isclass, public_objects(module))
+        for base in cls.__mro__
+        if base.__module__.startswith("kvraft") and not issubclass(base, Enum)
+        for name in (*vars(base), *base.__static_attributes__)
+        if not name.startswith("_") and not hasattr(Exception, name)
+    }
+
+    assert sorted(each for each in shown if each[1] not in names_in_reference) == []
