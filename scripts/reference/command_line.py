@@ -3,9 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-import typer
-from typer.core import TyperGroup
-from typer.main import get_command
+import click
 
 from kvraft.cli.app import app
 from kvraft_chaos.negatives.catalogue import NEGATIVES
@@ -23,9 +21,8 @@ def page() -> Iterator[str]:
         "Each section shows the `--help` output of one command. The options of `kvraft serve` are "
         "the [node settings](settings.md)."
     )
-    root = get_command(app)
-    context = typer.Context(root, info_name="kvraft", terminal_width=WIDTH, **root.context_settings)
-    yield from _sections(root, context)
+    context = click.Context(app, info_name="kvraft", terminal_width=WIDTH, **app.context_settings)
+    yield from _sections(app, context)
     yield from _chaos_catalogue()
 
 
@@ -44,11 +41,11 @@ def _chaos_catalogue() -> Iterator[str]:
     yield table(("negative control", "bug", "workload"), rows)
 
 
-def _sections(command: Any, context: typer.Context) -> Iterator[str]:
+def _sections(command: Any, context: click.Context) -> Iterator[str]:
     words = context.command_path.split()
     yield f"{'#' * max(2, len(words))} {context.command_path}"
     yield fenced("text", command.get_help(context))
-    if isinstance(command, TyperGroup):
+    if isinstance(command, click.Group):
         for name in command.list_commands(context):
             child = command.get_command(context, name)
-            yield from _sections(child, typer.Context(child, info_name=name, parent=context))
+            yield from _sections(child, click.Context(child, info_name=name, parent=context))

@@ -12,7 +12,7 @@ from functools import cache
 from typing import NamedTuple
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from kvraft.cli.app import app
 from tests.compat.programs import LIMIT_S, environment, follower_of

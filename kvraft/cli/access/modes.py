@@ -3,9 +3,10 @@
 import shlex
 from contextlib import suppress
 from dataclasses import asdict, replace
-from typing import Annotated, Any
+from typing import Any
 
-import typer
+import click
+from click.exceptions import Exit
 
 from kvraft.cli.access.roles import grant_json, role_json
 from kvraft.cli.access.tokens import expiry, time_text, token_json
@@ -65,14 +66,15 @@ def whoami(settings: Settings) -> None:
 
 
 @app.client_command("check", "kvraft access check billing write item/456")
-def check(
-    settings: Settings,
-    name: Annotated[str, typer.Argument(help="The user's name.", metavar="USER")],
-    right: Annotated[
-        list[str],
-        typer.Argument(help="A verb and its target, as in `kvraft role set`.", metavar="RIGHT"),
-    ],
-) -> None:
+@click.argument("name", metavar="USER", help="The user's name.")
+@click.argument(
+    "right",
+    nargs=-1,
+    required=True,
+    metavar="RIGHT",
+    help="A verb and its target, as in `kvraft role set`.",
+)
+def check(settings: Settings, name: str, right: tuple[str, ...]) -> None:
     """Show the grants that give a user a right. Exit status 2 if the user lacks the right.
 
     The answer does not depend on the access mode.
@@ -82,11 +84,11 @@ def check(
     if settings.as_json:
         print_json({**asdict(found), "roles": [role_json(each) for each in found.roles]})
     elif not found.allowed:
-        typer.echo(printable(f"not allowed: {found.message}"))
+        click.echo(printable(f"not allowed: {found.message}"))
     for role in () if settings.as_json else found.roles:
-        typer.echo(printable(f"allowed by role {role.name}: {', '.join(map(str, role.grants))}"))
+        click.echo(printable(f"allowed by role {role.name}: {', '.join(map(str, role.grants))}"))
     if not found.allowed:
-        raise typer.Exit(2)
+        raise Exit(2)
 
 
 @app.client_command("dry-run", "kvraft access dry-run")
@@ -115,7 +117,7 @@ def refused(settings: Settings) -> None:
         )
         print_table(("count", "node", "user", "last from", "lacks"), rows)
     else:
-        typer.echo("no refusals")
+        click.echo("no refusals")
     if found.dropped:
         print_stderr(
             f"warning: {found.dropped} more requests are not listed, because the lists are full"
@@ -180,4 +182,4 @@ def _refusal_json(refusal: Refusal) -> dict[str, Any]:
 def _print_fields(**fields: object) -> None:
     for name, value in fields.items():
         if value not in (None, ""):
-            typer.echo(printable(f"{name}: {value}"))
+            click.echo(printable(f"{name}: {value}"))

@@ -2,9 +2,9 @@
 
 import re
 from dataclasses import asdict
-from typing import Annotated, Any
+from typing import Any
 
-import typer
+import click
 
 from kvraft.cli.ui.arguments import bytes_of, note_of_all_keys, prefix_of
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
@@ -18,36 +18,40 @@ app = Commands(
     name="quota", help="Manage quotas: limits on the keys under a prefix, or on a user's leases."
 )
 
-Prefix = Annotated[
-    str | None, typer.Argument(help='The key prefix; "" selects all keys.', metavar="PREFIX")
-]
-Owner = Annotated[
-    str | None,
-    typer.Option("--owner", help="The user whose leases the quota limits.", metavar="USER"),
-]
+prefix_argument = click.argument(
+    "prefix", required=False, metavar="PREFIX", help='The key prefix; "" selects all keys.'
+)
+owner_option = click.option(
+    "--owner", metavar="USER", help="The user whose leases the quota limits."
+)
 
 
 @app.client_command("set", "kvraft quota set item/ --keys 100000 --bytes 64MiB")
+@prefix_argument
+@click.option(
+    "--keys", type=click.IntRange(min=0, max=INT64_MAX), metavar="N", help="Maximum number of keys."
+)
+@click.option(
+    "--bytes",
+    "size",
+    metavar="SIZE",
+    help="Maximum total size of the keys and values, in bytes, KiB, MiB or GiB.",
+)
+@owner_option
+@click.option(
+    "--leases",
+    type=click.IntRange(min=0, max=INT64_MAX),
+    metavar="N",
+    help="Maximum number of leases.",
+)
 def set_quota(
     settings: Settings,
-    prefix: Prefix = None,
+    prefix: str | None,
     *,
-    keys: Annotated[
-        int | None, typer.Option(help="Maximum number of keys.", metavar="N", min=0, max=INT64_MAX)
-    ] = None,
-    size: Annotated[
-        str | None,
-        typer.Option(
-            "--bytes",
-            help="Maximum total size of the keys and values, in bytes, KiB, MiB or GiB.",
-            metavar="SIZE",
-        ),
-    ] = None,
-    owner: Owner = None,
-    leases: Annotated[
-        int | None,
-        typer.Option(help="Maximum number of leases.", metavar="N", min=0, max=INT64_MAX),
-    ] = None,
+    keys: int | None,
+    size: str | None,
+    owner: str | None,
+    leases: int | None,
 ) -> None:
     """Limit the keys under a prefix, or with --owner the leases of a user.
 
@@ -61,11 +65,11 @@ def set_quota(
         print_done(settings, "quota set", {"done": "set"})
         return
     if prefix is None or (owner, leases) != (None, None):
-        raise typer.BadParameter(
+        raise click.BadParameter(
             "give either PREFIX with --keys or --bytes, or --owner with --leases"
         )
     if keys is None and size is None:
-        raise typer.BadParameter("give --keys or --bytes")
+        raise click.BadParameter("give --keys or --bytes")
     max_bytes = None if size is None else _bytes(size)
     with settings.client() as kv:
         kv.access.set_quota(bytes_of(prefix_of(prefix)), max_keys=keys, max_bytes=max_bytes)
@@ -103,7 +107,9 @@ def list_quotas(settings: Settings) -> None:
 
 
 @app.client_command("remove", "kvraft quota remove item/")
-def remove_quota(settings: Settings, prefix: Prefix = None, *, owner: Owner = None) -> None:
+@prefix_argument
+@owner_option
+def remove_quota(settings: Settings, prefix: str | None, *, owner: str | None) -> None:
     """Remove the quota of a prefix, or of a user's leases. Succeeds even if there is none."""
     if owner is not None and prefix is None:
         with settings.client() as kv:
@@ -112,7 +118,7 @@ def remove_quota(settings: Settings, prefix: Prefix = None, *, owner: Owner = No
         print_removed(settings, f"lease quota of {printable(owner)}", existed=existed)
         return
     if prefix is None or owner is not None:
-        raise typer.BadParameter("give either PREFIX or --owner")
+        raise click.BadParameter("give either PREFIX or --owner")
     with settings.client() as kv:
         known = {each.prefix for each in kv.access.quotas()}
         name = bytes_of(prefix if bytes_of(prefix) in known else prefix_of(prefix))
@@ -122,7 +128,7 @@ def remove_quota(settings: Settings, prefix: Prefix = None, *, owner: Owner = No
 
 def _bytes(text: str) -> int:
     if (found := re.fullmatch(r"([0-9]{1,19}) ?(KiB|MiB|GiB|)", text)) is None:
-        raise typer.BadParameter("--bytes must be a whole number, optionally with KiB, MiB or GiB")
+        raise click.BadParameter("--bytes must be a whole number, optionally with KiB, MiB or GiB")
     return int(found[1]) * UNITS[found[2]]
 
 

@@ -1,9 +1,9 @@
 """`kvraft role set|list|grant|revoke|remove`."""
 
 from collections.abc import Callable
-from typing import Annotated, Any
+from typing import Any
 
-import typer
+import click
 
 from kvraft.cli.access.tokens import warn_of
 from kvraft.cli.ui.exit_status import failure
@@ -14,70 +14,75 @@ from kvraft_client.access import RANGED_VERBS, Grant, Role
 
 app = Commands(name="role", help="Manage roles: named sets of rights to keys and locks.")
 
-Name = Annotated[str, typer.Argument(help="The role's name.", metavar="NAME")]
-_GRANTS = typer.Argument(
+name_argument = click.argument("name", metavar="NAME", help="The role's name.")
+grants_argument = click.argument(
+    "grants",
+    nargs=-1,
+    metavar="GRANT",
     help="Verbs and their target in one argument, such as 'read,write item/'. See `kvraft role set "
     "--help`.",
-    metavar="GRANT",
 )
-Grants = Annotated[list[str] | None, _GRANTS]
 
 
-def _names_option(flag: str, text: str, metavar: str = "NAME") -> Any:
-    return typer.Option(flag, help=f"{text} Repeatable.", metavar=metavar)
-
-
-Middleware = Annotated[
-    list[str] | None,
-    _names_option(
-        "--middleware",
-        "The grants of the Idempotency-Key middleware for a method and a path, such as 'POST "
-        "/orders'. They include the paths below it whose next segment starts with 0-9 or a-f. "
-        "'POST /orders/*' grants /orders and all paths below it.",
-        "ROUTE",
-    ),
-]
-Idempotent = Annotated[
-    list[str] | None,
-    _names_option(
-        "--idempotent", "The grants of @idempotent(NAME), and of all names that start with NAME/."
-    ),
-]
-Once = Annotated[
-    list[str] | None,
-    _names_option(
-        "--once",
-        "The grants of kv.once(NAME). They include the records of names that start with NAME/.",
-    ),
-]
-Election = Annotated[
-    list[str] | None, _names_option("--election", "The grants of kv.election(NAME).")
-]
-CeleryBeat = Annotated[
-    list[str] | None,
-    _names_option(
-        "--celery-beat",
-        "The grants of Celery beat. NAME is kvraft_schedule_name, or else the application's name.",
-    ),
-]
-Apscheduler = Annotated[
-    list[str] | None,
-    _names_option("--apscheduler", "The grants of APScheduler's OnceExecutor(NAME)."),
-]
+middleware_option = click.option(
+    "--middleware",
+    multiple=True,
+    metavar="ROUTE",
+    help="The grants of the Idempotency-Key middleware for a method and a path, such as 'POST "
+    "/orders'. They include the paths below it whose next segment starts with 0-9 or a-f. "
+    "'POST /orders/*' grants /orders and all paths below it. Repeatable.",
+)
+idempotent_option = click.option(
+    "--idempotent",
+    multiple=True,
+    metavar="NAME",
+    help="The grants of @idempotent(NAME), and of all names that start with NAME/. Repeatable.",
+)
+once_option = click.option(
+    "--once",
+    multiple=True,
+    metavar="NAME",
+    help="The grants of kv.once(NAME). They include the records of names that start with NAME/. "
+    "Repeatable.",
+)
+election_option = click.option(
+    "--election", multiple=True, metavar="NAME", help="The grants of kv.election(NAME). Repeatable."
+)
+celery_beat_option = click.option(
+    "--celery-beat",
+    multiple=True,
+    metavar="NAME",
+    help="The grants of Celery beat. NAME is kvraft_schedule_name, or else the application's name. "
+    "Repeatable.",
+)
+apscheduler_option = click.option(
+    "--apscheduler",
+    multiple=True,
+    metavar="NAME",
+    help="The grants of APScheduler's OnceExecutor(NAME). Repeatable.",
+)
 
 
 @app.client_command("set", "kvraft role set billing 'read,write item/' 'lock jobs/billing/'")
+@name_argument
+@grants_argument
+@middleware_option
+@idempotent_option
+@once_option
+@election_option
+@celery_beat_option
+@apscheduler_option
 def set_role(
     settings: Settings,
-    name: Name,
-    grants: Grants = None,
+    name: str,
+    grants: tuple[str, ...],
     *,
-    middleware: Middleware = None,
-    idempotent: Idempotent = None,
-    once: Once = None,
-    election: Election = None,
-    celery_beat: CeleryBeat = None,
-    apscheduler: Apscheduler = None,
+    middleware: tuple[str, ...],
+    idempotent: tuple[str, ...],
+    once: tuple[str, ...],
+    election: tuple[str, ...],
+    celery_beat: tuple[str, ...],
+    apscheduler: tuple[str, ...],
 ) -> None:
     """Create a role, or replace all of its grants.
 
@@ -99,10 +104,8 @@ def set_role(
 
 
 @app.client_command("list", "kvraft role list -o json")
-def list_roles(
-    settings: Settings,
-    name: Annotated[str | None, typer.Argument(help="Show only this role.", metavar="NAME")] = None,
-) -> None:
+@click.argument("name", required=False, metavar="NAME", help="Show only this role.")
+def list_roles(settings: Settings, name: str | None) -> None:
     """List the roles with their grants; `-o json` prints {"roles": [...]}."""
     with settings.client() as kv:
         found = [each for each in kv.access.roles() if name in (None, each.name)]
@@ -119,17 +122,25 @@ def list_roles(
 
 
 @app.client_command("grant", "kvraft role grant billing 'read price/'")
+@name_argument
+@grants_argument
+@middleware_option
+@idempotent_option
+@once_option
+@election_option
+@celery_beat_option
+@apscheduler_option
 def grant(
     settings: Settings,
-    name: Name,
-    grants: Grants = None,
+    name: str,
+    grants: tuple[str, ...],
     *,
-    middleware: Middleware = None,
-    idempotent: Idempotent = None,
-    once: Once = None,
-    election: Election = None,
-    celery_beat: CeleryBeat = None,
-    apscheduler: Apscheduler = None,
+    middleware: tuple[str, ...],
+    idempotent: tuple[str, ...],
+    once: tuple[str, ...],
+    election: tuple[str, ...],
+    celery_beat: tuple[str, ...],
+    apscheduler: tuple[str, ...],
 ) -> None:
     """Add grants to a role.
 
@@ -142,7 +153,16 @@ def grant(
 
 
 @app.client_command("revoke", "kvraft role revoke billing 'read price/'")
-def revoke(settings: Settings, name: Name, grants: Annotated[list[str], _GRANTS]) -> None:
+@name_argument
+@click.argument(
+    "grants",
+    nargs=-1,
+    required=True,
+    metavar="GRANT",
+    help="Verbs and their target in one argument, such as 'read,write item/'. See `kvraft role set "
+    "--help`.",
+)
+def revoke(settings: Settings, name: str, grants: tuple[str, ...]) -> None:
     """Remove grants from a role. Watches that lose their right end at once.
 
     Give each grant as `kvraft role list` shows it. To narrow a grant, use `kvraft role set`.
@@ -155,7 +175,8 @@ def revoke(settings: Settings, name: Name, grants: Annotated[list[str], _GRANTS]
 
 
 @app.client_command("remove", "kvraft role remove billing")
-def remove_role(settings: Settings, name: Name) -> None:
+@name_argument
+def remove_role(settings: Settings, name: str) -> None:
     """Remove a role, also from the users that have it."""
     with settings.client() as kv:
         change = kv.access.remove_role(name)
@@ -177,7 +198,7 @@ def role_json(role: Role) -> dict[str, Any]:
     return {"name": role.name, "grants": grants, "built_in": role.built_in}
 
 
-def _gathered(*given: list[str] | None) -> list[Grant]:
+def _gathered(*given: tuple[str, ...]) -> list[Grant]:
     """Return the distinct grants that a command's GRANT arguments and integration options name.
 
     `given` holds the GRANT arguments, followed by the values of each option, in the same order as
@@ -195,9 +216,9 @@ def _gathered(*given: list[str] | None) -> list[Grant]:
         integrations.of_apscheduler,
     )
     pairs = zip(expansions, given, strict=True)
-    found = [each for expand, texts in pairs for text in texts or () for each in expand(text)]
+    found = [each for expand, texts in pairs for text in texts for each in expand(text)]
     if not found:
-        raise typer.BadParameter("give a GRANT, or an option such as --idempotent NAME")
+        raise click.BadParameter("give a GRANT, or an option such as --idempotent NAME")
     return list(dict.fromkeys(found))
 
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated, Any, TextIO
+from typing import Any, TextIO
 
-import typer
+import click
 
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.durations import TIME, period_s
@@ -23,26 +23,19 @@ app = Commands(name="token", help="Manage the tokens with which clients identify
 
 
 @app.client_command("create", "kvraft token create billing --ttl 90d --file billing.token")
+@click.argument("name", metavar="USER", help="The user's name.")
+@click.option("--ttl", type=period_s, metavar=TIME, help="Lifetime. Default: unlimited.")
+@click.option(
+    "--label", default="", metavar="TEXT", help="A note that says where the token is used."
+)
+@click.option(
+    "--file",
+    type=path_of,
+    metavar="FILE",
+    help="Write the token to this new file, which only you can read, instead of stdout.",
+)
 def create_token(
-    settings: Settings,
-    name: Annotated[str, typer.Argument(help="The user's name.", metavar="USER")],
-    *,
-    ttl: Annotated[
-        float | None,
-        typer.Option(help="Lifetime. Default: unlimited.", metavar=TIME, parser=period_s),
-    ] = None,
-    label: Annotated[
-        str, typer.Option(help="A note that says where the token is used.", metavar="TEXT")
-    ] = "",
-    file: Annotated[
-        Path | None,
-        typer.Option(
-            "--file",
-            help="Write the token to this new file, which only you can read, instead of stdout.",
-            metavar="FILE",
-            parser=path_of,
-        ),
-    ] = None,
+    settings: Settings, name: str, *, ttl: float | None, label: str, file: Path | None
 ) -> None:
     """Create a token for a user, and print it. The token cannot be shown again.
 
@@ -62,16 +55,12 @@ def create_token(
         print_json({**answer, "token": made.secret})
     else:
         print_stderr(f"{done}; it cannot be shown again")
-        typer.echo(made.secret)
+        click.echo(made.secret)
 
 
 @app.client_command("list", "kvraft token list billing")
-def list_tokens(
-    settings: Settings,
-    name: Annotated[
-        str | None, typer.Argument(help="List only this user's tokens.", metavar="USER")
-    ] = None,
-) -> None:
+@click.argument("name", required=False, metavar="USER", help="List only this user's tokens.")
+def list_tokens(settings: Settings, name: str | None) -> None:
     """List tokens without their secrets; `-o json` prints {"tokens": [...]}."""
     with settings.client() as kv:
         users = [each for each in kv.access.users() if name in (None, each.name)]
@@ -91,18 +80,15 @@ def list_tokens(
 
 
 @app.client_command("revoke", "kvraft token revoke 7")
-def revoke_token(
-    settings: Settings,
-    token_id: Annotated[
-        str,
-        typer.Argument(
-            help="The token's ID, from `kvraft token list` or `kvraft access whoami`.", metavar="ID"
-        ),
-    ],
-) -> None:
+@click.argument(
+    "token_id",
+    metavar="ID",
+    help="The token's ID, from `kvraft token list` or `kvraft access whoami`.",
+)
+def revoke_token(settings: Settings, token_id: str) -> None:
     """Revoke a token. Watches that use the token end at once."""
     if not re.fullmatch("[0-9]{1,18}", token_id):
-        raise typer.BadParameter(
+        raise click.BadParameter(
             "give the token's ID, not the token: `kvraft access whoami` shows the ID of the token "
             "in $KVRAFT_TOKEN"
         )

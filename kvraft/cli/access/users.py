@@ -3,10 +3,11 @@
 import shlex
 import sys
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
+from collections.abc import Sequence
 from getpass import getpass
-from typing import Annotated, Any
+from typing import Any
 
-import typer
+import click
 
 from kvraft.cli.access.tokens import token_json, warn_of
 from kvraft.cli.ui.exit_status import failure
@@ -18,52 +19,47 @@ from kvraft_client.access import User
 
 app = Commands(name="user", help="Manage users, with their roles, passwords and certificate names.")
 
-Name = Annotated[str, typer.Argument(help="The user's name.", metavar="NAME")]
-Roles = Annotated[list[str] | None, typer.Argument(help="The roles' names.", metavar="ROLE")]
-Certificates = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--certificate",
-        help="A URI, DNS name or common name by which a client certificate identifies the user. "
-        "May be repeated.",
-        metavar="NAME",
-    ),
-]
+name_argument = click.argument("name", metavar="NAME", help="The user's name.")
+roles_argument = click.argument("roles", nargs=-1, metavar="ROLE", help="The roles' names.")
+certificates_option = click.option(
+    "--certificate",
+    "certificates",
+    multiple=True,
+    metavar="NAME",
+    help="A URI, DNS name or common name by which a client certificate identifies the user. "
+    "May be repeated.",
+)
 
 
 @app.client_command("add", "kvraft user add billing --role billing")
+@name_argument
+@click.option(
+    "--role",
+    "roles",
+    multiple=True,
+    metavar="ROLE",
+    help="A role of the user, such as admin, operator or viewer. May be repeated.",
+)
+@certificates_option
 def add_user(
-    settings: Settings,
-    name: Name,
-    *,
-    roles: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--role",
-            help="A role of the user, such as admin, operator or viewer. May be repeated.",
-            metavar="ROLE",
-        ),
-    ] = None,
-    certificates: Certificates = None,
+    settings: Settings, name: str, *, roles: tuple[str, ...], certificates: tuple[str, ...]
 ) -> None:
     """Create a user.
 
     The user needs a credential: --certificate, `kvraft token create` or `kvraft user passwd`.
     """
     if ":" in name:
-        raise typer.BadParameter(
+        raise click.BadParameter(
             "the name must not contain a colon: set the password with `kvraft user passwd`"
         )
     with settings.client() as kv:
-        kv.access.add_user(name, roles=roles or (), certificate_names=certificates or ())
+        kv.access.add_user(name, roles=roles, certificate_names=certificates)
     print_done(settings, f"user {name} added", {"done": "added"})
 
 
 @app.client_command("list", "kvraft user list -o json")
-def list_users(
-    settings: Settings,
-    name: Annotated[str | None, typer.Argument(help="Show only this user.", metavar="NAME")] = None,
-) -> None:
+@click.argument("name", required=False, metavar="NAME", help="Show only this user.")
+def list_users(settings: Settings, name: str | None) -> None:
     """List the users with their roles and credentials; `-o json` prints {"users": [...]}.
 
     A certificate name matches a certificate's URI, DNS name or common name, unless it is marked
@@ -82,40 +78,41 @@ def list_users(
 
 
 @app.client_command("grant", "kvraft user grant billing viewer")
+@name_argument
+@roles_argument
+@certificates_option
 def grant(
-    settings: Settings, name: Name, roles: Roles = None, *, certificates: Certificates = None
+    settings: Settings, name: str, roles: tuple[str, ...], *, certificates: tuple[str, ...]
 ) -> None:
     """Give roles or certificate names to a user."""
     _require_change(roles, certificates)
-    _update(settings, name, add_roles=roles or (), add_certificate_names=certificates or ())
+    _update(settings, name, add_roles=roles, add_certificate_names=certificates)
 
 
 @app.client_command("revoke", "kvraft user revoke billing viewer")
+@name_argument
+@roles_argument
+@certificates_option
 def revoke(
-    settings: Settings, name: Name, roles: Roles = None, *, certificates: Certificates = None
+    settings: Settings, name: str, roles: tuple[str, ...], *, certificates: tuple[str, ...]
 ) -> None:
     """Take roles or certificate names from a user. Watches that lose their right end at once."""
     _require_change(roles, certificates)
-    _update(settings, name, remove_roles=roles or (), remove_certificate_names=certificates or ())
+    _update(settings, name, remove_roles=roles, remove_certificate_names=certificates)
 
 
 @app.client_command("passwd", "kvraft user passwd alice")
-def passwd(
-    settings: Settings,
-    name: Name,
-    *,
-    new_password_file: Annotated[
-        str | None, typer.Option(help="File with the new password.", metavar="FILE")
-    ] = None,
-    remove: Annotated[bool, typer.Option("--remove", help="Remove the password.")] = False,
-) -> None:
+@name_argument
+@click.option("--new-password-file", metavar="FILE", help="File with the new password.")
+@click.option("--remove", is_flag=True, help="Remove the password.")
+def passwd(settings: Settings, name: str, *, new_password_file: str | None, remove: bool) -> None:
     """Set or remove a user's password.
 
     The new password comes from --new-password-file, a prompt, or the first line of stdin. Earlier
     logins become invalid.
     """
     if remove and new_password_file is not None:
-        raise typer.BadParameter("give either --new-password-file or --remove")
+        raise click.BadParameter("give either --new-password-file or --remove")
     with settings.client() as kv:
         password = None if remove else _new_password(name, new_password_file)
         change = kv.access.set_password(name, password)
@@ -125,19 +122,22 @@ def passwd(
 
 
 @app.client_command("disable", "kvraft user disable billing")
-def disable(settings: Settings, name: Name) -> None:
+@name_argument
+def disable(settings: Settings, name: str) -> None:
     """Refuse all credentials of a user. Its leases and locks expire after their TTL."""
     _update(settings, name, done="disabled", enabled=False)
 
 
 @app.client_command("enable", "kvraft user enable billing")
-def enable(settings: Settings, name: Name) -> None:
+@name_argument
+def enable(settings: Settings, name: str) -> None:
     """Accept the credentials of a disabled user again."""
     _update(settings, name, done="enabled", enabled=True)
 
 
 @app.client_command("remove", "kvraft user remove billing")
-def remove_user(settings: Settings, name: Name) -> None:
+@name_argument
+def remove_user(settings: Settings, name: str) -> None:
     """Remove a user and its credentials. Lists the user's leases, which expire after their TTL."""
     with settings.client() as kv:
         removal = kv.access.remove_user(name)
@@ -147,16 +147,16 @@ def remove_user(settings: Settings, name: Name) -> None:
     if count and not settings.as_json:
         more = f", and {count - len(ids)} more" if count > len(ids) else ""
         option = printable(shlex.join(["--owner", name]))
-        typer.echo(f"leases that remain until they expire: {', '.join(map(str, ids))}{more}")
-        typer.echo(
+        click.echo(f"leases that remain until they expire: {', '.join(map(str, ids))}{more}")
+        click.echo(
             f"see `kvraft lease list {option}`, or end them with `kvraft lease revoke {option}`"
         )
     warn_of(removal)
 
 
-def _require_change(roles: list[str] | None, certificates: list[str] | None) -> None:
+def _require_change(roles: Sequence[str], certificates: Sequence[str]) -> None:
     if not roles and not certificates:
-        raise typer.BadParameter("give a role or --certificate")
+        raise click.BadParameter("give a role or --certificate")
 
 
 def _update(settings: Settings, name: str, done: str = "changed", **changes: Any) -> None:

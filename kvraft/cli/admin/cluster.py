@@ -6,9 +6,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Any
 
-import typer
+import click
+from click.exceptions import Exit
 
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import (
@@ -38,57 +39,58 @@ app = Commands(
 )
 
 
-Directory = Annotated[
-    Path,
-    typer.Option(
-        "--dir", help="Directory for the nodes' data and logs.", metavar="D", parser=path_of
-    ),
-]
-Backup = Annotated[
-    Path | None,
-    typer.Option(
-        metavar="FILE",
-        help="Bootstrap a new cluster from this backup. The directory must be new.",
-        parser=path_of,
-    ),
-]
+directory_option = click.option(
+    "--dir",
+    "directory",
+    type=path_of,
+    default=DEFAULT_DIRECTORY,
+    metavar="D",
+    help="Directory for the nodes' data and logs.",
+)
 
 
 @app.local_command("start", "kvraft cluster start --nodes 3")
+@directory_option
+@click.option(
+    "--nodes",
+    type=int,
+    metavar="N",
+    help="Number of nodes: 1, 3, 5 or 7. Default: unchanged, or 3 if new.",
+)
+@click.option(
+    "--base-port",
+    type=int,
+    metavar="PORT",
+    help="First node's client port; each further node adds 10. Default: unchanged, or 4379 if new.",
+)
+@click.option(
+    "--restore",
+    type=path_of,
+    metavar="FILE",
+    help="Bootstrap a new cluster from this backup. The directory must be new.",
+)
+@click.option(
+    "--rejoin",
+    multiple=True,
+    metavar="NODE",
+    help="Start this node although its data is lost or damaged. Its data directory is "
+    "renamed, and the node copies the data from the other nodes. May be repeated.",
+)
+@click.option(
+    "--proxied",
+    is_flag=True,
+    help="Send the peer links through Toxiproxy until the cluster stops, so that `kvraft "
+    "cluster partition` can cut them. Restarts nodes that run without proxies. Needs the "
+    "extra `chaos`.",
+)
 def start(
-    directory: Directory = DEFAULT_DIRECTORY,
-    nodes: Annotated[
-        int | None,
-        typer.Option(
-            help="Number of nodes: 1, 3, 5 or 7. Default: unchanged, or 3 if new.", metavar="N"
-        ),
-    ] = None,
-    base_port: Annotated[
-        int | None,
-        typer.Option(
-            help="First node's client port; each further node adds 10. Default: unchanged, or 4379 "
-            "if new.",
-            metavar="PORT",
-        ),
-    ] = None,
-    restore: Backup = None,
-    rejoin: Annotated[
-        list[str],
-        typer.Option(
-            metavar="NODE",
-            help="Start this node although its data is lost or damaged. Its data directory is "
-            "renamed, and the node copies the data from the other nodes. May be repeated.",
-        ),
-    ] = [],  # noqa: B006 - typer needs a list as the default
-    proxied: Annotated[
-        bool,
-        typer.Option(
-            "--proxied",
-            help="Send the peer links through Toxiproxy until the cluster stops, so that `kvraft "
-            "cluster partition` can cut them. Restarts nodes that run without proxies. Needs the "
-            "extra `chaos`.",
-        ),
-    ] = False,
+    *,
+    directory: Path,
+    nodes: int | None,
+    base_port: int | None,
+    restore: Path | None,
+    rejoin: tuple[str, ...],
+    proxied: bool,
 ) -> None:
     """Start all stopped nodes in the background, and wait until the cluster is ready.
 
@@ -105,7 +107,7 @@ def start(
         cluster = local_cluster.describe(directory, nodes, base_port)
         begun = time.monotonic()
         if restore is None and (backup := local_cluster.unfinished_restore(directory)) is not None:
-            typer.echo(f"resuming the unfinished restore from {printable(str(backup))}", err=True)
+            click.echo(f"resuming the unfinished restore from {printable(str(backup))}", err=True)
         label = f"starting {len(cluster.nodes)} nodes in {printable(str(cluster.directory))}"
         with _reporting_stopped(cluster), spinner(label), local_cluster.claimed(cluster):
             # Another command may have started or stopped the proxies while this one waited.
@@ -113,19 +115,19 @@ def start(
             running = cluster.running_nodes()
             cluster, started, cut = _start(cluster, restore, names_in(rejoin), proxied=proxied)
         if proxied and (restarted := [node.name for node in running if node in started]):
-            typer.echo(f"stopped {', '.join(restarted)} to add proxies; the data stays", err=True)
+            click.echo(f"stopped {', '.join(restarted)} to add proxies; the data stays", err=True)
         names = ", ".join(each.name for each in started) or "nothing (all nodes were running)"
         told = f"started {names} in {time.monotonic() - begun:.2f} s\n{_addresses(cluster)}"
-        typer.echo(told, err=True)
+        click.echo(told, err=True)
         if cut:
-            typer.echo(f"warning: {_cut_links(cluster, cut)}", err=True)
+            click.echo(f"warning: {_cut_links(cluster, cut)}", err=True)
         elif proxied:
             command = printable(cluster.command("partition leader"))
-            typer.echo(f"to isolate the leader: {command}", err=True)
+            click.echo(f"to isolate the leader: {command}", err=True)
         kept = {node.name for node in cluster.nodes if node not in started}
         if kept and (others := kept & readiness.of_other_releases(cluster)):
             restart = cluster.command("start" if cluster.proxy_port is None else "start --proxied")
-            typer.echo(
+            click.echo(
                 f"warning: another release of kvraft still runs on {', '.join(sorted(others))}; to "
                 f"restart the nodes: {printable(cluster.command('stop'))} && {printable(restart)}",
                 err=True,
@@ -139,7 +141,7 @@ def _reporting_stopped(cluster: LocalCluster) -> Iterator[None]:
     def report(cause: str, nodes: Sequence[LocalNode]) -> None:
         if names := ", ".join(node.name for node in nodes if node.pid() is None):
             told = f"{cause}, and has left {names} stopped; the data stays for the next start"
-            typer.echo(f"kvraft cluster: {told}", err=True)
+            click.echo(f"kvraft cluster: {told}", err=True)
 
     running = cluster.running_nodes()
     try:
@@ -188,17 +190,19 @@ def _start(
 
 
 @app.local_command("stop", "kvraft cluster stop")
-def stop(directory: Directory = DEFAULT_DIRECTORY) -> None:
+@directory_option
+def stop(directory: Path) -> None:
     """Stop all nodes and their proxies, and keep the data."""
     with _reporting_errors():
         cluster = _existing(directory)
         with spinner("stopping"):
             names = local_cluster.stop(cluster.nodes) + local_cluster.stop([cluster.proxy])
-        typer.echo(f"stopped {', '.join(names) or 'nothing (no node was running)'}", err=True)
+        click.echo(f"stopped {', '.join(names) or 'nothing (no node was running)'}", err=True)
 
 
 @app.reporting_command("status", "kvraft cluster status -o json")
-def status(directory: Directory = DEFAULT_DIRECTORY, *, as_json: bool) -> None:
+@directory_option
+def status(directory: Path, *, as_json: bool) -> None:
     """Show each node's process ID, addresses, role, term and log indexes.
 
     For a proxied cluster, also show Toxiproxy's address, the cut links, and the links with other
@@ -215,25 +219,20 @@ def status(directory: Directory = DEFAULT_DIRECTORY, *, as_json: bool) -> None:
         if "error" in proxy:
             raise ClusterError(proxy["error"])
         if proxy and not as_json:
-            typer.echo(f"toxiproxy: {proxy['url']}, pid {proxy['pid']}, version {proxy['version']}")
-            typer.echo(_cut_links(cluster, proxy["cut_links"]))
+            click.echo(f"toxiproxy: {proxy['url']}, pid {proxy['pid']}, version {proxy['version']}")
+            click.echo(_cut_links(cluster, proxy["cut_links"]))
             if proxy["degraded_links"]:
-                typer.echo(f"links with other toxics: {', '.join(proxy['degraded_links'])}")
+                click.echo(f"links with other toxics: {', '.join(proxy['degraded_links'])}")
 
 
 @app.reporting_command("partition", "kvraft cluster partition leader")
-def partition(
-    group: Annotated[
-        str,
-        typer.Argument(
-            metavar="NODES",
-            help="The nodes to cut off: `leader`, a node, or a group such as n1,n2.",
-        ),
-    ],
-    directory: Directory = DEFAULT_DIRECTORY,
-    *,
-    as_json: bool,
-) -> None:
+@click.argument(
+    "group",
+    metavar="NODES",
+    help="The nodes to cut off: `leader`, a node, or a group such as n1,n2.",
+)
+@directory_option
+def partition(group: str, directory: Path, *, as_json: bool) -> None:
     """Split a proxied cluster in two, and show both sides.
 
     The links between the sides drop all traffic silently, and clients still reach every node. The
@@ -250,14 +249,15 @@ def partition(
         if as_json:
             print_json({"minority": _side_json(minority), "majority": _side_json(majority)})
             return
-        typer.echo(f"partitioned {minority} from {majority}; clients still reach every node")
+        click.echo(f"partitioned {minority} from {majority}; clients still reach every node")
         _print_side("minority", minority)
         _print_side("majority", majority)
-        typer.echo(f"\nto heal: {printable(cluster.command('heal'))}")
+        click.echo(f"\nto heal: {printable(cluster.command('heal'))}")
 
 
 @app.reporting_command("heal", "kvraft cluster heal")
-def heal(directory: Directory = DEFAULT_DIRECTORY, *, as_json: bool) -> None:
+@directory_option
+def heal(directory: Path, *, as_json: bool) -> None:
     """Restore all links of a proxied cluster, and wait until the nodes follow one leader.
 
     The command also removes the faults that other programs have added through Toxiproxy's API.
@@ -273,10 +273,10 @@ def heal(directory: Directory = DEFAULT_DIRECTORY, *, as_json: bool) -> None:
         if as_json:
             print_json({"healed_links": links, "cluster": _side_json(whole)})
             return
-        typer.echo(f"healed {', '.join(links) or 'nothing (no link had a fault)'}")
-        typer.echo(f"{whole}: {_condition(whole)}")
+        click.echo(f"healed {', '.join(links) or 'nothing (no link had a fault)'}")
+        click.echo(f"{whole}: {_condition(whole)}")
         if len(cluster.running_nodes()) < len(cluster.nodes):
-            typer.echo(f"to start the stopped nodes: {printable(cluster.command('start'))}")
+            click.echo(f"to start the stopped nodes: {printable(cluster.command('start'))}")
 
 
 def _extra_advice() -> str | None:
@@ -318,8 +318,8 @@ def _require_proxies(cluster: LocalCluster, action: str) -> None:
     if advice := _extra_advice():
         lines.append(f"to install the extra `chaos`, {advice}")
     lines.append(f"to {goal}, run: {command}")
-    typer.echo("\n".join(map(printable, lines)), err=True)
-    raise typer.Exit(1)
+    click.echo("\n".join(map(printable, lines)), err=True)
+    raise Exit(1)
 
 
 def _proxy_status(cluster: LocalCluster) -> dict[str, Any]:
@@ -362,11 +362,11 @@ def _side_json(side: Side) -> dict[str, Any]:
 
 def _print_side(title: str, side: Side) -> None:
     shown = _side_json(side)
-    typer.echo(f"\n{title} {side}: {_condition(side)}")
-    typer.echo(f"  endpoints {shown['endpoints']}")
+    click.echo(f"\n{title} {side}: {_condition(side)}")
+    click.echo(f"  endpoints {shown['endpoints']}")
     if side.responding:
-        typer.echo(f"  console   {' '.join(shown['consoles']) or 'unavailable'}")
-        typer.echo(f"  try       kvraft lease grant 10 --endpoints {shown['endpoints']}")
+        click.echo(f"  console   {' '.join(shown['consoles']) or 'unavailable'}")
+        click.echo(f"  try       kvraft lease grant 10 --endpoints {shown['endpoints']}")
 
 
 def _addresses(cluster: LocalCluster) -> str:
@@ -417,5 +417,5 @@ def _reporting_errors() -> Iterator[None]:
     except BrokenPipeError:  # the reader closed the pipe, which is not an error
         raise
     except (ClusterError, OSError) as error:
-        typer.echo(f"kvraft cluster: {printable(str(error))}", err=True)
-        raise typer.Exit(1) from error
+        click.echo(f"kvraft cluster: {printable(str(error))}", err=True)
+        raise Exit(1) from error

@@ -2,9 +2,8 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Annotated
 
-import typer
+import click
 
 from kvraft.cli.ui.arguments import names_in
 from kvraft.cli.ui.options import Settings
@@ -13,12 +12,10 @@ from kvraft_client._results.cluster import NodeStatus
 from kvraft_client.errors import InvalidRequest
 
 
-def confirm_move(
-    settings: Settings,
-    names: Annotated[
-        list[str], typer.Argument(help="The nodes that have moved.", metavar="NAME...")
-    ],
-) -> None:
+@click.argument(
+    "names", nargs=-1, required=True, metavar="NAME...", help="The nodes that have moved."
+)
+def confirm_move(settings: Settings, names: tuple[str, ...]) -> None:
     """Let nodes vote that run on copies of their data directories.
 
     A node that starts on a copied directory waits until a quorum of the other voters has recorded

@@ -4,9 +4,9 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING
 
-import typer
+import click
 
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.exit_status import print_stderr
@@ -15,25 +15,22 @@ from kvraft.cli.ui.output import count_of_keys
 if TYPE_CHECKING:
     from kvraft.datadir.offline import StoredState
 
-DataDir = Annotated[
-    Path | None,
-    typer.Option(
-        help="Read a stopped node's data directory instead of contacting the cluster.",
-        metavar="DIR",
-        parser=path_of,
-    ),
-]
+data_dir_option = click.option(
+    "--data-dir",
+    type=path_of,
+    metavar="DIR",
+    help="Read a stopped node's data directory instead of contacting the cluster.",
+)
 
-DataDirs = Annotated[
-    list[Path] | None,
-    typer.Option(
-        "--data-dir",
-        help="Read a stopped node's data directory instead of contacting the cluster. Repeat the "
-        "option to combine the data of several directories, even damaged ones.",
-        metavar="DIR",
-        parser=path_of,
-    ),
-]
+data_dirs_option = click.option(
+    "--data-dir",
+    "data_dirs",
+    type=path_of,
+    multiple=True,
+    metavar="DIR",
+    help="Read a stopped node's data directory instead of contacting the cluster. Repeat the "
+    "option to combine the data of several directories, even damaged ones.",
+)
 OUTDATED = (
     "a backup would lack acknowledged writes: back up a current member instead, or pass "
     "--allow-outdated if no newer copy exists"
@@ -59,11 +56,11 @@ def read_directories(
 
     paths = [str(each) for each in data_dirs]
     if len({each.resolve() for each in data_dirs}) < len(paths):
-        raise typer.BadParameter("a directory is given twice", param_hint="'--data-dir'")
+        raise click.BadParameter("a directory is given twice", param_hint="'--data-dir'")
     try:
         reasons = offline.outdated(OsDisk(), paths)
         if reasons and not allow_outdated:
-            raise typer.BadParameter("; ".join([*reasons, OUTDATED]), param_hint="'--data-dir'")
+            raise click.BadParameter("; ".join([*reasons, OUTDATED]), param_hint="'--data-dir'")
         for reason in reasons:
             print_stderr(f"warning: {reason}")
         if only_whole:
@@ -78,11 +75,11 @@ def read_directories(
             f"{save} --before {error.index} FILE (if this message names a lease, a token or stored "
             "outcomes, add --without-lease ID, --without-token ID or --without-outcomes)"
         )
-        raise typer.BadParameter(problem, param_hint="'--data-dir'") from error
+        raise click.BadParameter(problem, param_hint="'--data-dir'") from error
     except offline.CANNOT_READ as error:
         if isinstance(error, AdvisedError) and error.needs_rejoin:
             error.advice = offline.READ_ANOTHER
-        raise typer.BadParameter(str(error), param_hint="'--data-dir'") from error
+        raise click.BadParameter(str(error), param_hint="'--data-dir'") from error
 
 
 def leave_out(
@@ -95,7 +92,7 @@ def leave_out(
     try:
         machine = stored.machine.without(Omissions(frozenset(leases), frozenset(tokens), outcomes))
     except UnknownItemError as error:
-        raise typer.BadParameter(
+        raise click.BadParameter(
             f"no backup was saved, because {error} at index {index}; check the ID, "
             "or omit the option if a later entry created the item"
         ) from error

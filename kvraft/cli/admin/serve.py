@@ -1,6 +1,6 @@
 """`kvraft serve`: run one node in the foreground.
 
-This module does not import typer, because a node must run without the `cli` extra.
+This module does not import click, because a node must run without the `cli` extra.
 """
 
 import logging

@@ -6,7 +6,8 @@ from functools import reduce
 from operator import and_
 from typing import Any
 
-import typer
+import click
+from click.exceptions import Exit
 
 from kvraft.cli.ui.arguments import bytes_of
 from kvraft.cli.ui.exit_status import note, printing_result
@@ -59,7 +60,7 @@ def reporting_false_condition(
             else:
                 print_unmet(failed.unmet, when, key)
         note_if_earlier(failed)
-        raise typer.Exit(2) from failed
+        raise Exit(2) from failed
 
 
 def note_if_earlier(answer: Replayable | Conflict) -> None:
@@ -106,17 +107,17 @@ def unmet_json(unmet: Unmet, when: Condition | None, key: str | None) -> dict[st
 def print_unmet(unmet: Unmet, when: Condition | None, key: str | None) -> None:
     clauses = clauses_of(when)
     blamed = clause_text(clauses, unmet.clause, key) or f"clause {unmet.clause}"
-    typer.echo(f"condition false: {printable(blamed.encode())}", err=True)
+    click.echo(f"condition false: {printable(blamed.encode())}", err=True)
     for index in unmet.mismatched:
         text = clause_text(clauses, index, key) or f"clause {index}"
-        typer.echo(f"type mismatch: {printable(text.encode())}", err=True)
+        click.echo(f"type mismatch: {printable(text.encode())}", err=True)
     if unmet.entries_omitted:
-        typer.echo(
+        click.echo(
             "the entries were too large to store with the result of the first attempt", err=True
         )
         return
     named = {clause.key for clause in clauses if clause.target is not Target.COUNT}
     for absent in sorted(named - {entry.key for entry in unmet.entries}):
-        typer.echo(f"absent: {printable(absent)}", err=True)
+        click.echo(f"absent: {printable(absent)}", err=True)
     if unmet.entries:
         print_entries(unmet.entries)

@@ -1,36 +1,39 @@
 """`kvraft export`: copy the store to etcd."""
 
-from typing import Annotated
-
-import typer
+import click
 
 from kvraft.cli.data.migration import options as etcd
 from kvraft.cli.ui.options import Commands, Settings
-
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Only report what would be copied.")]
-KeepJournal = Annotated[
-    bool,
-    typer.Option(
-        "--keep-journal", help="Leave the export unfinished, so that the next one copies changes."
-    ),
-]
 
 app = Commands()
 
 
 @app.client_command("export", "kvraft export --to-etcd 10.0.1.1:2379 --dry-run")
+@etcd.to_etcd_option
+@click.option("--dry-run", is_flag=True, help="Only report what would be copied.")
+@click.option(
+    "--keep-journal",
+    is_flag=True,
+    help="Leave the export unfinished, so that the next one copies changes.",
+)
+@etcd.allow_open_option
+@etcd.ca_option
+@etcd.cert_option
+@etcd.key_option
+@etcd.user_option
+@etcd.password_file_option
 def export(
     settings: Settings,
     *,
-    to_etcd: etcd.ToEtcd,
-    dry_run: DryRun = False,
-    keep_journal: KeepJournal = False,
-    allow_open: etcd.AllowOpen = False,
-    etcd_ca: etcd.Ca = None,
-    etcd_cert: etcd.Cert = None,
-    etcd_key: etcd.Key = None,
-    etcd_user: etcd.User = None,
-    etcd_password_file: etcd.PasswordFile = None,
+    to_etcd: str,
+    dry_run: bool,
+    keep_journal: bool,
+    allow_open: bool,
+    etcd_ca: str | None,
+    etcd_cert: str | None,
+    etcd_key: str | None,
+    etcd_user: str | None,
+    etcd_password_file: str | None,
 ) -> None:
     """Copy keys, leases, roles and users to an empty etcd.
 

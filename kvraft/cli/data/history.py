@@ -1,11 +1,11 @@
 """`kvraft history`: print the recent changes of a key."""
 
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING
 
-import typer
+import click
 
 from kvraft.cli.data.watch import event_json, time_text
-from kvraft.cli.ui.arguments import Key
+from kvraft.cli.ui.arguments import key_argument
 from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import CELL_BYTES, print_json, print_table
@@ -16,16 +16,20 @@ if TYPE_CHECKING:
 
 FIRST_CHANGE = 2
 """The revision of a store's first change. Revision 1 is the empty store."""
-Limit = Annotated[
-    int,
-    typer.Option(help="Maximum number of changes; 0 for all.", metavar="N", min=0, max=1_000_000),
-]
 
 app = Commands()
 
 
 @app.client_command("history", "kvraft history settings/price")
-def history(settings: Settings, key: Key, *, limit: Limit = 100) -> None:
+@key_argument
+@click.option(
+    "--limit",
+    type=click.IntRange(min=0, max=1_000_000),
+    default=100,
+    metavar="N",
+    help="Maximum number of changes; 0 for all.",
+)
+def history(settings: Settings, key: str, *, limit: int) -> None:
     """Show who changed a key and when, newest change first.
 
     Times come from the leader's clock. Changes by releases before 0.4 have no time and no user.

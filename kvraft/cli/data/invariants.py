@@ -1,19 +1,19 @@
 """`kvraft invariant set|list|remove`."""
 
-from typing import Annotated, Any
+from typing import Any
 
-import typer
+import click
 
 from kvraft.cli.ui.arguments import (
-    Fences,
-    IdempotencyKey,
-    OneKey,
-    Prefix,
     bytes_of,
     fences_in,
+    fences_option,
+    idempotency_key_option,
     note_of_all_keys,
+    one_key_argument,
     one_target,
     prefix_of,
+    prefix_option,
 )
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_removed, print_table
@@ -26,34 +26,39 @@ app = Commands(
     name="invariant", help="Manage invariants: rules for values that the store enforces."
 )
 
-Min = Annotated[
-    int | None,
-    typer.Option(
-        "--min", help="Lowest allowed integer value.", metavar="N", min=INT64_MIN, max=INT64_MAX
-    ),
-]
-Max = Annotated[
-    int | None,
-    typer.Option(
-        "--max", help="Highest allowed integer value.", metavar="N", min=INT64_MIN, max=INT64_MAX
-    ),
-]
-Immutable = Annotated[
-    bool, typer.Option("--immutable", help="Forbid changing or deleting a key once it is written.")
-]
-
 
 @app.client_command("set", "kvraft invariant set --prefix stock/ --min 0")
+@one_key_argument
+@prefix_option
+@click.option(
+    "--min",
+    "minimum",
+    type=click.IntRange(min=INT64_MIN, max=INT64_MAX),
+    metavar="N",
+    help="Lowest allowed integer value.",
+)
+@click.option(
+    "--max",
+    "maximum",
+    type=click.IntRange(min=INT64_MIN, max=INT64_MAX),
+    metavar="N",
+    help="Highest allowed integer value.",
+)
+@click.option(
+    "--immutable", is_flag=True, help="Forbid changing or deleting a key once it is written."
+)
+@fences_option
+@idempotency_key_option
 def set_invariant(
     settings: Settings,
-    key: OneKey = None,
+    key: str | None,
     *,
-    prefix: Prefix = None,
-    minimum: Min = None,
-    maximum: Max = None,
-    immutable: Immutable = False,
-    fence: Fences = [],  # noqa: B006 - typer needs a list as the default
-    idempotency_key: IdempotencyKey = None,
+    prefix: str | None,
+    minimum: int | None,
+    maximum: int | None,
+    immutable: bool,
+    fence: tuple[str, ...],
+    idempotency_key: str | None,
 ) -> None:
     """Set a rule that all later writes to a key or a prefix must satisfy.
 
@@ -62,7 +67,7 @@ def set_invariant(
     one_target(key, prefix)
     key, prefix = _named(key, prefix)
     if minimum is None and maximum is None and not immutable:
-        raise typer.BadParameter("give --min, --max or --immutable")
+        raise click.BadParameter("give --min, --max or --immutable")
     with settings.client() as kv:
         kv.set_invariant(
             key,
@@ -78,13 +83,17 @@ def set_invariant(
 
 
 @app.client_command("remove", "kvraft invariant remove --prefix stock/")
+@one_key_argument
+@prefix_option
+@fences_option
+@idempotency_key_option
 def remove_invariant(
     settings: Settings,
-    key: OneKey = None,
+    key: str | None,
     *,
-    prefix: Prefix = None,
-    fence: Fences = [],  # noqa: B006
-    idempotency_key: IdempotencyKey = None,
+    prefix: str | None,
+    fence: tuple[str, ...],
+    idempotency_key: str | None,
 ) -> None:
     """Remove the invariant of a key or a prefix. Succeeds even if there is none."""
     one_target(key, prefix)

@@ -1,12 +1,13 @@
 """`kvraft lease grant|keepalive|revoke|show|list`."""
 
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Annotated, Any
+from typing import Any
 
-import typer
+import click
 
-from kvraft.cli.ui.arguments import Fences, IdempotencyKey, fences_in
+from kvraft.cli.ui.arguments import fences_in, fences_option, idempotency_key_option
 from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import asking, note
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
@@ -16,21 +17,15 @@ from kvraft_client._results.leases import LeaseDescription, LeaseGrant, LeaseSum
 from kvraft_client.errors import LeaseNotFound
 
 
-def _owner(name: str | None) -> str | None:
+def _owner(_context: click.Context, _option: click.Parameter, name: str | None) -> str | None:
     if name == "":
-        raise typer.BadParameter("expected a user name, got an empty value")
+        raise click.BadParameter("expected a user name, got an empty value")
     return name
 
 
-LeaseId = Annotated[int, typer.Argument(help="The lease ID.", metavar="ID", min=1, max=INT64_MAX)]
-Owner = Annotated[
-    str | None,
-    typer.Option(
-        help="Only the leases of this user, even if it was removed.",
-        metavar="USER",
-        callback=_owner,
-    ),
-]
+lease_id_argument = click.argument(
+    "lease_id", type=click.IntRange(min=1, max=INT64_MAX), metavar="ID", help="The lease ID."
+)
 REVOKED_AT_ONCE = 32
 """Number of concurrent revocations, so that they share log entries."""
 
@@ -39,19 +34,16 @@ app = Commands(name="lease", help="Grant, renew, revoke and inspect leases.")
 
 
 @app.client_command("grant", "kvraft lease grant 10")
+@click.argument(
+    "ttl",
+    type=period_s,
+    metavar=TIME,
+    help="Time to live: 1s to 1d, unless `kvraft limits` allows more.",
+)
+@fences_option
+@idempotency_key_option
 def grant(
-    settings: Settings,
-    ttl: Annotated[
-        float,
-        typer.Argument(
-            help="Time to live: 1s to 1d, unless `kvraft limits` allows more.",
-            metavar=TIME,
-            parser=period_s,
-        ),
-    ],
-    *,
-    fence: Fences = [],  # noqa: B006 - typer needs a list as the default
-    idempotency_key: IdempotencyKey = None,
+    settings: Settings, ttl: float, *, fence: tuple[str, ...], idempotency_key: str | None
 ) -> None:
     """Grant a lease, which expires unless `kvraft lease keepalive` renews it."""
     with settings.client() as kv:
@@ -60,7 +52,8 @@ def grant(
 
 
 @app.client_command("keepalive", "kvraft lease keepalive 17")
-def keepalive(settings: Settings, lease_id: LeaseId) -> None:
+@lease_id_argument
+def keepalive(settings: Settings, lease_id: int) -> None:
     """Renew a lease once, for its full TTL. Exit status 1 if it has expired or was revoked."""
     question = f"lease show {lease_id}{settings.cluster_options}"
     with settings.client() as kv, asking(kv, question):
@@ -74,22 +67,28 @@ def _print_grant(settings: Settings, lease: LeaseGrant, verb: str) -> None:
 
 
 @app.client_command("revoke", "kvraft lease revoke 17")
+@click.argument(
+    "lease_id",
+    type=click.IntRange(min=1, max=INT64_MAX),
+    required=False,
+    metavar="ID",
+    help="The lease ID.",
+)
+@click.option(
+    "--owner",
+    metavar="USER",
+    callback=_owner,
+    help="Revoke all leases of this user, even if it was removed.",
+)
+@fences_option
+@idempotency_key_option
 def revoke(
     settings: Settings,
-    lease_id: Annotated[
-        int | None, typer.Argument(help="The lease ID.", metavar="ID", min=1, max=INT64_MAX)
-    ] = None,
+    lease_id: int | None,
     *,
-    owner: Annotated[
-        str | None,
-        typer.Option(
-            help="Revoke all leases of this user, even if it was removed.",
-            metavar="USER",
-            callback=_owner,
-        ),
-    ] = None,
-    fence: Fences = [],  # noqa: B006
-    idempotency_key: IdempotencyKey = None,
+    owner: str | None,
+    fence: tuple[str, ...],
+    idempotency_key: str | None,
 ) -> None:
     """Revoke a lease and delete its keys.
 
@@ -97,13 +96,13 @@ def revoke(
     """
     if owner is not None and lease_id is None:
         if idempotency_key is not None:
-            raise typer.BadParameter(
+            raise click.BadParameter(
                 "--idempotency-key names one request, so it cannot go with --owner"
             )
         _revoke_all(settings, owner, fence)
         return
     if owner is not None or lease_id is None:
-        raise typer.BadParameter("give either a lease ID or --owner USER")
+        raise click.BadParameter("give either a lease ID or --owner USER")
     with settings.client() as kv:
         deleted = kv.leases.revoke(
             lease_id, fence=fences_in(fence), idempotency_key=idempotency_key
@@ -115,7 +114,7 @@ def revoke(
     )
 
 
-def _revoke_all(settings: Settings, owner: str, fence: Fences) -> None:
+def _revoke_all(settings: Settings, owner: str, fence: Sequence[str]) -> None:
     fences = fences_in(fence)
     deleted: dict[int, int] = {}
 
@@ -137,7 +136,8 @@ def _revoke_all(settings: Settings, owner: str, fence: Fences) -> None:
 
 
 @app.client_command("show", "kvraft lease show 17 -o json")
-def show(settings: Settings, lease_id: LeaseId) -> None:
+@lease_id_argument
+def show(settings: Settings, lease_id: int) -> None:
     """Show the keys of a lease, and the minimum time that remains until the lease expires."""
     with settings.client() as kv:
         lease = kv.leases.describe(lease_id)
@@ -148,15 +148,21 @@ def show(settings: Settings, lease_id: LeaseId) -> None:
         return
     remaining = f"{lease.remaining_ms / 1_000:.15g} of {lease.ttl_ms / 1_000:.15g} s"
     of_user = "" if lease.user is None else f" of {printable(_user_text(lease))}"
-    typer.echo(
+    click.echo(
         f"lease {lease.lease_id}{of_user}: {remaining} remain, {count_of_keys(len(lease.keys))}"
     )
     for key in lease.keys:
-        typer.echo(f"  {printable(key)}")
+        click.echo(f"  {printable(key)}")
 
 
 @app.client_command("list", "kvraft lease list")
-def list_leases(settings: Settings, *, owner: Owner = None) -> None:
+@click.option(
+    "--owner",
+    metavar="USER",
+    callback=_owner,
+    help="Only the leases of this user, even if it was removed.",
+)
+def list_leases(settings: Settings, *, owner: str | None) -> None:
     """List leases; `-o json` prints {"leases": [...]}, where `keys` is the number of keys.
 
     A lease that a user has created also has the fields `user` and `user_removed`.

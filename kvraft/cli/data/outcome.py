@@ -1,8 +1,9 @@
 """`kvraft outcome`: find out whether a command was applied."""
 
-from typing import Annotated, Any
+from typing import Any
 
-import typer
+import click
+from click.exceptions import Exit
 
 from kvraft.cli.data.conditional import print_unmet, unmet_json
 from kvraft.cli.data.replies import reply_json
@@ -16,28 +17,26 @@ from kvraft_client._results.outcomes import Applied, Fate, Refused
 CONDITIONS = frozenset({"CONDITION", "CONFLICT"})
 """The error reasons with which the store rejects a write whose condition is false."""
 
-IdempotencyKey = Annotated[
-    str | None, typer.Option(help="The idempotency key that the command used.", metavar="K")
-]
-Session = Annotated[
-    int | None,
-    typer.Option(help="Session ID from the error message.", metavar="ID", min=1, max=INT64_MAX),
-]
-Sequence = Annotated[
-    int | None,
-    typer.Option(help="Sequence number from the error message.", metavar="N", min=1, max=INT64_MAX),
-]
 
 app = Commands()
 
 
 @app.client_command("outcome", "kvraft outcome --idempotency-key order-17")
+@click.option("--idempotency-key", metavar="K", help="The idempotency key that the command used.")
+@click.option(
+    "--session",
+    type=click.IntRange(min=1, max=INT64_MAX),
+    metavar="ID",
+    help="Session ID from the error message.",
+)
+@click.option(
+    "--sequence",
+    type=click.IntRange(min=1, max=INT64_MAX),
+    metavar="N",
+    help="Sequence number from the error message.",
+)
 def outcome(
-    settings: Settings,
-    *,
-    idempotency_key: IdempotencyKey = None,
-    session: Session = None,
-    sequence: Sequence = None,
+    settings: Settings, *, idempotency_key: str | None, session: int | None, sequence: int | None
 ) -> None:
     """Determine whether a command with an unknown outcome (exit status 3) was applied.
 
@@ -54,7 +53,7 @@ def outcome(
         else:
             _print_fate(fate)
     if not isinstance(fate, Applied):
-        raise typer.Exit(2 if isinstance(fate, Refused) and fate.reason in CONDITIONS else 1)
+        raise Exit(2 if isinstance(fate, Refused) and fate.reason in CONDITIONS else 1)
 
 
 def _identity(key: str | None, session: int | None, sequence: int | None) -> Identity:
@@ -64,7 +63,7 @@ def _identity(key: str | None, session: int | None, sequence: int | None) -> Ide
         return key_identity(key)
     if key is None and session is not None and sequence is not None:
         return SessionIdentity(session, sequence)
-    raise typer.BadParameter("give --idempotency-key K, or --session ID and --sequence N")
+    raise click.BadParameter("give --idempotency-key K, or --session ID and --sequence N")
 
 
 def fate_json(fate: Fate) -> dict[str, Any]:
@@ -88,14 +87,14 @@ def fate_json(fate: Fate) -> dict[str, Any]:
 
 def _print_fate(fate: Fate) -> None:
     if isinstance(fate, Applied):
-        typer.echo(f"applied, at revision {fate.revision}")
+        click.echo(f"applied, at revision {fate.revision}")
     elif isinstance(fate, Refused):
-        typer.echo(f"not applied: {printable(fate.message)} [{fate.reason}]")
+        click.echo(f"not applied: {printable(fate.message)} [{fate.reason}]")
         if fate.unmet is not None:
             print_unmet(fate.unmet, None, None)
         elif fate.current is not None:
             print_entries([fate.current])
     else:
-        typer.echo(
+        click.echo(
             "never applied, and never will be: run the command again with a new idempotency key"
         )

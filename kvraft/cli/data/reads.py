@@ -5,22 +5,23 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Any
 
-import typer
+import click
+from click.exceptions import Exit
 
 from kvraft.cli.ui.arguments import (
-    AtRevision,
-    End,
-    Key,
-    Limit,
-    MaxAge,
-    MinRevision,
-    Prefix,
-    PrefixFirst,
-    Serializable,
-    Start,
+    at_revision_option,
+    end_option,
+    key_argument,
+    limit_option,
+    max_age_option,
+    min_revision_option,
     one_prefix,
+    prefix_first_argument,
+    prefix_option,
+    serializable_option,
+    start_option,
 )
 from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.options import Commands, Settings
@@ -34,33 +35,37 @@ if TYPE_CHECKING:
 
 TTL_READS = 10
 """Attempts to read a key and its lease. Each write with a TTL replaces the key's lease."""
-ShowTtl = Annotated[
-    bool,
-    typer.Option(
-        "--show-ttl",
-        help="Also show the minimum time until the key expires, and its full TTL. `-o json` adds "
-        "`remaining_ms` and `ttl_ms`, which are null for a key without a lease.",
-    ),
-]
 
 app = Commands()
 
 
 @app.client_command("get", "kvraft get seat/14C -o json")
+@key_argument
+@at_revision_option
+@serializable_option
+@min_revision_option
+@max_age_option
+@click.option("--raw", is_flag=True, help="Print only the bytes of the value.")
+@click.option(
+    "--show-ttl",
+    is_flag=True,
+    help="Also show the minimum time until the key expires, and its full TTL. `-o json` adds "
+    "`remaining_ms` and `ttl_ms`, which are null for a key without a lease.",
+)
 def get(
     settings: Settings,
-    key: Key,
+    key: str,
     *,
-    revision: AtRevision = None,
-    serializable: Serializable = False,
-    min_revision: MinRevision = None,
-    max_age: MaxAge = None,
-    raw: Annotated[bool, typer.Option("--raw", help="Print only the bytes of the value.")] = False,
-    show_ttl: ShowTtl = False,
+    revision: int | None,
+    serializable: bool,
+    min_revision: int | None,
+    max_age: float | None,
+    raw: bool,
+    show_ttl: bool,
 ) -> None:
     """Read a key. Exit status 2 if it does not exist (`-o json` then prints null)."""
     if show_ttl and (raw or serializable or revision is not None):
-        raise typer.BadParameter(
+        raise click.BadParameter(
             "--show-ttl adds the current TTL to the current entry, so it cannot be combined with "
             "--raw, --revision or --serializable"
         )
@@ -81,14 +86,14 @@ def get(
         print_json(fields and fields | more)
     elif entry is None:
         then = "" if revision is None else f" at revision {revision}"
-        typer.echo(f"kvraft: no key {key!r}{then}", err=True)
+        click.echo(f"kvraft: no key {key!r}{then}", err=True)
     elif raw:
         sys.stdout.buffer.write(entry.value)
         sys.stdout.buffer.flush()
     else:
         print_entries([entry], **({"ttl": _ttl_text(**more)} if more else {}))
     if entry is None:
-        raise typer.Exit(2)
+        raise Exit(2)
 
 
 def _with_ttl(
@@ -112,21 +117,33 @@ def _ttl_text(ttl_ms: int | None, remaining_ms: int | None) -> str:
 
 
 @app.client_command("list", "kvraft list --prefix seat/ --limit 20")
+@prefix_first_argument
+@prefix_option
+@start_option
+@end_option
+@at_revision_option
+@click.option("--keys-only", is_flag=True, help="Omit the values.")
+@limit_option
+@click.option("--reverse", is_flag=True, help="Begin with the last key.")
+@click.option("--count", is_flag=True, help="Print only the number of keys.")
+@serializable_option
+@min_revision_option
+@max_age_option
 def list_entries(
     settings: Settings,
-    first: PrefixFirst = None,
+    first: str | None,
     *,
-    prefix: Prefix = None,
-    start: Start = None,
-    end: End = None,
-    revision: AtRevision = None,
-    keys_only: Annotated[bool, typer.Option("--keys-only", help="Omit the values.")] = False,
-    limit: Limit = None,
-    reverse: Annotated[bool, typer.Option("--reverse", help="Begin with the last key.")] = False,
-    count: Annotated[bool, typer.Option("--count", help="Print only the number of keys.")] = False,
-    serializable: Serializable = False,
-    min_revision: MinRevision = None,
-    max_age: MaxAge = None,
+    prefix: str | None,
+    start: str | None,
+    end: str | None,
+    revision: int | None,
+    keys_only: bool,
+    limit: int | None,
+    reverse: bool,
+    count: bool,
+    serializable: bool,
+    min_revision: int | None,
+    max_age: float | None,
 ) -> None:
     """List all keys, or the keys with a prefix or in a range.
 
@@ -135,9 +152,9 @@ def list_entries(
     """
     under = one_prefix(first, prefix) or ""
     if under and (start, end) != (None, None):
-        raise typer.BadParameter("--prefix cannot be combined with --start or --end")
+        raise click.BadParameter("--prefix cannot be combined with --start or --end")
     if count and limit is not None:
-        raise typer.BadParameter("--count counts all keys, so it cannot be combined with --limit")
+        raise click.BadParameter("--count counts all keys, so it cannot be combined with --limit")
     options: dict[str, Any] = {
         "start": start,
         "end": end,
@@ -154,7 +171,7 @@ def list_entries(
             if settings.as_json:
                 print_json({"count": number})
             else:
-                typer.echo(number)
+                click.echo(number)
             return
         entries = kv.list(under, limit=limit, reverse=reverse, keys_only=keys_only, **options)
         if settings.as_json:
@@ -163,6 +180,6 @@ def list_entries(
             print_json({"entries": [entry_json(entry) for entry in marked]})
         elif keys_only:
             for entry in entries:
-                typer.echo(printable(entry.key))
+                click.echo(printable(entry.key))
         else:
             print_entries(entries)

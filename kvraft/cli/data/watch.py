@@ -10,12 +10,19 @@ from datetime import datetime
 from functools import partial
 from threading import Thread
 from types import FrameType
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Any
 
-import typer
+import click
 
 from kvraft import platforms
-from kvraft.cli.ui.arguments import End, OneKey, Prefix, Start, note_of_one_key, one_target
+from kvraft.cli.ui.arguments import (
+    end_option,
+    note_of_one_key,
+    one_key_argument,
+    one_target,
+    prefix_option,
+    start_option,
+)
 from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, entry_json, print_json
@@ -25,33 +32,37 @@ from kvraft_client.errors import Compacted
 if TYPE_CHECKING:
     from kvraft_client import Event, Watch
 
-FromRevision = Annotated[
-    int | None,
-    typer.Option(help="Start at this revision. Default: the next revision.", metavar="N", min=1),
-]
-Current = Annotated[
-    bool, typer.Option("--current", help="Print the existing keys first, then their changes.")
-]
-Previous = Annotated[bool, typer.Option("--previous", help="Also show the previous value.")]
-NoPuts = Annotated[bool, typer.Option("--no-puts", help="Show only deletes.")]
-NoDeletes = Annotated[bool, typer.Option("--no-deletes", help="Show only puts.")]
 
 app = Commands()
 
 
 @app.client_command("watch", "kvraft watch --prefix seat/ --previous")
+@one_key_argument
+@prefix_option
+@start_option
+@end_option
+@click.option(
+    "--from-revision",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Start at this revision. Default: the next revision.",
+)
+@click.option("--current", is_flag=True, help="Print the existing keys first, then their changes.")
+@click.option("--previous", is_flag=True, help="Also show the previous value.")
+@click.option("--no-puts", is_flag=True, help="Show only deletes.")
+@click.option("--no-deletes", is_flag=True, help="Show only puts.")
 def watch(
     settings: Settings,
-    key: OneKey = None,
+    key: str | None,
     *,
-    prefix: Prefix = None,
-    start: Start = None,
-    end: End = None,
-    from_revision: FromRevision = None,
-    current: Current = False,
-    previous: Previous = False,
-    no_puts: NoPuts = False,
-    no_deletes: NoDeletes = False,
+    prefix: str | None,
+    start: str | None,
+    end: str | None,
+    from_revision: int | None,
+    current: bool,
+    previous: bool,
+    no_puts: bool,
+    no_deletes: bool,
 ) -> None:
     """Print changes as they happen, one per line, until Ctrl-C (exit status 0).
 
@@ -62,7 +73,7 @@ def watch(
     that it tolerates.
     """
     if current and (from_revision is not None or no_puts):
-        raise typer.BadParameter("--current cannot be combined with --from-revision or --no-puts")
+        raise click.BadParameter("--current cannot be combined with --from-revision or --no-puts")
     bounds = (start, end)
     one_target(key, prefix, bounds, "KEY, --prefix P, or --start and --end")
     span = None if bounds == (None, None) else bounds
@@ -81,7 +92,7 @@ def watch(
             begin = _begin(wanted, settings, from_revision)
             since = {"current": True} if current else {"start_revision": begin}
             events = wanted(**since, patience=settings.timeout)
-            typer.echo(f"watching from revision {begin}", err=True)
+            click.echo(f"watching from revision {begin}", err=True)
             if key is not None:
                 note_of_one_key(key, "watch")
             with suppress(io.UnsupportedOperation, AttributeError):  # stdout is not an open file
@@ -130,7 +141,7 @@ def _show(event: Event, *, as_json: bool) -> None:
     if as_json:
         print_json(event_json(event))
     else:
-        typer.echo(event_line(event))
+        click.echo(event_line(event))
 
 
 def event_json(event: Event) -> dict[str, Any]:

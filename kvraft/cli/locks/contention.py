@@ -5,9 +5,9 @@ import signal
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Any
 
-import typer
+import click
 
 from kvraft.cli.locks.listing import lock_request_json
 from kvraft.cli.ui.durations import TIME, at_least
@@ -28,23 +28,27 @@ LOCK_COLUMNS = (
 )  # fmt: skip
 HOLDER_COLUMNS = ("lock", "holders", "blocked")
 
-Once = Annotated[bool, typer.Option("--once", help="Print once and exit.")]
-Limit = Annotated[int, typer.Option(help="Maximum number of rows per table.", metavar="N", min=1)]
-Interval = Annotated[
-    float, typer.Option(help="Time between refreshes.", metavar=TIME, parser=at_least(0.05))
-]
 
 app = Commands()
 
 
 @app.client_command("contention", "kvraft contention --once")
-def contention(
-    settings: Settings,
-    *,
-    once: Once = False,
-    limit: Limit = 20,
-    interval: Interval = INTERVAL_S,
-) -> None:
+@click.option("--once", is_flag=True, help="Print once and exit.")
+@click.option(
+    "--limit",
+    type=click.IntRange(min=1),
+    default=20,
+    metavar="N",
+    help="Maximum number of rows per table.",
+)
+@click.option(
+    "--interval",
+    type=at_least(0.05),
+    default=INTERVAL_S,
+    metavar=TIME,
+    help="Time between refreshes.",
+)
+def contention(settings: Settings, *, once: bool, limit: int, interval: float) -> None:
     """Show the keys with the most conflicts, and the most contended locks.
 
     Locks with waiters or many recent refusals come first, and then those with the longest waits.

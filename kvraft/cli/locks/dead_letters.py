@@ -1,8 +1,8 @@
 """`kvraft dead-letters`: list, retry and discard queue items that have used all their attempts."""
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Any
 
-import typer
+import click
 
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_unfolded
@@ -14,21 +14,17 @@ if TYPE_CHECKING:
 
 app = Commands(name="dead-letters", help="Inspect and resolve the dead letters of queues.")
 
-QueueName = Annotated[str, typer.Argument(help="The queue's key prefix.", metavar="QUEUE")]
-ItemId = Annotated[
-    str, typer.Argument(help="The item's ID, from `kvraft dead-letters list`.", metavar="ID")
-]
+queue_name_argument = click.argument("queue", metavar="QUEUE", help="The queue's key prefix.")
+item_id_argument = click.argument(
+    "item_id", metavar="ID", help="The item's ID, from `kvraft dead-letters list`."
+)
 BODY_SHOWN = 40
 """Number of bytes of an item's body in the table. `-o json` prints the whole body."""
 
 
 @app.client_command("list", "kvraft dead-letters list mail")
-def list_letters(
-    settings: Settings,
-    queue: Annotated[
-        str | None, typer.Argument(help="List only this queue's items.", metavar="QUEUE")
-    ] = None,
-) -> None:
+@click.argument("queue", required=False, metavar="QUEUE", help="List only this queue's items.")
+def list_letters(settings: Settings, queue: str | None) -> None:
     """List the items that have used all their attempts, with their last errors.
 
     Without QUEUE, a user needs the right to read all keys. `-o json` prints
@@ -43,7 +39,9 @@ def list_letters(
 
 
 @app.client_command("retry", "kvraft dead-letters retry mail order-17")
-def retry(settings: Settings, queue: QueueName, item_id: ItemId) -> None:
+@queue_name_argument
+@item_id_argument
+def retry(settings: Settings, queue: str, item_id: str) -> None:
     """Return an item to its queue, and reset its count of attempts."""
     with settings.client() as kv:
         if not _queue(kv, queue).revive(item_id):
@@ -52,7 +50,9 @@ def retry(settings: Settings, queue: QueueName, item_id: ItemId) -> None:
 
 
 @app.client_command("discard", "kvraft dead-letters discard mail order-17")
-def discard(settings: Settings, queue: QueueName, item_id: ItemId) -> None:
+@queue_name_argument
+@item_id_argument
+def discard(settings: Settings, queue: str, item_id: str) -> None:
     """Delete an item and its error."""
     with settings.client() as kv:
         if not _queue(kv, queue).discard(item_id):
@@ -66,8 +66,8 @@ def _queue(kv: Client, prefix: str) -> Queue:
     return Queue(kv, prefix)
 
 
-def _absent(queue: str, item_id: str) -> typer.BadParameter:
-    return typer.BadParameter(f"the queue {queue} has no dead letter with the ID {item_id}")
+def _absent(queue: str, item_id: str) -> click.BadParameter:
+    return click.BadParameter(f"the queue {queue} has no dead letter with the ID {item_id}")
 
 
 def _row(letter: DeadLetter) -> tuple[object, ...]:

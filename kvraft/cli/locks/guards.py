@@ -1,19 +1,19 @@
 """`kvraft guard set|list|remove`."""
 
-from typing import Annotated, Any
+from typing import Any
 
-import typer
+import click
 
 from kvraft.cli.ui.arguments import (
-    Fences,
-    IdempotencyKey,
-    Prefix,
-    PrefixFirst,
     bytes_of,
     fences_in,
+    fences_option,
+    idempotency_key_option,
     note_of_all_keys,
     one_prefix,
+    prefix_first_argument,
     prefix_of,
+    prefix_option,
 )
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_removed, print_table
@@ -24,19 +24,21 @@ app = Commands(name="guard", help="Manage guards: prefixes that only a lock's ho
 
 
 @app.client_command("set", "kvraft guard set --prefix billing/ --lock billing")
+@prefix_first_argument
+@prefix_option
+@click.option("--lock", metavar="L", help="The lock that guards the prefix.")
+@click.option("--per-key", is_flag=True, help="Guard each key with the lock of the same name.")
+@fences_option
+@idempotency_key_option
 def set_guard(
     settings: Settings,
-    first: PrefixFirst = None,
+    first: str | None,
     *,
-    prefix: Prefix = None,
-    lock: Annotated[
-        str | None, typer.Option(help="The lock that guards the prefix.", metavar="L")
-    ] = None,
-    per_key: Annotated[
-        bool, typer.Option("--per-key", help="Guard each key with the lock of the same name.")
-    ] = False,
-    fence: Fences = [],  # noqa: B006 - typer needs a list as the default
-    idempotency_key: IdempotencyKey = None,
+    prefix: str | None,
+    lock: str | None,
+    per_key: bool,
+    fence: tuple[str, ...],
+    idempotency_key: str | None,
 ) -> None:
     """Reject writes under a prefix unless they carry the fencing token of a lock's holder.
 
@@ -44,7 +46,7 @@ def set_guard(
     """
     guarded = _guarded(first, prefix)
     if (lock is None) != per_key:
-        raise typer.BadParameter("give --lock L or --per-key, but not both")
+        raise click.BadParameter("give --lock L or --per-key, but not both")
     with settings.client() as kv:
         kv.guard(
             prefix_of(guarded),
@@ -58,13 +60,17 @@ def set_guard(
 
 
 @app.client_command("remove", "kvraft guard remove --prefix billing/")
+@prefix_first_argument
+@prefix_option
+@fences_option
+@idempotency_key_option
 def remove_guard(
     settings: Settings,
-    first: PrefixFirst = None,
+    first: str | None,
     *,
-    prefix: Prefix = None,
-    fence: Fences = [],  # noqa: B006
-    idempotency_key: IdempotencyKey = None,
+    prefix: str | None,
+    fence: tuple[str, ...],
+    idempotency_key: str | None,
 ) -> None:
     """Stop requiring a lock for writes under a prefix. Succeeds even if none was required."""
     guarded = _guarded(first, prefix)
@@ -95,7 +101,7 @@ def list_guards(settings: Settings) -> None:
 def _guarded(first: str | None, option: str | None) -> str:
     found = one_prefix(first, option)
     if found is None:
-        raise typer.BadParameter("give --prefix P")
+        raise click.BadParameter("give --prefix P")
     return found
 
 

@@ -1,11 +1,11 @@
 """`kvraft locks`: lock holders and waiters."""
 
 import itertools
-from typing import Annotated, Any
+from typing import Any
 
-import typer
+import click
 
-from kvraft.cli.ui.arguments import Limit
+from kvraft.cli.ui.arguments import limit_option
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_json, print_table
 from kvraft.formats.printable import printable
@@ -15,14 +15,9 @@ app = Commands()
 
 
 @app.client_command("locks", "kvraft locks --prefix jobs/ -o json")
-def locks(
-    settings: Settings,
-    *,
-    prefix: Annotated[
-        str, typer.Option(help="List only locks with this prefix.", metavar="P")
-    ] = "",
-    limit: Limit = None,
-) -> None:
+@click.option("--prefix", default="", metavar="P", help="List only locks with this prefix.")
+@limit_option
+def locks(settings: Settings, *, prefix: str, limit: int | None) -> None:
     """List the locks in use, with their holders and waiters. `-o json` prints {"locks": [...]}."""
     with settings.client() as kv:
         found = list(itertools.islice(kv.list_locks(prefix), limit))

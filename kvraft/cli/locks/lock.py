@@ -3,9 +3,10 @@
 import logging
 import os
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Any
 
-import typer
+import click
+from click.exceptions import Exit
 
 from kvraft.cli.locks.child import forwarded_signals
 from kvraft.cli.locks.supervision import (
@@ -29,42 +30,23 @@ NOT_ACQUIRED = 75
 """Exit status if the lock was not acquired (EX_TEMPFAIL in sysexits)."""
 TTL_S = 10.0
 
-LockName = Annotated[str, typer.Argument(help="The lock's name.", metavar="NAME")]
-Command = Annotated[
-    list[str], typer.Argument(help="The command to run, after --.", metavar="COMMAND")
-]
-Ttl = Annotated[
-    float,
-    typer.Option(
-        help="Lease TTL: the lock expires this long after this process dies.",
-        metavar=TIME,
-        parser=period_s,
-    ),
-]
-Wait = Annotated[
-    float | None,
-    typer.Option(
-        help="Maximum time to wait for the lock; 0 does not wait. Default: no limit.",
-        metavar=TIME,
-        parser=at_least(0),
-    ),
-]
-Shared = Annotated[
-    bool,
-    typer.Option("--shared", help="Take a shared lock, which other --shared holders may hold too."),
-]
-Capacity = Annotated[
-    int | None, typer.Option(help="Use a semaphore with up to N holders.", metavar="N", min=1)
-]
-Grace = Annotated[
-    float | None,
-    typer.Option(
-        help="Time between SIGTERM and SIGKILL when the command must be stopped; at most half "
-        f"the TTL. Default: {GRACE_S:g}s, or half the TTL if that is less.",
-        metavar=TIME,
-        parser=at_least(0),
-    ),
-]
+command_argument = click.argument(
+    "command", nargs=-1, required=True, metavar="COMMAND", help="The command to run, after --."
+)
+ttl_option = click.option(
+    "--ttl",
+    type=period_s,
+    default=TTL_S,
+    metavar=TIME,
+    help="Lease TTL: the lock expires this long after this process dies.",
+)
+grace_option = click.option(
+    "--grace",
+    type=at_least(0),
+    metavar=TIME,
+    help="Time between SIGTERM and SIGKILL when the command must be stopped; at most half "
+    f"the TTL. Default: {GRACE_S:g}s, or half the TTL if that is less.",
+)
 
 
 class LockPage(Page):
@@ -90,16 +72,35 @@ app = Commands()
 @app.client_command(
     "lock", "kvraft lock jobs/nightly --wait 30 -- ./report.sh --full", cls=LockPage
 )
+@click.argument("name", metavar="NAME", help="The lock's name.")
+@command_argument
+@ttl_option
+@click.option(
+    "--wait",
+    type=at_least(0),
+    metavar=TIME,
+    help="Maximum time to wait for the lock; 0 does not wait. Default: no limit.",
+)
+@click.option(
+    "--shared", is_flag=True, help="Take a shared lock, which other --shared holders may hold too."
+)
+@click.option(
+    "--capacity",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Use a semaphore with up to N holders.",
+)
+@grace_option
 def lock(
     settings: Settings,
-    name: LockName,
-    command: Command,
+    name: str,
+    command: tuple[str, ...],
     *,
-    ttl: Ttl = TTL_S,
-    wait: Wait = None,
-    shared: Shared = False,
-    capacity: Capacity = None,
-    grace: Grace = None,
+    ttl: float,
+    wait: float | None,
+    shared: bool,
+    capacity: int | None,
+    grace: float | None,
 ) -> None:
     """Run a command while holding a lock, and exit with the command's status.
 
@@ -137,12 +138,12 @@ def lock(
             raise _not_acquired(error) from error
         try:
             signals.is_waiting = False
-            status = SupervisedCommand(settings, name, held, grace_s).status(command, signals)
+            status = SupervisedCommand(settings, name, held, grace_s).status([*command], signals)
         except LockLost as error:  # the lock was lost before the command started
             raise failure(str(error), LOST) from error
         finally:
             held.release()
-    raise typer.Exit(status)
+    raise Exit(status)
 
 
 def _client(settings: Settings) -> AbstractContextManager[Client]:
@@ -152,7 +153,7 @@ def _client(settings: Settings) -> AbstractContextManager[Client]:
         raise _not_acquired(error) from error
 
 
-def _not_acquired(error: Exception) -> typer.Exit:
+def _not_acquired(error: Exception) -> Exit:
     return failure(f"lock not acquired: {' '.join(str(error).split())}", NOT_ACQUIRED)
 
 

@@ -1,9 +1,9 @@
 """`kvraft runs`: list and resolve unfinished runs of jobs and functions that must run only once."""
 
 import json
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Any
 
-import typer
+import click
 
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_unfolded
@@ -15,18 +15,15 @@ if TYPE_CHECKING:
 
 app = Commands(name="runs", help="Inspect and resolve unfinished runs of once-only jobs and calls.")
 
-Name = Annotated[str, typer.Argument(help="The name of the job or function.", metavar="NAME")]
-Key = Annotated[str, typer.Argument(help="The run's key, from `kvraft runs list`.", metavar="KEY")]
+name_argument = click.argument("name", metavar="NAME", help="The name of the job or function.")
+key_argument = click.argument("key", metavar="KEY", help="The run's key, from `kvraft runs list`.")
 
 
 @app.client_command("list", "kvraft runs list charge -o json")
-def list_runs(
-    settings: Settings,
-    name: Annotated[
-        str | None,
-        typer.Argument(help="List only the runs of this job or function.", metavar="NAME"),
-    ] = None,
-) -> None:
+@click.argument(
+    "name", required=False, metavar="NAME", help="List only the runs of this job or function."
+)
+def list_runs(settings: Settings, name: str | None) -> None:
     """List running, failed and crashed runs, which may have had side effects.
 
     `caller` is the HTTP client of a request, and `by` is the process that started the run.
@@ -46,20 +43,17 @@ def list_runs(
 
 
 @app.client_command("settle", "kvraft runs settle charge order-17 --answer '\"paid\"'")
-def settle(
-    settings: Settings,
-    name: Name,
-    key: Key,
-    *,
-    answer: Annotated[
-        str, typer.Option(help="The result that later calls receive, as JSON.", metavar="JSON")
-    ] = "null",
-) -> None:
+@name_argument
+@key_argument
+@click.option(
+    "--answer", default="null", metavar="JSON", help="The result that later calls receive, as JSON."
+)
+def settle(settings: Settings, name: str, key: str, *, answer: str) -> None:
     """Mark an unfinished run as done. Later calls with its key return the value of --answer."""
     try:
         given = json.loads(answer)
     except (ValueError, RecursionError) as error:
-        raise typer.BadParameter(f"--answer is not valid JSON: {error}") from error
+        raise click.BadParameter(f"--answer is not valid JSON: {error}") from error
     with settings.client() as kv:
         runs = _runs(kv)
         runs.settle(_one(runs, name, key), given)
@@ -67,7 +61,9 @@ def settle(
 
 
 @app.client_command("repeat", "kvraft runs repeat charge order-17")
-def repeat(settings: Settings, name: Name, key: Key) -> None:
+@name_argument
+@key_argument
+def repeat(settings: Settings, name: str, key: str) -> None:
     """Declare that an unfinished run had no effect, so that the next attempt runs it again."""
     with settings.client() as kv:
         runs = _runs(kv)
@@ -85,7 +81,7 @@ def _one(runs: Runs, name: str, key: str) -> Job:
     for each in runs.list(name):
         if each.key == key.encode(errors="surrogateescape"):
             return each
-    raise typer.BadParameter(f"{name} has no unfinished run with the key {key}")
+    raise click.BadParameter(f"{name} has no unfinished run with the key {key}")
 
 
 def _json(job: Job) -> dict[str, Any]:

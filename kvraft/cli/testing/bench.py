@@ -10,16 +10,17 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
-import typer
+import click
+from click.exceptions import Exit
 
 from kvraft.cli.testing.closed_loop import Measured, closed_loop
 from kvraft.cli.testing.workloads import VALUE_BYTES, Workloads
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.durations import TIME, at_least
 from kvraft.cli.ui.exit_status import INTERRUPTED, print_stderr
-from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.options import Commands, Settings, ValueChoice
 from kvraft.cli.ui.output import print_json, print_table, progress_bar
 from kvraft_client.errors import KvraftError
 
@@ -73,44 +74,36 @@ class Row:
         )
 
 
-Which = Annotated[
-    list[Workload] | None,
-    typer.Option(
-        "--workload",
-        help="Workload to measure. May be repeated. Default: all.",
-        metavar="|".join(Workload),
-        case_sensitive=False,
-    ),
-]
-Callers = Annotated[
-    str,
-    typer.Option(help="Numbers of concurrent callers; each is measured separately.", metavar="N,N"),
-]
-Seconds = Annotated[
-    float, typer.Option(help="Time per measurement.", metavar=TIME, parser=at_least(0.1))
-]
-ToFile = Annotated[
-    Path | None,
-    typer.Option(
-        "--json",
-        help="Also write the results to this file.",
-        metavar="FILE",
-        hidden=True,
-        parser=path_of,
-    ),
-]
-
 app = Commands()
 
 
 @app.client_command("bench", "kvraft bench --workload cas --callers 1,16 --seconds 2")
+@click.option(
+    "--workload",
+    type=ValueChoice(Workload, case_sensitive=False),
+    multiple=True,
+    metavar="|".join(Workload),
+    help="Workload to measure. May be repeated. Default: all.",
+)
+@click.option(
+    "--callers",
+    default="1,16,64",
+    metavar="N,N",
+    help="Numbers of concurrent callers; each is measured separately.",
+)
+@click.option(
+    "--seconds", type=at_least(0.1), default=3.0, metavar=TIME, help="Time per measurement."
+)
+@click.option(
+    "--json", "as_json", type=path_of, metavar="FILE", help="Also write the results to this file."
+)
 def bench(
     settings: Settings,
     *,
-    workload: Which = None,
-    callers: Callers = "1,16,64",
-    seconds: Seconds = 3.0,
-    as_json: ToFile = None,
+    workload: tuple[Workload, ...],
+    callers: str,
+    seconds: float,
+    as_json: Path | None,
 ) -> None:
     """Measure a cluster's throughput and latency.
 
@@ -122,7 +115,7 @@ def bench(
     numbers = _numbers(callers)
     names = [each.value for each in workload or Workload]
     if as_json is not None and not as_json.parent.is_dir():
-        raise typer.BadParameter(f"there is no directory {as_json.parent}", param_hint="'--json'")
+        raise click.BadParameter(f"there is no directory {as_json.parent}", param_hint="'--json'")
     rows: list[Row] = []
     plan = [(name, number) for name in names for number in numbers]
     interrupted = asyncio.run(_measure(settings, plan, seconds, rows))
@@ -137,16 +130,16 @@ def bench(
         if row.measured.first_error:
             print_stderr(f"{row.workload}, {row.callers} callers: {row.measured.first_error}")
     if interrupted:
-        raise typer.Exit(INTERRUPTED)
+        raise Exit(INTERRUPTED)
     if any(not row.measured.took_ms for row in rows):
-        raise typer.Exit(1)
+        raise Exit(1)
 
 
 def _numbers(text: str) -> list[int]:
     numbers = [int(part) if part.isascii() and part.isdigit() else 0 for part in text.split(",")]
     if not all(1 <= number <= CALLERS_MAX for number in numbers):
         hint = f"expected comma-separated numbers from 1 to {CALLERS_MAX}, got {text!r}"
-        raise typer.BadParameter(hint, param_hint="'--callers'")
+        raise click.BadParameter(hint, param_hint="'--callers'")
     return numbers
 
 

@@ -11,14 +11,14 @@ from contextlib import contextmanager
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
-import typer
+import click
+from click.exceptions import Exit
 
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.durations import TIME, at_least, period_s
 from kvraft.cli.ui.exit_status import failure, missing_extra
-from kvraft.cli.ui.help_pages import Group
 from kvraft.cli.ui.options import Commands, Settings, endpoints_of
 from kvraft.cli.ui.output import console, print_json
 from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
@@ -35,15 +35,14 @@ NO_VERDICT = 3
 """Exit status for errors. Statuses 1 and 2 are reserved for the verdicts invalid and unknown."""
 
 
-class ChaosGroup(Group):
+class ChaosGroup(Commands):
     """Usage errors exit with status 3, because status 1 means that the history is invalid."""
 
     error_status = NO_VERDICT
 
 
-app = Commands(
+app = ChaosGroup(
     name="chaos",
-    cls=ChaosGroup,
     help="Inject faults into a cluster, and check the clients' history for violations.",
     epilog="Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict (see the error on stderr).",
 )
@@ -69,18 +68,18 @@ def errors_as_no_verdict() -> Iterator[None]:
     )
     try:
         yield
-    except typer.Exit:
+    except Exit:
         raise
     except (BrokenPipeError, SystemExit) as error:  # rich raises SystemExit on a broken pipe
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        raise typer.Exit(NO_VERDICT) from error
+        raise Exit(NO_VERDICT) from error
     except errors as error:
         # Print the message unchanged, because it may include several lines of the nodes' logs.
-        typer.echo(f"kvraft: error: {str(error).rstrip() or type(error).__name__}", err=True)
-        raise typer.Exit(NO_VERDICT) from error
+        click.echo(f"kvraft: error: {str(error).rstrip() or type(error).__name__}", err=True)
+        raise Exit(NO_VERDICT) from error
     except Exception as error:  # an uncaught error would exit with 1, which means "invalid history"
         traceback.print_exc()
-        raise typer.Exit(NO_VERDICT) from error
+        raise Exit(NO_VERDICT) from error
 
 
 def names_in(text: str) -> list[str]:
@@ -103,83 +102,12 @@ def conclude(directory: RunDirectory, *, as_json: bool, verbose: bool) -> int:
 
 RUNS = Path("runs")
 
-Workload = Annotated[
-    str | None,
-    typer.Option(help="Client workload; --list shows all. Default: register.", metavar="NAME"),
-]
-Faults = Annotated[
-    str | None,
-    typer.Option(
-        help="Faults to inject at random times, such as partition; '' for no faults. "
-        "Default: a mix.",
-        metavar="A,B,C",
-    ),
-]
-Duration = Annotated[
-    float | None,
-    typer.Option(
-        help="Workload duration. Default: 20s, or 23s with --faults partition.",
-        metavar=TIME,
-        parser=period_s,
-    ),
-]
-Seed = Annotated[
-    int | None,
-    typer.Option(help="Seed of the random faults. Default: random.", metavar="N"),
-]
-Out = Annotated[
-    Path | None,
-    typer.Option(
-        help="New or empty directory for the results. Default: runs/TIME-WORKLOAD-SEED.",
-        metavar="DIR",
-        parser=path_of,
-    ),
-]
-PlanFile = Annotated[
-    Path | None,
-    typer.Option(
-        "--plan", help="Repeat an earlier run from its plan.json.", metavar="FILE", parser=path_of
-    ),
-]
-NegativeName = Annotated[
-    str | None,
-    typer.Option(
-        "--negative",
-        help="Run a negative control: a deliberate bug that the checker must detect.",
-        metavar="NAME",
-    ),
-]
-Nodes = Annotated[int, typer.Option(help="Number of nodes: 3 or 5.", metavar="N")]
-Storm = Annotated[
-    bool,
-    typer.Option(
-        "--storm", help="Let all faults overlap, so that the cluster often has no quorum."
-    ),
-]
-Http = Annotated[
-    bool, typer.Option("--http", help="Let clients use the nodes' HTTP ports instead of gRPC.")
-]
-RunEndpoints = Annotated[
-    str | None,
-    typer.Option(
-        "--endpoints",
-        help="Test this existing cluster instead of a temporary one.",
-        metavar="HOST:PORT,...",
-    ),
-]
-On = Annotated[
-    list[str] | None,
-    typer.Option(
-        help="With --endpoints: the command line for an action on a node (kill, start, pause, "
-        "resume, cut or join). {node}, {host}, {peer} and {peer_host} are substituted. Repeat for "
-        "each action.",
-        metavar="ACTION=COMMAND",
-    ),
-]
-List = Annotated[bool, typer.Option("--list", help="List workloads, faults and negative controls.")]
-Verbose = Annotated[
-    bool, typer.Option("--verbose", help="Also print internal phases, and each passed check.")
-]
+seed_option = click.option(
+    "--seed", type=int, metavar="N", help="Seed of the random faults. Default: random."
+)
+verbose_option = click.option(
+    "--verbose", is_flag=True, help="Also print internal phases, and each passed check."
+)
 
 
 @app.reporting_command(
@@ -188,24 +116,77 @@ Verbose = Annotated[
     "--duration 60 --seed 7",
     may_reach=True,
 )
+@click.option(
+    "--workload", metavar="NAME", help="Client workload; --list shows all. Default: register."
+)
+@click.option(
+    "--faults",
+    metavar="A,B,C",
+    help="Faults to inject at random times, such as partition; '' for no faults. Default: a mix.",
+)
+@click.option(
+    "--duration",
+    type=period_s,
+    metavar=TIME,
+    help="Workload duration. Default: 20s, or 23s with --faults partition.",
+)
+@seed_option
+@click.option(
+    "--out",
+    type=path_of,
+    metavar="DIR",
+    help="New or empty directory for the results. Default: runs/TIME-WORKLOAD-SEED.",
+)
+@click.option(
+    "--plan",
+    "plan_file",
+    type=path_of,
+    metavar="FILE",
+    help="Repeat an earlier run from its plan.json.",
+)
+@click.option(
+    "--negative",
+    metavar="NAME",
+    help="Run a negative control: a deliberate bug that the checker must detect.",
+)
+@click.option("--nodes", type=int, default=3, metavar="N", help="Number of nodes: 3 or 5.")
+@click.option(
+    "--storm", is_flag=True, help="Let all faults overlap, so that the cluster often has no quorum."
+)
+@click.option("--http", is_flag=True, help="Let clients use the nodes' HTTP ports instead of gRPC.")
+@click.option(
+    "--endpoints",
+    metavar="HOST:PORT,...",
+    help="Test this existing cluster instead of a temporary one.",
+)
+@click.option(
+    "--on",
+    multiple=True,
+    metavar="ACTION=COMMAND",
+    help="With --endpoints: the command line for an action on a node (kill, start, pause, "
+    "resume, cut or join). {node}, {host}, {peer} and {peer_host} are substituted. Repeat for "
+    "each action.",
+)
+@click.option("--list", "show", is_flag=True, help="List workloads, faults and negative controls.")
+@verbose_option
 def run(
     *,
-    workload: Workload = None,
-    faults: Faults = None,
-    duration: Duration = None,
-    seed: Seed = None,
-    out: Out = None,
-    plan_file: PlanFile = None,
-    negative: NegativeName = None,
-    nodes: Nodes = 3,
-    storm: Storm = False,
-    http: Http = False,
-    endpoints: RunEndpoints = None,
-    on: On = None,
-    show: List = False,
+    workload: str | None,
+    faults: str | None,
+    duration: float | None,
+    seed: int | None,
+    out: Path | None,
+    plan_file: Path | None,
+    negative: str | None,
+    nodes: int,
+    storm: bool,
+    http: bool,
+    endpoints: str | None,
+    on: tuple[str, ...],
+    show: bool,
     settings: Settings,
     as_json: bool,
-    verbose: Verbose = False,
+    verbose: bool,
 ) -> None:
     """Run a workload with injected faults, then check the history for violations.
 
@@ -236,15 +217,16 @@ def run(
             progress = chaos_module("run.progress")
             return progress.ProgressDisplay(console(to_stderr=as_json), plan, verbose)
 
-        directory = _run(asked, out, view, endpoints, on or (), settings)
+        directory = _run(asked, out, view, endpoints=endpoints, on=on, settings=settings)
         status = conclude(directory, as_json=as_json, verbose=verbose)
-    raise typer.Exit(status)
+    raise Exit(status)
 
 
 def _run(
     asked: Request,
     out: Path | None,
     view: Callable[[Plan], Any],
+    *,
     endpoints: str | None,
     on: Sequence[str],
     settings: Settings,
@@ -300,21 +282,19 @@ def _print_catalogue(catalogue: dict[str, list[dict[str, str | None]]], *, as_js
         return
     width = max(len(str(each["name"])) for entries in catalogue.values() for each in entries)
     for kind, entries in catalogue.items():
-        typer.echo(f"{kind}:")
+        click.echo(f"{kind}:")
         for each in entries:
             lacks = f" (unavailable: {each['lacks']})" if each.get("lacks") else ""
-            typer.echo(f"  {each['name']:<{width}}  {each['sentence']}{lacks}")
+            click.echo(f"  {each['name']:<{width}}  {each['sentence']}{lacks}")
 
 
 # -- check
 
-Directory = Annotated[
-    Path, typer.Argument(help="The directory of a run.", metavar="DIR", parser=path_of)
-]
-
 
 @app.reporting_command("check", "kvraft chaos check runs/latest")
-def check(directory: Directory, *, as_json: bool, verbose: Verbose = False) -> None:
+@click.argument("directory", type=path_of, metavar="DIR", help="The directory of a run.")
+@verbose_option
+def check(directory: Path, *, as_json: bool, verbose: bool) -> None:
     """Check the history of a saved chaos run again, and regenerate its timeline.
 
     `-o json` prints verdict.json on one line at the end, and all other output to stderr. Exit
@@ -323,70 +303,63 @@ def check(directory: Directory, *, as_json: bool, verbose: Verbose = False) -> N
     with errors_as_no_verdict():
         run = chaos_module("history.run_directory").RunDirectory(directory)
         status = conclude(run, as_json=as_json, verbose=verbose)
-    raise typer.Exit(status)
+    raise Exit(status)
 
 
 # -- proxy
 
 
-Endpoints = Annotated[
-    str | None,
-    typer.Option(
-        help=f"The cluster's client addresses. Default: ${ENDPOINTS_VARIABLE}, or "
-        f"{DEFAULT_ENDPOINTS}.",
-        metavar="HOST:PORT,...",
-    ),
-]
-Listen = Annotated[
-    int | None,
-    typer.Option(help="The proxy's first port. Default: any free ports.", min=0, metavar="PORT"),
-]
-ProxyFaults = Annotated[
-    str | None,
-    typer.Option(help="Faults to inject; '' for no faults. Default: all.", metavar="A,B,C"),
-]
-ProxyDuration = Annotated[
-    float | None,
-    typer.Option(
-        help="Stop after this time. Default: run until Ctrl-C.", metavar=TIME, parser=at_least(0.1)
-    ),
-]
-Lost = Annotated[
-    float,
-    typer.Option(
-        help="Fraction of calls whose response is dropped, 0 to 1.",
-        min=0.0,
-        max=1.0,
-        metavar="SHARE",
-    ),
-]
-Repeated = Annotated[
-    float,
-    typer.Option(
-        help="Fraction of calls that are sent twice, 0 to 1.", min=0.0, max=1.0, metavar="SHARE"
-    ),
-]
-Interactive = Annotated[
-    bool,
-    typer.Option("--interactive", help="Read commands such as 'cut leader' or 'heal' from stdin."),
-]
-ProxyList = Annotated[bool, typer.Option("--list", help="List all faults and their parameters.")]
-
-
 @app.reporting_command(
     "proxy", "kvraft chaos proxy --endpoints 127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399"
 )
+@click.option(
+    "--endpoints",
+    metavar="HOST:PORT,...",
+    help=f"The cluster's client addresses. Default: ${ENDPOINTS_VARIABLE}, or {DEFAULT_ENDPOINTS}.",
+)
+@click.option(
+    "--listen",
+    type=click.IntRange(min=0),
+    metavar="PORT",
+    help="The proxy's first port. Default: any free ports.",
+)
+@click.option("--faults", metavar="A,B,C", help="Faults to inject; '' for no faults. Default: all.")
+@seed_option
+@click.option(
+    "--duration",
+    type=at_least(0.1),
+    metavar=TIME,
+    help="Stop after this time. Default: run until Ctrl-C.",
+)
+@click.option(
+    "--lose-replies",
+    type=click.FloatRange(min=0.0, max=1.0),
+    default=0.0,
+    metavar="SHARE",
+    help="Fraction of calls whose response is dropped, 0 to 1.",
+)
+@click.option(
+    "--repeat-requests",
+    type=click.FloatRange(min=0.0, max=1.0),
+    default=0.0,
+    metavar="SHARE",
+    help="Fraction of calls that are sent twice, 0 to 1.",
+)
+@click.option(
+    "--interactive", is_flag=True, help="Read commands such as 'cut leader' or 'heal' from stdin."
+)
+@click.option("--list", "show", is_flag=True, help="List all faults and their parameters.")
 def proxy(
     *,
-    endpoints: Endpoints = None,
-    listen: Listen = None,
-    faults: ProxyFaults = None,
-    seed: Seed = None,
-    duration: ProxyDuration = None,
-    lose_replies: Lost = 0.0,
-    repeat_requests: Repeated = 0.0,
-    interactive: Interactive = False,
-    show: ProxyList = False,
+    endpoints: str | None,
+    listen: int | None,
+    faults: str | None,
+    seed: int | None,
+    duration: float | None,
+    lose_replies: float,
+    repeat_requests: float,
+    interactive: bool,
+    show: bool,
     as_json: bool,
 ) -> None:
     """Run a fault-injecting proxy between your application and a cluster.
@@ -445,7 +418,7 @@ def _parsed(endpoints: str | None, settings: Settings | None = None) -> tuple[st
         if settings is not None:
             settings.check_scheme(given)
         return parse_endpoints(given)
-    except (InvalidRequest, typer.BadParameter) as error:
+    except (InvalidRequest, click.BadParameter) as error:
         raise chaos_module("history.run_directory").RunError(str(error)) from error
 
 
@@ -456,4 +429,4 @@ def _print_faults(catalogue: dict[str, Any], *, as_json: bool) -> None:
         return
     width = max(map(len, catalogue))
     for each in catalogue.values():
-        typer.echo(f"{each.name:<{width}}  {each.sentence} ({', '.join(each.takes)})")
+        click.echo(f"{each.name:<{width}}  {each.sentence} ({', '.join(each.takes)})")

@@ -3,9 +3,10 @@
 import os
 import sys
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Any
 
-import typer
+import click
+from click.exceptions import Exit
 
 from kvraft.cli.testing.chaos import chaos_module
 from kvraft.cli.ui.exit_status import INTERRUPTED
@@ -16,25 +17,14 @@ if TYPE_CHECKING:
     from kvraft_chaos.drills.output import Drill
 
 
-Name = Annotated[
-    str | None, typer.Argument(help="The drill to run; --list shows all.", metavar="NAME")
-]
-List = Annotated[bool, typer.Option("--list", help="List all drills.")]
-NoInput = Annotated[
-    bool, typer.Option("--no-input", help="Do not wait for a key press before each step.")
-]
-
 app = Commands()
 
 
 @app.reporting_command("drill", "kvraft drill last-seat")
-def drill(
-    name: Name = None,
-    *,
-    show: List = False,
-    no_input: NoInput = False,
-    as_json: bool,
-) -> None:
+@click.argument("name", required=False, metavar="NAME", help="The drill to run; --list shows all.")
+@click.option("--list", "show", is_flag=True, help="List all drills.")
+@click.option("--no-input", is_flag=True, help="Do not wait for a key press before each step.")
+def drill(name: str | None, *, show: bool, no_input: bool, as_json: bool) -> None:
     """Demonstrate how a failure affects a naive program and a program that uses kvraft.
 
     The drill starts three temporary nodes on free ports behind a fault proxy, and removes them
@@ -48,8 +38,8 @@ def drill(
         return
     if name not in drills:
         missing = "give NAME, or --list" if name is None else f"there is no drill {name!r}"
-        raise typer.BadParameter(f"{missing}: {', '.join(drills)}")
-    raise typer.Exit(_play(drills[name], wait=not no_input, as_json=as_json))
+        raise click.BadParameter(f"{missing}: {', '.join(drills)}")
+    raise Exit(_play(drills[name], wait=not no_input, as_json=as_json))
 
 
 def _list(drills: dict[str, Drill], *, as_json: bool) -> None:
@@ -58,7 +48,7 @@ def _list(drills: dict[str, Drill], *, as_json: bool) -> None:
         return
     width = max(len(name) for name in drills)
     for each in drills.values():
-        typer.echo(f"{each.name:<{width}}  {each.question}")
+        click.echo(f"{each.name:<{width}}  {each.question}")
 
 
 def _play(drill: Drill, *, wait: bool, as_json: bool) -> int:
@@ -71,7 +61,7 @@ def _play(drill: Drill, *, wait: bool, as_json: bool) -> int:
         try:
             report = runs.run(drill, out)
         except runs.NO_CLUSTER as error:
-            typer.echo(f"kvraft: error: cannot start the drill's cluster: {error}", err=True)
+            click.echo(f"kvraft: error: cannot start the drill's cluster: {error}", err=True)
             return 1
     if as_json:
         print_json(report.as_json())

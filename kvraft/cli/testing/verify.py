@@ -4,13 +4,14 @@ import json
 import math
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
-import typer
+import click
+from click.exceptions import Exit
 
 from kvraft.cli.testing.chaos import NO_VERDICT, STATUS, chaos_module, errors_as_no_verdict
 from kvraft.cli.ui.help_pages import Page
-from kvraft.cli.ui.options import Commands
+from kvraft.cli.ui.options import Commands, ValueChoice
 from kvraft.cli.ui.output import print_json
 from kvraft.formats.text_file import STDIN
 
@@ -19,32 +20,6 @@ class Model(StrEnum):
     REGISTER = "register"
     BANK = "bank"
     LOCK = "lock"
-
-
-History = Annotated[
-    Path,
-    typer.Argument(
-        help="A file with one JSON event per line, or a Jepsen history; - reads stdin.",
-        metavar="HISTORY.jsonl",
-    ),
-]
-As = Annotated[
-    Model,
-    typer.Option(
-        "--model",
-        help="The consistency model to check the history against.",
-        metavar="|".join(Model),
-        case_sensitive=False,
-    ),
-]
-Initial = Annotated[
-    str | None,
-    typer.Option(
-        "--initial",
-        help="Initial value of every register: a number, a string, or nil.",
-        metavar="VALUE",
-    ),
-]
 
 
 class VerdictCommand(Page):
@@ -57,7 +32,25 @@ app = Commands()
 
 
 @app.reporting_command("verify", "kvraft verify history.jsonl --model register", cls=VerdictCommand)
-def verify(history: History, *, model: As, initial: Initial = None, as_json: bool) -> None:
+@click.argument(
+    "history",
+    type=click.Path(path_type=Path),
+    metavar="HISTORY.jsonl",
+    help="A file with one JSON event per line, or a Jepsen history; - reads stdin.",
+)
+@click.option(
+    "--model",
+    type=ValueChoice(Model, case_sensitive=False),
+    required=True,
+    metavar="|".join(Model),
+    help="The consistency model to check the history against.",
+)
+@click.option(
+    "--initial",
+    metavar="VALUE",
+    help="Initial value of every register: a number, a string, or nil.",
+)
+def verify(history: Path, *, model: Model, initial: str | None, as_json: bool) -> None:
     """Check a recorded history of operations against a consistency model.
 
     docs/testing-your-program.md describes the models and how to record a history. Exit status: 0
@@ -86,19 +79,19 @@ def verify(history: History, *, model: As, initial: Initial = None, as_json: boo
             verdict = {"verdict": worst.value, "model": model.value, "findings": told}
             print_json({**verdict, "not_judged": strange, "unanswered": unanswered})
         else:
-            typer.echo(worst.value)
+            click.echo(worst.value)
             for each in findings:
-                typer.echo("\n    ".join((f"  {each.checker}: {each.sentence}", *each.calls)))
+                click.echo("\n    ".join((f"  {each.checker}: {each.sentence}", *each.calls)))
             if unanswered:
-                typer.echo(
+                click.echo(
                     f"  the last call of {unanswered} processes has no response: the history may "
                     "be incomplete"
                 )
             for f, times in strange.items():
-                typer.echo(
+                click.echo(
                     f"  not judged: {times} of {f!r}, which is not a {model.value} operation"
                 )
-    raise typer.Exit(STATUS[worst.value])
+    raise Exit(STATUS[worst.value])
 
 
 def _initial_state(text: str) -> Any:

@@ -1,15 +1,15 @@
 """Arguments and options that several commands share, and their parsers."""
 
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import product
 from math import isfinite
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Any
 
-import typer
+import click
 
 from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import note
@@ -23,110 +23,97 @@ if TYPE_CHECKING:
     from kvraft_client._wire.fences import Fence
 
 
-def _noted(key: str | None) -> str | None:
+def _noted(_context: click.Context, _argument: click.Parameter, key: str | None) -> str | None:
     """Warn about invisible characters around a key, such as a Windows line ending."""
     if key and key != key.strip().strip("\ufeff"):
         note(f"the key is surrounded by whitespace or a byte-order mark: {key!a}")
     return key
 
 
-Key = Annotated[str, typer.Argument(help="The key.", metavar="KEY", callback=_noted)]
-Value = Annotated[str, typer.Argument(help="The value; - reads it from stdin.", metavar="VALUE")]
-OneKey = Annotated[
-    str | None,
-    typer.Argument(
-        help="A single key. Use the options to select several.", metavar="KEY", callback=_noted
-    ),
-]
-Prefix = Annotated[
-    str | None,
-    typer.Option(
-        "--prefix", help='Select all keys with this prefix; "" selects all keys.', metavar="P"
-    ),
-]
-PrefixFirst = Annotated[
-    str | None, typer.Argument(help="The same as --prefix P.", metavar="PREFIX", hidden=True)
-]
-Start = Annotated[
-    str | None, typer.Option(help="First key of the range (inclusive, in byte order).", metavar="K")
-]
-End = Annotated[str | None, typer.Option(help="End of the range (exclusive).", metavar="K")]
-Limit = Annotated[
-    int | None, typer.Option(help="Maximum number of results.", metavar="N", min=1, max=INT64_MAX)
-]
-Ttl = Annotated[
-    float | None,
-    typer.Option(
-        help="Delete the key automatically after this time.", metavar=TIME, parser=period_s
-    ),
-]
-Lease = Annotated[
-    int | None,
-    typer.Option(
-        help="Attach the key to this lease, so that the key expires with the lease.",
-        metavar="ID",
-        min=1,
-        max=INT64_MAX,
-    ),
-]
-KeepLease = Annotated[bool, typer.Option("--keep-lease", help="Keep the key's current lease.")]
-If = Annotated[
-    list[str],
-    typer.Option(
-        "--if",
-        help="Apply only if this condition is true, such as 'value > 500'; otherwise exit with "
-        "status 2. If repeated, all conditions must be true.",
-        metavar="CONDITION",
-    ),
-]
-IdempotencyKey = Annotated[
-    str | None,
-    typer.Option(
-        help="Make retries safe: within ten minutes, commands with this key are applied only once.",
-        metavar="K",
-    ),
-]
-AtRevision = Annotated[
-    int | None,
-    typer.Option("--revision", help="Read the state at this revision.", metavar="N", min=1),
-]
-Serializable = Annotated[
-    bool,
-    typer.Option(
-        "--serializable",
-        help="Read one node's local state, which needs no quorum but may be stale.",
-    ),
-]
-MinRevision = Annotated[
-    int | None,
-    typer.Option(help="Require a state at least as new as this revision.", metavar="N", min=1),
-]
-MaxAge = Annotated[
-    float | None,
-    typer.Option(
-        help="With --serializable: maximum age of the node's state.", metavar=TIME, parser=period_s
-    ),
-]
-Texts = Annotated[
-    list[str],
-    typer.Option(
-        "--text",
-        help="Bind :NAME in conditions, actions and operations to a string. The value is never "
-        "parsed, so it may be untrusted input. May be repeated.",
-        metavar="NAME=VALUE",
-    ),
-]
-Numbers = Annotated[
-    list[str], typer.Option("--number", help="Like --text, for a number.", metavar="NAME=N")
-]
-Fences = Annotated[
-    list[str],
-    typer.Option(
-        "--fence",
-        help="Apply only while lock NAME is held with this fencing token. May be repeated.",
-        metavar="NAME=TOKEN",
-    ),
-]
+key_argument = click.argument("key", metavar="KEY", callback=_noted, help="The key.")
+value_argument = click.argument("value", metavar="VALUE", help="The value; - reads it from stdin.")
+one_key_argument = click.argument(
+    "key",
+    required=False,
+    metavar="KEY",
+    callback=_noted,
+    help="A single key. Use the options to select several.",
+)
+prefix_option = click.option(
+    "--prefix", metavar="P", help='Select all keys with this prefix; "" selects all keys.'
+)
+prefix_first_argument = click.argument(
+    "first", required=False, metavar="PREFIX", help="The same as --prefix P."
+)
+start_option = click.option(
+    "--start", metavar="K", help="First key of the range (inclusive, in byte order)."
+)
+end_option = click.option("--end", metavar="K", help="End of the range (exclusive).")
+limit_option = click.option(
+    "--limit",
+    type=click.IntRange(min=1, max=INT64_MAX),
+    metavar="N",
+    help="Maximum number of results.",
+)
+ttl_option = click.option(
+    "--ttl", type=period_s, metavar=TIME, help="Delete the key automatically after this time."
+)
+lease_option = click.option(
+    "--lease",
+    type=click.IntRange(min=1, max=INT64_MAX),
+    metavar="ID",
+    help="Attach the key to this lease, so that the key expires with the lease.",
+)
+keep_lease_option = click.option("--keep-lease", is_flag=True, help="Keep the key's current lease.")
+if_option = click.option(
+    "--if",
+    "condition",
+    multiple=True,
+    metavar="CONDITION",
+    help="Apply only if this condition is true, such as 'value > 500'; otherwise exit with "
+    "status 2. If repeated, all conditions must be true.",
+)
+idempotency_key_option = click.option(
+    "--idempotency-key",
+    metavar="K",
+    help="Make retries safe: within ten minutes, commands with this key are applied only once.",
+)
+at_revision_option = click.option(
+    "--revision", type=click.IntRange(min=1), metavar="N", help="Read the state at this revision."
+)
+serializable_option = click.option(
+    "--serializable",
+    is_flag=True,
+    help="Read one node's local state, which needs no quorum but may be stale.",
+)
+min_revision_option = click.option(
+    "--min-revision",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Require a state at least as new as this revision.",
+)
+max_age_option = click.option(
+    "--max-age",
+    type=period_s,
+    metavar=TIME,
+    help="With --serializable: maximum age of the node's state.",
+)
+texts_option = click.option(
+    "--text",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Bind :NAME in conditions, actions and operations to a string. The value is never "
+    "parsed, so it may be untrusted input. May be repeated.",
+)
+numbers_option = click.option(
+    "--number", multiple=True, metavar="NAME=N", help="Like --text, for a number."
+)
+fences_option = click.option(
+    "--fence",
+    multiple=True,
+    metavar="NAME=TOKEN",
+    help="Apply only while lock NAME is held with this fencing token. May be repeated.",
+)
 
 
 def path_of(name: str) -> Path:
@@ -135,19 +122,19 @@ def path_of(name: str) -> Path:
     An empty path is rejected, because it usually comes from an unset shell variable.
     """
     if not name:
-        raise typer.BadParameter("expected a path, got an empty value")
+        raise click.BadParameter("expected a path, got an empty value")
     path = Path(name)
     try:
         return path if path.exists() else path.expanduser()
     except RuntimeError as error:  # `~` names an unknown user, or a user without a home directory
-        raise typer.BadParameter(f"{name}: {error}") from error
+        raise click.BadParameter(f"{name}: {error}") from error
 
 
 def names_in(texts: Iterable[str]) -> list[str]:
     """Return the node names in a repeated or comma-separated option."""
     names = [name.strip() for text in texts for name in text.split(",")]
     if "" in names:
-        raise typer.BadParameter("expected a node name, got an empty value")
+        raise click.BadParameter("expected a node name, got an empty value")
     return names
 
 
@@ -179,7 +166,7 @@ def note_of_all_keys(prefix: str | None) -> None:
 
 def one_prefix(first: str | None, option: str | None) -> str | None:
     if first is not None and option is not None:
-        raise typer.BadParameter("give only one prefix: --prefix P")
+        raise click.BadParameter("give only one prefix: --prefix P")
     return option if first is None else first
 
 
@@ -191,24 +178,24 @@ def one_target(
 ) -> None:
     """Raise a usage error unless exactly one of a key, a prefix or a range was given."""
     if (key is not None) + (prefix is not None) + (bounds != (None, None)) != 1:
-        raise typer.BadParameter(f"give {ways}")
+        raise click.BadParameter(f"give {ways}")
     if key == "":
-        raise typer.BadParameter("the key is empty")
+        raise click.BadParameter("the key is empty")
 
 
 # -- Named values: `:NAME` in conditions and actions
 
 
 @contextmanager
-def named_values(texts: list[str], numbers: list[str]) -> Iterator[NamedValues]:
+def named_values(texts: Sequence[str], numbers: Sequence[str]) -> Iterator[NamedValues]:
     """Yield the values given by `--text` and `--number`. Fail if the command never uses one."""
     found: dict[str, str | int | float] = {}
     for option, given in (*product(["--text"], texts), *product(["--number"], numbers)):
         name, sign, value = given.partition("=")
         if not (sign and name.isidentifier()):
-            raise typer.BadParameter(f"{option}: {given!r} is not NAME=VALUE, such as who=alice")
+            raise click.BadParameter(f"{option}: {given!r} is not NAME=VALUE, such as who=alice")
         if name in found:
-            raise typer.BadParameter(f"{option}: {name} is given twice")
+            raise click.BadParameter(f"{option}: {name} is given twice")
         found[name] = value if option == "--text" else _number(value)
     named = NamedValues(found)
     yield named
@@ -221,7 +208,7 @@ def _number(text: str) -> int | float:
     with suppress(ValueError):
         if isfinite(number := float_operand(text)):
             return number
-    raise typer.BadParameter(f"--number: {text!r} is not a number")
+    raise click.BadParameter(f"--number: {text!r} is not a number")
 
 
 # -- Fences: make a change only while a lock is held with this token
@@ -234,7 +221,7 @@ _UNSET = (
 """Hint shown if `--fence "$KVRAFT_LOCK=$KVRAFT_FENCE"` was expanded with both variables unset."""
 
 
-def fences_in(texts: list[str]) -> list[Fence] | None:
+def fences_in(texts: Sequence[str]) -> list[Fence] | None:
     """Parse `--fence` values. A lock name may contain `=`, so the token follows the last `=`."""
     return [_fence(text) for text in texts] or None
 
@@ -245,11 +232,11 @@ def _fence(text: str) -> Fence:
     name, sign, token = text.rpartition("=")
     if not (sign and name and token.isascii() and token.isdecimal()):
         hint = _UNSET if text == "=" else ""
-        raise typer.BadParameter(f"--fence: {text!r} is not NAME=TOKEN{hint}")
+        raise click.BadParameter(f"--fence: {text!r} is not NAME=TOKEN{hint}")
     try:
         return fence_of(name, int(token))
     except InvalidRequest as error:
-        raise typer.BadParameter(f"--fence: {error}") from error
+        raise click.BadParameter(f"--fence: {error}") from error
 
 
 # -- `-` instead of a value
@@ -268,15 +255,15 @@ def value_of(given: str) -> str | bytes:
     from kvraft_client._config.connection import MESSAGE_MAX_BYTES  # noqa: PLC0415 - loads gRPC
 
     if sys.stdin is None:
-        raise typer.BadParameter("'-' reads the value from standard input, which is closed")
+        raise click.BadParameter("'-' reads the value from standard input, which is closed")
     if _Read.stream is sys.stdin:
-        raise typer.BadParameter("only one value can be read from standard input (-)")
+        raise click.BadParameter("only one value can be read from standard input (-)")
     _Read.stream = sys.stdin
     if sys.stdin.isatty():
         note(f"type the value, then press {END_OF_INPUT}")
     value = sys.stdin.buffer.read(MESSAGE_MAX_BYTES + 1)
     if len(value) > MESSAGE_MAX_BYTES:
-        raise typer.BadParameter(
+        raise click.BadParameter(
             f"standard input exceeds the request size limit of {MESSAGE_MAX_BYTES} bytes"
         )
     if not value:

@@ -9,7 +9,7 @@ from getpass import getpass
 from pathlib import Path
 from typing import Any
 
-import typer
+import click
 
 TOKEN_VARIABLES = ("KVRAFT_TOKEN", "KVRAFT_TOKEN_FILE")
 PASSWORD_VARIABLES = ("KVRAFT_PASSWORD", "KVRAFT_PASSWORD_FILE")
@@ -22,9 +22,9 @@ def credential_arguments(
     options = {"--token-file": token_file, "--user": user, "--password-file": password_file}
     for option, text in options.items():
         if text == "":
-            raise typer.BadParameter(f"{option} is empty: give a value, or omit the option")
+            raise click.BadParameter(f"{option} is empty: give a value, or omit the option")
     if token_file is not None and (user, password_file) != (None, None):
-        raise typer.BadParameter("give either --token-file, or --user and its password")
+        raise click.BadParameter("give either --token-file, or --user and its password")
     if token_file is not None:
         return _from_file("token", token_file)
     if password_file is not None:

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from math import isnan
 
-import typer
+import click
 
 from kvraft.cli.ui.exit_status import note
 from kvraft.formats.duration import EXAMPLES, milliseconds_in
@@ -22,7 +22,7 @@ LONGEST_S = 1e9
 def period_s(given: str | float) -> float:
     """Parse a duration that is positive and finite, such as a TTL or a timeout."""
     if not 0 < (seconds := _seconds(given)) <= LONGEST_S:
-        raise typer.BadParameter(
+        raise click.BadParameter(
             f"expected a positive number of seconds, up to 1e9 (30 years), got {given}"
             + worded(duration_hint(seconds))
         )
@@ -34,14 +34,14 @@ def at_least(least_s: float) -> Callable[[str | float], float]:
 
     def parse(given: str | float) -> float:
         if (seconds := _seconds(given)) < least_s:
-            raise typer.BadParameter(f"expected {least_s:g} or more seconds, got {given}")
+            raise click.BadParameter(f"expected {least_s:g} or more seconds, got {given}")
         return seconds
 
     return parse
 
 
 def _seconds(given: str | float) -> float:
-    if not isinstance(given, str):  # typer also passes an option's default value
+    if not isinstance(given, str):  # click also passes an option's default value
         return given
     if (milliseconds := milliseconds_in(given)) is not None:
         return float(milliseconds / 1_000)
@@ -57,4 +57,4 @@ def _bare(text: str) -> float:
     with suppress(ValueError):
         if not isnan(seconds := float(text)):
             return seconds
-    raise typer.BadParameter(f"{text!r} is not a number of seconds, or a time such as {EXAMPLES}")
+    raise click.BadParameter(f"{text!r} is not a number of seconds, or a time such as {EXAMPLES}")

@@ -13,7 +13,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, cast
 
-import typer
+import click
+from click.exceptions import Exit
 
 from kvraft.cli.ui.suggestions import meaning
 from kvraft.formats.printable import printable
@@ -37,7 +38,7 @@ def exit_status(run: Callable[[], Any]) -> int:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         result = run()
-    except KeyboardInterrupt, typer.Abort:
+    except KeyboardInterrupt, click.Abort:
         return INTERRUPTED
     except BrokenPipeError:  # the reader closed the pipe, as with `| head`
         _print_no_more()
@@ -58,15 +59,15 @@ def exit_status(run: Callable[[], Any]) -> int:
 def print_stderr(text: str) -> None:
     """Print one line on stderr, such as a progress report or an error."""
     try:
-        typer.echo("kvraft: " + _TOKEN.sub("(a token)", printable(text)), err=True)
+        click.echo("kvraft: " + _TOKEN.sub("(a token)", printable(text)), err=True)
     except OSError:  # stderr is unusable, but the exit status still reports any error
         _print_no_more()
 
 
-def failure(text: str, status: int = 1) -> typer.Exit:
+def failure(text: str, status: int = 1) -> Exit:
     """Print an error on stderr, and return the exception that exits with `status`."""
     print_stderr(text)
-    return typer.Exit(status)
+    return Exit(status)
 
 
 def missing_extra(module: str, extras: str) -> str:
@@ -130,11 +131,11 @@ def asking(kv: Client, question: str) -> Iterator[None]:
         raise failure(text, INTERRUPTED) from error
 
 
-def interrupted(error: KeyboardInterrupt) -> typer.Exit:
+def interrupted(error: KeyboardInterrupt) -> Exit:
     """Handle Ctrl-C. If a write was awaiting its response, report that its outcome is unknown."""
     if hasattr(error, "identity"):
         _tell(f"interrupted, outcome unknown: {_advice(error)}", INTERRUPTED)
-    return typer.Exit(INTERRUPTED)
+    return Exit(INTERRUPTED)
 
 
 def _print_no_more() -> None:
@@ -151,7 +152,7 @@ def _status_of(error: Any) -> int | None:
     """Print an error and return its exit status, or return None for an unexpected error."""
     if isinstance(error, OSError | UnicodeEncodeError):  # file names can contain invalid UTF-8
         return _tell(f"error: {error}", 1)
-    if hasattr(error, "format_message"):  # click and typer usage errors have this method
+    if isinstance(error, click.ClickException):
         return _tell(_usage(error), _usage_status(error))
     if not hasattr(error, "outcome"):
         return None
@@ -159,7 +160,7 @@ def _status_of(error: Any) -> int | None:
         return _tell(f"outcome unknown: {error.why or error} ({_advice(error)})", 3)
     if hasattr(error, "position"):  # a syntax error, whose message has several lines
         told = "\n".join(map(printable, str(error).split("\n")))
-        typer.echo(f"kvraft: error: {told}", err=True)
+        click.echo(f"kvraft: error: {told}", err=True)
         return 1
     return _tell(f"error: {error}{getattr(error, 'credential_advice', '')}", 1)
 
@@ -192,26 +193,26 @@ def _quoted(key: bytes) -> str:
     return "$'" + "".join(f"\\x{each:02x}" for each in key) + "'"
 
 
-def _usage(error: Any) -> str:
+def _usage(error: click.ClickException) -> str:
     from kvraft.formats.pem import without_keys  # noqa: PLC0415 - loads ssl
 
     context, text = getattr(error, "ctx", None), without_keys(error.format_message())
-    text = re.sub("a valid float( range)?", "a number without a unit", text)  # typer's wording
+    text = re.sub("a valid float( range)?", "a number without a unit", text)  # click's wording
     text = re.sub("a valid int(eger)?( range)?", "an integer without a unit", text)
     if context is None:
         return f"error: {text}"
     hint = f"see '{context.command_path} --help'"
-    if type(error).__name__ == "NoSuchOption":
+    if isinstance(error, click.NoSuchOption):
         name = error.option_name
         if name[:2] != "--":  # not a long option; it may be a negative number
             hint = f"put -- before an argument that begins with -; {hint}"
         known = [word for each in context.command.params for word in each.opts]
-        if meant := meaning(name, known):
-            return f"error: No such option: {name}: did you mean {meant}? ({hint})"
+        meant = meaning(name, known) or " or ".join(sorted(error.possibilities or ()))
+        text = f"No such option: {name}" + (f": did you mean {meant}?" if meant else "")
     return f"error: {text} ({hint})"
 
 
-def _usage_status(error: Any) -> int:
+def _usage_status(error: click.ClickException) -> int:
     """Return the exit status for a usage error, which is 1 unless the command overrides it."""
     context = getattr(error, "ctx", None)
     while context is not None:

@@ -1,41 +1,46 @@
 """Plain-text help pages, with a one-word placeholder for each option's value.
 
-typer's own pages need rich, and clutter each option with its type and range.
+click's own pages clutter each option with its type and range, and repeat the shared options.
 """
 
-from collections import Counter
 from collections.abc import Iterable
 from pathlib import PurePath
 from typing import Any
 
-from typer.core import TyperCommand, TyperGroup
+import click
 
 from kvraft.cli.ui.durations import EXPLANATION, TIME
 from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.suggestions import command_advice
 
-EVERYWHERE = "Cluster and output"
-"""Help section of the options that all client commands share, such as --endpoints."""
 SENTENCE = 1_000
 """Length limit for a command's summary, high enough that no first sentence is truncated."""
 
 
-class Page(TyperCommand):
+class SharedOption(click.Option):
+    """An option of all client commands, such as --endpoints. Only `kvraft --help` explains it."""
+
+
+class Page(click.Command):
     """A command with a plain-text help page."""
 
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         _note_repeated(self, ctx, args)
         return super().parse_args(ctx, args)
 
-    def collect_usage_pieces(self, ctx: Any) -> list[str]:
-        return ["[OPTIONS]", *map(_placeholder, _shown(self, ctx, "argument"))]
+    def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
+        del ctx
+        return ["[OPTIONS]", *map(_placeholder, _arguments_of(self))]
 
-    def format_options(self, ctx: Any, formatter: Any) -> None:
-        """Write the command's help. Options that all commands share are only listed by name."""
+    def format_arguments(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        del ctx
+        write_section(formatter, "Arguments", _arguments_of(self))
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the command's options. Those that all commands share are only listed by name."""
         own, shared = options_of(self, ctx)
-        write_section(formatter, "Arguments", _shown(self, ctx, "argument"))
         write_section(formatter, "Options", own)
-        if any(each.metavar == TIME for each in (*own, *_shown(self, ctx, "argument"))):
+        if any(each.metavar == TIME for each in (*own, *_arguments_of(self))):
             formatter.write_paragraph()
             formatter.write_text(EXPLANATION)
         if shared:
@@ -43,27 +48,35 @@ class Page(TyperCommand):
             formatter.write_paragraph()
             formatter.write_text(f"Connection and output (see kvraft --help): {names}")
 
-    def format_epilog(self, ctx: Any, formatter: Any) -> None:
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the help page's example command on one line, so that it can be copied."""
         del ctx
         formatter.write(f"\n{self.epilog}\n" if self.epilog else "")
 
 
-class Group(TyperGroup):
+class Group(click.Group):
     """A group of commands that suggests the right name for a misspelt one."""
 
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+    def __init__(self, name: str | None = None, **attributes: Any) -> None:
+        super().__init__(name, no_args_is_help=False, **attributes)
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        """Return the command names in the order of their definition."""
+        del ctx
+        return [*self.commands]
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         _note_repeated(self, ctx, args)
         return super().parse_args(ctx, args)
 
-    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+    def resolve_command(self, ctx: click.Context, args: list[str]) -> Any:
         name, known = args[0], self.list_commands(ctx)
         if name not in known and not ctx.resilient_parsing:
             advice = command_advice(_words_of(ctx), args, known)
             ctx.fail(f"No such command {name!r}" + (f": {advice}" if advice else ""))
         return super().resolve_command(ctx, args)
 
-    def format_commands(self, ctx: Any, formatter: Any) -> None:
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands, each with its summary."""
         found = ((name, self.get_command(ctx, name)) for name in self.list_commands(ctx))
         rows = [(name, summary(each)) for name, each in found if each]
@@ -71,48 +84,50 @@ class Group(TyperGroup):
             formatter.write_dl(rows)
 
 
-def _words_of(ctx: Any) -> list[str]:
+def _words_of(ctx: click.Context) -> list[str]:
     """Return the words between `kvraft` and the current command."""
-    return [] if ctx.parent is None else [*_words_of(ctx.parent), ctx.info_name]
+    return [] if ctx.parent is None else [*_words_of(ctx.parent), str(ctx.info_name)]
 
 
-def _note_repeated(command: Any, ctx: Any, args: list[str]) -> None:
+def _note_repeated(command: click.Command, ctx: click.Context, args: list[str]) -> None:
     """Warn about a repeated option, whose last value replaces the earlier values.
 
     Shared options are exempt, because a shell alias may set them.
     """
     own, _ = options_of(command, ctx)
     _, _, given = command.make_parser(ctx).parse_args(args=[*args])
-    for each, times in Counter(given).items():
-        if times > 1 and each in own and not (each.multiple or each.is_flag):
+    for each in own:
+        if (times := given.count(each)) > 1 and not (each.multiple or each.is_flag):
             note(f"{each.opts[0]} is given {times} times, and only the last one counts")
 
 
-def summary(command: Any) -> str:
+def summary(command: click.Command) -> str:
     """Return the untruncated first sentence of a command's help."""
-    return str(command.get_short_help_str(SENTENCE))
+    return command.get_short_help_str(SENTENCE)
 
 
-def write_section(formatter: Any, title: str, parameters: Iterable[Any]) -> None:
+def write_section(formatter: click.HelpFormatter, title: str, parameters: Iterable[Any]) -> None:
     rows = [(_named(each), _explained(each)) for each in parameters]
     if rows:
         with formatter.section(title):
             formatter.write_dl(rows)
 
 
-def options_of(command: Any, ctx: Any) -> tuple[list[Any], list[Any]]:
-    options = _shown(command, ctx, "option")
-    shared = [each for each in options if getattr(each, "rich_help_panel", None) == EVERYWHERE]
+def options_of(
+    command: click.Command, ctx: click.Context
+) -> tuple[list[click.Option], list[click.Option]]:
+    """Return a command's own options, and the shared ones."""
+    options = [each for each in command.get_params(ctx) if isinstance(each, click.Option)]
+    shared: list[click.Option] = [each for each in options if isinstance(each, SharedOption)]
     return [each for each in options if each not in shared], shared
 
 
-def _shown(command: Any, ctx: Any, kind: str) -> list[Any]:
-    found = command.get_params(ctx)
-    return [each for each in found if each.param_type_name == kind and not each.hidden]
+def _arguments_of(command: click.Command) -> list[click.Parameter]:
+    return [*filter(_is_argument, command.params)]
 
 
-def _is_argument(parameter: Any) -> bool:
-    return bool(parameter.param_type_name == "argument")
+def _is_argument(parameter: click.Parameter) -> bool:
+    return isinstance(parameter, click.Argument)
 
 
 def _placeholder(argument: Any) -> str:

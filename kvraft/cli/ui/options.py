@@ -1,24 +1,22 @@
 """Registers commands and their shared options, which may precede or follow the command name."""
 
-import functools
-import inspect
 import os
 import shlex
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Any
 
-import typer
+import click
 
 from kvraft.cli.imports import importing
 from kvraft.cli.ui.credentials import credential_advice, credential_arguments, credential_variables
 from kvraft.cli.ui.durations import TIME, period_s
-from kvraft.cli.ui.exit_status import interrupted, note, noting
-from kvraft.cli.ui.help_pages import EVERYWHERE, Group, Page
+from kvraft.cli.ui.exit_status import note, noting
+from kvraft.cli.ui.help_pages import Group, Page, SharedOption
 from kvraft.cli.ui.reachability import (
     DEFAULT_ENDPOINTS,
     ENDPOINTS_VARIABLE,
@@ -26,6 +24,7 @@ from kvraft.cli.ui.reachability import (
     absence_of,
 )
 from kvraft_client._config.endpoint_list import check_scheme
+from kvraft_client.errors import DeadlineExceeded, Unreachable
 
 if TYPE_CHECKING:
     from kvraft_client import AsyncClient, Client, NodeStatus
@@ -48,48 +47,11 @@ class Format(StrEnum):
     JSON = "json"
 
 
-def _shared(text: str, metavar: str, *names: str, **more: Any) -> Any:
-    """Declare an option that all client commands share, which `kvraft --help` documents."""
-    return typer.Option(
-        *names, help=text, metavar=metavar, **{"rich_help_panel": EVERYWHERE, **more}
-    )
+class ValueChoice[Member: StrEnum](click.Choice[Member]):
+    """Selects a member of an enumeration by its value, whereas `click.Choice` uses its name."""
 
-
-_output = functools.partial(
-    _shared,
-    "Output format: a table (the default) or JSON.",
-    "table|json",
-    "--output",
-    "-o",
-    case_sensitive=False,
-)
-AsJson = Annotated[bool, typer.Option("--json", help="The same as -o json.", hidden=True)]
-TokenFile = Annotated[
-    str | None,
-    _shared(
-        "File with a token. Default: $KVRAFT_TOKEN_FILE, or the token in $KVRAFT_TOKEN.", "FILE"
-    ),
-]
-User = Annotated[
-    str | None,
-    _shared(
-        "Log in as this user. The password comes from --password-file, $KVRAFT_PASSWORD or a "
-        "prompt. Default: $KVRAFT_USER.",
-        "NAME",
-    ),
-]
-PasswordFile = Annotated[
-    str | None, _shared("File with the user's password. Default: $KVRAFT_PASSWORD_FILE.", "FILE")
-]
-AllowCleartext = Annotated[
-    bool,
-    _shared(
-        "Send the token or the password to other machines even without TLS. Default: "
-        "$KVRAFT_ALLOW_CLEARTEXT.",
-        "",
-        "--allow-cleartext",
-    ),
-]
+    def normalize_choice(self, choice: object, ctx: click.Context | None) -> str:
+        return super().normalize_choice(str(choice), ctx)
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,8 +124,12 @@ class Settings:
         return kv.status() if self.timeout is None else kv.status(timeout=self.timeout)
 
     def explain(self, error: BaseException) -> None:
-        """If no node is listening, replace an Unreachable error's message with advice."""
-        if type(error).__name__ == "Unreachable" and (absence := absence_of(self._endpoints())):
+        """If no node is listening, replace the error's message with advice.
+
+        On a busy machine, a short timeout can expire before the first connection is refused.
+        """
+        may_be_down = isinstance(error, Unreachable | DeadlineExceeded)
+        if may_be_down and (absence := absence_of(self._endpoints())):
             error.args = (absence,)
 
     @contextmanager
@@ -242,14 +208,14 @@ def endpoints_of(given: str | None) -> str:
     advice = "give HOST:PORT[,HOST:PORT...]"
     text = _option_or_variable(given, "--endpoints", ENDPOINTS_VARIABLE, advice)
     if text is not None and text.startswith("memory:"):
-        raise typer.BadParameter(
+        raise click.BadParameter(
             f"{text} is an in-memory test store, which only the program that created it can use"
         )
     if text is not None:
         return text
     for name in os.environ:
         if get_close_matches(name.upper(), [ENDPOINTS_VARIABLE], cutoff=TYPO_SIMILARITY):
-            raise typer.BadParameter(f"unknown variable {name}: did you mean {ENDPOINTS_VARIABLE}?")
+            raise click.BadParameter(f"unknown variable {name}: did you mean {ENDPOINTS_VARIABLE}?")
     return DEFAULT_ENDPOINTS
 
 
@@ -265,81 +231,110 @@ def _option_or_variable(given: str | None, option: str, variable: str, advice: s
         if text is not None:
             plain = text.strip(AROUND)
             if not plain:
-                raise typer.BadParameter(f"{source} is empty: {advice}")
+                raise click.BadParameter(f"{source} is empty: {advice}")
             return plain
     return None
 
 
-def shared(
+def _output_options(cls: type[click.Option]) -> list[click.Option]:
+    return [
+        cls(
+            ["--output", "-o"],
+            type=ValueChoice(Format, case_sensitive=False),
+            metavar="table|json",
+            help="Output format: a table (the default) or JSON.",
+        ),
+        cls(["--json", "as_json"], is_flag=True, help="The same as -o json."),
+    ]
+
+
+SHARED_OPTIONS = (
+    SharedOption(
+        ["--endpoints"],
+        metavar="HOST:PORT,...",
+        help="The nodes' client addresses, which may start with http:// or https://. Default: "
+        f"${ENDPOINTS_VARIABLE}, or {DEFAULT_ENDPOINTS}.",
+    ),
+    SharedOption(
+        ["--cluster"],
+        metavar="NAME",
+        help=f"Refuse any cluster with another name. Default: ${CLUSTER_VARIABLE}.",
+    ),
+    *_output_options(SharedOption),
+    SharedOption(
+        ["--timeout"],
+        type=period_s,
+        metavar=TIME,
+        help="Time limit of each call, including retries. Default: 5s.",
+    ),
+    SharedOption(
+        ["--ca"],
+        metavar="FILE",
+        help="PEM file with the CA of the nodes' certificates; enables TLS. Default: "
+        "$KVRAFT_TLS_CA.",
+    ),
+    SharedOption(
+        ["--cert"],
+        metavar="FILE",
+        help="PEM file with this client's certificate. Default: $KVRAFT_TLS_CERT.",
+    ),
+    SharedOption(
+        ["--key", "tls_key"],
+        metavar="FILE",
+        help="PEM file with this client's private key. Default: $KVRAFT_TLS_KEY.",
+    ),
+    SharedOption(
+        ["--token-file"],
+        metavar="FILE",
+        help="File with a token. Default: $KVRAFT_TOKEN_FILE, or the token in $KVRAFT_TOKEN.",
+    ),
+    SharedOption(
+        ["--user"],
+        metavar="NAME",
+        help="Log in as this user. The password comes from --password-file, $KVRAFT_PASSWORD or a "
+        "prompt. Default: $KVRAFT_USER.",
+    ),
+    SharedOption(
+        ["--password-file"],
+        metavar="FILE",
+        help="File with the user's password. Default: $KVRAFT_PASSWORD_FILE.",
+    ),
+    SharedOption(
+        ["--allow-cleartext"],
+        is_flag=True,
+        help="Send the token or the password to other machines even without TLS. Default: "
+        "$KVRAFT_ALLOW_CLEARTEXT.",
+    ),
+)
+_ACCESS_OPTIONS = [
+    each
+    for each in SHARED_OPTIONS
+    if each.name not in ("endpoints", "output", "as_json", "timeout")
+]
+
+
+def settings_of(
+    before: Settings | None,
     *,
-    endpoints: Annotated[
-        str | None,
-        _shared(
-            "The nodes' client addresses, which may start with http:// or https://. Default: "
-            f"${ENDPOINTS_VARIABLE}, or {DEFAULT_ENDPOINTS}.",
-            "HOST:PORT,...",
-        ),
-    ] = None,
-    cluster: Annotated[
-        str | None,
-        _shared(f"Refuse any cluster with another name. Default: ${CLUSTER_VARIABLE}.", "NAME"),
-    ] = None,
-    output: Annotated[Format | None, _output()] = None,
-    as_json: AsJson = False,
-    timeout: Annotated[
-        float | None,
-        _shared("Time limit of each call, including retries. Default: 5s.", TIME, parser=period_s),
-    ] = None,
-    ca: Annotated[
-        str | None,
-        _shared(
-            "PEM file with the CA of the nodes' certificates; enables TLS. Default: "
-            "$KVRAFT_TLS_CA.",
-            "FILE",
-        ),
-    ] = None,
-    cert: Annotated[
-        str | None,
-        _shared("PEM file with this client's certificate. Default: $KVRAFT_TLS_CERT.", "FILE"),
-    ] = None,
-    tls_key: Annotated[
-        str | None,
-        _shared(
-            "PEM file with this client's private key. Default: $KVRAFT_TLS_KEY.", "FILE", "--key"
-        ),
-    ] = None,
-    token_file: TokenFile = None,
-    user: User = None,
-    password_file: PasswordFile = None,
-    allow_cleartext: AllowCleartext = False,
+    as_json: bool = False,
+    tls_key: str | None = None,
+    allow_cleartext: bool = False,
+    **given: Any,
 ) -> Settings:
-    """Collect the shared options. This signature also declares them for typer."""
-    form = Format.JSON if as_json else output
-    credential = (token_file, user, password_file, allow_cleartext or None)
-    return Settings(endpoints, form, timeout, ca, cert, tls_key, cluster, None, *credential)
+    """Apply the values of shared options to the settings from before the command's name."""
+    given |= {"key": tls_key, "allow_cleartext": allow_cleartext or None}
+    if as_json:
+        given["output"] = Format.JSON
+    changes = {name: value for name, value in given.items() if value is not None}
+    return replace(before or Settings(), **changes)
 
 
 _Run = Callable[..., None]
-_Decorator = Callable[[_Run], _Run]
-_SHARED = list(inspect.signature(shared).parameters.values())
-_REPORTING = [
-    inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=given)
-    for name, default, given in (
-        ("output", None, Annotated[Format | None, _output(rich_help_panel=None)]),
-        ("as_json", False, AsJson),
-    )
-]
-_ACCESS = [
-    each for each in _SHARED if each.name not in ("endpoints", "output", "as_json", "timeout")
-]
-_CONTEXT = inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
+_Decorator = Callable[[_Run], click.Command]
 
 
-class Commands(typer.Typer):
+class Commands(Group):
     """A set of CLI commands. In a named set, they become subcommands, as in `kvraft lease list`."""
-
-    def __init__(self, **given: Any) -> None:
-        super().__init__(**{"cls": Group, "rich_markup_mode": None, **given})
 
     def local_command(self, name: str, example: str, cls: type[Page] = Page) -> _Decorator:
         """Register a command that takes none of the shared options."""
@@ -353,8 +348,15 @@ class Commands(typer.Typer):
         If the command defines an option with the name of a shared option, its own definition wins.
         Set `asks_each` if the command queries each endpoint itself, even when all nodes are down.
         """
-        register = self.local_command(name, example, cls)
-        return lambda run: register(_with_settings(run, asks_each=asks_each))
+
+        def register(run: _Run) -> click.Command:
+            def call(settings: Settings, own: dict[str, Any]) -> None:
+                with _explaining(settings), noting(), settings.advising():
+                    run(replace(settings, fails_fast=not asks_each), **own)
+
+            return _with_options(self.local_command(name, example, cls)(run), SHARED_OPTIONS, call)
+
+        return register
 
     def reporting_command(
         self, name: str, example: str, *, cls: type[Page] = Page, may_reach: bool = False
@@ -364,84 +366,43 @@ class Commands(typer.Typer):
         With `may_reach`, the command also receives the cluster name, the TLS options and the
         credential as `settings`.
         """
-        register = self.local_command(name, example, cls)
-        return lambda run: register(_with_output(run, may_reach=may_reach))
+        options = [*(_ACCESS_OPTIONS if may_reach else ()), *_output_options(click.Option)]
+
+        def register(run: _Run) -> click.Command:
+            def call(settings: Settings, own: dict[str, Any]) -> None:
+                reached = {"settings": settings} if may_reach else {}
+                with settings.advising():
+                    run(**own, **reached, as_json=settings.as_json)
+
+            return _with_options(self.local_command(name, example, cls)(run), options, call)
+
+        return register
 
 
-def _with_settings(run: _Run, *, asks_each: bool) -> _Run:
-    own = _own_parameters(run, "settings")
-    names = {each.name for each in own}
-    added = [each for each in _SHARED if each.name not in names]
+def _with_options(
+    command: click.Command,
+    options: Iterable[click.Option],
+    call: Callable[[Settings, dict[str, Any]], None],
+) -> click.Command:
+    """Add options to a command, and pass their values to `call` apart from the command's own."""
+    own = {each.name for each in command.params}
+    command.params += [each for each in options if each.name not in own]
 
-    @functools.wraps(run)
-    def command(*, context: typer.Context, **given: Any) -> None:
-        behind = shared(**{each.name: given.pop(each.name) for each in added})
-        settings = replace(merged(context.obj, behind), fails_fast=not asks_each)
-        try:
-            with noting(), settings.advising():
-                run(settings, **given)
-        except (Exception, KeyboardInterrupt) as error:
-            settings.explain(error)
-            # Attach the connection options, for error messages that suggest a command to run.
-            error.add_note(settings.cluster_options)
-            if isinstance(error, KeyboardInterrupt):  # typer would convert this into Abort
-                raise interrupted(error) from error
-            raise
+    @click.pass_obj
+    def callback(before: Settings | None, /, **given: Any) -> None:
+        shared = {name: given.pop(name) for name in given.keys() - own}
+        call(settings_of(before, **shared), given)
 
-    return _with_parameters(command, [_CONTEXT, *own, *added])
-
-
-def _with_output(run: _Run, *, may_reach: bool) -> _Run:
-    own = _own_parameters(run, "as_json", "settings")
-    access = _ACCESS if may_reach else []
-
-    @functools.wraps(run)
-    def command(*, context: typer.Context, **given: Any) -> None:
-        behind = shared(**{each.name: given.pop(each.name) for each in (*_REPORTING, *access)})
-        settings = merged(context.obj, behind)
-        reached = {"settings": settings} if may_reach else {}
-        with settings.advising():
-            run(**given, **reached, as_json=settings.as_json)
-
-    return _with_parameters(command, [_CONTEXT, *own, *access, *_REPORTING])
-
-
-def _own_parameters(run: _Run, *excluded: str) -> list[inspect.Parameter]:
-    found = inspect.signature(run).parameters.values()
-    return [each.replace(kind=each.KEYWORD_ONLY) for each in found if each.name not in excluded]
-
-
-def _with_parameters(command: _Run, parameters: list[inspect.Parameter]) -> _Run:
-    """Replace a function's signature, from which typer derives the command's options."""
-    command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
-    command.__annotations__ = {each.name: each.annotation for each in parameters}
+    command.callback = callback
     return command
 
 
-def merged(before: Settings | None, behind: Settings) -> Settings:
-    """Combine the options before and after the command. The later options take precedence."""
-    given = {
-        name: value for name in Settings.__slots__ if (value := getattr(behind, name)) is not None
-    }
-    return replace(before or Settings(), **given)
-
-
-def _print_version(wanted: bool) -> None:  # noqa: FBT001 - typer's signature
-    if wanted:
-        from importlib.metadata import version  # noqa: PLC0415 - slow to import
-
-        typer.echo(f"kvraft {version('kvraft')}")
-        raise typer.Exit
-
-
-Version = Annotated[
-    bool,
-    typer.Option("--version", help="Show the version.", is_eager=True, callback=_print_version),
-]
-
-
-def root_options(*, context: typer.Context, _version: Version = False, **given: Any) -> None:
-    context.obj = shared(**given)
-
-
-_with_parameters(root_options, [*_own_parameters(root_options, "given"), *_SHARED])
+@contextmanager
+def _explaining(settings: Settings) -> Iterator[None]:
+    """Add advice to an error, and the connection options for any command that it suggests."""
+    try:
+        yield
+    except (Exception, KeyboardInterrupt) as error:
+        settings.explain(error)
+        error.add_note(settings.cluster_options)
+        raise

@@ -8,7 +8,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft_chaos.cluster.access import PLAIN

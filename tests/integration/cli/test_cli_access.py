@@ -5,7 +5,7 @@ import os
 import sys
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft.cli.ui import credentials

@@ -5,6 +5,7 @@ import os
 import shlex
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 import trustme
@@ -120,13 +121,13 @@ def test_the_help_loads_neither_grpc_nor_rich():
     assert python(code).stdout.splitlines()[-1] == "[]"
 
 
-def test_serve_loads_neither_typer_nor_rich_nor_the_client():
+def test_serve_loads_neither_click_nor_rich_nor_the_client():
     code = (
         "import sys\n"
         "from kvraft.cli.main import main\n"
         "sys.argv = ['kvraft', 'serve', '--help']\n"
         "try:\n    main()\nexcept SystemExit:\n    pass\n"
-        "print([name for name in sys.modules if name in ('typer', 'rich', 'kvraft_client')])"
+        "print([name for name in sys.modules if name in ('click', 'rich', 'kvraft_client')])"
     )
     result = python(code)
 
@@ -135,10 +136,10 @@ def test_serve_loads_neither_typer_nor_rich_nor_the_client():
     assert result.stdout.splitlines()[-1] == "[]"
 
 
-def test_without_typer_there_is_one_clear_line():
+def test_without_click_there_is_one_clear_line():
     code = (
         "import sys\n"
-        "sys.modules['typer'] = None\n"
+        "sys.modules['click'] = None\n"
         "from kvraft.cli.main import main\n"
         "sys.argv = ['kvraft', 'get', 'k']\n"
         "main()"
@@ -146,7 +147,7 @@ def test_without_typer_there_is_one_clear_line():
     result = python(code)
 
     assert result.returncode == 1
-    assert result.stderr == f"kvraft: error: the command line needs typer; {extra_advice('cli')}\n"
+    assert result.stderr == f"kvraft: error: the command line needs click; {extra_advice('cli')}\n"
 
 
 @pytest.mark.parametrize(
@@ -175,15 +176,23 @@ def test_a_command_that_reads_a_nodes_files_names_the_missing_extra(command, nod
     assert result.stderr.endswith(f"; {extra_advice('server,cli')}\n")
 
 
-def test_the_shell_is_completed():
-    result = python(
-        "import sys\nfrom kvraft.cli.main import main\nsys.argv = ['kvraft']\nmain()",
-        _KVRAFT_COMPLETE="complete_bash",
-        COMP_WORDS="kvraft sna",
-        COMP_CWORD="1",
+def test_bash_installs_the_completion_over_an_older_script_and_uses_it(tmp_path):
+    script = tmp_path / ".bash_completions/kvraft.sh"
+    script.parent.mkdir()
+    script.write_text("the script of an earlier release")
+    (tmp_path / ".bashrc").write_text(f"# mine\nsource '{script}'\n")
+    lines = """
+        kvraft --install-completion >&2 && source ~/.bashrc
+        COMP_WORDS=(kvraft sna) COMP_CWORD=1
+        _kvraft_completion kvraft && echo "${COMPREPLY[@]}"
+    """
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    result = captured(
+        ["bash", "-c", lines], env={**os.environ, "HOME": str(tmp_path), "PATH": path}
     )
 
-    assert result.stdout.strip() == "snapshot"
+    assert result.stdout == "snapshot\n", result.stderr
+    assert (tmp_path / ".bashrc").read_text() == f"# mine\nsource '{script}'\n"
 
 
 def test_rows_appear_while_others_are_on_their_way(begin, node):

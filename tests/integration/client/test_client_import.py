@@ -97,7 +97,7 @@ def test_importing_the_client_needs_nothing_but_grpc_and_protobuf():
         "import sys, kvraft_client\n"
         "roots = {name.partition('.')[0] for name in sys.modules}\n"
         "kvraft = {name for name in sys.modules if name.startswith('kvraft.')}\n"
-        "print(sorted(roots & {'typer', 'rich', 'pysyncobj', 'sortedcontainers', 'kvraft_chaos'}),"
+        "print(sorted(roots & {'click', 'rich', 'pysyncobj', 'sortedcontainers', 'kvraft_chaos'}),"
         " sorted(kvraft - {name for name in kvraft if name.startswith('kvraft.v1')}))"
     )
 

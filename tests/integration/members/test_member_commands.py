@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner, Result
+from click.testing import CliRunner, Result
 
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import LocalCluster

@@ -3,7 +3,7 @@
 import shutil
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft_client import InvalidRequest

@@ -228,7 +228,7 @@ import sys
 
 def test_it():
     ours = [name for name in sys.modules if name.split(".")[0] in ("kvraft", "kvraft_client",
-            "kvraft_chaos", "grpc", "google", "requests", "toxiproxy", "typer", "rich")]
+            "kvraft_chaos", "grpc", "google", "requests", "toxiproxy", "click", "rich")]
     assert sorted(ours) == ["kvraft", "kvraft.pytest_plugin"]
 """
     status, said = run(code, python=(sys.executable, "-m", "pytest"))

@@ -7,10 +7,8 @@ import sys
 import typing
 from importlib import import_module
 
+import click
 import pytest
-import typer
-from typer.core import TyperGroup
-from typer.main import get_command
 
 from kvraft.cli.app import app
 from kvraft.config import parser
@@ -155,8 +153,8 @@ def test_the_manual_imports_only_public_modules():
 
 def commands(command, path="kvraft"):
     yield path, command
-    if isinstance(command, TyperGroup):
-        context = typer.Context(command)
+    if isinstance(command, click.Group):
+        context = click.Context(command)
         for name in command.list_commands(context):
             yield from commands(command.get_command(context, name), f"{path} {name}")
 
@@ -166,9 +164,8 @@ def test_every_command_has_a_section_with_its_flags():
         re.findall(r"^#+ (kvraft[^\n]*)\n\n```(.*?)```", page("cli.md"), re.MULTILINE | re.DOTALL)
     )
 
-    for path, command in commands(get_command(app)):
-        shown = [each for each in command.params if not each.hidden]
-        flags = {each.opts[0] for each in shown if each.opts[0].startswith("-")}
+    for path, command in commands(app):
+        flags = {each.opts[0] for each in command.params if each.opts[0].startswith("-")}
         assert flags - set(re.findall(r"-[\w-]+", sections[path])) == set(), path
 
 

@@ -4,7 +4,7 @@ import shlex
 from contextlib import chdir
 from pathlib import Path
 
-from typer.testing import CliRunner, Result
+from click.testing import CliRunner, Result
 
 from kvraft.cli.app import app
 

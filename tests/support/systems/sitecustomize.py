@@ -17,7 +17,7 @@ import time
 
 LIBRARIES = """
 concurrent.futures.thread ctypes getpass logging.handlers multiprocessing random shutil ssl
-subprocess tempfile uuid zoneinfo grpc grpc.aio prometheus_client rich.console typer
+subprocess tempfile uuid zoneinfo grpc grpc.aio prometheus_client rich.console click
 """
 LINUX_ONLY = {
     "os": "fdatasync posix_fallocate posix_fadvise memfd_create pidfd_open pipe2 eventfd O_DIRECT "

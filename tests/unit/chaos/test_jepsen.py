@@ -4,7 +4,7 @@ import json
 import re
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft_chaos.history import jepsen

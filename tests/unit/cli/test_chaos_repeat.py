@@ -9,8 +9,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-import typer
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft_chaos.history.run_directory import RunDirectory
@@ -72,9 +71,8 @@ def repeat_line(*words):
 
 def test_every_option_is_in_one_of_the_runs():
     """A new option fails here until it is in RUNS, where the next test needs it to be repeated."""
-    root = typer.main.get_command(app)
-    context = root.make_context("kvraft", [], resilient_parsing=True)
-    command = root.get_command(context, "chaos").get_command(context, "run")
+    context = app.make_context("kvraft", [], resilient_parsing=True)
+    command = app.get_command(context, "chaos").get_command(context, "run")
     used = {word for each in RUNS for word in shlex.split(each)}
 
     assert {each.opts[0] for each in command.params} - used - NOT_OF_THE_RUN == {"--plan"}

@@ -6,9 +6,9 @@ import socket
 import sys
 from unittest.mock import Mock
 
+import click
 import grpc
 import pytest
-import typer
 
 from kvraft.cli.admin.snapshots import backup_target
 from kvraft.cli.admin.status import named_problems, print_nodes
@@ -88,7 +88,7 @@ def test_a_lease_id_is_checked(kvraft, node, given):
     result = kvraft("lease", "revoke", "--", given)
 
     assert result.exit_code == 1
-    assert re.search(r"'\[?ID]?'", result.stderr)  # older Typer brackets an optional argument
+    assert "'ID'" in result.stderr
     assert node.calls == []
 
 
@@ -125,7 +125,8 @@ def test_status_shows_room_and_certificates(kvraft, node):
     told = {"state_limit_bytes": 512 << 20, "disk_free_bytes": 5 << 30, "certificate_end_s": 86_400}
 
     def answer(request, context):
-        return cluster_pb2.StatusResponse(header=node.header(), state_bytes=128 << 20, **told)
+        counters = {"store_used_permille": 250}
+        return cluster_pb2.StatusResponse(header=node.header(), counters=counters, **told)
 
     node.script["Status"] = [answer, answer]
     shown = kvraft("status").stdout
@@ -353,7 +354,7 @@ def test_snapshot_save_into_a_pipe(kvraft, node, monkeypatch):
     assert result.stderr == "-: 12 bytes, revision 9, index 12\n"
 
     monkeypatch.setattr(sys, "stdout", Mock(isatty=lambda: True))
-    with pytest.raises(typer.BadParameter, match="to a terminal: append `> back"):
+    with pytest.raises(click.BadParameter, match="to a terminal: append `> back"):
         backup_target("-")
 
 
@@ -378,7 +379,7 @@ def test_snapshot_save_where_it_cannot_be(kvraft, tmp_path):
 
 def test_nodes_are_named_with_commas_or_one_by_one():
     assert names_in(["n2, n3", "n4"]) == ["n2", "n3", "n4"]
-    with pytest.raises(typer.BadParameter, match="expected a node name"):
+    with pytest.raises(click.BadParameter, match="expected a node name"):
         names_in([""])
 
 

@@ -4,15 +4,12 @@ import json
 import shlex
 from contextlib import suppress
 
+import click
 import pytest
-import typer
-from typer.main import get_command
 
 from kvraft.cli.app import app
 from kvraft.cli.ui.durations import TIME, at_least, period_s
 from kvraft_client._sync.leases import Leases
-
-ROOT_COMMAND = get_command(app)
 
 
 @pytest.mark.parametrize(
@@ -36,7 +33,7 @@ def test_a_duration_has_units_or_is_in_seconds(text, seconds):
 
 @pytest.mark.parametrize("text", ["", "s", "1M", "1y", "1h30", "1,5s", "-1s", "-1", "nan", "1:30"])
 def test_an_ambiguous_or_negative_duration_is_refused(text):
-    with pytest.raises(typer.BadParameter):
+    with pytest.raises(click.BadParameter):
         at_least(0)(text)
 
 
@@ -46,19 +43,19 @@ def test_a_wait_may_be_zero_or_unlimited():
 
 def parameters(command):
     yield from command.params
-    context = typer.Context(command)
+    context = click.Context(command)
     for name in command.list_commands(context) if hasattr(command, "list_commands") else ():
         yield from parameters(command.get_command(context, name))
 
 
 def parsed(parameter, text):
-    with suppress(Exception):  # the classes of typer's errors differ between its versions
-        return parameter.process_value(typer.Context(ROOT_COMMAND), text)
+    with suppress(click.BadParameter):
+        return parameter.process_value(click.Context(app), text)
     return None
 
 
 def test_every_duration_option_takes_units():
-    every = [*parameters(ROOT_COMMAND)]
+    every = [*parameters(app)]
     times = [each for each in every if each.metavar == TIME]
 
     assert {each.metavar for each in every if parsed(each, "0.5") == 0.5} == {"SHARE", TIME}

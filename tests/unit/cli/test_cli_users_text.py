@@ -7,7 +7,7 @@ from base64 import b64encode
 
 import pytest
 import trustme
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft_chaos.history.events import HistoryError, Recorder, load

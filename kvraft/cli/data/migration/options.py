@@ -1,63 +1,51 @@
 """The options of imports from etcd and exports to it. This module does not load etcd's API."""
 
 from dataclasses import dataclass
-from typing import Annotated, Any
 
-import typer
+import click
 
-
-def _option(name: str, metavar: str, text: str) -> Any:
-    return typer.Option(name, help=text, metavar=metavar)
-
-
-FromEtcd = Annotated[
-    str | None,
-    _option("--from-etcd", "URL,...", "Copy from a running etcd instead of from a file."),
-]
-ToEtcd = Annotated[str, _option("--to-etcd", "URL,...", "The etcd cluster that gets the copy.")]
-AllowOpen = Annotated[
-    bool,
-    typer.Option(
-        "--allow-open", help="Copy from a store that requires logins to a store that does not."
-    ),
-]
-Compact = Annotated[
-    bool,
-    typer.Option(
-        "--compact", help="With --prefix, compact kvraft's history even if the store is in use."
-    ),
-]
-Prefix = Annotated[
-    str | None,
-    _option("--prefix", "P", "From etcd or a backup, copy only the keys with this prefix."),
-]
-KeepExtra = Annotated[
-    bool, typer.Option("--keep-extra", help="Keep the keys that kvraft has and etcd lacks.")
-]
-DeleteExtra = Annotated[
-    bool, typer.Option("--delete-extra", help="Delete the keys that kvraft has and etcd lacks.")
-]
-Ca = Annotated[
-    str | None, _option("--etcd-ca", "FILE", "etcd's CA certificate. Default: $ETCDCTL_CACERT.")
-]
-Cert = Annotated[
-    str | None,
-    _option("--etcd-cert", "FILE", "Client certificate for etcd. Default: $ETCDCTL_CERT."),
-]
-Key = Annotated[
-    str | None, _option("--etcd-key", "FILE", "Private key for etcd. Default: $ETCDCTL_KEY.")
-]
-User = Annotated[
-    str | None, _option("--etcd-user", "NAME", "Log in to etcd. Default: $ETCDCTL_USER.")
-]
-PasswordFile = Annotated[
-    str | None,
-    _option(
-        "--etcd-password-file",
-        "FILE",
-        "File with that user's password. Default: the value of $ETCDCTL_PASSWORD, or a prompt.",
-    ),
-]
+from_etcd_option = click.option(
+    "--from-etcd", metavar="URL,...", help="Copy from a running etcd instead of from a file."
+)
+to_etcd_option = click.option(
+    "--to-etcd", required=True, metavar="URL,...", help="The etcd cluster that gets the copy."
+)
+allow_open_option = click.option(
+    "--allow-open",
+    is_flag=True,
+    help="Copy from a store that requires logins to a store that does not.",
+)
+compact_option = click.option(
+    "--compact",
+    is_flag=True,
+    help="With --prefix, compact kvraft's history even if the store is in use.",
+)
+prefix_option = click.option(
+    "--prefix", metavar="P", help="From etcd or a backup, copy only the keys with this prefix."
+)
+keep_extra_option = click.option(
+    "--keep-extra", is_flag=True, help="Keep the keys that kvraft has and etcd lacks."
+)
+delete_extra_option = click.option(
+    "--delete-extra", is_flag=True, help="Delete the keys that kvraft has and etcd lacks."
+)
+ca_option = click.option(
+    "--etcd-ca", metavar="FILE", help="etcd's CA certificate. Default: $ETCDCTL_CACERT."
+)
+cert_option = click.option(
+    "--etcd-cert", metavar="FILE", help="Client certificate for etcd. Default: $ETCDCTL_CERT."
+)
+key_option = click.option(
+    "--etcd-key", metavar="FILE", help="Private key for etcd. Default: $ETCDCTL_KEY."
+)
+user_option = click.option(
+    "--etcd-user", metavar="NAME", help="Log in to etcd. Default: $ETCDCTL_USER."
+)
+password_file_option = click.option(
+    "--etcd-password-file",
+    metavar="FILE",
+    help="File with that user's password. Default: the value of $ETCDCTL_PASSWORD, or a prompt.",
+)
 
 
 @dataclass(frozen=True, slots=True)

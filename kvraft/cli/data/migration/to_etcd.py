@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from heapq import nlargest
 
-import typer
+import click
 
 from kvraft.cli.data.migration import report
 from kvraft.cli.data.migration.access import etcd_access, kvraft_access
@@ -43,7 +43,7 @@ class Result:
 
 
 def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
-    """Run the export and print its result. Raises typer.Exit if it is refused or fails."""
+    """Run the export and print its result. Raises Exit if it is refused or fails."""
     stores = connected(kvraft_access(settings), etcd_access(options), settings.timeout)
     with stores as (source, target, keeper), settings.client() as kv:
         try:
@@ -163,9 +163,9 @@ def _print_report(
         }
         print_json(fields)
     else:
-        typer.echo(report.summary(comparison, plan, accounts, is_verified=is_verified))
+        click.echo(report.summary(comparison, plan, accounts, is_verified=is_verified))
         if bump is not None:
-            typer.echo(f"raise etcd's revision with: --bump-revision {bump} --mark-compacted")
+            click.echo(f"raise etcd's revision with: --bump-revision {bump} --mark-compacted")
     for what, names in inventory.losses.items():
         note(f"etcd cannot hold {what.replace('_', ' ')}: {report.listed(names)}")
     if result is None:
