@@ -6,7 +6,7 @@ With `pytest -s`, each flood prints its figures.
 import resource
 import sys
 import time
-from functools import cache, partial
+from functools import partial
 from urllib.request import ProxyHandler, build_opener
 
 import grpc
@@ -175,17 +175,6 @@ def leader_of(cluster):
     return until(find)
 
 
-def settled_status(node, term):
-    """Return the status of a term's leader. If it has stepped down, wait for the next term."""
-
-    def settled():
-        status = status_of(node)
-        is_between = status.role != cluster_pb2.ROLE_LEADER and status.header.raft_term == term
-        return None if is_between else status
-
-    return until(settled)
-
-
 def buffered_bytes(node):
     with build_opener(ProxyHandler({})).open(f"http://{node.endpoint}/metrics") as response:
         lines = response.read().decode().splitlines()
@@ -205,37 +194,24 @@ def serve_meanwhile(node, flood_s):
     return max(seconds)
 
 
+@pytest.mark.exclusive  # a busy machine holds back the nodes, which causes elections
 @pytest.mark.parametrize("name", sampled(FLOODS, "resets", "CONTINUATION", "unread responses"))
 def test_a_flood_stays_within_the_budget_and_deposes_no_leader(limited_cluster, name):
-    (flood, cost), pids = FLOODS[name](), [node.pid for node in limited_cluster]
+    (flood, cost), (leader, term) = FLOODS[name](), leader_of(limited_cluster)
+    buffered_bytes(leader)  # the first scrape starts a thread
+    before = memory_bytes(leader.pid, "VmRSS")
 
-    @cache
-    def idle_bytes(node):
-        buffered_bytes(node)  # the first scrape imports a library
-        return memory_bytes(node.pid, "VmRSS")
-
-    def is_conclusive(connections, flood_s):
-        """Check one flood. Return False if the machine held back a node and caused an election."""
-        leader, term = leader_of(limited_cluster)
-        pid, before = leader.pid, idle_bytes(leader)
-        stalls = status_of(leader).counters["disk_stalls"]
-        observer = Observer(leader.endpoint, pid, pids)
+    for connections, flood_s in (1, 1.0), (300, 2.0):
+        observer = Observer(leader.endpoint, leader.pid)
         with running(observer.run):
             with running(partial(pour, leader.endpoint, flood, connections)):
                 latency_s = serve_meanwhile(leader, flood_s)
             until(lambda: buffered_bytes(leader) == 0)
-        grown, status = memory_bytes(pid, "VmHWM") - before, settled_status(leader, term)
+        grown, status = memory_bytes(leader.pid, "VmHWM") - before, status_of(leader)
         sys.stdout.write(
             f"\n{name} x {connections}: +{grown / MIB:.0f} MiB, stall {observer.stall_s:.3f} s of "
             f"processor time, slowest write and read {latency_s:.2f} s"
         )
         assert grown < BUDGET + connections * CONNECTION_BYTES + cost(connections) + TRANSIENT_BYTES
         assert observer.stall_s < WINDOW_S
-        is_starved = observer.starved_s > WINDOW_S / 2 or status.counters["disk_stalls"] > stalls
-        if status.header.raft_term != term and is_starved:
-            return False
         assert (status.role, status.header.raft_term) == (cluster_pb2.ROLE_LEADER, term)
-        return True
-
-    for size in (1, 1.0), (300, 2.0):
-        assert any(is_conclusive(*size) for _ in range(3)), "the machine was too busy to measure"

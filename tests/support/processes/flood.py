@@ -1,11 +1,9 @@
-"""Floods a node of a test with prepared bytes, and observes the nodes' processes meanwhile."""
+"""Floods a node of a test with prepared bytes, and observes its process meanwhile."""
 
 import select
 import selectors
 import socket
 import threading
-import time
-from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -75,10 +73,9 @@ def pour(endpoint, flood, connections, stop):
             sock.close()
 
 
-def _scheduled_s(pid):
-    """Return for how long a process's main thread has run, and has waited for a processor."""
-    ran, waited, _ = Path(f"/proc/{pid}/schedstat").read_text().split()
-    return int(ran) / 1e9, int(waited) / 1e9
+def _processor_s(pid):
+    """Return for how long a process's main thread has run."""
+    return int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) / 1e9
 
 
 def memory_bytes(pid, name):
@@ -90,35 +87,21 @@ def memory_bytes(pid, name):
 class Observer:
     """Measures a node's stalls in processor time, which a busy machine cannot inflate."""
 
-    def __init__(self, endpoint, pid, all_pids):
-        self._endpoint, self._pid, self._all_pids = endpoint, pid, all_pids
+    def __init__(self, endpoint, pid):
+        self._endpoint, self._pid = endpoint, pid
         self.stall_s = 0.0
         """Most processor time that the node used before answering a probe (2 or 3 iterations)."""
-        self.starved_s = 0.0
-        """Longest time within an election timeout for which the machine held back a node."""
-        self._samples = deque()
 
     def run(self, stop):
         with socket.create_connection(_address(self._endpoint)) as sock:
             while not stop.wait(POLL_S):
                 sock.sendall(b"GET /livez HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
-                began = ran = _scheduled_s(self._pid)[0]
-                self._sample()
+                began = ran = _processor_s(self._pid)
                 while not select.select([sock], [], [], 0)[0]:  # `ran` was read before the answer
                     self.stall_s = max(self.stall_s, ran - began)
                     select.select([sock], [], [], POLL_S)
-                    self._sample()
-                    ran = _scheduled_s(self._pid)[0]
+                    ran = _processor_s(self._pid)
                 assert sock.recv(1 << 16).endswith(b"alive\n")
-
-    def _sample(self):
-        samples, now = self._samples, time.monotonic()
-        halted_s = now - samples[-1][0] if samples else 0.0
-        samples.append((now, waits := [_scheduled_s(pid)[1] for pid in self._all_pids]))
-        while len(samples) > 1 and samples[1][0] < now - WINDOW_S:
-            samples.popleft()
-        waited_s = max(after - before for before, after in zip(samples[0][1], waits, strict=True))
-        self.starved_s = max(self.starved_s, halted_s, waited_s)
 
 
 @contextmanager
