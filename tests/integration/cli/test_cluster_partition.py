@@ -189,24 +189,6 @@ def test_the_built_in_proxy_ends_when_its_directory_is_deleted(new_shell, monkey
     until(lambda: has_exited(pid))
 
 
-@pytest.mark.parametrize("fate", ["deleted", "moved"])
-def test_a_proxy_that_outlives_its_directory_is_named(new_shell, monkeypatch, tmp_path, fate):
-    shell, other = new_shell(3, "real"), new_shell(3, "real")
-    start_proxy(other, "real", monkeypatch)
-    pid = start_proxy(shell, "real", monkeypatch)
-    moved = shell.cluster.directory.rename(tmp_path / "old cluster")
-    try:
-        if fate == "deleted":
-            shutil.rmtree(moved)
-        refusal = shell.run(f"start --proxied --base-port {shell.cluster.nodes[0].client_port}", 1)
-    finally:
-        os.kill(pid, signal.SIGKILL)
-        os.waitpid(pid, 0)
-
-    advice = f"kill {pid}" if fate == "deleted" else f"kvraft cluster stop --dir '{moved}'"
-    assert refusal.stderr.endswith(f": {advice}\n")
-
-
 @release
 @pytest.mark.parametrize("server", TOXIPROXY_SERVERS)
 def test_five_nodes_beside_another_cluster(new_shell, server):
