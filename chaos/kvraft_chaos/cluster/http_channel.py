@@ -6,6 +6,7 @@ retries, locks and leases.
 """
 
 import asyncio
+import json
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import aclosing, asynccontextmanager
 from json import loads
@@ -17,6 +18,7 @@ import h11
 from google.protobuf import descriptor_pool, json_format, message_factory
 from google.protobuf.message import Message
 
+from kvraft.formats.protobuf_json import filled
 from kvraft.v1 import error_pb2, kv_pb2, session_pb2, watch_pb2
 from kvraft_client._wire.pipeline import DETAILS_KEY, CallFailed
 from kvraft_client._wire.rpc import RESOLVE
@@ -269,8 +271,7 @@ class HttpChannel:
         _, answer = await self._ask("POST", f"{path}?{wait}", body.encode(), headers)
         method = descriptor_pool.Default().FindMethodByName(path[1:].replace("/", "."))
         response: Message = message_factory.GetMessageClass(method.output_type)()
-        json_format.Parse(answer, response)
-        return response
+        return filled(response, json.loads(answer))
 
     async def _resolve(self, given: session_pb2.ResolveRequest, wait: str) -> Message:
         found = await self._named(RESOLVE.path, given, wait)

@@ -22,6 +22,7 @@ from kvraft.api.execution.methods import Method
 from kvraft.api.services import Services
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.formats.duration import EXAMPLES, milliseconds_in
+from kvraft.formats.protobuf_json import filled
 from kvraft.frontends.http.connection import Headers, Request, Response
 from kvraft.frontends.http.json_steps import blocks_of, protobuf_pieces
 from kvraft.frontends.metadata import TOKEN_KEYS, token_credential
@@ -363,8 +364,7 @@ def _parsed(request: Message, body: bytes) -> Message:
     if not isinstance(content, dict):
         raise TypeError(f"expected a JSON object, got {type(content).__name__}")
     _encode(content).encode()  # rejects lone surrogates, on which protobuf's name lookups fail
-    _require_base64(request.DESCRIPTOR, content)
-    return json_format.ParseDict(content, request)
+    return filled(request, content)
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -372,26 +372,6 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     if len(found) < len(pairs):
         raise ValueError(f"a JSON object has a duplicate field; its fields are: {', '.join(found)}")
     return found
-
-
-BASE64: Final = re.compile(r"[A-Za-z0-9+/_\s-]*+={0,2}\s*+")
-"""Base64 with optional line breaks. The possessive `*+` prevents catastrophic backtracking."""
-
-
-def _require_base64(kind: Any, content: object) -> None:
-    """Reject a bytes field that is not valid base64, because protobuf would decode it as
-    garbage.
-    """
-    for name, given in content.items() if isinstance(content, dict) else ():
-        field = kind.fields_by_camelcase_name.get(name) or kind.fields_by_name.get(name)
-        for each in given if isinstance(given, list) else [given]:
-            if field is None or each is None:
-                continue
-            if field.message_type is not None:
-                _require_base64(field.message_type, each)
-            elif field.type == field.TYPE_BYTES and not BASE64.fullmatch(str(each)):
-                meant = b64encode(str(each).encode()).decode()
-                raise ValueError(f"{name} must be base64; send {meant:.99} instead of {each!r:.99}")
 
 
 # -- Query parameters

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import grpc.aio
 import h11
-from google.protobuf.json_format import MessageToJson, ParseDict
+from google.protobuf.json_format import MessageToJson
 
 from kvraft.api.common.errors import StatusCode
 from kvraft.api.etcd.services import EtcdServices
@@ -27,6 +27,7 @@ from kvraft.core.format.access_commands import (
 )
 from kvraft.core.format.commands import As
 from kvraft.core.format.results import Refused
+from kvraft.formats.protobuf_json import filled
 from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.frontends.grpc.server import Nghttp2Server
 from kvraft.frontends.grpc.standard import all_methods
@@ -204,7 +205,7 @@ class ClosedNode:
         content = json.loads(text)
         if status == 200:
             response = self.methods[path].response()
-            ParseDict(content.get("result", content), response, ignore_unknown_fields=True)
+            filled(response, content.get("result", content), ignore_unknown_fields=True)
             return Reply("OK", "", response)
         if "reason" in content:  # kvraft's own API
             by_status = {401: "UNAUTHENTICATED", 403: "PERMISSION_DENIED"}

@@ -241,6 +241,8 @@ async def test_a_mistake_is_refused(http, target, headers, body, status):
 @pytest.mark.parametrize(
     ("method", "headers", "body", "named"),
     [
+        ("Txn", {}, '{"then": [{"put": {"key": 1234}}]}', "key must be base64"),
+        ("Get", {}, '{"key": "YQ==", "consistency": true}', "cannot be true or false"),
         ("Gte", {}, "{}", "did you mean /kvraft.v1.KVService/Get?"),
         ("Put", {"If-Match": "2"}, '{"key": "YQ=="}', "`condition`"),
         ("Put", {"If-None-Match": "*"}, '{"key": "YQ=="}', "`condition`"),
@@ -284,6 +286,12 @@ async def test_base64_may_have_line_ends(http):
     value = encodebytes(bytes(100)).decode()
     await http.json("KVService/Put", {"key": "YQ==", "value": value})
     assert (await http.ask("GET", "/v1/kv/a")).body == bytes(100)
+
+
+@pytest.mark.parametrize("text", ["+/+/+/8=", "+/+/+/8", "-_-_-_8=", "-_-_-_8", "+_-/+/8="])
+async def test_both_alphabets_of_base64_store_the_same_bytes(http, text):
+    await http.json("KVService/Txn", {"then": [{"put": {"key": "YQ==", "value": text}}]})
+    assert (await http.ask("GET", "/v1/kv/a")).body == b"\xfb\xff\xbf\xfb\xff"
 
 
 async def test_a_lease_is_renewed(http):
