@@ -6,7 +6,12 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
 from concurrent.futures import ThreadPoolExecutor
 from enum import StrEnum
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+
+from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
+from prometheus_client.core import Metric as Family
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.samples import Sample
 
 from kvraft.api.execution.traffic import OK
 from kvraft.api.services import Services
@@ -19,11 +24,6 @@ from kvraft.net.client_listener import ClientListener
 from kvraft.problems import Code
 from kvraft.replica.stats.contention import Histogram
 from kvraft.scheduling.scheduler import ClassUsage
-
-if TYPE_CHECKING:
-    from prometheus_client import CollectorRegistry
-    from prometheus_client.core import Metric as Family
-    from prometheus_client.samples import Sample
 
 PREFIX: Final = "kvraft_"
 ALERTING: Final = frozenset({Reason.NO_QUORUM, Reason.OVERLOAD, Reason.UNKNOWN_RESULT})
@@ -777,7 +777,6 @@ METRICS: Final = tuple(metric for group in TABLE.values() for metric in group)
 
 # -- Rendering the metrics
 #
-# The Prometheus client library is imported at the first scrape, because it costs 0.2 s and 5 MiB.
 # Rendering runs on a separate thread, which often yields the GIL to the event loop.
 
 
@@ -805,39 +804,21 @@ class _Writer:
     """Renders the metrics of one node. Only the rendering thread uses it."""
 
     def __init__(self) -> None:
-        self._registry: CollectorRegistry | None = None
         self._values: Mapping[str, Values] = {}
+        self._registry = CollectorRegistry()
+        for collector in (ProcessCollector, PlatformCollector, GCCollector):
+            collector(registry=self._registry)
+        self._registry.register(self)
 
     def write(self, seen: _Seen, accept: str) -> tuple[str, bytes]:
         """Return the best content type for the Accept header, and the metrics in that format."""
-        from prometheus_client.exposition import choose_encoder  # noqa: PLC0415 - see above
-
-        if self._registry is None:
-            self._registry = self._new_registry()
         encode, kind = choose_encoder(accept)
         if kind not in seen.texts:
             self._values = seen.values
             seen.texts[kind] = encode(self._registry)
         return kind, seen.texts[kind]
 
-    def _new_registry(self) -> CollectorRegistry:
-        from prometheus_client import (  # noqa: PLC0415 - see above
-            CollectorRegistry,
-            GCCollector,
-            PlatformCollector,
-            ProcessCollector,
-        )
-
-        registry = CollectorRegistry()
-        ProcessCollector(registry=registry)
-        PlatformCollector(registry=registry)
-        GCCollector(registry=registry)
-        registry.register(self)
-        return registry
-
     def collect(self) -> Iterator[Family]:
-        from prometheus_client.core import Metric as Family  # noqa: PLC0415 - see above
-
         for metric in METRICS:
             name = f"{PREFIX}{metric.name}"
             family = Family(name.removesuffix(SUFFIXES[metric.kind]), metric.help, metric.kind)
@@ -856,8 +837,6 @@ class Samples:
 
     def __iter__(self) -> Iterator[Sample]:
         """Yield the samples, and sleep regularly so that the event loop gets the GIL."""
-        from prometheus_client.samples import Sample  # noqa: PLC0415 - see above
-
         for number, (name, labels, value) in enumerate(self._lines()):
             if number % LINES_AT_ONCE == 0:
                 time.sleep(GIVE_WAY_S)

@@ -31,12 +31,6 @@ def test_a_process_that_replaces_itself_keeps_its_id_and_arguments():
     assert lines[1:] == [f"{process.pid} ['--name', 'n1'] 1\n"] * 2
 
 
-def test_the_metrics_library_is_loaded_by_the_first_scrape():
-    code = "import sys, kvraft.frontends.http.server; print('prometheus_client' in sys.modules)"
-
-    assert subprocess.check_output([sys.executable, "-c", code]) == b"False\n"
-
-
 PATH_FLAGS = [each.flag for each in SETTINGS.values() if each.type.name in ("file", "directory")]
 
 
