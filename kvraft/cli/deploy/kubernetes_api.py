@@ -46,6 +46,8 @@ class Api:
     def __init__(self) -> None:
         self.namespace = (ACCOUNT / "namespace").read_text()
         self._context = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
+        # The CAs of older clusters lack key identifiers or a key usage, which kubectl accepts.
+        self._context.verify_flags &= ~ssl.VERIFY_X509_STRICT
 
     def get(self, path: str) -> Object:
         """Return an object, or an empty dictionary if it does not exist."""

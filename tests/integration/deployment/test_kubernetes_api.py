@@ -2,16 +2,40 @@
 
 import json
 import ssl
+from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from ipaddress import ip_address
 from threading import Thread
 
 import pytest
-import trustme
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from kvraft.cli.deploy import kubernetes_api
 from kvraft.cli.deploy.site import DeployError
 
 DISCONNECT = None
+
+
+def write_old_certificates(folder):
+    """Write a CA and a server's pair without key identifiers and key usage, as in old clusters."""
+    keys = {name: ec.generate_private_key(ec.SECP256R1()) for name in ("ca", "server")}
+    address = x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))])
+    issuer, now = x509.Name.from_rfc4514_string("CN=ca"), datetime.now(UTC)
+    for name, extension in (
+        ("ca", x509.BasicConstraints(ca=True, path_length=0)),
+        ("server", address),
+    ):
+        subject, key = x509.Name.from_rfc4514_string(f"CN={name}"), keys[name]
+        builder = x509.CertificateBuilder(
+            issuer, subject, key.public_key(), 1, now, now + timedelta(1)
+        )
+        signed = builder.add_extension(extension, critical=False).sign(keys["ca"], SHA256())
+        secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+        (folder / f"{name}.crt").write_bytes(signed.public_bytes(Encoding.PEM) + secret)
+    return folder / "server.crt"
 
 
 @pytest.fixture
@@ -36,9 +60,8 @@ def answering(tmp_path, monkeypatch):
         script.extend(statuses)
         return kubernetes_api.Api()
 
-    ca, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    ca.issue_cert("127.0.0.1").configure_cert(context)
-    ca.cert_pem.write_to_path(tmp_path / "ca.crt")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(write_old_certificates(tmp_path))
     for file in ("namespace", "token"):
         (tmp_path / file).write_text("shop")
     monkeypatch.setattr(kubernetes_api, "ACCOUNT", tmp_path)
