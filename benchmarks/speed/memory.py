@@ -1,7 +1,6 @@
 """Measures the resident memory of the median node: empty, filled, and after overwrites.
 
-Overwrites need extra memory, because the history keeps the replaced values. With the `dev` extra
-installed, PySyncObj imports `cryptography`, which adds about 7 MiB that a production node lacks.
+Overwrites need extra memory, because the history keeps the replaced values.
 """
 
 from collections.abc import Iterator

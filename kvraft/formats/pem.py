@@ -8,12 +8,13 @@ line after concatenation. Every PEM file therefore passes through this module fi
 import os
 import re
 import ssl
-from base64 import b64decode, encodebytes
+from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
 from tempfile import TemporaryDirectory
 
-CRL = "X509 CRL"
+from kvraft.formats.text_file import text_in
+
 _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
 _BEGIN = "-----BEGIN "
 _LEFTOVER = re.compile("-----END |\x06")  # DER's tag for an identifier, which every list contains
@@ -48,7 +49,7 @@ def revocation_lists(data: bytes) -> bytes:
     """
     data = data.replace(b"\0", b"").lstrip(b"\xfe\xff")
     found = _tidy(data, "CRL", "revocation list")
-    if _LEFTOVER.search(_BLOCK.sub("", _text(data))):
+    if _LEFTOVER.search(_BLOCK.sub("", text_in(data))):
         raise PemError(
             "it has DER data or the end of a block outside its PEM blocks; save all lists in one "
             "format"
@@ -59,11 +60,6 @@ def revocation_lists(data: bytes) -> bytes:
 def decoded(data: bytes) -> Iterator[bytes]:
     """Yield the DER data of each block of normalised PEM. Raises ValueError if it is malformed."""
     return (b64decode(match[2]) for match in _BLOCK.finditer(data.decode()))
-
-
-def encoded(label: str, data: bytes) -> bytes:
-    """Return DER data as a PEM block."""
-    return _block(label, encodebytes(data).decode()).encode()
 
 
 def authorities(data: bytes) -> bytes:
@@ -105,9 +101,9 @@ _TRUSTED = "TRUSTED CERTIFICATE"
 
 
 def _tidy(data: bytes, kind: str, name: str) -> bytes:
-    text = _text(data)
+    text = text_in(data)
     blocks = [(match[1], match[2]) for match in _BLOCK.finditer(text)]
-    if not text.strip("\0 \t\r\n\xef\xbb\xbf"):
+    if not text.strip("\0 \t\r\n\ufeff"):
         raise PemError("the file is empty (it may still be being written)")
     if text.count(_BEGIN) > len(blocks):
         raise PemError("a PEM block is incomplete (the file may still be being written)")
@@ -115,12 +111,6 @@ def _tidy(data: bytes, kind: str, name: str) -> bytes:
     if not found:
         raise PemError(f"the file contains no {name} in PEM format")
     return "".join(found).encode()
-
-
-def _text(data: bytes) -> str:
-    if data.startswith((b"\xff\xfe", b"\xfe\xff")):
-        return data.decode("utf-16", errors="replace")
-    return data.decode("latin-1")  # a UTF-8 byte-order mark is ignored as text outside a PEM block
 
 
 def _block(label: str, body: str) -> str:

@@ -1,9 +1,9 @@
-"""Reads text files with a byte-order mark or in UTF-16."""
+"""Turns users' files into text, and recognizes files that are not text."""
 
 import json
-from io import TextIOWrapper
+from io import BufferedReader, BytesIO, TextIOWrapper
 from pathlib import Path
-from typing import TextIO
+from typing import BinaryIO, TextIO
 
 from kvraft.formats.etcd_snapshot import HEAD_BYTES, is_etcd_database
 
@@ -21,10 +21,19 @@ STDIN = Path("/dev/stdin")
 """Pass this exact object to `opened` to read standard input, also on Windows, which lacks it."""
 
 
+def as_text(file: BinaryIO, errors: str = "strict", newline: str | None = None) -> TextIOWrapper:
+    """Read a binary file as text in UTF-8, UTF-16 or UTF-32, with or without a byte order mark."""
+    buffered = file if isinstance(file, BufferedReader) else BufferedReader(file)  # type: ignore[type-var]
+    return TextIOWrapper(buffered, json.detect_encoding(buffered.peek(4)[:4]), errors, newline)
+
+
+def text_in(data: bytes) -> str:
+    """Return a file's content with its own line ends, and with U+FFFD for each invalid byte."""
+    return as_text(BytesIO(data), "replace", "").read()
+
+
 def opened(path: Path) -> TextIO:
-    """Open a text file for reading, detecting its Unicode encoding from the first bytes."""
-    file = open(0, "rb", closefd=False) if path is STDIN else path.open("rb")  # noqa: SIM115
-    return TextIOWrapper(file, json.detect_encoding(file.peek(4)[:4]))
+    return as_text(open(0, "rb", closefd=False) if path is STDIN else path.open("rb"))
 
 
 def is_compressed(file: TextIO) -> bool:

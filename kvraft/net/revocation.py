@@ -1,20 +1,97 @@
 """Refuses revoked certificates at the end of each TLS handshake, and finds their open connections.
 
 OpenSSL's own check does not fit: it refuses everybody once a list is outdated, and skips resumed
-sessions. Python 3.11 does not reveal the intermediate CAs that the other side has sent, so the
-chain is rebuilt from the node's own files, and a certificate of any other issuer is refused.
+sessions.
 """
 
 import asyncio
 import ssl
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import cast
+from datetime import datetime
+from functools import cached_property
+from typing import Final, NamedTuple, cast
 from weakref import WeakSet
 
-from kvraft.formats.crl import CertificateId, CrlError, Entity, RevocationList, certificate_id
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPublicKeyTypes
+
+from kvraft.formats import pem
+from kvraft.net.x509_fields import (
+    UNREADABLE,
+    CertificateId,
+    Entity,
+    certificate_id,
+    described,
+    issuer_of,
+    public_key,
+)
 
 Chain = Sequence[CertificateId]
+_DELTA_OR_INDIRECT: Final = (x509.DeltaCRLIndicator.oid, x509.CertificateIssuer.oid)
+
+
+class CrlError(ValueError):
+    """A revocation list is unusable. The message gives the reason, but not the file name."""
+
+
+class RevocationList(NamedTuple):
+    issuer: Entity
+    issued: datetime
+    next_update: datetime | None
+    serials: frozenset[int]
+    parsed: x509.CertificateRevocationList
+
+
+def revocation_lists(data: bytes) -> list[RevocationList]:
+    """Parse a file with one or more lists in DER or in PEM format. Raises PemError or CrlError."""
+    is_der = data.startswith(b"0") and b"-----BEGIN " not in data  # the tag of a sequence
+    blocks = _concatenated(data) if is_der else pem.decoded(pem.revocation_lists(data))
+    try:
+        return [_list(x509.load_der_x509_crl(each)) for each in blocks]
+    except CrlError:
+        raise
+    except UNREADABLE as error:
+        raise CrlError(f"a revocation list is malformed or incomplete: {error}") from error
+
+
+def _concatenated(data: bytes) -> Iterator[bytes]:
+    """Split a file of DER lists, as etcd accepts it, by the length in each list's header."""
+    while data := data.lstrip():
+        size = int.from_bytes(data[1:2])
+        start = 2 + max(size - 0x80, 0)
+        end = start + (int.from_bytes(data[2:start]) or size)
+        yield data[:end]
+        data = data[end:]
+
+
+def _list(found: x509.CertificateRevocationList) -> RevocationList:
+    serials = set()
+    _require_supported(found.extensions)
+    for entry in found:
+        _require_supported(entry.extensions)
+        serials.add(entry.serial_number)
+    dates = found.last_update_utc, found.next_update_utc
+    return RevocationList(issuer_of(found), *dates, frozenset(serials), found)
+
+
+def _require_supported(extensions: x509.Extensions) -> None:
+    """Raise CrlError if an extension changes the meaning of the list."""
+    for each in extensions:
+        if each.oid in _DELTA_OR_INDIRECT or (
+            each.critical and each.oid != x509.IssuingDistributionPoint.oid
+        ):
+            raise CrlError(
+                "delta lists, indirect lists and unknown critical extensions are not supported; "
+                "use the complete list of each CA"
+            )
+
+
+def _may_have_signed(authority: CertificateId, signed: RevocationList) -> bool:
+    key = authority.parsed and public_key(authority.parsed)
+    return key is None or signed.parsed.is_signature_valid(
+        cast("CertificateIssuerPublicKeyTypes", key)
+    )
 
 
 class RevocationError(ssl.SSLError):
@@ -48,6 +125,10 @@ class Revocations:
         self.lists: Sequence[RevocationList] = ()
         self.connections: WeakSet[Revocable] = WeakSet()
 
+    def trust(self, authorities: Iterable[bytes]) -> None:
+        """Replace the known CAs by these DER certificates."""
+        self.authorities = [*filter(None, map(certificate_id, {*authorities}))]
+
     def replace(self, lists: Sequence[RevocationList]) -> None:
         """Use new lists. Raises CrlError if they belong to another CA, or lose revocations."""
         for number, each in enumerate(lists, 1):
@@ -55,6 +136,11 @@ class Revocations:
                 raise CrlError(
                     f"the issuer of list {number} of {len(lists)} is not in the CA file; add that "
                     "CA, even if it is an intermediate CA, or remove its list"
+                )
+            issuers = self.certificates_of(each.issuer)
+            if issuers and not any(_may_have_signed(it, each) for it in issuers):
+                raise CrlError(
+                    "a list's signature is wrong, so the list is damaged or from another CA"
                 )
         for old in self.lists:
             successors = [new for new in lists if new.issuer.matches(old.issuer)]
@@ -77,12 +163,15 @@ class Revocations:
     def certificates_of(self, issuer: Entity) -> list[CertificateId]:
         return [each for each in self.authorities if each.subject.matches(issuer)]
 
-    def chain_of(self, certificate: CertificateId) -> Chain:
-        """Return a certificate, followed by the known CAs above it."""
-        chain = [certificate]
-        for each in chain:
-            chain += [it for it in self.certificates_of(each.issuer) if it not in chain]
-        return chain
+    def chain_of(self, *start: CertificateId) -> Chain:
+        """Continue a chain with the known CAs above its last certificate.
+
+        OpenSSL ends a chain at the first trusted CA, but a CA above that one may be revoked.
+        """
+        upper = [start[-1]]
+        for each in upper:
+            upper += [it for it in self.certificates_of(each.issuer) if it not in upper]
+        return [*start[:-1], *upper]
 
     def revoked_in(self, chain: Chain) -> CertificateId | None:
         """Return the first revoked certificate of a chain, or None."""
@@ -95,23 +184,12 @@ class Revocations:
                     return certificate
         return None
 
-    def check(self, encoded: bytes) -> Chain:
-        """Return the chain of a DER certificate, or raise RevocationError."""
-        try:
-            certificate = certificate_id(encoded)
-        except ValueError:
-            raise RevocationError("the certificate is not valid DER") from None
-        chain = self.chain_of(certificate)
+    def check(self, chain: Chain) -> None:
+        """Raise RevocationError if a certificate of a chain is revoked."""
         if revoked := self.revoked_in(chain):
             raise RevocationError(
                 f"the certificate with serial number {revoked.serial:X} is revoked by {self.path}"
             )
-        if len(chain) == 1 and certificate not in self.authorities:
-            raise RevocationError(
-                f"cannot check the certificate against {self.path}, because its intermediate CA is "
-                "not in the CA file; add the intermediate CA to that file"
-            )
-        return chain
 
 
 class _CheckedSession(ssl.SSLObject):
@@ -120,9 +198,17 @@ class _CheckedSession(ssl.SSLObject):
 
     def do_handshake(self) -> None:
         super().do_handshake()
-        revocations = cast("CheckingContext", self.context).revocations
-        if revocations is not None and (encoded := self.getpeercert(binary_form=True)):
-            self.chain = revocations.check(encoded)
+        context = cast("CheckingContext", self.context)
+        if context.revocations is None or not (encoded := self.getpeercert(binary_form=True)):
+            return
+        if not self.session_reused:
+            issuers = [*map(certificate_id, self.get_verified_chain()[1:])]
+            if None in issuers:
+                raise RevocationError("an issuer of the certificate cannot be identified")
+            own = described(self.getpeercert() or {})
+            context.chains[encoded] = context.revocations.chain_of(own, *filter(None, issuers))
+        self.chain = context.chains[encoded]
+        context.revocations.check(self.chain)
 
 
 class CheckingContext(ssl.SSLContext):
@@ -133,6 +219,14 @@ class CheckingContext(ssl.SSLContext):
 
     sslobject_class = _CheckedSession
     revocations: Revocations | None = None
+
+    @cached_property
+    def chains(self) -> dict[bytes, Chain]:
+        """The verified chains by their first certificate, because a resumed session has no chain.
+
+        A listener replaces its context every few seconds, which bounds their number.
+        """
+        return {}
 
 
 def close_when_revoked(transport: asyncio.Transport) -> Revocable | None:

@@ -11,36 +11,32 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
-from enum import StrEnum
 from functools import cached_property
 from hashlib import sha256
 from pathlib import Path
 from time import monotonic
 from typing import Final, NamedTuple
 
-from kvraft.formats.crl import CrlError, RevocationList, certificate_id, revocation_lists
 from kvraft.formats.pem import (
-    CRL,
     PemError,
     authorities,
     certificates,
     decoded,
-    encoded,
     load_pair,
     private_key,
     trust,
 )
-from kvraft.formats.x509 import (
+from kvraft.net.revocation import CheckingContext, CrlError, Revocations, revocation_lists
+from kvraft.net.tls_settings import ClientAuth, TlsFiles
+from kvraft.net.x509_fields import (
     AUTHORITIES_FOR_GRPC,
     FOR_GRPC,
     Certificate,
+    certificate_id,
     certificates_in,
     in_force,
 )
-from kvraft.net.revocation import CheckingContext, Revocations
 
-_IGNORE_TIME: Final = 0x200000  # X509_V_FLAG_NO_CHECK_TIME
-_WRONG_LIST_SIGNATURE: Final = 8  # X509_V_ERR_CRL_SIGNATURE_FAILURE
 SESSIONS_S: Final = 10.0
 """Lifetime of a server SSL context. TLS 1.2 clients can resume the context's sessions without a new
 certificate check, so this bounds how long an expired certificate keeps working.
@@ -52,33 +48,12 @@ class TlsError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class TlsFiles:
-    ca: str
-    """Certificates of the CA that must have signed the certificates of both sides."""
-    cert: str
-    """This node's certificate, followed by any intermediate certificates."""
-    key: str
-    """The certificate's unencrypted private key."""
-    crl: str | None = None
-    """Revocation lists for the other side's certificates."""
-
-
-@dataclass(frozen=True, slots=True)
 class TlsPem:
     """The contents of the TLS files, normalised for gRPC (see `kvraft.formats.pem`)."""
 
     ca: bytes
     cert: bytes
     key: bytes
-
-
-class ClientAuth(StrEnum):
-    """Whether a listener asks clients for a certificate."""
-
-    REQUIRED = "required"
-    OPTIONAL = "optional"
-    """A certificate is verified if the client presents one."""
-    NONE = "none"
 
 
 _VERIFY_MODES: Final = {
@@ -199,7 +174,7 @@ class Certificates:
         if (revocations := self.revocations) is None:
             return False
         own = certificate_id(next(decoded(self.pem.cert)))
-        return revocations.revoked_in(revocations.chain_of(own)) is not None
+        return bool(own and revocations.revoked_in(revocations.chain_of(own)))
 
     def _load_lists(self) -> None:
         if (revocations := self.revocations) is None:
@@ -211,11 +186,7 @@ class Certificates:
             if self._refused_lists is not None and self._refused_lists[0] == inputs:
                 raise CrlError(self._refused_lists[1])
             try:
-                lists = revocation_lists(data)
-                for each in lists:
-                    if len(revocations.certificates_of(each.issuer)) == 1:  # CAs can share a name
-                        _check_signature(each, self.pem, self._files)
-                revocations.replace(lists)
+                revocations.replace(revocation_lists(data))
             except (PemError, CrlError) as error:
                 self._refused_lists = inputs, str(error)
                 raise
@@ -235,12 +206,12 @@ class Certificates:
         client.revocations = self.revocations
         if self.revocations is not None:
             _, *intermediates = decoded(pem.cert)
-            known = {*decoded(pem.ca), *intermediates}
-            self.revocations.authorities = [*map(certificate_id, known)]
+            loaded = client.get_ca_certs(binary_form=True)  # also those of a TRUSTED CERTIFICATE
+            self.revocations.trust([*decoded(pem.ca), *loaded, *intermediates])
         # If gRPC can use these files, later reloads must reject files that gRPC cannot use.
         self.without_grpc, self._may_lack_grpc = without_grpc, without_grpc is not None
-        self._chain = [*certificates_in(pem.cert)]
-        self._authorities = [*certificates_in(pem.ca)]
+        self._chain = certificates_in(pem.cert)
+        self._authorities = certificates_in(pem.ca)
         self.pem = pem
         """The PEM data for gRPC. It is validated here, because gRPC would accept a mismatched key
         and then fail every handshake.
@@ -278,12 +249,9 @@ class Certificates:
     @property
     def first(self) -> Mapping[str, Certificate]:
         """The earliest-expiring certificate of each file, keyed by a description for warnings."""
-        found: dict[str, Certificate] = {}
-        if self._chain:  # empty for OpenSSL's TRUSTED CERTIFICATE format, which is not parsed
-            found |= _first(self._files.cert, self._chain, self._chain)
-            counted = in_force(self._authorities, self._chain[0])
-            found |= _first(self._files.ca, self._authorities, counted)
-        return found
+        own = _first(self._files.cert, self._chain, [*filter(None, self._chain)])
+        counted = in_force(self._authorities, self._chain[0])
+        return own | _first(self._files.ca, self._authorities, counted)
 
     @property
     def end(self) -> datetime | None:
@@ -313,24 +281,25 @@ class Certificates:
 
 
 def _trouble_for_grpc(pem: TlsPem, files: TlsFiles) -> str | None:
-    own = next(certificates_in(pem.cert), None)
+    own = certificates_in(pem.cert)[0]
     if own is not None and own.key not in FOR_GRPC:
         return (
             f"TLS cert file {files.cert} has a key that gRPC does not support ({own.key}): use "
             f"{_listed(FOR_GRPC)}"
         )
-    keys = [each.key for each in certificates_in(pem.ca)]
-    if keys and not set(keys) & set(AUTHORITIES_FOR_GRPC):
+    found = certificates_in(pem.ca)
+    keys = {each.key for each in found if each}
+    if all(found) and keys.isdisjoint(AUTHORITIES_FOR_GRPC):
         return (
             f"TLS ca file {files.ca} has only keys whose signatures gRPC cannot verify "
-            f"({_listed(sorted(set(keys)))}): use {_listed(AUTHORITIES_FOR_GRPC)}"
+            f"({_listed(sorted(keys))}): use {_listed(AUTHORITIES_FOR_GRPC)}"
         )
     return None
 
 
 def _first(
-    path: str, found: Sequence[Certificate], counted: Sequence[Certificate]
-) -> Mapping[str, Certificate]:
+    path: str, found: Sequence[Certificate | None], counted: Sequence[Certificate]
+) -> dict[str, Certificate]:
     if not counted:
         return {}
     first = min(counted, key=lambda each: each.end)
@@ -388,32 +357,15 @@ def _fault(pem: TlsPem, files: TlsFiles, host: str | None, *, is_known: bool = F
         client.check_hostname, server.verify_mode = True, ssl.CERT_NONE
     if is_known:
         trust(client, pem.cert)
-    if (error := _handshake(client, server, host)) is None:
+    if (error := handshake_error(client, server, host)) is None:
         return None
     return f"TLS cert file {files.cert} is not valid under ca file {files.ca}: {error}"
 
 
-def _check_signature(crl: RevocationList, pem: TlsPem, files: TlsFiles) -> None:
-    """Raise CrlError if a list is damaged. OpenSSL verifies a signature only in a handshake, so
-    this covers only the list of the CA that issued the node's own certificate.
-    """
-    client = _context(ssl.PROTOCOL_TLS_CLIENT, pem, files)
-    client.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF | _IGNORE_TIME
-    try:
-        trust(client, encoded(CRL, crl.encoded))
-    except ssl.SSLError as error:
-        raise CrlError(f"a revocation list is malformed: {error}") from error
-    failure = _handshake(client, _context(ssl.PROTOCOL_TLS_SERVER, pem, files), None)
-    if (
-        isinstance(failure, ssl.SSLCertVerificationError)
-        and failure.verify_code == _WRONG_LIST_SIGNATURE
-    ):
-        raise CrlError("a list's signature is wrong, so the list is damaged or from another CA")
-
-
-def _handshake(
+def handshake_error(
     client: ssl.SSLContext, server: ssl.SSLContext, host: str | None
 ) -> ssl.SSLError | None:
+    """Run a handshake in memory, and return the reason of its failure."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = [
         client.wrap_bio(to_client, to_server, server_hostname=host),

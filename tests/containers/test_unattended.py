@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvraft.formats.x509 import certificates_in
+from kvraft.net.x509_fields import certificates_in
 from tests.harness.waiting import until
 from tests.support.containers.docker_sandbox import Sandbox, has_engine
 from tests.support.containers.kubernetes_namespace import (

@@ -1,7 +1,6 @@
 """`kvraft chaos proxy`: a fault-injecting proxy between an application and an existing cluster."""
 
 import asyncio
-import codecs
 import contextlib
 import json
 import os
@@ -15,6 +14,7 @@ from itertools import count
 from random import Random
 from typing import Any
 
+from kvraft.formats.text_file import text_in
 from kvraft_chaos.cluster.observer import ObservedCluster
 from kvraft_chaos.cluster.target import Links, Target, Unsupported
 from kvraft_chaos.cluster.topology import client_link
@@ -365,8 +365,7 @@ def _lines(source: int, stop: threading.Event) -> Iterator[str | None]:
             continue
         data = os.read(source, 4_096)
         *whole, rest = (rest + (data or b"\n")).split(b"\n")  # the last line may lack its newline
-        for line in whole:
-            yield line.removeprefix(codecs.BOM_UTF8).decode(errors="replace")
+        yield from map(text_in, whole)
         if not data:
             return
 

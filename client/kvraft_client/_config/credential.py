@@ -1,12 +1,12 @@
 """A client's token, or its user name and password, from the arguments or the environment."""
 
-import json
 import os
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from kvraft.formats.text_file import text_in
 from kvraft.formats.tokens import bare_token
 from kvraft_client._arguments.conversions import SWITCH_WORDS
 from kvraft_client._arguments.wording import worded
@@ -172,7 +172,7 @@ def read_secret(kind: str, file: File) -> str:
         named = f" {file}" if os.path.lexists(file) else ""
         why = getattr(error, "strerror", None) or "the path is invalid"
         raise InvalidRequest(f"cannot read the {kind} file{named}: {why}") from None
-    text = data.decode(json.detect_encoding(data), errors="replace")
+    text = text_in(data)
     text = bare_token(text) if kind == "token" else text.rstrip("\r\n")
     if not text.strip():
         raise InvalidRequest(f"the {kind} file {file} is empty: write the {kind} into it")

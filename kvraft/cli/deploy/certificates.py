@@ -1,4 +1,4 @@
-"""Issues, checks, renews and rotates the nodes' certificates, with the image's `openssl`.
+"""Issues, checks, renews and rotates the nodes' certificates.
 
 The client port and the peer port each have their own CA. A CA's secret holds the signing key and
 certificate (`ca.pem`), the CA that will replace it (`next.pem`), and the certificates that are
@@ -10,44 +10,52 @@ import re
 import secrets
 import socket
 import ssl
-import subprocess
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import Final
+from typing import Any, Final
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvraft.cli.deploy.site import CLIENT_PORT, PEER_PORT, STATUS_S, DeployError, Secret, Site, wait
 from kvraft.cli.ui.exit_status import print_stderr
-from kvraft.formats.crl import certificate_id, revocation_lists
-from kvraft.formats.x509 import Certificate, certificates_in, in_force
-from kvraft.net.revocation import Revocations
+from kvraft.formats import pem as pem_files
+from kvraft.net.revocation import Revocations, revocation_lists
+from kvraft.net.tls import handshake_error
+from kvraft.net.x509_fields import (
+    Certificate,
+    CertificateId,
+    certificate_id,
+    extension,
+    in_force,
+    public_key,
+    summary_of,
+)
 
 PORTS: Final = {"client": CLIENT_PORT, "peer": PEER_PORT}
 CA_DAYS: Final = 3_650
+CA_BEGIN: Final = datetime(2020, 1, 1, tzinfo=UTC)
+"""A CA is never renewed, so it must be valid even if it was created while the clock was ahead."""
 CLOCK_SKEW: Final = timedelta(hours=1)
 """A certificate is backdated by this time for slow clocks, but by at most 5 % of its lifetime."""
 TLS_FILES: Final = ("ca.crt", "tls.key", "tls.crt")
-_NEW_KEY: Final = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - -out -"
-_SIGNING: Final = """
-[signing]
-database = issued
-new_certs_dir = .
-rand_serial = yes
-default_md = sha256
-policy = subject
-x509_extensions = extensions
-[subject]
-commonName = supplied
-[extensions]
-basicConstraints = critical,CA:FALSE
-subjectKeyIdentifier = hash
-authorityKeyIdentifier = keyid
-extendedKeyUsage = {usage}
-subjectAltName = {names}
-"""
-"""Settings of `openssl ca`, the only command of OpenSSL 3.0 that takes a start and an end time."""
+_SIGNS_ONLY: Final = x509.KeyUsage(
+    key_cert_sign=True,
+    crl_sign=True,
+    digital_signature=False,
+    content_commitment=False,
+    key_encipherment=False,
+    data_encipherment=False,
+    key_agreement=False,
+    encipher_only=False,
+    decipher_only=False,
+)
 
 
 def provide(site: Site) -> None:
@@ -102,8 +110,8 @@ def expiry_warnings(site: Site) -> list[str]:
 def _is_issued_here(site: Site, port: str, pem: str) -> bool:
     """Return whether this module has issued a certificate, rather than the user."""
     cas = {each.subject for each in _parsed(site.read(f"{port}-ca").get("trusted.crt", ""))}
-    name = f"kvraft-{port}".encode()
-    return any(each.issuer in cas and each.subject.endswith(name) for each in _parsed(pem)[:1])
+    own = _parsed(pem)[:1]
+    return any(each.issuer in cas and each.subject == f"kvraft-{port}" for each in own)
 
 
 def _is_due(site: Site, found: Certificate) -> bool:
@@ -112,21 +120,20 @@ def _is_due(site: Site, found: Certificate) -> bool:
     return not found.begin <= datetime.now(UTC) < found.end - lifetime / 3
 
 
-def _names(site: Site) -> list[str]:
+def _names(site: Site) -> list[x509.GeneralName]:
     return [*map(_alternative_name, (*site.host_names(), "localhost", "127.0.0.1"))]
 
 
-def _alternative_name(host: str) -> str:
+def _alternative_name(host: str) -> x509.GeneralName:
     try:
-        return f"IP:{ip_address(host)}"
+        return x509.IPAddress(ip_address(host))
     except ValueError:
-        return f"DNS:{host}"
+        return x509.DNSName(host.encode("idna").decode())
 
 
 def _names_differ(site: Site, pem: str) -> bool:
-    shown = _openssl("x509 -in crt -noout -ext subjectAltName", {"crt": pem})
-    hosts = re.findall(r"(?:DNS|IP Address):([^,\s]+)", shown)
-    return {*map(_alternative_name, hosts)} != {*_names(site)}
+    found = x509.load_pem_x509_certificate(pem.encode())
+    return {*(extension(found.extensions, x509.SubjectAlternativeName) or ())} != {*_names(site)}
 
 
 def check(client: Secret, peer: Secret, host: str) -> None:
@@ -138,22 +145,19 @@ def check(client: Secret, peer: Secret, host: str) -> None:
     for port, secret in (("client", client), ("peer", peer)):
         if not all(map(secret.get, TLS_FILES)):
             raise DeployError(f"the {port} port's Secret must exist, with {', '.join(TLS_FILES)}")
-        shown = _openssl("x509 -in crt -noout -ext basicConstraints", {"crt": secret["tls.crt"]})
-        if "CA:TRUE" in shown or "PRIVATE KEY" in secret["ca.crt"]:
+        if any(map(_is_ca, _encoded(secret["tls.crt"])[:1])) or "PRIVATE KEY" in secret["ca.crt"]:
             raise DeployError(
                 f"the {port} port's Secret contains the key of a CA, which must not reach the "
                 "nodes; name a Secret with a certificate that the CA has issued"
             )
-        if not _is_trusted(secret["tls.crt"], secret["ca.crt"]):
+        if not _is_trusted(port, secret):
             raise DeployError(f"the {port} port's {_distrust(secret)}")
-    if _is_trusted(client["tls.crt"] + client["ca.crt"], peer["ca.crt"]) or (
-        _public_keys(client["ca.crt"]) & _public_keys(peer["ca.crt"])
-    ):
+    if _shares_ca(client["tls.crt"] + client["ca.crt"], peer["ca.crt"]):
         raise DeployError(
             "the client port and the peer port share a CA, so any client certificate could act as "
             "a node; issue the peers' certificate from a CA of its own"
         )
-    if not _is_trusted(client["tls.crt"], client["ca.crt"], f"-verify_hostname {host}"):
+    if not _is_trusted("client", client, host):
         raise DeployError(f"the client port's certificate must have a name that matches {host}")
 
 
@@ -162,9 +166,7 @@ def check_users_ca(users: Secret, peer: Secret) -> None:
     cas, trusted = users["ca.crt"], peer.get("ca.crt", "")
     if not _certificates(cas) or "PRIVATE KEY" in cas:
         raise DeployError("ca.crt of tls.clientCaSecret must hold PEM certificates, and no key")
-    if _public_keys(cas) & _public_keys(trusted) or any(
-        _is_trusted(each + cas, trusted) for each in _certificates(cas)
-    ):
+    if _shares_ca(cas, trusted):
         raise DeployError(
             "tls.clientCaSecret and the peer port share a CA, so any client certificate could act "
             "as a node; issue client certificates from another CA"
@@ -175,8 +177,7 @@ def check_revocation_lists(users: Secret) -> None:
     """Raise DeployError if a node would not start with the secret's revocation lists."""
     revocations = Revocations("ca.crl")
     try:
-        cas = map(ssl.PEM_cert_to_DER_cert, _certificates(users["ca.crt"]))
-        revocations.authorities = [*map(certificate_id, cas)]
+        revocations.trust(_encoded(users["ca.crt"]))
         revocations.replace(revocation_lists(users.get("ca.crl", "").encode()))
     except ValueError as error:
         raise DeployError(
@@ -272,10 +273,10 @@ def _change(site: Site, change: Callable[[str, Secret], Secret]) -> None:
 
 def _new_ca(port: str) -> str:
     """Return a new CA's key and certificate. The name is unique, as two CAs may be trusted."""
-    return _openssl(
-        f"req -x509 {_NEW_KEY} -days {CA_DAYS} -subj /CN=kvraft-{port}-ca-{secrets.token_hex(4)} "
-        "-addext basicConstraints=critical,CA:TRUE -addext keyUsage=critical,keyCertSign,cRLSign"
-    )
+    name = _common_name(f"kvraft-{port}-ca-{secrets.token_hex(4)}")
+    key, builder = _new_key(name, CA_BEGIN, datetime.now(UTC) + timedelta(CA_DAYS), is_ca=True)
+    signed = _signed(builder.add_extension(_SIGNS_ONLY, critical=True), name, key)
+    return _key_text(key) + signed
 
 
 def _issue(site: Site, port: str) -> None:
@@ -288,19 +289,49 @@ def _issue(site: Site, port: str) -> None:
 
 def _new_certificate(site: Site, port: str) -> Secret:
     """Return a key and its certificate. In this order, an interrupted renewal is still due."""
-    ca = site.read(f"{port}-ca")
-    usage = "serverAuth" if port == "client" else "serverAuth,clientAuth"
+    ca = site.read(f"{port}-ca")["ca.pem"].encode()
+    usages = [ExtendedKeyUsageOID.SERVER_AUTH]
+    if port == "peer":
+        usages.append(ExtendedKeyUsageOID.CLIENT_AUTH)
     lifetime = timedelta(seconds=site.certificate_lifetime_s)
     begin = datetime.now(UTC) - min(CLOCK_SKEW, lifetime / 20)
-    request = _openssl(f"req -new {_NEW_KEY} -subj /CN=kvraft-{port}")
-    key = request.partition("-----BEGIN CERTIFICATE REQUEST-----")[0]
-    settings = _SIGNING.format(usage=usage, names=",".join(_names(site)))
-    certificate = _openssl(
-        "ca -batch -notext -config settings -name signing -cert ca -keyfile ca -in request "
-        f"-startdate {begin:%Y%m%d%H%M%SZ} -enddate {begin + lifetime:%Y%m%d%H%M%SZ}",
-        {"settings": settings, "ca": ca["ca.pem"], "request": request, "issued": ""},
+    key, builder = _new_key(_common_name(f"kvraft-{port}"), begin, begin + lifetime, is_ca=False)
+    for each in (x509.ExtendedKeyUsage(usages), x509.SubjectAlternativeName(_names(site))):
+        builder = builder.add_extension(each, critical=False)
+    try:
+        issuer = x509.load_pem_x509_certificate(ca).subject
+        signed = _signed(builder, issuer, serialization.load_pem_private_key(ca, None))
+    except (ValueError, TypeError) as error:
+        raise DeployError(f"cannot sign with the {port} port's CA: {error}") from error
+    return {"tls.key": _key_text(key), "tls.crt": signed}
+
+
+def _common_name(name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+
+
+def _new_key(
+    subject: x509.Name, begin: datetime, end: datetime, *, is_ca: bool
+) -> tuple[ec.EllipticCurvePrivateKey, x509.CertificateBuilder]:
+    """Return a new key and its unsigned certificate."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    public, serial = key.public_key(), x509.random_serial_number()
+    return key, (
+        x509.CertificateBuilder(None, subject, public, serial, begin, end)
+        .add_extension(x509.BasicConstraints(is_ca, None), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
     )
-    return {"tls.key": key, "tls.crt": certificate}
+
+
+def _signed(builder: x509.CertificateBuilder, issuer: x509.Name, key: Any) -> str:
+    key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key())
+    builder = builder.issuer_name(issuer).add_extension(key_id, critical=False)
+    return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
+
+
+def _key_text(key: ec.EllipticCurvePrivateKey) -> str:
+    form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
+    return key.private_bytes(*form, serialization.NoEncryption()).decode()
 
 
 def _presented(host: str, port: int) -> bytes | None:
@@ -325,41 +356,59 @@ def _certificates(pem: str) -> list[str]:
     return [f"{each}\n" for each in found]
 
 
-def _parsed(pem: str) -> list[Certificate]:
+def _encoded(pem: str) -> list[bytes]:
     try:
-        return [*certificates_in("".join(_certificates(pem)).encode())]
-    except (ValueError, IndexError) as error:
+        return [*map(ssl.PEM_cert_to_DER_cert, _certificates(pem))]
+    except ValueError as error:
         raise DeployError(f"a stored certificate is malformed: {error}") from error
 
 
-def _public_keys(pem: str) -> set[str]:
-    return {_openssl("x509 -in crt -noout -pubkey", {"crt": each}) for each in _certificates(pem)}
+def _parsed(pem: str) -> list[Certificate]:
+    """Return the readable certificates of a file."""
+    return [*filter(None, map(summary_of, _encoded(pem)))]
 
 
-def _is_trusted(chain: str, trusted: str, options: str = "") -> bool:
-    """Return whether the first certificate of a chain leads to a trusted certificate."""
-    words = f"verify -partial_chain -trusted ca -untrusted crt {options} crt"
-    files = {"ca": trusted, "crt": "".join(_certificates(chain))}
-    return _run(words, files).returncode == 0
+def _is_ca(encoded: bytes) -> bool:
+    found = summary_of(encoded)
+    return certificate_id(encoded) is not None if found is None else found.is_ca
 
 
-def _openssl(words: str, files: Mapping[str, str] | None = None) -> str:
-    done = _run(words, files or {})
-    if done.returncode:
-        raise DeployError(f"openssl {words.split(maxsplit=1)[0]} failed: {done.stderr.strip()}")
-    return done.stdout
+def _shares_ca(pem: str, trusted: str) -> bool:
+    """Return whether a trusted CA has issued one of the certificates, or has the same key."""
+    own, cas = ([*filter(None, map(certificate_id, _encoded(each)))] for each in (pem, trusted))
+    return any(_has_same_key(each, ca) or _has_issued(ca, each) for each in own for ca in cas)
 
 
-def _run(words: str, files: Mapping[str, str]) -> subprocess.CompletedProcess[str]:
-    """Run openssl in a private directory with these files, and without the system's settings."""
-    with TemporaryDirectory() as folder:
-        for name, text in files.items():
-            Path(folder, name).write_text(text)
-        return subprocess.run(  # noqa: S603 - the words are this module's own
-            ["openssl", *words.split()],  # noqa: S607
-            cwd=folder,
-            env={**os.environ, "OPENSSL_CONF": os.devnull},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+def _has_same_key(one: CertificateId, other: CertificateId) -> bool:
+    if one.parsed and other.parsed and (key := public_key(one.parsed)):
+        return key == public_key(other.parsed)
+    return one.subject.matches(other.subject)
+
+
+def _has_issued(ca: CertificateId, certificate: CertificateId) -> bool:
+    """If the signature cannot be checked, the names decide."""
+    if ca.parsed and certificate.parsed:
+        try:
+            with suppress(ValueError, TypeError, UnsupportedAlgorithm):
+                certificate.parsed.verify_directly_issued_by(ca.parsed)
+                return True
+        except InvalidSignature:
+            return False
+    return certificate.issuer.matches(ca.subject)
+
+
+def _is_trusted(port: str, secret: Secret, host: str | None = None) -> bool:
+    """Return whether a client with a secret's CAs accepts the secret's certificate."""
+    client, server = (
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
+    )
+    client.check_hostname = host is not None
+    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    ca, key, cert = (secret[file].encode() for file in TLS_FILES)
+    try:
+        pem_files.trust(client, pem_files.authorities(ca))
+        pem_files.load_pair(server, pem_files.certificates(cert), pem_files.private_key(key))
+    except pem_files.PemError as error:
+        raise DeployError(f"the {port} port's Secret is not usable: {error}") from error
+    return handshake_error(client, server, host) is None

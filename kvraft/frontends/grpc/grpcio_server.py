@@ -23,7 +23,8 @@ from kvraft.frontends.grpc.compression import GZIP_MAGIC, unpacked
 from kvraft.frontends.grpc.standard import all_methods
 from kvraft.frontends.metadata import CLUSTER_KEY, context_of, status_for
 from kvraft.net.listener import BindError
-from kvraft.net.tls import Certificates, ClientAuth, TlsPem
+from kvraft.net.tls import Certificates, TlsPem
+from kvraft.net.tls_settings import ClientAuth
 from kvraft.scheduling.scheduler import Origin
 
 _ACCEPTED_ENCODINGS = 1 << grpc.Compression.NoCompression | 1 << grpc.Compression.Gzip

@@ -12,7 +12,7 @@ from kvraft.cli.admin.voters import voter_problem
 from kvraft.cli.deploy import certificates, renewal
 from kvraft.cli.deploy.compose import LIFETIME, Compose
 from kvraft.cli.deploy.site import DeployError
-from kvraft.formats.x509 import certificates_in
+from kvraft.net.x509_fields import certificates_in
 from kvraft_client.errors import Unavailable
 from tests.harness.cluster import Cluster
 from tests.harness.releases import environment_of

@@ -10,9 +10,11 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import NameOID
 
-from kvraft.formats.x509 import Certificate, certificates_in, in_force
 from kvraft.net.cert_reload import CertificateReloader
 from kvraft.net.tls import Certificates, TlsError, TlsFiles
+from kvraft.net.x509_fields import Certificate, certificates_in, in_force
+from tests.harness.commands import run_python
+from tests.support.net.odd_certificates import unreadable, with_negative_serial
 
 
 @pytest.mark.parametrize("year", [2031, 2071])  # the form of a date changes in 2050
@@ -151,14 +153,14 @@ def test_an_authority_that_has_ended_counts_only_while_it_is_needed(tmp_path):
     now = datetime.now(UTC)
     old, new, other = (
         Certificate(now - timedelta(9), now + timedelta(days), "RSA", name, name)
-        for days, name in ((-1, b"old"), (90, b"new"), (90, b"other"))
+        for days, name in ((-1, "old"), (90, "new"), (90, "other"))
     )
-    by_old, by_new = (old._replace(subject=b"n1"), new._replace(subject=b"n1"))
+    by_old, by_new = (old._replace(subject="n1"), new._replace(subject="n1"))
 
     assert [*in_force([old, new], by_new)] == [new]
     assert [*in_force([old], by_new)] == [old]
     assert [*in_force([old, other], by_old)] == [old, other]
-    renewed = new._replace(subject=b"old")
+    renewed = new._replace(subject="old")
     assert [*in_force([old, renewed], by_old)] == [renewed], "the same authority, with a new end"
 
 
@@ -171,6 +173,29 @@ def test_one_of_several_certificates_in_a_file_is_told_by_its_place(tmp_path):
     own, authority = Certificates(files).first
     assert own == f"a certificate in {files.cert}"
     assert authority == f"certificate 2 of 2 in {files.ca}"
+
+
+def test_an_unreadable_authority_loses_only_its_warning(tmp_path):
+    files = write(tmp_path, KEYS["P-256"](), own=99, authority=5)
+    ca, odd = Path(files.ca), trustme.CA()
+    ca.write_bytes(unreadable(odd.cert_pem.bytes(), odd) + ca.read_bytes())
+    assert certificates_in(ca.read_bytes())[0] is None
+
+    used = Certificates(files, for_grpc=True)
+
+    assert len(used.server.get_ca_certs()) == 2
+    assert [*used.first] == [f"a certificate in {files.cert}", f"certificate 2 of 2 in {files.ca}"]
+
+
+@pytest.mark.tier("slow")
+def test_a_serial_number_that_is_not_positive_causes_no_warning():
+    odd = trustme.CA()
+    pem = with_negative_serial(odd.cert_pem.bytes(), odd)
+    code = f"from kvraft.net.x509_fields import *; print(certificates_in({pem})[0].is_ca)"
+
+    done = run_python("-W", "error", "-c", code)
+
+    assert (done.stdout, done.stderr) == ("True\n", "")
 
 
 def test_what_the_next_start_could_not_read_is_told_until_it_is_back(tmp_path):

@@ -14,6 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from kvraft.config import ConfigError, load
+from kvraft.formats.pem import private_key
 from kvraft.net import cert_reload, tls
 from kvraft.net.cert_reload import CertificateReloader
 from kvraft.net.revocation import RevocationError
@@ -22,6 +23,7 @@ from kvraft.problems import Code
 from tests.harness.waiting import eventually
 from tests.support.consensus.peer_plane import free_addresses, make, running
 from tests.support.frameworks.scheduling import loop_scheduler
+from tests.support.net.odd_certificates import unreadable
 from tests.support.net.revocation_lists import crl, name_of
 
 pytestmark = pytest.mark.tier("slow")
@@ -151,17 +153,52 @@ def test_a_session_cannot_be_resumed_after_the_revocation(site):
         handshake(client, server, second.session)
 
 
-def test_an_intermediate_ca_must_be_known_and_can_be_revoked(site):
+@pytest.mark.parametrize("is_in_ca_file", [False, True])
+def test_an_intermediate_ca_can_be_revoked(site, is_in_ca_file):
     intermediate = CA.create_child_ca()
     intermediate.cert_pem.write_to_path(path := site.folder / "intermediate")
-    site.stolen = site.issue("below", intermediate)
+    site.stolen = site.issue("below", intermediate.create_child_ca())
+    site.trust(CA, *[intermediate] * is_in_ca_file)
     site.start(crl(CA))
-    assert site.refuses_only_stolen()
-    site.trust(CA, intermediate)
-    assert [site.tls.refresh(), site.tls.refresh()] == [False, True]
-    assert site.accepts(site.stolen)
+    client, server = Certificates(site.stolen).client, site.tls.server
+    client.maximum_version = ssl.TLSVersion.TLSv1_2
+    session = handshake(client, server).session
+    assert handshake(client, server, session).session_reused
+
     site.reload(crl(CA, path))
+
     assert site.refuses_only_stolen()
+    with pytest.raises(RevocationError):
+        handshake(client, server, session)
+
+
+def test_a_list_works_with_certificates_that_only_openssl_reads(site):
+    intermediate = CA.create_child_ca()
+    intermediate.cert_pem.write_to_path(path := site.folder / "intermediate")
+    below, revoked = site.issue("below", intermediate), crl(CA, site.stolen.cert)
+    site.ca.write_bytes(unreadable(CA.cert_pem.bytes(), CA) + unreadable(path.read_bytes(), CA))
+    for files in (site.good, site.stolen):
+        key = private_key(content := Path(files.cert).read_bytes())
+        Path(files.cert).write_bytes(key + unreadable(content, CA))
+
+    site.start(revoked)
+    assert (site.refuses_only_stolen(), site.accepts(below), site.warnings()) == (True, True, [])
+    site.reload(crl(CA, path))
+    assert not site.accepts(below)
+
+
+def test_a_list_works_with_a_ca_in_the_format_of_openssl(site):
+    purposes = bytes.fromhex("3016301406082b0601050507030106082b06010505070302")
+    der = ssl.PEM_cert_to_DER_cert(CA.cert_pem.bytes().decode()) + purposes
+    site.ca.write_text(ssl.DER_cert_to_PEM_cert(der).replace(" CERT", " TRUSTED CERT"))
+    site.start(crl(CA, site.stolen.cert))
+    assert site.refuses_only_stolen()
+
+
+def test_the_signature_of_every_list_is_checked(site):
+    site.trust(CA, OTHER_CA)
+    with pytest.raises(TlsError, match="signature is wrong"):
+        site.start(crl(CA, issuer=name_of(OTHER_CA)))
 
 
 def test_a_refused_list_is_parsed_again_only_if_it_or_the_loaded_cas_change(site, monkeypatch):
