@@ -237,7 +237,7 @@ function membersOf(status, known) {
   const rows = new Map(known.map((each) => [each.name, each]));
   const newest = Math.max(0, ...known.map((each) => each.commandVersion));
   const { voters = [], learners = [] } = status;
-  // Prefer the voters and learners from the Raft log, which are more current than the applied member table.
+  // The Raft log is more current than the applied member table, but names no voters before the node has joined.
   const names = voters.length ? [...voters, ...learners] : [...peers.keys(), ...rows.keys()];
   return [...new Set([self, ...names])].sort().map((name) => {
     const entry = rows.get(name) ?? {};
@@ -268,10 +268,7 @@ const own = (status) => ({
   lag: status.quorumReachable ? status.commitIndex - number(status.appliedIndex) : undefined,
 });
 
-/**
- * Describe a peer. Only the leader knows a peer's lag, and nodes of version 0.2 send no status reports to
- * followers.
- */
+/** Describe a peer. Only the leader knows a peer's lag. */
 function other(status, { name, connected, contactAgeMs, matchIndex }) {
   const age = contactAgeMs && number(contactAgeMs);
   const isUp = Boolean(connected) && !(age > SILENT_MS);

@@ -19,7 +19,6 @@ const REVOKED_AT_ONCE = 5;
 /** Return a function that loads a page of leases, only those of `user` unless it is empty. */
 const pageOf = (user, limit, signal) => async (after) => {
   const answer = await call("LeaseService/List", { limit, after, user: user || undefined }, signal);
-  if ((answer.user ?? "") !== user) throw new Problem({ detail: "the node is too old to select leases by user" });
   const rows = answer.leases ?? [];
   return { rows, next: answer.more ? rows.at(-1).leaseId : undefined };
 };

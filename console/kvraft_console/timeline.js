@@ -92,7 +92,7 @@ const CAUSES = {
   CAUSE_FENCED: "with a fencing token",
 };
 
-/** Render the time of a change by the leader's clock. Changes by older versions have none. */
+/** Render the time of a change by the leader's clock. The changes in the data of early releases have none. */
 export const timeOf = ({ at }) =>
   at
     ? h("time", { datetime: at.toISOString(), title: `${duration(Date.now() - at)} ago` }, clock(at))
