@@ -16,7 +16,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from secrets import token_hex
-from typing import Any, Literal
+from tempfile import TemporaryFile
+from typing import IO, Any, Literal
 
 from kvraft_chaos.cluster.access import Access
 from kvraft_chaos.cluster.observer import ClusterError
@@ -81,7 +82,7 @@ class Commands:
         return action in self._words
 
     def run(self, action: str, values: Mapping[str, str]) -> None:
-        """Run the operator's command for an action such as `kill`.
+        """Run the operator's command for an action such as `kill`, and wait until it exits.
 
         If the command fails, raises ClusterError with the last line of its output. The error is
         shown in reports, so it omits the command's arguments, which may contain secrets.
@@ -90,24 +91,24 @@ class Commands:
             raise Unsupported(f"there is no --on {action}")
         words = self._filled(action, values)
         program = f"--on {action}: {words[0].partition('=')[0]}"
-        try:
-            done = subprocess.run(  # noqa: S603 - the operator's own command
-                words,
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                text=True,
-                errors="replace",
-                timeout=COMMAND_SECONDS,
-                check=False,
-                start_new_session=True,  # Ctrl-C must not interrupt the command
-            )
-        except OSError as error:
-            raise ClusterError(f"{program}: {error.strerror}") from error
-        except subprocess.TimeoutExpired as error:
-            raise ClusterError(f"{program}: timed out after {COMMAND_SECONDS:g} s") from error
-        if done.returncode:
-            said = (done.stderr or done.stdout).strip().splitlines()[-1:] or ["no output"]
-            raise ClusterError(f"{program}: exit status {done.returncode}: {said[0]}")
+        # Pipes would stay open for as long as a process that the command leaves behind.
+        with TemporaryFile("a+b") as output, TemporaryFile("a+b") as errors:
+            try:
+                status = subprocess.call(  # noqa: S603 - the operator's own command
+                    words,
+                    stdin=subprocess.DEVNULL,
+                    stdout=output,
+                    stderr=errors,
+                    timeout=COMMAND_SECONDS,
+                    start_new_session=True,  # Ctrl-C must not interrupt the command
+                )
+            except OSError as error:
+                raise ClusterError(f"{program}: {error.strerror}") from error
+            except subprocess.TimeoutExpired as error:
+                raise ClusterError(f"{program}: timed out after {COMMAND_SECONDS:g} s") from error
+            if status:
+                said = _last_line(errors) or _last_line(output) or "no output"
+                raise ClusterError(f"{program}: exit status {status}: {said}")
 
     def _filled(self, action: str, values: Mapping[str, str]) -> list[str]:
         """Fill in the placeholders word by word, so that a value stays a single argument."""
@@ -117,6 +118,11 @@ class Commands:
             known = ", ".join(f"{{{word}}}" for word in WORDS)
             text = f"--on {action}: the placeholders are {known}; double any other braces"
             raise RunError(text) from error
+
+
+def _last_line(file: IO[bytes]) -> str:
+    file.seek(0)
+    return "".join(file.read().decode(errors="replace").strip().splitlines()[-1:])
 
 
 class _Fill(string.Formatter):

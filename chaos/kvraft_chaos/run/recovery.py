@@ -1,9 +1,9 @@
 """Measures when a healed cluster has a leader again, and when every node serves."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import suppress
 from functools import partial
 
 from kvraft_chaos.cluster.cpu_wait import ProcessorShare
@@ -30,7 +30,8 @@ these writes are not recorded in the history.
 class Recovery:
     """Measures how long the cluster takes to recover after the last fault.
 
-    It polls the nodes directly to find the leader, and sends test requests through the proxies.
+    It polls all nodes directly and at once to find the leader, so that a slow node does not delay
+    the result. It sends test requests through the proxies.
     """
 
     def __init__(
@@ -57,18 +58,23 @@ class Recovery:
         `leader_ms` is the time until a majority follows one leader. `operations_ms` is the time
         until every node serves a write and a read. A time is None if the measurement timed out.
         """
-        begun = time.monotonic()
-        with ThreadPoolExecutor(len(self._cluster.names) + 1) as pool:
-            leads = pool.submit(_took, self._leads, begun)
+        names, begun = self._cluster.names, time.monotonic()
+        statuses: dict[str, NodeStatus | None] = dict.fromkeys(names)
+        written: list[float] = []
+        agreed: list[float] = []
+        with ThreadPoolExecutor(2 * len(names)) as pool:
+            polls = [pool.submit(self._follow, name, statuses, agreed) for name in names]
             serve = [
-                pool.submit(_took, partial(self._serves, name), begun)
-                for name in self._cluster.names
+                pool.submit(_took, partial(self._serves, name, written), begun) for name in names
             ]
+        for poll in polls:
+            poll.result()
         served = [each.result() for each in serve]
         in_time = [ms for ms in served if ms is not None]
         slowest = max(in_time) if len(in_time) == len(served) else None
         return {
-            "leader_ms": leads.result(),
+            # An acknowledged write proves a leader, and can come before the poll that shows it.
+            "leader_ms": round((min(agreed + written) - begun) * 1_000) if agreed else None,
             "operations_ms": slowest,
             "processor_percent": self._share.percent(),
             "waited_percent": self._share.waited_percent(),
@@ -82,34 +88,41 @@ class Recovery:
                 return False
             return True
 
-    def _leads(self) -> None:
-        names = self._cluster.names
-        with ExitStack() as stack:
-            clients = [stack.enter_context(self._cluster.direct(name)) for name in names]
+    def _follow(
+        self, name: str, statuses: dict[str, NodeStatus | None], agreed: list[float]
+    ) -> None:
+        """Poll one node into `statuses` until they show a leader, and add that time to `agreed`."""
+        with self._cluster.direct(name) as client, suppress(TimeoutError):
 
-            def agreed() -> bool:
-                seen = [each for each in map(_status, clients) if each is not None]
-                leading = {each.node: each.term for each in seen if each.leads}
-                return any(
-                    sum(each.leader == node and each.term == term for each in seen) * 2 > len(names)
-                    for node, term in leading.items()
-                )
+            def has_leader() -> bool:
+                statuses[name] = _status(client)
+                if _majority_follows([*statuses.values()]):
+                    agreed.append(time.monotonic())
+                return bool(agreed)
 
-            wait_until(agreed, self._patience_s, "a majority follows one leader")
+            wait_until(has_leader, self._patience_s, "a majority follows one leader")
 
-    def _serves(self, name: str) -> None:
+    def _serves(self, name: str, written: list[float]) -> None:
+        """Wait until a node serves a write and a read, and add each write's time to `written`."""
         key = self._prefix + PROBE_KEY.format(name)
         with self._cluster.client(name) as client:
 
             def served() -> bool:
                 try:
                     client.put(key, "", PROBE_SECONDS)
+                    written.append(time.monotonic())
                     client.get(key, PROBE_SECONDS)
                 except NodeError:
                     return False
                 return True
 
             wait_until(served, self._patience_s, f"{name} serves")
+
+
+def _majority_follows(statuses: Sequence[NodeStatus | None]) -> bool:
+    seen = [each for each in statuses if each is not None]
+    followed = [(each.leader, each.term) for each in seen]
+    return any(it.leads and followed.count((it.node, it.term)) * 2 > len(statuses) for it in seen)
 
 
 def _status(client: NodeClient) -> NodeStatus | None:

@@ -1,10 +1,14 @@
 """The measurement after the last heal: a leader with a majority, and service by every node."""
 
+import threading
+import time
+
 import pytest
 
 from kvraft_chaos.cluster.observer import NodeError, NodeStatus
 from kvraft_chaos.run.recovery import Recovery
 from kvraft_client._policy.failures import Effect, Failure
+from tests.harness.waiting import LIMIT_S, until
 
 NAMES = ("n1", "n2", "n3")
 
@@ -97,6 +101,33 @@ def test_a_leader_that_a_majority_follows_counts(measured, statuses):
 @pytest.mark.usefixtures("impatient")
 def test_a_leader_without_a_majority_does_not_count(measured, statuses):
     assert measured(statuses).measure()["leader_ms"] is None
+
+
+def test_a_slow_node_does_not_delay_the_polls_of_the_others(measured, monkeypatch):
+    asked, status = threading.Barrier(len(NAMES)), FakeClient.status
+    waited = set()
+
+    def together(client, timeout_s):
+        if client.name not in waited:
+            waited.add(client.name)
+            asked.wait(LIMIT_S)
+        return status(client, timeout_s)
+
+    monkeypatch.setattr(FakeClient, "status", together)
+    assert measured((LEADS, FOLLOWS, FOLLOWS)).measure()["leader_ms"] is not None
+
+
+def test_the_leader_is_not_reported_later_than_the_first_write(measured, monkeypatch):
+    status, written = FakeClient.status, []
+
+    def after_a_write(client, timeout_s):
+        until(lambda: written and time.monotonic() > written[0] + 0.02)
+        return status(client, timeout_s)
+
+    monkeypatch.setattr(FakeClient, "status", after_a_write)
+    monkeypatch.setattr(FakeClient, "get", lambda *_: written.append(time.monotonic()))
+    recovery, begun = measured((LEADS, FOLLOWS, FOLLOWS)), time.monotonic()
+    assert recovery.measure()["leader_ms"] <= round((written[0] - begun) * 1_000)
 
 
 def test_the_slowest_node_determines_the_recovery_time(measured):
