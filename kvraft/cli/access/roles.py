@@ -11,6 +11,7 @@ from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_table
 from kvraft.formats.printable import printable
 from kvraft_client.access import RANGED_VERBS, Grant, Role
+lazy from kvraft.cli.access import integrations
 
 app = Commands(name="role", help="Manage roles: named sets of rights to keys and locks.")
 
@@ -204,8 +205,6 @@ def _gathered(*given: tuple[str, ...]) -> list[Grant]:
     `given` holds the GRANT arguments, followed by the values of each option, in the same order as
     `expansions` below.
     """
-    from kvraft.cli.access import integrations  # noqa: PLC0415 - loads gRPC
-
     expansions: tuple[Callable[[str], list[Grant]], ...] = (
         Grant.parse,
         integrations.of_middleware,

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from click.exceptions import Exit
@@ -28,9 +28,9 @@ from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
 from kvraft.config import PORT_STEP
 from kvraft.formats.printable import printable
 from kvraft_client._results.cluster import NodeStatus
-
-if TYPE_CHECKING:
-    from kvraft.cli.admin.partitions import Side
+lazy from kvraft.cli.admin import local_proxy, partitions, readiness
+lazy from kvraft.cli.admin.partitions import Side
+lazy from kvraft.installation import extra_advice
 
 COLUMNS = ("name", "pid", "endpoint", "peer", "role", "term", "commit", "applied", "revision")
 
@@ -97,8 +97,6 @@ def start(
     In a proxied cluster, the command also restarts a dead Toxiproxy server. While links are cut, it
     leaves them cut, and waits only until the started nodes respond.
     """
-    from kvraft.cli.admin import readiness  # noqa: PLC0415 - loads the client
-
     with _reporting_errors():
         if restore is not None and rejoin:
             raise ClusterError(
@@ -158,14 +156,11 @@ def _start(
     cluster: LocalCluster, backup: Path | None, rejoin: Sequence[str], *, proxied: bool
 ) -> tuple[LocalCluster, list[LocalProcess], list[str]]:
     """Start the cluster. Return it, the processes that were started, and the links that are cut."""
-    from kvraft.cli.admin import readiness  # noqa: PLC0415 - loads the client
-
     cut: list[str] = []
     old_proxy = cluster.proxy.pid()
     with ExitStack() as stack:
         if proxied or cluster.proxy_port is not None:
             _require_extra()
-            from kvraft.cli.admin import local_proxy  # noqa: PLC0415 - needs the extra
 
             unproxied = cluster.running_nodes() if cluster.proxy_port is None else []
             if unproxied and (backup is not None or rejoin):
@@ -242,7 +237,6 @@ def partition(group: str, directory: Path, *, as_json: bool) -> None:
     with _reporting_errors():
         cluster = local_cluster.describe(directory, None, None)
         _require_proxies(cluster, "partition")
-        from kvraft.cli.admin import partitions  # noqa: PLC0415 - needs the extra
 
         with spinner("partitioning"), local_cluster.claimed(cluster):
             minority, majority = partitions.partition(cluster, names_in([group]))
@@ -266,7 +260,6 @@ def heal(directory: Path, *, as_json: bool) -> None:
     with _reporting_errors():
         cluster = _existing(directory)
         _require_proxies(cluster, "heal")
-        from kvraft.cli.admin import partitions  # noqa: PLC0415 - needs the extra
 
         with spinner("healing"), local_cluster.claimed(cluster):
             links, whole = partitions.heal(cluster)
@@ -284,8 +277,6 @@ def _extra_advice() -> str | None:
     try:
         import_module("toxiproxy.api")
     except ModuleNotFoundError:
-        from kvraft.installation import extra_advice  # noqa: PLC0415 - slow to import
-
         return extra_advice("chaos")
     return None
 
@@ -326,7 +317,6 @@ def _proxy_status(cluster: LocalCluster) -> dict[str, Any]:
     known = {"url": cluster.proxy_url, "pid": cluster.proxy.pid()}
     try:
         _require_extra()
-        from kvraft.cli.admin import local_proxy  # noqa: PLC0415 - needs the extra
 
         faults, version = local_proxy.faults(cluster), local_proxy.version(cluster)
     except ClusterError as error:
@@ -394,9 +384,7 @@ def _existing(directory: Path) -> LocalCluster:
 
 
 def _rows(cluster: LocalCluster) -> list[dict[str, Any]]:
-    from kvraft.cli.admin.readiness import statuses  # noqa: PLC0415 - loads the client
-
-    found = statuses(cluster)
+    found = readiness.statuses(cluster)
     if any(each.access_denied for each in found):
         note("access control is on: set $KVRAFT_TOKEN to see the nodes' roles and indexes")
     return list(map(_row, cluster.nodes, found, strict=True))

@@ -6,15 +6,12 @@ absent, and the node's refusal would suggest bootstrapping without it.
 
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from kvraft.cli.ui.exit_status import print_stderr
 from kvraft.problems import Code
 from kvraft_client._results.cluster import NodeStatus
 from kvraft_client.errors import InvalidRequest
-
-if TYPE_CHECKING:
-    from kvraft_client import Client
+lazy from kvraft_client import Client
 
 WAIT_S = 60.0
 """Maximum wait. Kubernetes caches a DNS answer for 30 s, and can have two caches in a row."""

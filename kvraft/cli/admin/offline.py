@@ -4,16 +4,18 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.exit_status import print_stderr
 from kvraft.cli.ui.output import count_of_keys
-
-if TYPE_CHECKING:
-    from kvraft.datadir.offline import StoredState
+lazy from kvraft.consensus.interface import ApplyError
+lazy from kvraft.core.omissions import Omissions, UnknownItemError
+lazy from kvraft.datadir import offline
+lazy from kvraft.datadir.offline import StoredState
+lazy from kvraft.storage.disk import OsDisk
+lazy from kvraft.storage.errors import AdvisedError
 
 data_dir_option = click.option(
     "--data-dir",
@@ -49,11 +51,6 @@ def read_directories(
     With `only_whole`, only the first directory is read, and any damage to it is an error. With
     `allow_outdated`, a directory that is known to lack newer writes causes only a warning.
     """
-    from kvraft.consensus.interface import ApplyError  # noqa: PLC0415 - server code
-    from kvraft.datadir import offline  # noqa: PLC0415
-    from kvraft.storage.disk import OsDisk  # noqa: PLC0415
-    from kvraft.storage.errors import AdvisedError  # noqa: PLC0415
-
     paths = [str(each) for each in data_dirs]
     if len({each.resolve() for each in data_dirs}) < len(paths):
         raise click.BadParameter("a directory is given twice", param_hint="'--data-dir'")
@@ -86,8 +83,6 @@ def leave_out(
     stored: StoredState, leases: Sequence[int], tokens: Sequence[int], *, outcomes: bool
 ) -> StoredState:
     """Return the state without the items whose expiry crashes the nodes, or raise BadParameter."""
-    from kvraft.core.omissions import Omissions, UnknownItemError  # noqa: PLC0415 - server code
-
     keys, index = len(stored.machine.store.keys), stored.machine.store.index
     try:
         machine = stored.machine.without(Omissions(frozenset(leases), frozenset(tokens), outcomes))

@@ -14,6 +14,10 @@ from types import FrameType
 from kvraft import etcd_settings, platforms
 from kvraft.cli.imports import importing
 
+# `main` loads the settings only after it has installed its signal handlers.
+lazy from kvraft.config import ConfigError, are_piped, load, misspelt, unused_tls
+lazy from kvraft.installation import extra_advice
+
 
 def main(arguments: Sequence[str]) -> int:
     """Run a node until a signal stops it. If startup fails, print the error and return 1."""
@@ -25,7 +29,6 @@ def main(arguments: Sequence[str]) -> int:
     for number in platforms.signals_named("SIGHUP"):
         if signal.getsignal(number) is not signal.SIG_IGN:  # ignored under `nohup`
             signal.signal(number, _stop_before_serving)
-    from kvraft.config import ConfigError, are_piped, load, misspelt, unused_tls  # noqa: PLC0415
 
     for sentence in etcd_settings.about_variables(os.environ):  # they may explain a missing flag
         print(f"kvraft serve: {sentence}", file=sys.stderr)  # noqa: T201
@@ -38,8 +41,6 @@ def main(arguments: Sequence[str]) -> int:
         with importing():
             from kvraft.node.server import run  # noqa: PLC0415 - needs the `server` extra
     except ModuleNotFoundError as error:
-        from kvraft.installation import extra_advice  # noqa: PLC0415 - slow to import
-
         text = f"kvraft serve: {error.name} is not installed; {extra_advice('server')}"
         print(text, file=sys.stderr)  # noqa: T201
         return 1

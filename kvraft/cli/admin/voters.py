@@ -2,14 +2,11 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING
 
 from kvraft.problems import Code
 from kvraft_client._results.cluster import NodeStatus
 from kvraft_client.errors import KvraftError, cause_of
-
-if TYPE_CHECKING:
-    from kvraft_client import Client
+lazy from kvraft_client import Client
 
 READ_S = 2.0
 """Time in which a voter that has caught up completes a linearizable read."""

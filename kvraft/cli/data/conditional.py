@@ -19,6 +19,7 @@ from kvraft_client._results.keys import Unmet
 from kvraft_client._text.named_values import Values
 from kvraft_client.conditions import All, AnyOf, Clause, Condition, Not, Target
 from kvraft_client.errors import EARLIER, ConditionFailed, Conflict, InvalidRequest
+lazy from kvraft_client._text.syntax import format_condition, parse_condition
 
 
 def condition_of(
@@ -27,7 +28,6 @@ def condition_of(
     """Combine all `--if` conditions with AND. `key` is the default key for their comparisons."""
     if not texts:
         return None
-    from kvraft_client._text.syntax import parse_condition  # noqa: PLC0415 - loads the parser
 
     own = None if key is None else bytes_of(key)
     with naming_option("--if"):
@@ -86,7 +86,6 @@ def clauses_of(condition: Condition | None) -> list[Clause]:
 def clause_text(clauses: list[Clause], index: int, key: str | None) -> str | None:
     if index >= len(clauses):
         return None
-    from kvraft_client._text.syntax import format_condition  # noqa: PLC0415 - loads the parser
 
     return format_condition(clauses[index], None if key is None else bytes_of(key))
 

@@ -4,6 +4,7 @@ import click
 
 from kvraft.cli.data.migration import options as etcd
 from kvraft.cli.ui.options import Commands, Settings
+lazy from kvraft.cli.data.migration import to_etcd as exporter
 
 app = Commands()
 
@@ -52,8 +53,6 @@ def export(
 
     To export keys to a file, use `kvraft list -o json`.
     """
-    from kvraft.cli.data.migration import to_etcd as command  # noqa: PLC0415 - loads etcd's API
-
     access = (etcd_ca, etcd_cert, etcd_key, etcd_user, etcd_password_file)
     choices = etcd.Choices(dry_run=dry_run, allow_open=allow_open, keep_journal=keep_journal)
-    command.run(settings, etcd.EtcdOptions("--to-etcd", to_etcd, *access), choices)
+    exporter.run(settings, etcd.EtcdOptions("--to-etcd", to_etcd, *access), choices)

@@ -17,6 +17,8 @@ from kvraft.core.format.limits import RequestLimits
 from kvraft.formats import etcd_snapshot
 from kvraft.formats.printable import printable
 from kvraft.formats.text_file import is_backup, is_compressed, is_etcd_snapshot, opened
+lazy from kvraft.datadir.backup_keys import keys_in_backup
+lazy from kvraft.storage.errors import StorageError
 
 FORMS = "`consul kv export`, `etcdctl get --prefix P -w json` and `kvraft list -o json`"
 _BLANKS = re.compile(r"[\s\x00]*")
@@ -107,9 +109,6 @@ def _read_backup(file: BinaryIO, prefix: bytes | None) -> Export:
             "the file is a backup: choose its keys with --prefix P, or start nodes with --restore "
             "to restore all of it"
         )
-    from kvraft.datadir.backup_keys import keys_in_backup  # noqa: PLC0415 - server code
-    from kvraft.storage.errors import StorageError  # noqa: PLC0415
-
     try:
         entries, is_incomplete = keys_in_backup(file, prefix)
     except StorageError as error:

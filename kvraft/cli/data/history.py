@@ -1,7 +1,5 @@
 """`kvraft history`: print the recent changes of a key."""
 
-from typing import TYPE_CHECKING
-
 import click
 
 from kvraft.cli.data.watch import event_json, time_text
@@ -10,9 +8,7 @@ from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import CELL_BYTES, print_json, print_table
 from kvraft.formats.printable import printable
-
-if TYPE_CHECKING:
-    from kvraft_client import Event, History
+lazy from kvraft_client import Event, History
 
 FIRST_CHANGE = 2
 """The revision of a store's first change. Revision 1 is the empty store."""

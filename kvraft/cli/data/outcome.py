@@ -13,6 +13,7 @@ from kvraft.cli.ui.output import entry_json, print_entries, print_json
 from kvraft.formats.printable import printable
 from kvraft_client._policy.identity import Identity, SessionIdentity
 from kvraft_client._results.outcomes import Applied, Fate, Refused
+lazy from kvraft_client._wire.requests import key_identity
 
 CONDITIONS = frozenset({"CONDITION", "CONFLICT"})
 """The error reasons with which the store rejects a write whose condition is false."""
@@ -57,8 +58,6 @@ def outcome(
 
 
 def _identity(key: str | None, session: int | None, sequence: int | None) -> Identity:
-    from kvraft_client._wire.requests import key_identity  # noqa: PLC0415 - loads gRPC
-
     if key is not None and session is None and sequence is None:
         return key_identity(key)
     if key is None and session is not None and sequence is not None:

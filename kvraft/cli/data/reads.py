@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from click.exceptions import Exit
@@ -29,9 +29,7 @@ from kvraft.cli.ui.output import entry_json, print_entries, print_json, tell_if_
 from kvraft.formats.printable import printable
 from kvraft_client._results.keys import Entry
 from kvraft_client.errors import LeaseNotFound
-
-if TYPE_CHECKING:
-    from kvraft_client import Client
+lazy from kvraft_client import Client
 
 TTL_READS = 10
 """Attempts to read a key and its lease. Each write with a TTL replaces the key's lease."""

@@ -1,7 +1,6 @@
 """`kvraft txn`: run a transaction."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 from click.exceptions import Exit
@@ -21,10 +20,9 @@ from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_json
 from kvraft.formats.printable import printable
 from kvraft_client._results.keys import TxnResult
-
-if TYPE_CHECKING:
-    from kvraft_client._text.named_values import Values
-    from kvraft_client.operations import Operation
+from kvraft_client._text.named_values import Values
+lazy from kvraft.cli.data.operation_text import parse_operation
+lazy from kvraft_client.operations import Operation
 
 FORMS = (
     "get KEY",
@@ -123,7 +121,5 @@ def _print_results(result: TxnResult, texts: Sequence[str]) -> None:
 
 
 def _parsed(texts: Sequence[str], option: str, values: Values) -> list[Operation]:
-    from kvraft.cli.data.operation_text import parse_operation  # noqa: PLC0415 - loads gRPC
-
     with naming_option(option):
         return [parse_operation(text, values, FORMS) for text in texts]

@@ -10,7 +10,7 @@ from datetime import datetime
 from functools import partial
 from threading import Thread
 from types import FrameType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -28,10 +28,8 @@ from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, entry_json, print_json
 from kvraft.formats.printable import printable
 from kvraft_client.errors import Compacted
-
-if TYPE_CHECKING:
-    from kvraft_client import Event, Watch
-
+lazy from kvraft_client import Event, Watch
+lazy from kvraft_client._config.connection import DEFAULT_TIMEOUT_S
 
 app = Commands()
 
@@ -129,8 +127,6 @@ def _exit_when_unread(output: int) -> None:
 
 def _begin(wanted: Callable[..., Watch], settings: Settings, given: int | None) -> int:
     """Return the watch's start revision. Fail if no node responds, instead of retrying forever."""
-    from kvraft_client._config.connection import DEFAULT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
-
     patience_s = settings.timeout or DEFAULT_TIMEOUT_S
     with wanted(patience=patience_s) as probe:
         now = probe.revision or 0

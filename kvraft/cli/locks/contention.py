@@ -5,9 +5,11 @@ import signal
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
+lazy from rich.console import Group
+lazy from rich.live import Live
 
 from kvraft.cli.locks.listing import lock_request_json
 from kvraft.cli.ui.durations import TIME, at_least
@@ -15,9 +17,7 @@ from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_json, print_table, table_of
 from kvraft.formats.printable import printable
 from kvraft_client._results.locks import Contention, Histogram, KeyContention, LockContention
-
-if TYPE_CHECKING:
-    from kvraft_client import Client
+lazy from kvraft_client import Client
 
 INTERVAL_S = 1.0
 SHARES = {"p50": 0.5, "p99": 0.99}
@@ -66,8 +66,6 @@ def contention(settings: Settings, *, once: bool, limit: int, interval: float) -
 
 
 def _live(kv: Client, limit: int, interval_s: float) -> None:
-    from rich.live import Live  # noqa: PLC0415
-
     def exit_at_once(*_signal: object) -> None:
         # Exit directly, because a KeyboardInterrupt in a gRPC call can make the channel hang.
         # The signal may have interrupted a write, so the buffer of sys.stdout cannot be used.
@@ -86,8 +84,6 @@ def _live(kv: Client, limit: int, interval_s: float) -> None:
 
 
 def _tables(seen: Contention) -> Any:
-    from rich.console import Group  # noqa: PLC0415
-
     return Group(*(table_of(columns, rows) for columns, rows in _parts(seen)))
 
 

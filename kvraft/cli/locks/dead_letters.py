@@ -1,16 +1,14 @@
 """`kvraft dead-letters`: list, retry and discard queue items that have used all their attempts."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_unfolded
 from kvraft.formats.printable import printable
-
-if TYPE_CHECKING:
-    from kvraft_client import Client, DeadLetter
-    from kvraft_client.recipes import Queue
+lazy from kvraft_client import Client, DeadLetter
+lazy from kvraft_client.recipes import Queue
 
 app = Commands(name="dead-letters", help="Inspect and resolve the dead letters of queues.")
 
@@ -61,8 +59,6 @@ def discard(settings: Settings, queue: str, item_id: str) -> None:
 
 
 def _queue(kv: Client, prefix: str) -> Queue:
-    from kvraft_client.recipes import Queue  # noqa: PLC0415 - loads gRPC
-
     return Queue(kv, prefix)
 
 

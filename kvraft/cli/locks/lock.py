@@ -3,7 +3,7 @@
 import logging
 import os
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from click.exceptions import Exit
@@ -22,9 +22,7 @@ from kvraft.cli.ui.help_pages import Page
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.reachability import NoEndpointReachable
 from kvraft_client.errors import AccessDenied, AlreadyHeld, InvalidRequest, LockLost, NotApplied
-
-if TYPE_CHECKING:
-    from kvraft_client import Client
+lazy from kvraft_client import Client
 
 NOT_ACQUIRED = 75
 """Exit status if the lock was not acquired (EX_TEMPFAIL in sysexits)."""

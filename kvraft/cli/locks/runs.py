@@ -1,17 +1,15 @@
 """`kvraft runs`: list and resolve unfinished runs of jobs and functions that must run only once."""
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_unfolded
 from kvraft.formats.printable import printable
-
-if TYPE_CHECKING:
-    from kvraft_client._records.run_records import Job
-    from kvraft_client._sync.runs import Runs
+lazy from kvraft_client._records.run_records import Job
+lazy from kvraft_client._sync.runs import Runs
 
 app = Commands(name="runs", help="Inspect and resolve unfinished runs of once-only jobs and calls.")
 
@@ -72,8 +70,6 @@ def repeat(settings: Settings, name: str, key: str) -> None:
 
 
 def _runs(kv: Any) -> Runs:
-    from kvraft_client._sync.runs import Runs  # noqa: PLC0415 - loads gRPC
-
     return Runs(kv)
 
 

@@ -4,16 +4,15 @@ import os
 import shutil
 import threading
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from kvraft.cli.locks.child import NOT_FOUND, NOT_STARTED, Child, Signals
 from kvraft.cli.locks.descendants import Descendant, adopting_orphans, can_find_descendants
 from kvraft.cli.locks.programs import obstacle
 from kvraft.cli.ui.exit_status import failure, note, print_stderr
 from kvraft.cli.ui.options import Settings
-
-if TYPE_CHECKING:
-    from kvraft_client import Lease, Lock
+lazy from kvraft.cli.locks.renewals import FrequentRenewals
+lazy from kvraft_client import Lease, Lock
 
 LOST = 76
 """Exit status if the lock was lost, or could not be renewed in time."""
@@ -86,8 +85,6 @@ class SupervisedCommand:
 
     def status(self, command: list[str], signals: Signals) -> int:
         """Run the command and return its exit status. Raise LockLost if the lock is gone."""
-        from kvraft.cli.locks.renewals import FrequentRenewals  # noqa: PLC0415 - loads gRPC
-
         granted_before = self._now()
         with FrequentRenewals(self._lease), adopting_orphans():
             self._wait_for_renewal(granted_before)

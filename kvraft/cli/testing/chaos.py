@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import click
 from click.exceptions import Exit
@@ -22,13 +22,13 @@ from kvraft.cli.ui.exit_status import failure, missing_extra
 from kvraft.cli.ui.options import Commands, Settings, endpoints_of
 from kvraft.cli.ui.output import console, print_json
 from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
-
-if TYPE_CHECKING:
-    from kvraft_chaos.history.run_directory import RunDirectory
-    from kvraft_chaos.nemesis.plan import Plan
-    from kvraft_chaos.run.fault_proxy import FaultProxy
-    from kvraft_chaos.run_options import Request
-    from kvraft_chaos.verdict.judge import Judgement
+lazy from kvraft_chaos.history.run_directory import RunDirectory
+lazy from kvraft_chaos.nemesis.plan import Plan
+lazy from kvraft_chaos.run.fault_proxy import FaultProxy
+lazy from kvraft_chaos.run_options import Request
+lazy from kvraft_chaos.verdict.judge import Judgement
+lazy from kvraft_client import InvalidRequest
+lazy from kvraft_client._config.connection import parse_endpoints
 
 STATUS = {"valid": 0, "invalid": 1, "unknown": 2}
 NO_VERDICT = 3
@@ -410,9 +410,6 @@ def _play(module: Any, asked: Any, *, as_json: bool) -> None:
 
 def _parsed(endpoints: str | None, settings: Settings | None = None) -> tuple[str, ...]:
     """Return the nodes' addresses. The proxy has no `settings`, because it only forwards bytes."""
-    from kvraft_client import InvalidRequest  # noqa: PLC0415 - `kvraft serve` must not load it
-    from kvraft_client._config.connection import parse_endpoints  # noqa: PLC0415
-
     try:
         given = endpoints_of(endpoints)
         if settings is not None:

@@ -3,7 +3,7 @@
 import os
 import sys
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from click.exceptions import Exit
@@ -12,10 +12,7 @@ from kvraft.cli.testing.chaos import chaos_module
 from kvraft.cli.ui.exit_status import INTERRUPTED
 from kvraft.cli.ui.options import Commands
 from kvraft.cli.ui.output import print_json
-
-if TYPE_CHECKING:
-    from kvraft_chaos.drills.output import Drill
-
+lazy from kvraft_chaos.drills.output import Drill
 
 app = Commands()
 

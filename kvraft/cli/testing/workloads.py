@@ -2,15 +2,12 @@
 
 import asyncio
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from kvraft.cli.testing.closed_loop import Operation
 from kvraft_client import actions
 from kvraft_client._results.keys import Entry
 from kvraft_client.errors import NotApplied
-
-if TYPE_CHECKING:
-    from kvraft_client import AsyncClient
+lazy from kvraft_client import AsyncClient
 
 VALUE_BYTES = 256
 

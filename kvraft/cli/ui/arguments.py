@@ -7,7 +7,7 @@ from itertools import product
 from math import isfinite
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -18,9 +18,8 @@ from kvraft.platforms import END_OF_INPUT
 from kvraft_client._arguments.conversions import float_operand
 from kvraft_client._text.named_values import NamedValues
 from kvraft_client.errors import InvalidRequest
-
-if TYPE_CHECKING:
-    from kvraft_client._wire.fences import Fence
+lazy from kvraft_client._config.connection import MESSAGE_MAX_BYTES
+lazy from kvraft_client._wire.fences import Fence, fence_of
 
 
 def _noted(_context: click.Context, _argument: click.Parameter, key: str | None) -> str | None:
@@ -227,8 +226,6 @@ def fences_in(texts: Sequence[str]) -> list[Fence] | None:
 
 
 def _fence(text: str) -> Fence:
-    from kvraft_client._wire.fences import fence_of  # noqa: PLC0415 - loads gRPC
-
     name, sign, token = text.rpartition("=")
     if not (sign and name and token.isascii() and token.isdecimal()):
         hint = _UNSET if text == "=" else ""
@@ -252,7 +249,6 @@ def value_of(given: str) -> str | bytes:
     """Return the value, or the content of standard input for `-`."""
     if given != "-":
         return given
-    from kvraft_client._config.connection import MESSAGE_MAX_BYTES  # noqa: PLC0415 - loads gRPC
 
     if sys.stdin is None:
         raise click.BadParameter("'-' reads the value from standard input, which is closed")

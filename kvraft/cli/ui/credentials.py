@@ -11,6 +11,8 @@ from typing import Any
 
 import click
 
+lazy from kvraft_client._config.credential import VARIABLES, read_secret
+
 TOKEN_VARIABLES = ("KVRAFT_TOKEN", "KVRAFT_TOKEN_FILE")
 PASSWORD_VARIABLES = ("KVRAFT_PASSWORD", "KVRAFT_PASSWORD_FILE")
 
@@ -47,8 +49,6 @@ def credential_advice(token_file: str | None, user: str | None) -> str:
 
 def credential_variables(arguments: dict[str, Any]) -> dict[str, str]:
     """Return the environment variables that give a child process the same credential."""
-    from kvraft_client._config.credential import VARIABLES  # noqa: PLC0415 - slow to import
-
     given = {VARIABLES[name]: text for name, text in arguments.items() if text is not None}
     replaced = []
     if given.keys() & {*TOKEN_VARIABLES, "KVRAFT_USER"}:
@@ -67,8 +67,6 @@ def _from_file(kind: str, name: str) -> dict[str, Any]:
 @cache
 def _read_once(kind: str, name: str) -> str:
     """Read a secret from a pipe and cache it, because a command may create several clients."""
-    from kvraft_client._config.credential import read_secret  # noqa: PLC0415 - slow to import
-
     return read_secret(kind, name)
 
 

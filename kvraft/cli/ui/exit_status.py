@@ -11,17 +11,18 @@ import sys
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import click
 from click.exceptions import Exit
 
 from kvraft.cli.ui.suggestions import meaning
 from kvraft.formats.printable import printable
-
-if TYPE_CHECKING:
-    from kvraft_client import Client
-    from kvraft_client._policy.identity import Identity
+from kvraft_client._arguments.misuse import MisleadingUse
+lazy from kvraft.formats.pem import without_keys
+lazy from kvraft.installation import extra_advice
+lazy from kvraft_client import Client
+lazy from kvraft_client._policy.identity import Identity, KeyIdentity
 
 INTERRUPTED = 130
 """The exit status that shells use for a command interrupted by Ctrl-C."""
@@ -72,8 +73,6 @@ def failure(text: str, status: int = 1) -> Exit:
 
 def missing_extra(module: str, extras: str) -> str:
     """Return the error message for a module that one of the `extras` would install."""
-    from kvraft.installation import extra_advice  # noqa: PLC0415 - slow to import
-
     return f"error: this command needs {module}; {extra_advice(extras)}"
 
 
@@ -85,8 +84,6 @@ def note(text: str) -> None:
 @contextmanager
 def noting() -> Iterator[None]:
     """Print each distinct MisleadingUse warning from the client as a note."""
-    from kvraft_client._arguments.misuse import MisleadingUse  # noqa: PLC0415 - slow to import
-
     told: set[str] = set()
 
     def show(message: Any, category: type[Warning], *where: Any) -> None:
@@ -178,8 +175,6 @@ def _advice(error: Any) -> str:
 
 
 def _question(identity: Identity) -> str:
-    from kvraft_client._policy.identity import KeyIdentity  # noqa: PLC0415 - slow to import
-
     if isinstance(identity, KeyIdentity):
         return f"kvraft outcome --idempotency-key {_quoted(identity.key)}"
     return f"kvraft outcome --session {identity.session_id} --sequence {identity.sequence}"
@@ -194,8 +189,6 @@ def _quoted(key: bytes) -> str:
 
 
 def _usage(error: click.ClickException) -> str:
-    from kvraft.formats.pem import without_keys  # noqa: PLC0415 - loads ssl
-
     context, text = getattr(error, "ctx", None), without_keys(error.format_message())
     text = re.sub("a valid float( range)?", "a number without a unit", text)  # click's wording
     text = re.sub("a valid int(eger)?( range)?", "an integer without a unit", text)

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -25,9 +25,8 @@ from kvraft.cli.ui.reachability import (
 )
 from kvraft_client._config.endpoint_list import check_scheme
 from kvraft_client.errors import DeadlineExceeded, Unreachable
-
-if TYPE_CHECKING:
-    from kvraft_client import AsyncClient, Client, NodeStatus
+lazy from kvraft_client import AsyncClient, Client, NodeStatus
+lazy from kvraft_client._config.connection import DEFAULT_TIMEOUT_S
 
 CLUSTER_VARIABLE = "KVRAFT_CLUSTER"
 AROUND = " \t\r\n\"'"
@@ -104,20 +103,17 @@ class Settings:
     def client(self) -> AbstractContextManager[Client]:
         """Create a client for a `with` block, or raise NoEndpointReachable."""
         self._require_listener()
-        # Import only this module, because importing all of `kvraft_client` slows down startup.
         with importing():
-            from kvraft_client._sync.client import Client  # noqa: PLC0415
-
+            create = Client  # the first use of this name imports gRPC
         # A command writes only once, so opening and closing a session would waste two log entries.
-        return _closing(Client(self._endpoints(), sessions=False, **self._reached()))
+        return _closing(create(self._endpoints(), sessions=False, **self._reached()))
 
     def async_client(self) -> AsyncClient:
         """Create a client for many concurrent calls. The caller must close it."""
         self._require_listener()
         with importing():
-            from kvraft_client import AsyncClient  # noqa: PLC0415
-
-        return AsyncClient(self._endpoints(), **self._reached())
+            create = AsyncClient
+        return create(self._endpoints(), **self._reached())
 
     def statuses(self, kv: Client) -> list[NodeStatus]:
         """Return each endpoint's status. Without --timeout, an endpoint gets one second."""
@@ -156,8 +152,6 @@ class Settings:
         return endpoints_of(self.endpoints)
 
     def _reached(self) -> dict[str, Any]:
-        from kvraft_client._config.connection import DEFAULT_TIMEOUT_S  # noqa: PLC0415
-
         if os.environ.get(NODES_CA) and not any(self._tls_files().values()):
             note(
                 f"TLS is not enabled, because only nodes read {NODES_CA}. To enable TLS for this "

@@ -4,6 +4,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any
 
+lazy from rich.cells import cell_len, chop_cells
+
 GAP = 2
 """Spaces between columns."""
 SAMPLE = 100
@@ -50,7 +52,6 @@ def cells_of(text: str) -> int:
     """Return the width of a text in terminal columns."""
     if text.isascii():
         return len(text)
-    from rich.cells import cell_len  # noqa: PLC0415 - slow to import
 
     return cell_len(text)
 
@@ -74,6 +75,5 @@ def _folded(row: Sequence[str], widths: Sequence[int], spare: int) -> Iterator[s
 def _chopped(text: str, width: int) -> list[str]:
     if text.isascii():
         return [text[at : at + width] for at in range(0, len(text), width)]
-    from rich.cells import chop_cells  # noqa: PLC0415
 
     return chop_cells(text, width)

@@ -2,7 +2,6 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from kvraft.cli.data.migration.access import Login
 from kvraft.cli.data.migration.accounts import (
@@ -19,9 +18,7 @@ from kvraft.core.checks.access_validation import access_refusal
 from kvraft.core.format.access_commands import ROOT, AddUser, Grant, SetRole, Verb
 from kvraft.core.format.limits import ROLE_BYTES, ROLES, ROLES_PER_USER, USERS, RequestLimits
 from kvraft.core.tables.access import role_for_etcd
-
-if TYPE_CHECKING:
-    from kvraft_client import Client
+lazy from kvraft_client import Client
 
 
 class ImportedAccounts:

@@ -1,7 +1,6 @@
 """Lists kvraft's data other than keys and leases, and whether an export can copy it to etcd."""
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from kvraft.cli.data.migration.accounts import Fact, role_facts, user_facts
 from kvraft.core.format.access_commands import ROOT
@@ -9,10 +8,8 @@ from kvraft.core.tables.access import role_for_etcd, role_of_etcd
 from kvraft.etcd.permission_pb2 import Permission
 from kvraft.formats.printable import printable
 from kvraft_client.errors import KvraftError
-
-if TYPE_CHECKING:
-    from kvraft_client import Client
-    from kvraft_client.access import Role, User
+lazy from kvraft_client import Client
+lazy from kvraft_client.access import Role, User
 
 _TYPES = {"read": Permission.READ, "write": Permission.WRITE}
 

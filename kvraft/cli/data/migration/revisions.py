@@ -1,6 +1,6 @@
 """Raises the target's revision above every source revision that a client may remember."""
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from kvraft.cli.data.migration.comparison import Comparison
 from kvraft.cli.data.migration.connection import (
@@ -16,9 +16,7 @@ from kvraft.core.format.limits import REVISION_LEAP
 from kvraft.etcd import migration_pb2
 from kvraft_client._policy.failures import OLDER_NODE
 from kvraft_client.errors import KvraftError
-
-if TYPE_CHECKING:
-    from kvraft_client import Client
+lazy from kvraft_client import Client
 
 _OLD_CLUSTER = "the cluster has not finished its upgrade to release 0.5 (see `kvraft upgrade`)"
 _OBSTACLES = {

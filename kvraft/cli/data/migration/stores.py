@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from kvraft.cli.data.migration.access import Access
 from kvraft.cli.data.migration.comparison import Comparison
@@ -14,10 +13,8 @@ from kvraft.cli.data.migration.options import Choices, EtcdOptions
 from kvraft.cli.data.migration.reading import Source, count_of
 from kvraft_client._policy.failures import OLDER_NODE
 from kvraft_client.errors import KvraftError
-
-if TYPE_CHECKING:
-    from kvraft_client import Client
-    from kvraft_client._results.leases import LeaseSummary
+lazy from kvraft_client import Client
+lazy from kvraft_client._results.leases import LeaseSummary
 
 
 @contextmanager
