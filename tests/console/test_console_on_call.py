@@ -22,7 +22,7 @@ from tests.support.processes.closable import wait_until_closable
 pytestmark = NEEDS_BROWSER
 PASSWORD = "correct horse battery"
 USERS = {"root": "admin", "vera": "viewer", "alice": "prices"}
-AXE = "axe-core@4.14.1"
+AXE = "axe-core@4.14.2"
 
 
 @pytest.fixture(scope="module")

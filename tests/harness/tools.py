@@ -27,12 +27,14 @@ UNOPTIMIZED = [
     f"-gcflags={host}/...=-N -l -dwarf=false" for host in ("github.com", "google.golang.org")
 ]
 """Libraries compile faster with these flags. etcd is optimized, because benchmarks measure it."""
-MAVEN = ("mvn", "-B", "-q", "dependency:copy-dependencies", "-DoutputDirectory=jars")
+MAVEN = ("mvn", "-B", "-q", "enforcer:enforce", "dependency:copy-dependencies")
 PIP = ("-m", "pip", "install", "-q")
 GRPC_CLIENTS = (
     *("grpcio-oldest", "grpcio-newest", "grpc-go", "grpc-js"),
     *("grpc-java-netty", "grpc-java-okhttp"),
 )
+OLDEST_GRPCIO = "1.84.0"
+"""The oldest release with a wheel for Python 3.15."""
 REFERENCE_CLIENTS = ("go", "typescript")
 OLD_ETCD_CLIENTS = ("3.4", "3.5.0")
 OLD_PATRONIS = ("3.0.2", "4.1.1")
@@ -178,7 +180,7 @@ def patroni() -> Path:
     the system's interpreter, which every user may run: Patroni does not run as root.
     """
     system, programs = shutil.which("python3", path=os.defpath), TOOLS / "patroni/bin"
-    packages = "patroni[etcd3]==4.1.5", "psycopg2-binary", "etcd3gw==2.8.0", "aetcd==1.0.0"
+    packages = "patroni[etcd3]==4.1.6", "psycopg2-binary", "etcd3gw==2.8.0", "aetcd==1.0.0"
     create = system or sys.executable, "-m", "venv", "."
     _installed("patroni", create, (str(programs / "python"), *PIP, *packages))
     return programs
@@ -193,8 +195,9 @@ def old_patroni(release: str) -> list[str | Path]:
 
 def _java(name: str, folder: str, main: str, *maven_options: str) -> list[str | Path]:
     javac = "javac", *(f"-J{each}" for each in JVM_OPTIONS), "-cp", "jars/*", f"{main}.java"
+    maven = *MAVEN, "-DoutputDirectory=jars", *maven_options
     sources = f"{folder}/pom.xml", f"{folder}/{main}.java"
-    built = _installed(name, (*MAVEN, *maven_options), javac, sources=sources)
+    built = _installed(name, maven, javac, sources=sources)
     return [require("java"), *JVM_OPTIONS, "-cp", f"{built}:{built}/jars/*", main]
 
 
@@ -230,7 +233,7 @@ def grpc_client(name: str) -> list[str | Path]:
             return _java(name, "interop/java", "Main", "-P", name.removeprefix("grpc-java-"))
     project = tomllib.loads((TESTS.parent / "pyproject.toml").read_text())["project"]
     (allowed,) = (each for each in project["dependencies"] if each.startswith("grpcio>="))
-    wanted = allowed.replace(">=", "==") if name == "grpcio-oldest" else allowed
+    wanted = f"grpcio=={OLDEST_GRPCIO}" if name == "grpcio-oldest" else allowed
     python = f"{sys.prefix}/bin/python"  # sys.executable has several names, which change the recipe
     install = python, *PIP, "--no-compile", "--target=.", wanted
     folder = _installed(name, install, sources=("interop/python/*",))

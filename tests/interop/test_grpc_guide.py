@@ -77,7 +77,7 @@ def test_the_options_of_ts_proto(reader):
     option = node_advice(r"ts-proto needs `(\S+)`")
     reader.run(
         "cd ts && npm install --prefix=. --ignore-scripts --no-audit "
-        "@grpc/grpc-js@1 @types/node@20 ts-proto@2 typescript@7 && "
+        "@grpc/grpc-js@1 @types/node@26 ts-proto@2 typescript@7 && "
         "PATH=node_modules/.bin:$PATH python -m grpc_tools.protoc -I ../protos --ts_proto_out=. "
         f"--ts_proto_opt=outputServices=grpc-js,{option} ../protos/kvraft/v1/kv.proto"
     )

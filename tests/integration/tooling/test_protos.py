@@ -74,10 +74,10 @@ def test_buf_finds_only_a_badly_named_enum_value(protos: Path) -> None:
     error = protos / "kvraft" / "v1" / "error.proto"
     lines = error.read_text().splitlines()
     error.write_text("\n".join([*lines, "enum Bad { BAD_GOOD = 0; }", ""]))
-    command = [npx, "--yes", "--package=@bufbuild/buf@1.75.0", "-c", "buf --version && buf lint"]
+    command = [npx, "--yes", "--package=@bufbuild/buf@1.76.0", "-c", "buf --version && buf lint"]
     done = captured(command, cwd=protos, timeout=150)
     version, *found = done.stdout.splitlines() or [""]
-    if version != "1.75.0":
+    if version != "1.76.0":
         pytest.skip(f"buf cannot be had from npm: {done.stderr.strip()[-200:]}")
     assert len(found) == 1, found
     assert found[0].startswith(f"kvraft/v1/error.proto:{len(lines) + 1}:")

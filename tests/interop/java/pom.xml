@@ -12,7 +12,7 @@
         <dependency>
           <groupId>io.grpc</groupId>
           <artifactId>grpc-netty-shaded</artifactId>
-          <version>1.85.1</version>
+          <version>1.86.0</version>
         </dependency>
       </dependencies>
     </profile>
@@ -22,7 +22,7 @@
         <dependency>
           <groupId>io.grpc</groupId>
           <artifactId>grpc-okhttp</artifactId>
-          <version>1.75.0</version>
+          <version>1.84.0</version>
         </dependency>
       </dependencies>
     </profile>
@@ -30,8 +30,18 @@
   <build>
     <plugins>
       <plugin>
+        <artifactId>maven-enforcer-plugin</artifactId>
+        <version>3.8.0</version>
+        <configuration>
+          <rules>
+            <requireJavaVersion><version>25</version></requireJavaVersion>
+            <requireMavenVersion><version>3.10</version></requireMavenVersion>
+          </rules>
+        </configuration>
+      </plugin>
+      <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
       </plugin>
     </plugins>
   </build>
