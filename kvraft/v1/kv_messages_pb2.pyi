@@ -115,20 +115,22 @@ class Entry(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., version: _Optional[int] = ..., lease_id: _Optional[int] = ..., value_omitted: _Optional[bool] = ...) -> None: ...
 
 class Literal(_message.Message):
-    __slots__ = ("raw", "integer", "number", "text", "flag", "null")
+    __slots__ = ("raw", "integer", "number", "text", "flag", "null", "decimal")
     RAW_FIELD_NUMBER: _ClassVar[int]
     INTEGER_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     TEXT_FIELD_NUMBER: _ClassVar[int]
     FLAG_FIELD_NUMBER: _ClassVar[int]
     NULL_FIELD_NUMBER: _ClassVar[int]
+    DECIMAL_FIELD_NUMBER: _ClassVar[int]
     raw: bytes
     integer: int
     number: float
     text: str
     flag: bool
     null: bool
-    def __init__(self, raw: _Optional[bytes] = ..., integer: _Optional[int] = ..., number: _Optional[float] = ..., text: _Optional[str] = ..., flag: _Optional[bool] = ..., null: _Optional[bool] = ...) -> None: ...
+    decimal: str
+    def __init__(self, raw: _Optional[bytes] = ..., integer: _Optional[int] = ..., number: _Optional[float] = ..., text: _Optional[str] = ..., flag: _Optional[bool] = ..., null: _Optional[bool] = ..., decimal: _Optional[str] = ...) -> None: ...
 
 class Clause(_message.Message):
     __slots__ = ("key", "target", "pointer", "operator", "operands")
@@ -464,14 +466,16 @@ class JsonSet(_message.Message):
     def __init__(self, pointer: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
 
 class JsonAdd(_message.Message):
-    __slots__ = ("pointer", "integer", "number")
+    __slots__ = ("pointer", "integer", "number", "decimal")
     POINTER_FIELD_NUMBER: _ClassVar[int]
     INTEGER_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
+    DECIMAL_FIELD_NUMBER: _ClassVar[int]
     pointer: str
     integer: int
     number: float
-    def __init__(self, pointer: _Optional[str] = ..., integer: _Optional[int] = ..., number: _Optional[float] = ...) -> None: ...
+    decimal: str
+    def __init__(self, pointer: _Optional[str] = ..., integer: _Optional[int] = ..., number: _Optional[float] = ..., decimal: _Optional[str] = ...) -> None: ...
 
 class JsonRemove(_message.Message):
     __slots__ = ("pointer",)
@@ -480,16 +484,18 @@ class JsonRemove(_message.Message):
     def __init__(self, pointer: _Optional[str] = ...) -> None: ...
 
 class UpdateResponse(_message.Message):
-    __slots__ = ("header", "entry", "previous", "unmet")
+    __slots__ = ("header", "entry", "previous", "before_renewal", "unmet")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ENTRY_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_RENEWAL_FIELD_NUMBER: _ClassVar[int]
     UNMET_FIELD_NUMBER: _ClassVar[int]
     header: ResponseHeader
     entry: Entry
     previous: Entry
+    before_renewal: Entry
     unmet: Unmet
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., previous: _Optional[_Union[Entry, _Mapping]] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., previous: _Optional[_Union[Entry, _Mapping]] = ..., before_renewal: _Optional[_Union[Entry, _Mapping]] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
 
 class TxnRequest(_message.Message):
     __slots__ = ("condition", "then", "otherwise", "release", "must_understand", "fences", "identity")
@@ -656,12 +662,14 @@ class DeleteResult(_message.Message):
     def __init__(self, deleted: _Optional[int] = ..., previous: _Optional[_Union[Entry, _Mapping]] = ...) -> None: ...
 
 class UpdateResult(_message.Message):
-    __slots__ = ("entry", "previous")
+    __slots__ = ("entry", "previous", "before_renewal")
     ENTRY_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_RENEWAL_FIELD_NUMBER: _ClassVar[int]
     entry: Entry
     previous: Entry
-    def __init__(self, entry: _Optional[_Union[Entry, _Mapping]] = ..., previous: _Optional[_Union[Entry, _Mapping]] = ...) -> None: ...
+    before_renewal: Entry
+    def __init__(self, entry: _Optional[_Union[Entry, _Mapping]] = ..., previous: _Optional[_Union[Entry, _Mapping]] = ..., before_renewal: _Optional[_Union[Entry, _Mapping]] = ...) -> None: ...
 
 class TxnResult(_message.Message):
     __slots__ = ("succeeded", "results", "unmet")
