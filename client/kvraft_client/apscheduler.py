@@ -22,7 +22,7 @@ from threading import Event, Thread
 from time import monotonic
 from typing import Any
 
-from apscheduler import events
+from apscheduler import events, version_info
 from apscheduler.executors.base import BaseExecutor
 from apscheduler.schedulers.base import STATE_RUNNING
 from apscheduler.util import iscoroutinefunction_partial
@@ -39,6 +39,12 @@ from kvraft_client._scheduling.timelines import Change, Notice
 from kvraft_client.errors import InvalidRequest
 
 __all__ = ["AsyncIOOnceExecutor", "OnceExecutor", "name_of"]
+
+if version_info < (3, 11, 4):
+    raise ImportError(
+        "kvraft_client.apscheduler needs APScheduler 3.11.4 or newer, because older versions could "
+        "repeat a job when the clocks change: upgrade APScheduler"
+    )
 
 LOOP_ALIVE_S = 0.25
 """The event loop counts as blocked if it has not responded for this many seconds. While the loop is

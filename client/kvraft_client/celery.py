@@ -15,7 +15,7 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from celery import beat
+from celery import beat, version_info
 from celery.schedules import crontab
 
 from kvraft_client._process.telemetry import recording
@@ -23,6 +23,12 @@ from kvraft_client._scheduling.background import WAIT_S, in_background
 from kvraft_client._scheduling.records import CLOCKS_S, RETRY_S, Record, Schedule, end
 from kvraft_client._scheduling.roster import RENEW_S, Roster
 from kvraft_client.errors import InvalidRequest, KvraftError
+
+if version_info < (5, 7):
+    raise ImportError(
+        "kvraft_client.celery needs Celery 5.7 or newer, because older versions could send a task "
+        "twice or late: upgrade Celery"
+    )
 
 _LOG = logging.getLogger("kvraft_client")
 
@@ -141,7 +147,7 @@ class Scheduler(beat.Scheduler):
         for name in self.schedule.keys() - self._roster.declared.keys() - self._built_in:
             entry = self.schedule[name]
             since = min(entry.last_run_at, entry.default_now(), key=datetime.timestamp)
-            _set_last_run(entry, self._roster.declare(name, entry.task, since, now))
+            entry.last_run_at = self._roster.declare(name, entry.task, since, now)
 
     def _send_due(self, connections: ExitStack) -> float:
         pause_s, producer = min(self.max_interval, RENEW_S / 2), None
@@ -155,7 +161,7 @@ class Scheduler(beat.Scheduler):
             job = entry.name if declared is None else declared.job
             record = self._records.read(job, entry.default_now())
             if record.last is not None and record.last.timestamp() > entry.last_run_at.timestamp():
-                _set_last_run(entry, record.last)  # another beat process has already sent the task
+                entry.last_run_at = record.last  # another beat process has already sent the task
                 continue
             producer = producer or self._connect(connections)
             if producer is None:
@@ -219,11 +225,3 @@ def _pace(entry: Any, now: datetime, pause_s: float) -> tuple[bool, float]:
     into_minute_s = now.second + now.microsecond / 1e6
     matches = now.hour in schedule.hour and now.minute in schedule.minute
     return matches and since_s > into_minute_s + 1e-3, 60 - into_minute_s
-
-
-def _set_last_run(entry: Any, last: datetime) -> None:
-    """Set an entry's last run time, converted to the schedule's time zone. The conversion is needed
-    because Celery 5.5 and 5.6 evaluate a crontab in the time zone of the last run time.
-    """
-    zone = entry.default_now().tzinfo
-    entry.last_run_at = last if zone is None else last.astimezone(zone)

@@ -6,7 +6,6 @@ from contextvars import copy_context
 from math import inf, isfinite
 from os import getpid
 from threading import Condition, RLock, Thread, local
-from types import MappingProxyType
 from typing import Any, overload
 from weakref import WeakValueDictionary
 
@@ -46,7 +45,7 @@ STALL_S = 5.0
 """A watch thread that has not run for this long counts as stalled."""
 POLL_S = 1.0
 """Maximum age of the cached values in a uWSGI master process, which polls instead of watching."""
-_REQUIRED: Any = object()
+_REQUIRED = sentinel("_REQUIRED")
 
 
 class InvalidSetting(WrongType, ValueError):  # noqa: N818 - like the client's other errors
@@ -140,7 +139,9 @@ class Settings(Mapping[str, str]):
             )
         self._endpoints = endpoints
         self._fallback = (
-            None if fallback is None else self._copy.defaults | _strings("fallback", fallback)
+            None
+            if fallback is None
+            else frozendict(self._copy.defaults | _strings("fallback", fallback))
         )
         _every[id(self)] = self
 
@@ -292,7 +293,7 @@ class Settings(Mapping[str, str]):
             Unavailable: The settings were never loaded, and there is no `fallback`.
         """
         copy = self._copy
-        return MappingProxyType(copy.values if copy.watched_by == getpid() else self._values())
+        return copy.values if copy.watched_by == getpid() else self._values()
 
     @property
     def cut_off_s(self) -> float:
@@ -318,7 +319,7 @@ class Settings(Mapping[str, str]):
         copy = self._running_copy()
         copy.refresh()
         _listing.unread.clear()
-        return MappingProxyType(copy.values)
+        return copy.values
 
     def close(self) -> None:
         """Stop the watch and discard the cached values. The next read loads them again."""
@@ -328,7 +329,7 @@ class Settings(Mapping[str, str]):
             copy, self._copy = self._copy, _Copy(self._copy.prefix, self._copy.defaults)
         copy.close()
 
-    def _values(self) -> dict[str, str]:
+    def _values(self) -> frozendict[str, str]:
         copy = self._prepared_copy()
         if copy.fresh_at > -inf:
             return copy.values
@@ -368,7 +369,7 @@ class _Copy:
     ) -> None:
         """Create a cache. Values copied from a `previous` cache count as stale until reloaded."""
         self.prefix, self.defaults, self.pid = prefix, defaults, getpid()
-        self.values: dict[str, str] = {} if previous is None else previous.values
+        self.values: frozendict[str, str] = frozendict() if previous is None else previous.values
         """The cached settings, including the defaults. Updates replace the whole dictionary, so
         readers see a single revision.
         """
@@ -389,7 +390,7 @@ class _Copy:
         return Unavailable(f"{text}: {self._error or 'timed out'}")
 
     def _loaded(self, values: dict[str, str]) -> None:
-        self.values, self.fresh_at = self.defaults | values, boot_time()
+        self.values, self.fresh_at = frozendict(self.defaults | values), boot_time()
         self.is_cut_off, self._error = False, None
         if self.has_warned:
             self.has_warned = False
@@ -591,7 +592,7 @@ class _WatchedCopy(_Copy):
                 values = dict(self.values)
                 for each in changes:
                     self._apply(each, values)
-                self.values = self.defaults | values
+                self.values = frozendict(self.defaults | values)
                 changes.clear()
             self.fresh_at = boot_time()
 

@@ -7,7 +7,6 @@ import pytest
 
 from kvraft_client import Client
 from tests.harness.cluster import Cluster
-from tests.harness.releases import environment_of
 from tests.harness.waiting import until
 from tests.support.frameworks.served_shop import PARTS
 from tests.support.frameworks.web_servers import (
@@ -15,7 +14,6 @@ from tests.support.frameworks.web_servers import (
     WITHOUT_CHUNKED_REQUESTS,
     Purchase,
     hang_up,
-    read_reply,
     reset_on_close,
     serving,
 )
@@ -103,29 +101,6 @@ def test_a_request_is_handled_once_wherever_its_connection_is_cut(name, app, end
         if not may_be_chunked:
             purchase = Purchase(tmp_path, f"{name}-{app}", "whole", b"cents=125000", chunk_size=5)
             assert (server.send(purchase).status, purchase.log()) == (411, [])
-
-
-@pytest.mark.parametrize(
-    ("name", "app"), [("uvicorn", "fastapi_asgi"), ("gunicorn-gthread", "flask_wsgi")]
-)
-def test_servers_of_a_release_and_new_ones_share_records(name, app, endpoints, tmp_path, release):
-    with (
-        serving(name, app, tmp_path, endpoints, environment_of(release)) as old,
-        serving(name, app, tmp_path, endpoints) as new,
-    ):
-        for seed in range(24):
-            chance = Random(seed)
-            key = f'"{release}-{app}-{seed}"' if seed % 3 else f"{release}-{app}-{seed}"
-            purchase = random_purchase(chance, tmp_path, key, may_be_chunked=True)
-            first, second = (old, new) if seed % 2 else (new, old)
-            with first.connect(purchase.wire("X-Pause-At: 1")) as connection:
-                until(lambda purchase=purchase: "paused" in purchase.log(), TIMEOUT_S)
-                assert second.send(purchase).status == 409
-                purchase.resume()
-                reply = read_reply(connection)
-            assert second.repeat(purchase) == replace(reply, is_replayed=True)
-            assert second.repeat(replace(purchase, body=purchase.body + b"0")).status == 422
-            purchase.check(reply)
 
 
 @pytest.mark.tier("slow")

@@ -68,7 +68,6 @@ class MemberWatches:
             while (response := await stream.read()) is not None:
                 has_worked = True
                 self._on_list(response)
-        # Nodes before release 0.4 lack the method. The client then relies on polling.
         except Exception as failed:  # noqa: BLE001 - the next poll opens another stream
             _LOG.debug("%s does not announce the members: %s", address, failed)
         finally:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from kvraft.v1 import lease_pb2
 from kvraft_client._backends.client_state import ClientState
@@ -19,10 +19,8 @@ from kvraft_client._policy.leases import RENEWALS_PER_TTL, RENEWED_TOGETHER
 from kvraft_client._process.forks import reset_in_child
 from kvraft_client._wire.rpc import KEEP_ALIVE
 from kvraft_client.errors import PermissionDenied
-
-if TYPE_CHECKING:
-    from kvraft_client._backends.threads import Channel
-    from kvraft_client._sync.caller import Caller as ThreadCaller
+lazy from kvraft_client._backends.threads import Channel
+lazy from kvraft_client._sync.caller import Caller
 
 _LOG = logging.getLogger("kvraft_client")
 POLL_SHARE = 0.1
@@ -256,8 +254,6 @@ class LoopWatchdog:
     def _renew_while_blocked(
         self, turned: threading.Event, blocked_at: float, has_sent: threading.Event
     ) -> None:
-        from kvraft_client._sync.caller import Caller  # noqa: PLC0415 - rarely needed
-
         endpoints = dict.fromkeys((self._state.preferred, *self._state.addresses))
         config = replace(self._state.config, endpoints=tuple(endpoints))
         with closing(Caller(config)) as own:
@@ -277,7 +273,7 @@ class LoopWatchdog:
             self._limit_s,
         )
 
-    def _send(self, own: ThreadCaller, blocked_at: float) -> None:
+    def _send(self, own: Caller, blocked_at: float) -> None:
         """Renew leases on behalf of the blocked event loop.
 
         Every lease is renewed once right away, and then whenever its renewal is due. Expired leases
@@ -294,7 +290,7 @@ class LoopWatchdog:
         for first in range(0, len(due), RENEWED_TOGETHER):
             self._renew(own, due[first : first + RENEWED_TOGETHER], limit_s)
 
-    def _renew(self, own: ThreadCaller, leases: Sequence[HeldLease], limit_s: float) -> None:
+    def _renew(self, own: Caller, leases: Sequence[HeldLease], limit_s: float) -> None:
         requests = [lease_pb2.KeepAliveRequest(lease_id=each.id) for each in leases]
 
         def send(channel: Channel, left_s: float) -> Sequence[lease_pb2.KeepAliveResponse]:

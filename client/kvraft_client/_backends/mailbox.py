@@ -8,8 +8,8 @@ class Mailbox[Message](deque[Message]):
     """A queue for one reader, which calls `wait` and then `popleft`. Ctrl-C during the wait
     therefore loses no message. Any thread, signal handler or finaliser may call `put`.
 
-    The standard queues do not fit. Ctrl-C can leave the mutex of a `Queue` held. On Python 3.11 and
-    3.12, `SimpleQueue.get` waits without a limit if a signal handler runs past its deadline.
+    The standard queues do not fit. Ctrl-C can leave the mutex of a `Queue` held, and can lose the
+    message that `SimpleQueue.get` has just removed.
     """
 
     def __init__(self) -> None:

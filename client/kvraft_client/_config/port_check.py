@@ -8,6 +8,7 @@ TCP proxy accepts them without a backend.
 
 from contextlib import suppress
 from functools import lru_cache
+lazy import ssl
 
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\x04\0\0\0\0\0"
 """The HTTP/2 connection preface, including its empty SETTINGS frame (RFC 9113, section 3.4)."""
@@ -27,8 +28,6 @@ def first_bytes(host: str, *, tls: bool) -> bytes:
     """
     if not tls:
         return _PREFACE
-    import ssl  # noqa: PLC0415 - only with TLS
-
     context, sent = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.MemoryBIO()
     context.set_alpn_protocols(["h2"])
     with suppress(ssl.SSLWantReadError):

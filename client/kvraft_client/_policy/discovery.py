@@ -11,8 +11,7 @@ from dataclasses import dataclass
 from kvraft_client._policy.failures import Failure, Trait
 
 REFRESH_S = 3.0
-"""Maximum interval between polls of the member list. Nodes also announce changes as they happen,
-except before release 0.4.
+"""Maximum interval between polls of the member list. Nodes also announce changes as they happen.
 """
 PAUSE_MIN_S = 0.25
 """Minimum interval between polls of the member list, even if many calls fail. An election takes

@@ -16,6 +16,8 @@ from time import perf_counter
 from types import TracebackType
 from typing import Any, Self
 
+lazy from opentelemetry import context, metrics, trace
+
 from kvraft_client._policy.failures import Failure
 from kvraft_client.errors import KvraftError
 
@@ -63,7 +65,7 @@ class Observation:
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         """End the operation."""
 
@@ -145,26 +147,24 @@ class _Span(Observation):
         self._error = error
 
     def __enter__(self) -> Self:
-        api = _api()
         self._span = self._tracer.start_span(
-            self._name, kind=api.trace.SpanKind[self._kind], attributes=self._attributes
+            self._name, kind=trace.SpanKind[self._kind], attributes=self._attributes
         )
-        self._token = api.context.attach(api.trace.set_span_in_context(self._span))
+        self._token = context.attach(trace.set_span_in_context(self._span))
         return self
 
     def __exit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
-        api = _api()
         try:
             self._finish(self._error if error is None else error)
             if "error.type" in self._attributes:
-                self._span.set_status(api.trace.Status(api.trace.StatusCode.ERROR))
+                self._span.set_status(trace.Status(trace.StatusCode.ERROR))
         finally:
-            api.context.detach(self._token)
+            context.detach(self._token)
             self._span.end()
 
     def _finish(self, error: BaseException | None) -> None:
@@ -220,10 +220,10 @@ class _Call(_Span):
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         try:
-            super().__exit__(kind, error, trace)
+            super().__exit__(kind, error, traceback)
         finally:
             current.set(None)
 
@@ -290,19 +290,9 @@ def _operation(path: str) -> str:
     return name if service in ("KV", "Watch") else f"{service.lower()}.{name}"
 
 
-@cache
-def _api() -> Any:
-    import opentelemetry.context  # noqa: PLC0415 - an optional dependency
-    import opentelemetry.metrics  # noqa: PLC0415
-    import opentelemetry.trace  # noqa: PLC0415
-
-    return opentelemetry
-
-
 def _instruments() -> _Instruments | None:
     """Return the instruments of the global providers, which may be set after the first call."""
-    api = _api()
-    return _instruments_of(api.trace.get_tracer_provider(), api.metrics.get_meter_provider())
+    return _instruments_of(trace.get_tracer_provider(), metrics.get_meter_provider())
 
 
 @lru_cache(maxsize=1)

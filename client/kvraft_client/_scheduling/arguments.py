@@ -19,10 +19,8 @@ from types import FunctionType, ModuleType, NoneType
 from typing import Any
 from uuid import UUID
 
-OBJECTS_MAX = 10_000
-"""Maximum number of nested objects that are searched, because attributes can lead to the whole
-program.
-"""
+from kvraft_client._records.fixed_text import OBJECTS_MAX
+
 _SETS = set, frozenset
 _SALTED = str, bytes, PurePath, IPv4Address, IPv6Address
 """Types whose hash is that of a string."""
@@ -133,7 +131,7 @@ def _attributes(value: object) -> dict[str, object]:
 
 def _parts(value: Any) -> list[object] | None:
     """Return the parts that a container or a dataclass prints, or None for any other value."""
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         return [*value, *value.values()]
     if isinstance(value, (list, tuple, deque, *_SETS)):
         return list(value)

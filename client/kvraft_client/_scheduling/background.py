@@ -34,7 +34,7 @@ def in_background[Result](function: Callable[[], Result]) -> Future[Result]:
 
     try:
         Thread(target=call_on_thread, name="kvraft-schedule-call", daemon=True).start()
-    except RuntimeError:  # Python 3.12 cannot start threads during interpreter shutdown
+    except RuntimeError:  # no thread can start during interpreter shutdown
         call()
     return future
 

@@ -4,12 +4,15 @@ import re
 from datetime import UTC, datetime
 from typing import Any
 
-from apscheduler.triggers.calendarinterval import CalendarIntervalTrigger
 from apscheduler.triggers.combining import BaseCombiningTrigger
 from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.date import DateTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 
+# APScheduler 3.10 lacks this module, and must reach the version check of the executors.
+lazy from apscheduler.triggers.calendarinterval import CalendarIntervalTrigger
+
+from kvraft_client._records.fixed_text import fixed_text
 from kvraft_client._scheduling.arguments import may_vary, stable_repr
 from kvraft_client.errors import InvalidRequest
 
@@ -52,14 +55,15 @@ def name_of(job: Any) -> str:
     if has_id(job):
         return str(job.id)
     where = f"{job.func.__module__}:{getattr(job.func, '__qualname__', '<lambda>')}"
-    given = f" {stable_repr(job.args)}{stable_repr(job.kwargs)}" if job.args or job.kwargs else ""
+    parts = (job.args, job.kwargs) if job.args or job.kwargs else ()
+    given = "".join(fixed_text(stable_repr(each), each) for each in parts)
     if "<lambda>" in where or " at 0x" in given:
         raise InvalidRequest(
             f"job {job.name!r} cannot be shared between processes, because no stable job ID can be "
             "derived from a lambda or from arguments that print as memory addresses: pass an ID "
             "with add_job(..., id=NAME)"
         )
-    return f"{where}{given} {job.trigger}"
+    return f"{where} {given} {job.trigger}" if given else f"{where} {job.trigger}"
 
 
 def has_unstable_name(job: Any) -> bool:
@@ -128,7 +132,8 @@ def _has_default_start(trigger: Any, created: datetime) -> bool:
         return bool(trigger.start_date.microsecond)
     if not isinstance(trigger, CalendarIntervalTrigger):
         return False
-    # APScheduler takes the date in the trigger's time zone, and before 3.11.4 the machine's date.
+    # APScheduler takes the date in the trigger's time zone. A job store can still hold triggers
+    # with the machine's date, which versions before 3.11.4 took.
     return any(
         trigger.start_date == created.astimezone(it).date() for it in (trigger.timezone, None)
     )

@@ -6,8 +6,8 @@ A job has up to three kinds of keys:
     kvraft/jobs/SCHEDULE/JOB         other scheduler state, as JSON
     kvraft/once/SCHEDULE/JOB/TIME    the record of one run
 
-One transaction claims a run and writes all three keys. Release 0.3.0 uses the same `last` and
-`once` keys, so a job does not run twice when old and new processes run side by side.
+One transaction claims a run and writes all three keys. Release 0.3.0 stored only the `last` and
+`once` keys.
 """
 
 import json

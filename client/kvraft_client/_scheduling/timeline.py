@@ -12,12 +12,9 @@ All comparisons use UTC, because Python ignores daylight saving shifts when it c
 the same zone.
 """
 
-from copy import copy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any
-
-from apscheduler.triggers.cron import CronTrigger
 
 from kvraft_client._scheduling.batch import Batch, Permit
 from kvraft_client._scheduling.identity import describe, has_id, name_of, recurs
@@ -176,11 +173,8 @@ class Timeline:
         """
         if previous is None:
             return self._ask(None, now)
-        # Before APScheduler 3.11.2, a cron trigger can return an earlier time during the repeated
-        # hour at the end of daylight saving time. In that case, ask again from one hour later.
-        for start in previous, previous + timedelta(hours=1):
-            if (at := self._ask(start, max(start, now))) > previous:
-                return at
+        if (at := self._ask(previous, max(previous, now))) > previous:
+            return at
         raise InvalidRequest(
             f"cannot compute the job's next fire time, because trigger {self.trigger} returns no "
             f"time later than {previous}"
@@ -189,18 +183,6 @@ class Timeline:
     def _ask(self, previous: datetime | None, now: datetime) -> datetime:
         given = previous and self.local(previous), self.local(now)
         at: datetime | None = self.trigger.get_next_fire_time(*given)
-        if at is not None and isinstance(self.trigger, CronTrigger) and self.trigger.jitter:
-            # When daylight saving time ends, one local hour occurs twice, and `datetime.fold` tells
-            # the two apart. Before 3.11.4, APScheduler loses `fold` when it adds jitter, so get it
-            # from a copy of the trigger without jitter. Never move the time back, because later
-            # versions set `fold` correctly if the jitter reaches into the second pass.
-            plain = copy(self.trigger)
-            plain.jitter = None
-            slot = plain.get_next_fire_time(*given)
-            is_new = previous is None or slot.timestamp() > previous.timestamp()
-            # If the time without jitter is not after the previous fire time, drop the jitter.
-            # Otherwise the job could fire twice for the same cron time.
-            at = max(at, at.replace(fold=slot.fold), key=datetime.timestamp) if is_new else slot
         return NEVER if at is None else at.astimezone(UTC)
 
     def local(self, at: datetime) -> datetime:

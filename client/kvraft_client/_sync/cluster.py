@@ -178,7 +178,7 @@ class ClusterMethods:
             allow_single: Allow a removal that leaves only one voter.
             force: Remove a healthy voter even while another voter is unreachable.
             allow_removed: Succeed if the cluster remembers that it has already removed the member.
-                From release 0.4 on, a cluster remembers its last 32 removals.
+                A cluster remembers its last 32 removals.
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
 
         Raises:
@@ -231,7 +231,6 @@ class ClusterMethods:
                 replacing it, or the new name or address is invalid or in use.
             Unavailable: `old` is healthy while another voter is unreachable (reason MEMBER_SILENT).
             Exhausted: Another membership change is still in progress.
-            UpgradePending: The cluster version is still older than that of release 0.4.
             OutcomeUnknown: The replacement may have been recorded. You can safely repeat the call.
         """
         if not all(isinstance(text, str) for text in (old, name, peer_address)):
@@ -311,7 +310,6 @@ class ClusterMethods:
 
         Raises:
             InvalidRequest: The revision is out of range.
-            UpgradePending: The cluster has not finished its upgrade to release 0.5.
         """
         request = cluster_pb2.RaiseRevisionRequest(revision=as_int64("revision", revision))
         answer = self._caller.call(RAISE_REVISION, request, timeout=timeout)

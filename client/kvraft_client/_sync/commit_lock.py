@@ -1,7 +1,7 @@
 # Generated from _async/commit_lock.py by scripts/generate_sync_client.py: do not edit.
 """The lock of a call with `lock=`. Its grant carries the first read, and the commit releases it.
 
-Both are only shortcuts, which an older or lagging node does not take. The call then reads the keys,
+Both are only shortcuts, which a lagging node does not take. The call then reads the keys,
 or releases the lock, with a request of its own. Safety rests on the commit's fence and condition.
 """
 

@@ -9,6 +9,7 @@ Results are always stored as JSON, and are returned in one of two ways:
 """
 
 import logging
+from annotationlib import Format
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cached_property
@@ -46,7 +47,7 @@ class AnnotatedResults(JsonResults):
         the function. Parameter annotations are not resolved, because their types are often imported
         only for type checkers.
         """
-        declared = signature(self._function).return_annotation
+        declared = signature(self._function, annotation_format=Format.FORWARDREF).return_annotation
         if declared is Signature.empty:
             if self._typed:
                 raise TypeError("typed=True needs a return annotation, and the function has none")

@@ -15,7 +15,16 @@ from decimal import Decimal
 from enum import Enum, Flag
 from pathlib import PurePath
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    Literal,
+    TypeAliasType,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 from uuid import UUID
 
 from kvraft_client._arguments.conversions import plain_json
@@ -82,7 +91,7 @@ def load(annotation: Any, data: Any, class_name: str = "") -> Any:
     kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if kind in (Any, object) or isinstance(kind, TypeVar):
         return data
-    if kind in (Union, UnionType):
+    if kind is UnionType:
         return _load_first(arguments, data, class_name)
     if kind is Literal:
         return _load_choice(arguments, data)
@@ -97,7 +106,7 @@ def unwrapped(annotation: Any) -> Any:
         return unwrapped(get_args(annotation)[0])
     if hasattr(annotation, "__supertype__"):
         return unwrapped(annotation.__supertype__)
-    if type(annotation).__name__ == "TypeAliasType":
+    if isinstance(annotation, TypeAliasType):
         return unwrapped(annotation.__value__)
     return NoneType if annotation is None else annotation
 
@@ -131,7 +140,7 @@ def _load_instance(kind: Any, arguments: tuple[Any, ...], data: Any) -> Any:
         return kind(data) if issubclass(kind, Flag) else _load_choice(kind, data)
     if isinstance(data, dict) and is_dataclass(kind):
         return _load_dataclass(kind, arguments, data)
-    if isinstance(data, dict) and issubclass(kind, dict):
+    if isinstance(data, dict) and issubclass(kind, dict | frozendict):
         return _load_mapping(kind, arguments, data)
     if isinstance(data, list) and issubclass(kind, list | tuple | set | frozenset):
         return _load_items(kind, arguments, data)

@@ -9,7 +9,9 @@ the recorder without an import. See docs/testing-your-program.md and docs/race-f
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-if TYPE_CHECKING:  # imported lazily at run time, because these modules need optional extras
+lazy from kvraft.installation import extra_advice
+
+if TYPE_CHECKING:  # `_load` imports these names, to name the extra that a missing package is in
     from kvraft_chaos.testing import (
         Call,
         Fault,
@@ -49,8 +51,6 @@ def _load(name: str) -> Any:
     except ModuleNotFoundError as error:
         if error.name is None or error.name.partition(".")[0] == "kvraft_chaos":
             raise
-        from kvraft.installation import extra_advice  # noqa: PLC0415 - slow to import
-
         text = f"kvraft_client.testing needs {error.name}; {extra_advice('chaos')}"
         raise ImportError(text, name=error.name) from error
 

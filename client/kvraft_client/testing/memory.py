@@ -32,12 +32,11 @@ from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client._wire.requests import Data
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.testing.calls import Line, Served, TaskChannel, ThreadChannel
+lazy from kvraft.installation import extra_advice
 
 try:
     from kvraft.node.in_memory import MemoryNode
 except ModuleNotFoundError as error:
-    from kvraft.installation import extra_advice
-
     raise ImportError(
         f"MemoryStore needs {error.name}; {extra_advice('server')}", name=error.name
     ) from error

@@ -51,7 +51,7 @@ def value(node):
 
 
 def ignoring(field):
-    """Return an action by which a node ignores a field, as release 0.7 does."""
+    """Return an action by which a node ignores a field."""
     return lambda request, _: request.ClearField(field)
 
 
@@ -76,7 +76,9 @@ def test_the_grant_reads_and_the_commit_releases(node, connect, form):
 
 
 @every_form
-def test_an_older_node_gets_a_read_and_a_release_after_the_commit(node, connect, form):
+def test_a_node_that_takes_no_shortcut_gets_a_read_and_a_release_after_the_commit(
+    node, connect, form
+):
     node.script["Acquire"], node.script[COMMITS[form]] = [ignoring("reads")], [ignoring("release")]
     change(connect(node), form)
     assert (calls(node), value(node)) == (["Acquire", "Get", COMMITS[form], "Release"], b"2")

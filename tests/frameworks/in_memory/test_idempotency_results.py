@@ -290,7 +290,6 @@ def test_an_error_of_a_validator_does_not_fail_the_completed_call(kv):
     assert list(Runs(kv).list()) == []
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the type statement")
 def test_a_type_alias_is_followed(node):
     names = {"Receipt": Receipt}
     exec("type Receipts = list[Receipt | Receipts]", names)

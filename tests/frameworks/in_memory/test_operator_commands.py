@@ -3,7 +3,7 @@
 import json
 from contextlib import closing
 from copy import copy
-from dataclasses import fields, replace
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 
 import pytest
@@ -11,7 +11,6 @@ from click.testing import CliRunner
 
 from kvraft.cli.app import app
 from kvraft.cli.data.watch import event_json, event_line
-from kvraft_client._results.events import dated_event
 from kvraft_client.idempotency import wsgi
 from kvraft_client.idempotency.callers import shown_caller
 from kvraft_client.recipes import Queue
@@ -42,14 +41,14 @@ def test_history_shows_the_changes_of_one_key_newest_first(kv):
 
 def test_an_event_shows_its_time_and_user_only_if_it_has_them(kv):
     kv.put("price", "1")
-    old, time = replace(kv.history("price").events[0]), datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
-    values = tuple(getattr(old, each.name) for each in fields(old))
-    new, anonymous = dated_event(values, time, "alice"), dated_event(values, time, None)
+    time = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
+    new = replace(kv.history("price").events[0], time=time, user="alice")
+    old, anonymous = replace(new, time=None, user=None), replace(new, user=None)
 
     assert event_line(old) == event_line(anonymous) == f"{old.revision} put price 1"
     assert event_line(new) == f"{old.revision} put price 1 [2026-01-02T03:04:05+00:00 by alice]"
     assert (event_json(old)["time"], event_json(old)["user"]) == (None, None)
-    assert (len(values), new, copy(new).user) == (5, old, "alice")
+    assert (new, copy(new).user, asdict(new)["time"]) == (old, "alice", time)
     assert event_json(new)["time"] == "2026-01-02T03:04:05.000+00:00"
 
 

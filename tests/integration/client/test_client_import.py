@@ -12,16 +12,6 @@ from tests.harness.commands import run_python
 from tests.harness.paths import ROOT
 from tests.harness.releases import LAST_RELEASE, environment_of, folder_of
 
-WARNED = """
-import warnings, kvraft_client.operations
-old = "Protobuf gencode version 5.29.0 is exactly one major version older than the runtime version"
-warnings.warn(f"{old} 6.31.1 at kvraft/v1/kv.proto. Please update the gencode")
-try:
-    warnings.warn(f"{old} 6.31.1 at theirs.proto. Please update the gencode")
-except UserWarning:
-    print("theirs is told")
-"""
-
 
 def run(program, env=None):
     """Return what a new process prints whose warnings are errors."""
@@ -30,10 +20,6 @@ def run(program, env=None):
     paths = env.get("PYTHONPATH", "").split(os.pathsep)
     env["PYTHONPATH"] = os.pathsep.join(each for each in paths if "opentelemetry" not in each)
     return run_python("-W", "error", "-c", program, timeout=60, check=True, env=env).stdout
-
-
-def test_a_protobuf_that_warns_of_older_code_does_not_stop_the_import():
-    assert run(WARNED) == "theirs is told\n"
 
 
 @pytest.mark.parametrize(("used", "unused"), [("Client", "_async"), ("AsyncClient", "_sync")])
@@ -68,17 +54,23 @@ def test_both_clients_are_listed_and_unknown_names_are_refused():
         _ = kvraft_client.AsyncNothing
 
 
-def test_an_error_inside_the_package_is_shown_as_itself(monkeypatch):
-    """Python takes an AttributeError for a missing name: "cannot import name 'Client'"."""
-    import kvraft_client  # noqa: PLC0415
+def test_an_error_inside_the_package_is_shown_as_itself():
+    """Python can take an AttributeError for a missing name: "cannot import name 'Client'"."""
+    program = "import grpc; del grpc.StatusCode; from kvraft_client import Client"
 
-    def load(name):
-        raise AttributeError("module 'grpc' has no attribute 'stub'")
+    assert "module 'grpc' has no attribute" in run_python("-c", program).stderr.splitlines()[-1]
 
-    monkeypatch.delattr(kvraft_client, "Client", raising=False)
-    monkeypatch.setattr(kvraft_client, "import_module", load)
-    with pytest.raises(ImportError, match="Client cannot be loaded: module 'grpc' has no attr"):
-        from kvraft_client import Client  # noqa: F401, PLC0415
+
+@pytest.mark.parametrize(
+    ("library", "version"), [("apscheduler", (3, 11, 3)), ("celery", (5, 6, 9))]
+)
+def test_an_integration_refuses_a_version_that_could_repeat_jobs(library, version):
+    program = f"import {library} as it; it.version_info = {version}; import kvraft_client.{library}"
+
+    last = run_python("-c", program).stderr.splitlines()[-1].lower()
+
+    assert last.startswith("importerror")
+    assert last.endswith(f"upgrade {library}")
 
 
 def test_text_needs_its_parser_and_the_message_says_how_to_get_it():

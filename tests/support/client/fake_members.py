@@ -90,7 +90,7 @@ class FakeCluster:
         self.changes: list[str] = []
         """What calls have done, in order."""
         self.announces = False
-        """Whether the nodes have WatchMembers, which release 0.3 lacks."""
+        """Whether the nodes serve WatchMembers. Otherwise the client must poll."""
 
     def table(self) -> list[cluster_pb2.Member]:
         with self.lock:

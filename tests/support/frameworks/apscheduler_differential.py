@@ -14,7 +14,6 @@ from itertools import pairwise
 from unittest.mock import patch
 from zoneinfo import ZoneInfo
 
-import apscheduler
 import time_machine
 from apscheduler import events
 from apscheduler.executors.pool import ThreadPoolExecutor
@@ -28,8 +27,6 @@ from kvraft_client.apscheduler import OnceExecutor
 from kvraft_client.testing import MemoryStore
 from tests.support.frameworks.beat_differential import EVE_OF_CLOCK_CHANGE, HOUR
 
-HANDLES_REPEATED_HOUR = apscheduler.version_info >= (3, 11, 2)
-"""Earlier versions compare times by the wall clock, and spin or hang in that hour."""
 NEVER = datetime.max.replace(tzinfo=UTC)
 REPORTED = {
     events.EVENT_JOB_EXECUTED: "executed",
@@ -96,8 +93,6 @@ def draw(seed):
     rng = random.Random(seed)
     zone = rng.choice(list(EVE_OF_CLOCK_CHANGE))
     now = datetime.fromisoformat(rng.choice(EVE_OF_CLOCK_CHANGE[zone])).replace(tzinfo=UTC)
-    if not HANDLES_REPEATED_HOUR and offset(now + timedelta(days=9), zone) < offset(now, zone):
-        now -= timedelta(days=30)
     end, deployments = now + timedelta(days=4), []
     known = {f"job{number}": draw_job(rng, zone, now) for number in range(3)}
     active, longest_s = set(known), rng.choice([8, 30, 70]) * HOUR

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
-from celery import Celery, version_info
+from celery import Celery
 from celery.beat import PersistentScheduler
 from celery.schedules import crontab, schedule
 
@@ -17,9 +17,6 @@ from kvraft_client.testing import MemoryStore
 HOUR = 3_600
 FLOOD = 50
 """So many tasks within a second are a flood."""
-IS_OLD_CELERY = version_info < (5, 7)
-"""These versions can loop for minutes, or send at random, with `beat_cron_starting_deadline`. After
-a clock change they can also hold a due entry back behind one that is not due."""
 EVE_OF_CLOCK_CHANGE = {
     "UTC": ["2026-06-01"],
     "Europe/Berlin": ["2026-03-27", "2026-10-23", "2026-06-29"],
@@ -62,7 +59,7 @@ def draw(seed):
     settings = {
         "timezone": zone,
         "result_expires": rng.choice([None, 24 * HOUR]),
-        "beat_cron_starting_deadline": rng.choice([None, None, None if IS_OLD_CELERY else HOUR]),
+        "beat_cron_starting_deadline": rng.choice([None, None, HOUR]),
         "beat_max_loop_interval": HOUR,
     }
     now = datetime.fromisoformat(rng.choice(EVE_OF_CLOCK_CHANGE[zone])).replace(tzinfo=UTC)
@@ -126,14 +123,6 @@ class Simulation:
                 self.deploy(deployment, folder)
         return sorted(self.sent)
 
-    def tick(self, beat):
-        if not IS_OLD_CELERY:
-            return beat.tick()
-        if self.kind is PersistentScheduler:
-            beat.populate_heap()
-        # These versions oversleep a clock change until their next poll, so all beats poll together.
-        return min(beat.tick(), HOUR / 2 - self.now.timestamp() % (HOUR / 2))
-
     def deploy(self, deployment, folder):
         is_original = self.kind is PersistentScheduler
         self.now, restarts = deployment.start, [] if is_original else list(deployment.restarts)
@@ -148,7 +137,7 @@ class Simulation:
                     continue
                 beat = self.rng.choice([each for each in wake if wake[each] == self.now])
                 # Celery wakes 10 ms early, and then spins.
-                wake[beat] = self.now + timedelta(seconds=max(self.tick(beat), 0.002))
+                wake[beat] = self.now + timedelta(seconds=max(beat.tick(), 0.002))
             self.now = deployment.stop
         finally:
             for beat in wake:

@@ -1,7 +1,7 @@
 """A shop on Django, Celery, Redis and PostgreSQL, in the deployment that `SHOP_DEPLOYMENT` names.
 
-Deployment 1 also runs on release 0.4.0. Deployment 2 adds a parameter and calls `self.retry`. No
-table has a unique constraint, so every repeated effect leaves a row.
+Deployment 2 adds a parameter and calls `self.retry`. No table has a unique constraint, so every
+repeated effect leaves a row.
 """
 
 import os

@@ -139,9 +139,9 @@ def hang_up(connection):
 
 
 @contextmanager
-def serving(server, app, folder, endpoints, environment=os.environ):
+def serving(server, app, folder, endpoints):
     """Run an application of `served_shop` under a server, whose output is the test's."""
-    paths = filter(None, [environment.get("PYTHONPATH"), str(Path(__file__).parent)])
+    paths = filter(None, [os.environ.get("PYTHONPATH"), str(Path(__file__).parent)])
     variables = {
         "PYTHONPATH": os.pathsep.join(paths),
         "SHOP_FOLDER": str(folder),
@@ -155,7 +155,7 @@ def serving(server, app, folder, endpoints, environment=os.environ):
         process = subprocess.Popen(
             [Path(sys.executable).with_name(program), *words],
             cwd=folder,
-            env={**environment, **variables},
+            env={**os.environ, **variables},
             stdin=subprocess.DEVNULL,
             pass_fds=[listener.fileno()],
             start_new_session=True,

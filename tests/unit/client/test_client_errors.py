@@ -11,7 +11,6 @@ from kvraft_client import operations as op
 from kvraft_client._results.keys import Entry, Unmet
 from kvraft_client._results.leases import LeaseGrant
 from kvraft_client._text.syntax import TextError
-from kvraft_client.errors import cause_of
 
 ENTRY = Entry(b"k", b"v", 1, 2, 2, 0)
 
@@ -69,13 +68,7 @@ def test_a_wrong_port_is_explained(answer, cause):
                     kv.put("k", "v")
         finally:
             other.shutdown()
-    if "http1.x server" in str(told.value):  # older gRPC says it itself, and nothing to `status`
-        return
     assert f"{cause}: " in str(told.value)
     assert f"{host}:{port}: " in node.problems[0]
     assert cause in node.problems[0]
     assert [each.code for each in node.warnings] == ["CONNECTION_FAILED"]
-
-
-def test_a_connection_that_older_grpc_gives_up_is_explained():
-    assert "port and the TLS settings" in cause_of("FD Shutdown")

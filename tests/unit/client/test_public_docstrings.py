@@ -2,9 +2,12 @@
 
 import dataclasses
 import inspect
+import pydoc
 import re
 from contextlib import suppress
 from enum import Enum
+from typing import get_type_hints
+from unittest.mock import create_autospec
 
 import pytest
 
@@ -174,3 +177,16 @@ def test_public_classes_show_only_the_names_of_the_reference(module, names_in_re
     }
 
     assert sorted(each for each in shown if each[1] not in names_in_reference) == []
+
+
+@pytest.mark.tier("slow")
+@pytest.mark.parametrize("module", MODULES, ids=lambda module: module.__name__)
+def test_tools_can_evaluate_the_annotations_of_public_objects(module):
+    for public in public_objects(module):
+        assert public.__name__ in pydoc.render_doc(public)
+        create_autospec(public)
+        get_type_hints(public)
+        for each in filter(
+            inspect.isfunction, [public, *dict(inspect.getmembers(public)).values()]
+        ):
+            inspect.signature(each)

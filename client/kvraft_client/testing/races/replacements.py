@@ -27,19 +27,17 @@ def replacements(scheduler: Scheduler) -> Iterator[None]:
             stack.enter_context(patch.object(anyio.to_thread, "run_sync", run_sync))
             for name in ("run", "run_sync"):  # Their caller may catch the error.
                 original = getattr(anyio.from_thread, name)
-                refusing = _refusing_from_thread(scheduler, RuntimeError)(original)
+                refusing = _refusing_from_thread(scheduler)(original)
                 stack.enter_context(patch.object(anyio.from_thread, name, refusing))
         yield
 
 
 @contextmanager
-def _refusing_from_thread(scheduler: Scheduler, *older: type[Exception]) -> Iterator[None]:
-    """Turn the error that `anyio.from_thread` raises on a fiber into a refusal. `older` has the
-    errors to catch before AnyIO 4.11, which has introduced a class for this error.
-    """
+def _refusing_from_thread(scheduler: Scheduler) -> Iterator[None]:
+    """Turn the error that `anyio.from_thread` raises on a fiber into a refusal."""
     try:
         yield
-    except getattr(_anyio(), "NoEventLoopError", older) as error:
+    except _anyio().NoEventLoopError as error:
         if scheduler.actor() is None:
             raise
         raise scheduler.refuse(
