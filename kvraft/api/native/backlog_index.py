@@ -18,6 +18,7 @@ from sortedcontainers import SortedDict, SortedSet
 from kvraft.core.format.commands import Fence
 from kvraft.core.tables.history import HistoryPoint
 from kvraft.core.view import StoreView
+from kvraft.replica.run_records import RUNS
 from kvraft.scheduling.scheduler import Job, Priority, Scheduler
 
 STEP_KEYS: Final = 1_000
@@ -28,7 +29,6 @@ POLL_S: Final = 1.0
 
 # -- The client's layouts
 
-RUNS: Final = b"kvraft/once/"
 UNFINISHED_MAX_BYTES: Final = 64 << 10
 """Maximum size of an unfinished run's record. Such a run has no result yet, so a larger value
 cannot be its record.

@@ -23,6 +23,7 @@ from kvraft.core.format.results import (
     Unmet,
 )
 from kvraft.core.tables.locks import LockChange, LockRequest
+from kvraft.replica.run_records import RUNS
 
 # -- Top-k counting in bounded memory (the Space-Saving algorithm of Metwally et al.)
 #
@@ -244,9 +245,11 @@ class Contention:
         unmet = result.unmet if isinstance(result, TxnResult) else result
         culprit: bytes | None = None
         if isinstance(unmet, Unmet):
-            self.conflicts += 1
             assert condition is not None, "only a condition can be unmet"
             culprit = clauses_of(condition)[unmet.clause].key
+            if culprit.startswith(RUNS):  # a repeated idempotent call has found the first's record
+                return
+            self.conflicts += 1
         elif isinstance(unmet, CasResult) and not unmet.succeeded:
             self.conflicts += 1
             culprit = own

@@ -6,9 +6,10 @@ import json
 import pytest
 
 from kvraft.api.native import backlog_index
-from kvraft.api.native.backlog_index import RUNS, BacklogIndex
+from kvraft.api.native.backlog_index import BacklogIndex
 from kvraft.api.services import Services
 from kvraft.core.format.commands import Acquire, Delete, Put, Release
+from kvraft.replica.run_records import RUNS
 from kvraft.v1 import backlog_pb2, kv_pb2
 from kvraft_client._records.run_records import MARKER_PREFIX, RunRecord, marker_of
 from kvraft_client.recipes.queue_keys import Layout
