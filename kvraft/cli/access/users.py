@@ -12,7 +12,7 @@ import click
 from kvraft.cli.access.tokens import token_json, warn_of
 from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.options import Commands, Settings
-from kvraft.cli.ui.output import print_done, print_json, print_table
+from kvraft.cli.ui.output import lease_json, print_done, print_json, print_table
 from kvraft.formats.printable import printable
 from kvraft_client._config.credential import read_secret
 from kvraft_client.access import User
@@ -141,7 +141,7 @@ def remove_user(settings: Settings, name: str) -> None:
     """Remove a user and its credentials. Lists the user's leases, which expire after their TTL."""
     with settings.client() as kv:
         removal = kv.access.remove_user(name)
-    count, ids = removal.lease_count, removal.lease_ids
+    count, ids = removal.lease_count, [*map(lease_json, removal.lease_ids)]
     answer = {"done": "removed", "lease_count": count, "lease_ids": ids} if count else None
     print_done(settings, f"user {name} removed", answer or {"done": "removed"})
     if count and not settings.as_json:

@@ -218,7 +218,7 @@ def _check_size(key: bytes, value: bytes) -> None:
     """Reject oversized keys and values before any key is loaded."""
     for what, size, most in (
         (f"the key {_quoted(printable(key))}", len(key), _LIMITS.key_bytes),
-        (f"the value of {_quoted(printable(key))}", len(value), _LIMITS.value_bytes),
+        (f"the value of {printable(key)!r}", len(value), _LIMITS.value_bytes),
     ):
         if size > most:
             raise ExportError(

@@ -11,7 +11,14 @@ from kvraft.cli.ui.arguments import fences_in, fences_option, idempotency_key_op
 from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import asking, note
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
-from kvraft.cli.ui.output import bytes_json, count_of_keys, print_done, print_json, print_table
+from kvraft.cli.ui.output import (
+    bytes_json,
+    count_of_keys,
+    lease_json,
+    print_done,
+    print_json,
+    print_table,
+)
 from kvraft.formats.printable import printable
 from kvraft_client._results.leases import LeaseDescription, LeaseGrant, LeaseSummary
 from kvraft_client.errors import LeaseNotFound
@@ -63,7 +70,7 @@ def keepalive(settings: Settings, lease_id: int) -> None:
 
 def _print_grant(settings: Settings, lease: LeaseGrant, verb: str) -> None:
     done = f"lease {lease.lease_id} {verb} for {lease.ttl_ms / 1_000:.15g} s"
-    print_done(settings, done, {"lease_id": lease.lease_id, "ttl_ms": lease.ttl_ms})
+    print_done(settings, done, {"lease_id": lease_json(lease.lease_id), "ttl_ms": lease.ttl_ms})
 
 
 @app.client_command("revoke", "kvraft lease revoke 17")
@@ -110,7 +117,7 @@ def revoke(
     print_done(
         settings,
         f"lease {lease_id} revoked, {count_of_keys(deleted)} deleted",
-        {"lease_id": lease_id, "deleted": deleted},
+        {"lease_id": lease_json(lease_id), "deleted": deleted},
     )
 
 
@@ -132,7 +139,11 @@ def _revoke_all(settings: Settings, owner: str, fence: Sequence[str]) -> None:
             raise
     keys, plural = sum(deleted.values()), "" if len(deleted) == 1 else "s"
     done = f"{len(deleted)} lease{plural} of {owner} revoked, {count_of_keys(keys)} deleted"
-    print_done(settings, done, {"user": owner, "lease_ids": sorted(deleted), "deleted": keys})
+    print_done(
+        settings,
+        done,
+        {"user": owner, "lease_ids": [*map(lease_json, sorted(deleted))], "deleted": keys},
+    )
 
 
 @app.client_command("show", "kvraft lease show 17 -o json")
@@ -144,7 +155,9 @@ def show(settings: Settings, lease_id: int) -> None:
     if settings.as_json:
         times = {"ttl_ms": lease.ttl_ms, "remaining_ms": lease.remaining_ms}
         keys = [bytes_json("key", key) for key in lease.keys]
-        print_json({"lease_id": lease.lease_id, **times, "keys": keys, **_user_json(lease)})
+        print_json(
+            {"lease_id": lease_json(lease.lease_id), **times, "keys": keys, **_user_json(lease)}
+        )
         return
     remaining = f"{lease.remaining_ms / 1_000:.15g} of {lease.ttl_ms / 1_000:.15g} s"
     of_user = "" if lease.user is None else f" of {printable(_user_text(lease))}"
@@ -170,7 +183,9 @@ def list_leases(settings: Settings, *, owner: str | None) -> None:
     with settings.client() as kv:
         leases = list(kv.leases.list(user=owner))
     columns = ("lease_id", "ttl_ms", "remaining_ms", "keys")
-    rows = [(each.lease_id, each.ttl_ms, each.remaining_ms, each.keys) for each in leases]
+    rows = [
+        (lease_json(each.lease_id), each.ttl_ms, each.remaining_ms, each.keys) for each in leases
+    ]
     pairs = zip(rows, leases, strict=True)
     if settings.as_json:
         records = [dict(zip(columns, row, strict=True)) | _user_json(each) for row, each in pairs]

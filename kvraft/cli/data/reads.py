@@ -25,7 +25,7 @@ from kvraft.cli.ui.arguments import (
 )
 from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.options import Commands, Settings
-from kvraft.cli.ui.output import entry_json, print_entries, print_json, tell_if_old
+from kvraft.cli.ui.output import entry_json, print_entries, print_json, print_lines, tell_if_old
 from kvraft.formats.printable import printable
 from kvraft_client._results.keys import Entry
 from kvraft_client.errors import LeaseNotFound
@@ -177,7 +177,6 @@ def list_entries(
             marked = (replace(each, value_omitted=True) if keys_only else each for each in entries)
             print_json({"entries": [entry_json(entry) for entry in marked]})
         elif keys_only:
-            for entry in entries:
-                click.echo(printable(entry.key))
+            print_lines(printable(entry.key) for entry in entries)
         else:
             print_entries(entries)

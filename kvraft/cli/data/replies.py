@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from kvraft.cli.data.conditional import unmet_json
-from kvraft.cli.ui.output import entry_json
+from kvraft.cli.ui.output import entry_json, lease_json
 from kvraft.formats.printable import printable
 from kvraft_client._results.keys import (
     CasResult,
@@ -92,5 +92,5 @@ def reply_json(reply: Reply | None) -> Any:
         case CasResult():
             return {"swapped": reply.swapped, "entry": entry_json(reply.entry)}
         case LeaseGrant():
-            return {"lease_id": reply.lease_id, "ttl_ms": reply.ttl_ms}
+            return {"lease_id": lease_json(reply.lease_id), "ttl_ms": reply.ttl_ms}
     return None if reply is None else {"deleted": reply}

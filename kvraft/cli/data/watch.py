@@ -160,7 +160,7 @@ def event_line(event: Event) -> str:
     cause = "" if event.cause == "request" else f" ({event.cause})"
     before = "" if event.previous is None else f" (was {printable(event.previous.value)})"
     user = "" if event.user is None else f" by {printable(event.user)}"
-    # Scripts that were written for earlier releases expect the value at the end of the line.
+    # A piped line ends with the value, so that `read` and `cut` get it whole, even with spaces.
     has_origin = event.time is not None and (user or sys.stdout.isatty())
     origin = f" [{time_text(event.time)}{user}]" if has_origin else ""
     return f"{event.revision} {event.type} {printable(event.key)}{value}{cause}{before}{origin}"

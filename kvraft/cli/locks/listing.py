@@ -7,7 +7,7 @@ import click
 
 from kvraft.cli.ui.arguments import limit_option
 from kvraft.cli.ui.options import Commands, Settings
-from kvraft.cli.ui.output import bytes_json, print_json, print_table
+from kvraft.cli.ui.output import bytes_json, lease_json, print_json, print_table
 from kvraft.formats.printable import printable
 from kvraft_client._results.locks import LockDescription, LockPlace
 
@@ -44,7 +44,7 @@ def lock_request_json(place: LockPlace) -> dict[str, Any]:
     return {
         "place": place.place,
         **bytes_json("owner", place.owner),
-        "lease_id": place.lease_id,
+        "lease_id": lease_json(place.lease_id),
         "mode": place.mode,
         "token": place.token or None,
         "age_s": place.age_s,

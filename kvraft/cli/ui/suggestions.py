@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Collection, Sequence
-from difflib import get_close_matches
+lazy from difflib import get_close_matches
 
 from kvraft.cli.ui.reachability import is_operated
 

@@ -1,5 +1,6 @@
 """Text tables printed row by row as data arrives, within a given width."""
 
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any
@@ -12,16 +13,22 @@ SAMPLE = 100
 """Only this many rows determine the column widths, so that printing need not wait for all rows."""
 NARROWEST = 8
 """Minimum width to which a column is shrunk when the table is too wide."""
+WIDEST = 100
+"""Maximum width to which an unfolded column is padded, so that one long cell does not bloat all."""
 
 
-def lines_of(columns: Sequence[str], rows: Iterable[Sequence[Any]], width: int) -> Iterator[str]:
-    """Yield the lines of a table that fits the width.
+def lines_of(
+    columns: Sequence[str], rows: Iterable[Sequence[Any]], width: int | None
+) -> Iterator[str]:
+    """Yield the lines of a table that is folded to the width, or not at all if the width is None.
 
     None is an empty cell; a cell may have several lines.
     """
-    texts = ([_text(cell) for cell in row] for row in rows)
+    texts = map(_texts, rows)
     sample = list(islice(texts, SAMPLE))
     widths = widths_of(zip(columns, *sample, strict=True))
+    if width is None:
+        widths, width = [min(each, WIDEST) for each in widths], sys.maxsize
     taken = width_of(widths)
     while taken > width and max(widths) > NARROWEST:
         widths[widths.index(max(widths))] -= 1
@@ -30,22 +37,27 @@ def lines_of(columns: Sequence[str], rows: Iterable[Sequence[Any]], width: int) 
     yield ""
     yield from _folded(columns, widths, spare)
     yield " " + "─" * (taken - 1)
+    template = " " + (" " * GAP).join(f"{{:{each}}}" for each in widths)
     for row in chain(sample, texts):
-        yield from _folded(row, widths, spare)
+        line = template.format(*row).rstrip()
+        if line.isascii() and len(line) <= width and "\n" not in line:
+            yield line
+        else:
+            yield from _folded(row, widths, spare)
     yield ""
 
 
 def widths_of(columns: Iterable[Iterable[Any]]) -> list[int]:
     """Return the width of each column, given its heading and cells."""
-    return [max(cells_of(_text(cell)) for cell in column) for column in columns]
+    return [max(map(cells_of, "\n".join(_texts(column)).split("\n"))) for column in columns]
 
 
 def width_of(widths: Sequence[int]) -> int:
     return 1 + sum(widths) + GAP * (len(widths) - 1)
 
 
-def _text(cell: Any) -> str:
-    return "" if cell is None else str(cell)
+def _texts(cells: Iterable[Any]) -> list[str]:
+    return ["" if cell is None else str(cell) for cell in cells]
 
 
 def cells_of(text: str) -> int:
@@ -59,9 +71,11 @@ def cells_of(text: str) -> int:
 def _folded(row: Sequence[str], widths: Sequence[int], spare: int) -> Iterator[str]:
     """Yield the lines of a row, wrapping cells that do not fit."""
     parts = [
-        [text]
-        if "\n" not in text and cells_of(text) <= width + spare
-        else [piece for part in text.split("\n") for piece in _chopped(part, width)]
+        [
+            piece
+            for part in text.split("\n")
+            for piece in ([part] if cells_of(part) <= width + spare else _chopped(part, width))
+        ]
         for text, width in zip(row, widths, strict=True)
     ]
     for number in range(max(map(len, parts))):

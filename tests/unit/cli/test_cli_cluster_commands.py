@@ -26,22 +26,22 @@ def test_leases_as_json(kvraft, node):
     granted = json.loads(kvraft("lease", "grant", "10", "-o", "json").stdout)
     lease_id = str(granted["lease_id"])
 
-    assert granted == {"lease_id": 1, "ttl_ms": 10_000}
+    assert granted == {"lease_id": "1", "ttl_ms": 10_000}
     assert json.loads(kvraft("lease", "keepalive", lease_id, "-o", "json").stdout) == granted
     for key in b"a", b"\xff":
         node.store.put(key, b"", lease_id=1)
     node.store.advance(1.5)
     assert json.loads(kvraft("lease", "show", lease_id, "-o", "json").stdout) == {
-        "lease_id": 1,
+        "lease_id": "1",
         "ttl_ms": 10_000,
         "remaining_ms": 8_500,
         "keys": [{"key": "a"}, {"key_base64": "/w=="}],
     }
     assert json.loads(kvraft("lease", "list", "-o", "json").stdout) == {
-        "leases": [{"lease_id": 1, "ttl_ms": 10_000, "remaining_ms": 8_500, "keys": 2}]
+        "leases": [{"lease_id": "1", "ttl_ms": 10_000, "remaining_ms": 8_500, "keys": 2}]
     }
     assert json.loads(kvraft("lease", "revoke", lease_id, "-o", "json").stdout) == {
-        "lease_id": 1,
+        "lease_id": "1",
         "deleted": 2,
     }
 

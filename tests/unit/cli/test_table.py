@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from kvraft.cli.ui.table import SAMPLE, cells_of, lines_of
+from kvraft.cli.ui.table import SAMPLE, WIDEST, cells_of, lines_of
 
 
 def test_a_table():
@@ -48,3 +48,16 @@ def test_a_row_costs_little_more_than_its_json():
     begun = time.process_time()
     assert len(list(lines_of(("key", "value", "version", "revision"), rows, 80))) > len(rows)
     assert time.process_time() - begun < 20 * beside
+
+
+@pytest.mark.parametrize("letter", ["x", "界"])
+def test_without_a_width_no_cell_is_folded_and_a_long_one_pads_no_other_row(letter):
+    late = ("k" * 200, f"{letter * 900}\nsecond line", 3)
+    rows = [("a", letter * 900, 1), *[("b", "short", 2)] * SAMPLE, late]
+    shown = list(lines_of(("key", "value", "n"), rows, None))
+
+    assert [line.split() for line in shown[-3:-1]] == [
+        [late[0], letter * 900, "3"],
+        ["second", "line"],
+    ]
+    assert len(shown[4]) < 2 * WIDEST

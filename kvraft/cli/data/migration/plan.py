@@ -14,7 +14,6 @@ LISTED = 100
 """Maximum number of keys of one kind that `-o json` lists."""
 SHOWN = 5
 """Maximum number of keys of one kind that a message lists."""
-SHOWN_BYTES = 100
 
 
 @dataclass(slots=True)
@@ -33,10 +32,7 @@ class Keys:
         return self.count > 0
 
     def __str__(self) -> str:
-        names = [
-            printable(key[:SHOWN_BYTES]) + "..." * (len(key) > SHOWN_BYTES)
-            for key in self.first[:SHOWN]
-        ]
+        names = [printable(key) for key in self.first[:SHOWN]]
         return ", ".join(names + ["..."] * (self.count > SHOWN))
 
 
