@@ -1,22 +1,14 @@
-"""Whether each Python comes to the same states: `python tests/support/core/random_log.py FILE`.
+"""Generates logs of random commands with their state hashes, and replays stored ones."""
 
-Fills an empty file with a log of random commands, and applies that of another Python.
-"""
-
-import sys
 from base64 import b64decode, b64encode
-from pathlib import Path
 from random import Random
 
 from kvraft.core.format.commands import Bootstrap, Entry, Upgrade, decode_entry, encode_entry
-from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import StateMachine
 from kvraft_chaos.model.store import Model
 from tests.support.core.etcd import EtcdTraffic
 from tests.support.core.states import MEMBERS, digest, knowing
 from tests.support.core.traffic import PASSED_MS, SMALL_LIMITS
-
-COMMANDS = 10_000
 
 
 def random_log(commands, version=None):
@@ -48,16 +40,3 @@ def first_difference(lines):
         if digest(machine)[:16] != state:
             return index
     return None
-
-
-def main(path):
-    lines = path.read_text().splitlines()
-    if not lines:
-        lines = list(random_log(COMMANDS, NEWEST_VERSION))
-        path.write_text("\n".join(lines) + "\n")
-    if different := first_difference(lines):
-        sys.exit(f"{path}: another Python came to another state at entry {different}")
-
-
-if __name__ == "__main__":
-    main(Path(sys.argv[1]))
