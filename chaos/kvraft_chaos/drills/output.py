@@ -8,6 +8,8 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, TextIO
+lazy import termios  # Windows lacks it
+lazy import tty
 
 from rich.console import Console
 from rich.table import Table
@@ -27,9 +29,6 @@ def keyboard(keys: TextIO = sys.stdin) -> Iterator[Callable[[], None]]:
     SIGINT.
     """
     platforms.require_unix()
-    import termios  # noqa: PLC0415 - Windows lacks it
-    import tty  # noqa: PLC0415
-
     before = termios.tcgetattr(keys)
     tty.setcbreak(keys)
     try:
