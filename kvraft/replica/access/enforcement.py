@@ -30,6 +30,8 @@ class Enforcement:
         self, node: NodeView, serving: Serving, reports: Reports, started_at: float
     ) -> None:
         self._node, self._serving, self._reports = node, serving, reports
+        self._saw_switch = False
+        """Whether this process was up to date when access control was last switched on."""
         self.confirmations = Confirmations(
             node.consensus, node.name, requires_access=serving.requires_access
         )
@@ -51,7 +53,7 @@ class Enforcement:
         if mode is not Mode.ON:
             return self._serving.requires_access
         self._serving.on_closed()
-        self.confirmations.saw_switch = self._serving.is_current
+        self._saw_switch = self._serving.is_current
         self.confirmations.send(store)
         return False
 
@@ -103,6 +105,6 @@ class Enforcement:
     def _unconfirmed_problem(self, *, leads: bool) -> Problem | None:
         """Return the leader's warning about members that may not enforce access control yet."""
         node = self._node
-        has_heard = self.confirmations.saw_switch or node.now() - self._started_at >= HEARD_ALL_S
+        has_heard = self._saw_switch or node.now() - self._started_at >= HEARD_ALL_S
         members = self.unconfirmed_members() if leads and has_heard else ()
         return Code.ACCESS_UNCONFIRMED.of(members=", ".join(members)) if members else None

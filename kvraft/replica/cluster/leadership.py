@@ -175,6 +175,11 @@ class MemberProposer:
         if self._restore_warning:
             self._warn(str(self._restore_warning))
         self._submit(command, self._bootstrapped)
+        if restores.is_restored(store):
+            # A restored cluster can serve after this entry, so the same entry sets its version.
+            absent = tuple(each.name for each in members if each.disk_id == EMPTY_SLOT)
+            newest = min(each.command_version for each in members if each.name not in absent)
+            self._submit(Upgrade(newest, absent), lambda _: None)
 
     def problems(self, now: float) -> tuple[Problem, ...]:
         """Return the warning about a restore that this leader has recently bootstrapped."""

@@ -117,7 +117,7 @@ class Batcher:
 
         `costs` creates an estimator for the time that a batch takes to apply. `may_gather` returns
         whether a command can be delayed in order to form a larger batch. `unix_ms` returns the
-        wall-clock time for an entry, or 0. `together` is `Answers.together`.
+        wall-clock time for an entry. `together` is `Answers.together`.
         """
         self._consensus = consensus
         self._limits = limits

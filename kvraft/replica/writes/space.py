@@ -13,7 +13,6 @@ from kvraft.core.format.commands import (
     SetLimits,
 )
 from kvraft.core.format.limits import Amounts, ApplyLimits, RequestLimits
-from kvraft.core.format.versions import LONG_HISTORY_SINCE
 from kvraft.core.tables.history import EVENT_BYTES
 from kvraft.core.view import StoreView
 from kvraft.problems import Code, Problem
@@ -244,7 +243,7 @@ class MemoryMonitor:
             + log_memory_bytes(self._limits, amounts.state_bytes, history)
             + SMALL_ENTRY_FACTOR * log_tail_bytes(allowed)
             + contents_bytes(amounts)
-            + history_bytes(amounts, history, store.version)
+            + history_bytes(amounts, history)
         )
 
 
@@ -261,19 +260,12 @@ def contents_bytes(amounts: Amounts) -> int:
     )
 
 
-def history_bytes(amounts: Amounts, limit: int, version: int) -> int:
+def history_bytes(amounts: Amounts, limit: int) -> int:
     """Estimate the memory that the revision history will use once it reaches its size limit.
 
     This memory must be reserved, or overwriting keys in a full store could exhaust the memory.
     Deletes would not help, because the history keeps deleted values. The estimate is based on the
-    average size of a key-value pair, or on the existing history if that gives a larger result.
+    average size of a key-value pair.
     """
-    keys, events = amounts.keys, amounts.events
-    usual = amounts.state_bytes // keys if keys else USUAL_BYTES
-    copies = 1 if version >= LONG_HISTORY_SINCE else 2  # how often the limit counts a value
-    full = limit * (EVENT_MEMORY_BYTES + usual) // (EVENT_BYTES + copies * usual)
-    values = amounts.history_bytes - EVENT_BYTES * events
-    replaced = EVENT_MEMORY_BYTES * events + values // copies
-    if amounts.history_bytes > limit:  # a lower limit will trim it
-        replaced = replaced * limit // amounts.history_bytes
-    return max(full, replaced * 3 // 4)  # 3/4, because some events have no old value
+    usual = amounts.state_bytes // amounts.keys if amounts.keys else USUAL_BYTES
+    return limit * (EVENT_MEMORY_BYTES + usual) // (EVENT_BYTES + usual)

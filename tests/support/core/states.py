@@ -23,13 +23,21 @@ from kvraft.core.format.commands import (
     SetInvariant,
     Upgrade,
 )
-from kvraft.core.format.limits import ApplyLimits
+from kvraft.core.format.limits import ApplyLimits, default_limits
 from kvraft.core.format.results import UpgradeResult
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader, state_hash
 
 MEMBERS = (Member("n1", 11), Member("n2", 12), Member("n3", 13))
 _LAST = WeakKeyDictionary()
+
+
+def newest():
+    """Return an empty state at the newest cluster version, which has applied no entry."""
+    machine = StateMachine()
+    alter(machine, version=NEWEST_VERSION, limits=default_limits(NEWEST_VERSION))
+    return machine
 
 
 def bootstrapped(**limits):

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 from kvraft.core.format.commands import Acquire, Command, Entry, Outcome, Reason, Release
 from kvraft.core.format.results import AcquireResult, LockRequestState
-from kvraft.core.machine import StateMachine
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Done, RequestFailure
 from kvraft.replica.streams.locks import PROBE, LockHub, Waiter
+from tests.support.core.states import newest
 from tests.support.frameworks.scheduling import ManualLoop
 
 SMALL = replace(ReplicaLimits(), lock_streams=5, lock_wakes=2)
@@ -24,7 +24,7 @@ class LockHubHarness:
 
     def __init__(self, limits: ReplicaLimits = SMALL) -> None:
         self.time = 50.0
-        self.machine = StateMachine()
+        self.machine = newest()
         self.elsewhere = self.machine
         """The leader's state; another one while this node lags."""
         self.behind: list[Entry] = []
@@ -107,7 +107,7 @@ class LockHubHarness:
 
     def lag(self) -> None:
         """Apply later entries only on another node."""
-        twin = StateMachine()
+        twin = newest()
         assert self.machine.store.index == 0
         self.elsewhere = twin
 

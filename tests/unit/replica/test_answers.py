@@ -3,10 +3,8 @@
 import pytest
 
 from kvraft.core.format.commands import Delete, Get, Put, RenewLeases, Txn
-from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.peer_messages import Forward, decode, encode
-from tests.support.core.states import alter
 
 LARGE = Txn(None, (Get(b"k"),))
 
@@ -80,7 +78,6 @@ def test_a_lost_peer_gets_no_more_answers(overloaded):
 
 
 def test_the_answer_to_many_keepalives_does_not_wait_for_the_link(overloaded):
-    alter(overloaded.replica.machine, version=NEWEST_VERSION)
     ask(overloaded, LARGE, RenewLeases(tuple(range(1, 501))))
 
     assert answered(overloaded) == [2]

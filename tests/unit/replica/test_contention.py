@@ -21,9 +21,8 @@ from kvraft.core.format.commands import (
 )
 from kvraft.core.format.conditions import All, AnyOf, Clause, Operator, Target
 from kvraft.core.format.results import AcquireResult
-from kvraft.core.machine import StateMachine
 from kvraft.replica.stats.contention import BOUNDS_MS, Contention, Histogram, KeyRow, SpaceSaving
-from tests.support.core.states import apply_entry, last_entry
+from tests.support.core.states import apply_entry, last_entry, newest
 
 ABSENT = Expect(absent=True)
 
@@ -32,7 +31,7 @@ class Seen:
     """A state machine and what is seen of it."""
 
     def __init__(self, tracked: int = 10) -> None:
-        self.machine = StateMachine()
+        self.machine = newest()
         self.contention = Contention(lambda: self.now_ms, tracked)
         self.now_ms = 1_000
 

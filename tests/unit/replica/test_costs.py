@@ -42,7 +42,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.writes.batcher import OVERHEAD_BYTES
 from kvraft.replica.writes.traits import TRAITS, EntryCosts, takes_space
-from tests.support.core.states import apply_entry
+from tests.support.core.states import apply_entry, newest
 
 KIB = 1 << 10
 WIDE = 256
@@ -59,7 +59,7 @@ def update(*kinds: ActionKind, key: bytes = b"json", operand=None) -> Update:
 @pytest.fixture(scope="module")
 def machine() -> StateMachine:
     """A state with 800 KiB of JSON at one key."""
-    machine = StateMachine()
+    machine = newest()
     machine.apply_whole(1, Entry(None, (Put(b"json", b'"%s"' % (b"x" * 800 * KIB)),)))
     return machine
 
@@ -133,7 +133,7 @@ def test_the_queue_counts_encoded_bytes(make_rig, command) -> None:
 
 
 def test_the_estimated_cost_of_lock_commands() -> None:
-    machine = StateMachine()
+    machine = newest()
 
     def cost(command) -> int:
         return EntryCosts(machine.store, WIDE).of(command)

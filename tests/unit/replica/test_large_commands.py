@@ -7,6 +7,7 @@ import pytest
 from kvraft.consensus.interface import Applying
 from kvraft.core.format.commands import Entry, Put, Reason, encode_entry
 from kvraft.core.format.etcd_commands import EtcdDelete
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.streams.topics import EVENT_OVERHEAD_BYTES, EventsDroppedError, Kind, WatchSpec
 from tests.support.core.states import digest, install, loaded, upgraded
@@ -23,7 +24,7 @@ class Node:
     def __init__(self, rig):
         self.rig, self.replica = rig, rig.replica
         rig.consensus.continue_applying = bool  # the test takes the steps itself
-        self.machine = upgraded(6, touched_entries=2, history_bytes=3_000)
+        self.machine = upgraded(NEWEST_VERSION, touched_entries=2, history_bytes=3_000)
         install(self.replica, self.machine)
         self.apply(*(Put(key, b"") for key in KEYS))
 

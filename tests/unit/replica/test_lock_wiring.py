@@ -55,6 +55,7 @@ def test_a_leader_grants_queues_and_hands_over(rig) -> None:
 def test_a_follower_forwards_and_attaches_through_the_leader(follower) -> None:
     applied(follower, acquire(b"holder"), Confirm(b"holder"), acquire(b"a"))
     opened(follower, acquire(b"a"))
+    follower.tick()
     ((peer, payload),) = follower.consensus.sent
     forward = decode(payload)
     assert isinstance(forward, Forward)
@@ -119,6 +120,7 @@ def test_an_installed_snapshot_ends_the_streams(follower, rig) -> None:
 
 def test_a_follower_without_a_leader_ends_its_streams(follower) -> None:
     stream = opened(follower, acquire(b"a"))
+    follower.tick()
     forward = decode(follower.consensus.sent[-1][1])
     assert isinstance(forward, Forward)
     queued = Answer(AcquireResult(1, LockRequestState.QUEUED), 5, 6)
@@ -135,6 +137,7 @@ def test_a_follower_without_a_leader_ends_its_streams(follower) -> None:
 
 def test_a_follower_with_a_hung_disk_ends_its_streams(follower) -> None:
     stream = opened(follower, acquire(b"a"))
+    follower.tick()
     forward = decode(follower.consensus.sent[-1][1])
     queued = Answer(AcquireResult(1, LockRequestState.QUEUED), 5, 6)
     follower.replica.on_peer_message("n2", encode(ForwardReply(forward.request_id, queued)))

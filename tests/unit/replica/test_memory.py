@@ -26,7 +26,7 @@ HISTORY = ApplyLimits().history_bytes
 
 
 def tell(rig, **mebibytes: int) -> None:
-    """Let members say what they may use; 0: nothing, as older versions do."""
+    """Let members say what they may use. 0 stands for an unknown limit."""
     for name, limit in mebibytes.items():
         rig.consensus.known[name] = replace(rig.consensus.hello(name), memory_limit=limit * MIB)
     rig.replica.space.memory.update(rig.replica.reports.memory_limits())
@@ -129,22 +129,14 @@ def test_writes_continue_after_a_delete(rig):
 
 
 @pytest.mark.parametrize("size", [30, 250, 4_000])
-@pytest.mark.parametrize(("version", "copies"), [(5, 2), (6, 1)])
-def test_a_history_that_fills_with_overwrites_takes_no_room_from_the_state(size, version, copies):
+def test_a_history_that_fills_with_overwrites_takes_no_room_from_the_state(size):
     """Otherwise values could not be overwritten in a full store, even after a delete."""
     empty = Amounts(10_000, 10_000 * size, 0, 0, 0, 0, 0, 0)
-    events = HISTORY // (200 + copies * size)
+    events = HISTORY // (200 + size)
     full = empty._replace(events=events, history_bytes=HISTORY)
 
-    reserved = history_bytes(empty, HISTORY, version)
-    assert history_bytes(full, HISTORY, version) == reserved < 1.35 * HISTORY
-
-
-def test_a_history_of_other_sizes_than_the_state_counts_as_it_is():
-    large = Amounts(10, 10 * MIB, 0, 0, 0, 0, 0, 0)
-    counters = large._replace(events=HISTORY // 220, history_bytes=HISTORY)
-
-    assert history_bytes(counters, HISTORY, 5) > 1.5 * history_bytes(large, HISTORY, 5)
+    reserved = history_bytes(empty, HISTORY)
+    assert history_bytes(full, HISTORY) == reserved < 1.35 * HISTORY
 
 
 def test_a_small_node_keeps_less_log_and_shorter_queues():

@@ -14,10 +14,9 @@ from kvraft.core.format.commands import (
     SetInvariant,
 )
 from kvraft.core.format.limits import CHANGEABLE
-from kvraft.core.machine import StateMachine
 from kvraft.problems import Code
 from tests.support.core.locks import SHARED, acquire, with_lease
-from tests.support.core.states import alter, apply
+from tests.support.core.states import alter, apply, newest
 
 MIB = 1 << 20
 KEYS = (b"a", b"b", b"c")
@@ -35,7 +34,7 @@ USES = {
 
 @pytest.fixture
 def machine():
-    return with_lease(StateMachine())
+    return with_lease(newest())
 
 
 @pytest.fixture

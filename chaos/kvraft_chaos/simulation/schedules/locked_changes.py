@@ -3,7 +3,7 @@
 import asyncio
 
 from kvraft.core.format.commands import ABSENT, CompareAndSet, Fence, Put, Release, Request
-from kvraft.core.format.versions import RELEASING_WRITES_SINCE
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft_chaos.simulation.clients.real_client import RealClientProcess
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
@@ -18,7 +18,7 @@ KEY, LOCK = b"key", b"lock"
 def _hold(world: World) -> Fence:
     """Boot a cluster whose writes can release locks, and take the lock."""
     world.boot("A")
-    world.until(lambda: machine(world, "A").store.version >= RELEASING_WRITES_SINCE)
+    world.until(lambda: machine(world, "A").store.version == NEWEST_VERSION)
     (fence,) = take(world, b"holder", LOCK, lease_id=lease(world)).fences
     return fence
 

@@ -198,7 +198,7 @@ def a_replacement_is_cancelled_and_its_dead_member_returns(world: World) -> Find
 
 @schedule(size=4, settings=REAL)
 def a_dead_member_is_replaced_by_an_addition_and_a_removal(world: World) -> Findings:
-    """Clients of release 0.3 replace a member in two steps, and wait for the promotion first."""
+    """An operator replaces a member in two steps, and waits for the promotion first."""
     cluster = bootstrapped(world, "ABC")
     world.crash("C")
     cluster.grow("D")

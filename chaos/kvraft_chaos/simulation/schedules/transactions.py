@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from kvraft.core.format.commands import Put, Txn
-from kvraft.core.format.versions import PREFIX_DIGESTS_SINCE
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft_chaos.simulation.clients.real_client import RealClientProcess
 from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
@@ -19,7 +19,7 @@ from kvraft_client import TransactionConflict
 def a_large_listing_conflicts_with_every_change(world: World) -> Findings:
     """A transaction that verifies a prefix as a whole commits only if the prefix is unchanged."""
     world.boot("A")
-    world.until(lambda: machine(world, "A").store.version >= PREFIX_DIGESTS_SINCE)
+    world.until(lambda: machine(world, "A").store.version == NEWEST_VERSION)
     answered(world, "A", Txn(None, tuple(Put(b"p/%03d" % each, b"") for each in range(256))))
     network = Grpc(world.scheduler, world.front, world.nodes)
     process = RealClientProcess("lister", network, RandomStream(0, "lister"))

@@ -14,8 +14,8 @@ from kvraft.api.common.limits import ServiceLimits
 from kvraft.api.execution.gateway import future_of
 from kvraft.api.native.cluster import SILENT_MS, STATUS_SHARED_S, ClusterService, HostStatus
 from kvraft.api.services import Services
-from kvraft.core.format.commands import Member, MemberDisk, Outcome, Reason, Upgrade
-from kvraft.core.format.limits import ApplyLimits, RequestLimits
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.limits import RequestLimits, default_limits
 from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.core.machine import StateMachine
 from kvraft.replica.backup_views import BackupView
@@ -304,16 +304,13 @@ class TestBounds:
 async def test_limits_are_shown_with_what_they_can_be(wire: Wire) -> None:
     shown = {each.name: each for each in (await wire.cluster.Limits(LIMITS)).limits}
     leases = shown["leases"]
-    assert leases.value == leases.usual == ApplyLimits().leases
-    assert leases.least < leases.value < leases.most
+    assert leases.value == leases.usual == default_limits(NEWEST_VERSION).leases
+    assert leases.least < leases.value == leases.most
     assert len(wire.node.barriers) == 1, "a linearizable read"
 
 
-async def test_limits_change_once_the_cluster_can_do_it(wire: Wire) -> None:
+async def test_limits_change_and_wrong_ones_are_refused(wire: Wire) -> None:
     request = cluster_pb2.SetLimitsRequest(limits={"leases": 30_000})
-    for name, disk in (("n1", 1), ("n2", 2), ("n3", 3)):
-        wire.node.apply(MemberDisk(Member(name, disk, NEWEST_VERSION)))
-    wire.node.apply(Upgrade(NEWEST_VERSION))
     answer = await wire.cluster.SetLimits(request)
     assert {each.name: each.value for each in answer.limits}["leases"] == 30_000
     for limits in ({"leases": 0}, {"leas": 1}, {}):
