@@ -90,7 +90,6 @@ nav:
           - reference/access-control.md
           - reference/helm-chart.md
           - reference/etcd-compatibility.md
-          - reference/earlier-releases.md
   - Internals:
       - ARCHITECTURE.md
       - membership-protocol.md

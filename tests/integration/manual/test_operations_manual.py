@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import sysconfig
 from contextlib import chdir, closing
 from dataclasses import replace
 from importlib.metadata import version
@@ -23,7 +24,7 @@ from kvraft.storage.segment import FORMAT, MARK
 from tests.harness.cluster import Cluster
 from tests.harness.commands import captured
 from tests.harness.paths import ROOT
-from tests.harness.releases import LAST_RELEASE
+from tests.harness.releases import LAST_RELEASE, environment_of, python_of
 from tests.harness.tiers import sampled
 from tests.harness.waiting import LIMIT_S, be_patient, until
 from tests.support.manual.guide import Page, mutual_tls_settings
@@ -75,9 +76,9 @@ FROM_WHEEL, FROM_GIT = shown("Wheel or git URL")
 (UNIT,) = shown("Installation", "ini")
 SAVE, CHECK = re.findall("kvraft snapshot .*", *Page("backup.md").take("Backup and restore"))
 REPLACE, REJOIN = shown("Replacing a disk")
-(UPGRADE,) = shown("Rolling upgrade")
-CAUGHT_UP = UPGRADE.splitlines()[-1]
-RESTART = "\n".join(line for line in UPGRADE.splitlines() if line not in INSTALL)
+NEW_ENVIRONMENT, SWITCH, CHECKS = shown("Rolling upgrade")
+CAUGHT_UP, RUNS_NEW_RELEASE = CHECKS.splitlines()
+RESTART = f"systemctl stop kvraft\nsystemctl start kvraft\n{CAUGHT_UP}"
 (SERVE,) = shown("Settings")
 (SINGLE,) = shown("Cluster size")
 (BEGIN,) = shown("Bootstrapping without a member")
@@ -180,8 +181,6 @@ class Site:
         for line in lines.replace("10.0.0.1", f"10.0.0.{number}").splitlines():
             if line.startswith("systemctl"):
                 {"stop": self.stop, "start": self.start}[line.split()[1]](number)
-            elif line in INSTALL:
-                self.nodes[number].release = None
             else:
                 until(lambda line=line: self.run(line, number)[0] in (0, 2))
 
@@ -483,20 +482,61 @@ def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
     assert "v" in site.done("kvraft get k")
 
 
-@pytest.mark.parametrize("release", ["0.1", LAST_RELEASE])
-def test_a_cluster_of_a_release_is_upgraded(site, release):
+def install_last_release(environment):
+    """Stand in for an environment that the manual of the last release has created."""
+    path = environment_of(LAST_RELEASE, old=True)["PYTHONPATH"]
+    python, command = python_of(LAST_RELEASE, old=True), environment / "bin/kvraft"
+    command.parent.mkdir(parents=True)
+    command.write_text(f'#!/bin/sh\nPYTHONPATH={path} exec {python} -P -m kvraft "$@"\n')
+    command.chmod(0o755)
+
+
+def test_the_last_release_is_upgraded_and_a_machine_switches_back(site):
+    def local(text, number="1"):
+        unit = f"{site.folder}/{number}/kvraft.service"
+        text = text.replace("/etc/systemd/system/kvraft.service", unit)
+        return re.sub("(/opt|/usr/local)/", f"{site.folder}/", text)
+
+    def start(number):
+        unit = (site.folder / number / "kvraft.service").read_text()
+        program, arguments = re.search(r"^ExecStart=(\S+) (.*)", unit, re.MULTILINE).groups()
+        site.nodes[number].command = program, "serve"
+        site.start(number, f"kvraft {arguments}")
+
+    def switch(number, commands=SWITCH):
+        """Return whether the checks find the new release."""
+        printed = site.done(f'systemctl() {{ echo "$1"; }}\n{local(commands, number)}')
+        assert printed.split()[-2:] == ["daemon-reload", "restart"]
+        site.stop(number)
+        start(number)
+        site.type(CAUGHT_UP, number)
+        check = RUNS_NEW_RELEASE.replace("10.0.0.1", f"10.0.0.{number}")
+        is_new = site.run(f"{site.folder}/bin/{check}")[0] == 0
+        assert is_new == (version("kvraft") in site.done(f"{site.folder}/bin/kvraft --version"))
+        return is_new
+
+    install_last_release(site.folder / "kvraft")
+    (site.folder / "bin").mkdir()
+    site.done(local(INSTALL.splitlines()[-1]))
     for number in "123":
-        site.nodes[number].release = release
-        if release == "0.1":  # it cannot bootstrap with this setting
-            site.change(number, "rejoin = true", "rejoin = false")
-    site.start()
-    if release != "0.1":
-        site.begin()
-        until(lambda: in_use(site.nodes["1"]) == VERSIONS[release])
-    site.serves()
+        (site.folder / number / "kvraft.service").write_text(local(UNIT))
+        start(number)
+    site.begin()
+    until(lambda: in_use(site.nodes["1"]) == VERSIONS[LAST_RELEASE])
     site.done("kvraft put k v")
-    for number in "123":
-        site.type(UPGRADE, number)
+    assert site.run(f"systemctl() {{ :; }}\n{local(SWITCH)}")[0] != 0, "nothing is installed yet"
+    assert (site.folder / "1/kvraft.service").read_text() == local(UNIT)
+
+    # The environment borrows the pip and the dependencies that `make test` has installed.
+    commands = NEW_ENVIRONMENT.replace("-m venv", "-m venv --without-pip")
+    pip = r"pip --python \1/python install --no-deps --no-compile"
+    site.done(local(re.sub(r"(\S+)/pip install", pip, commands)))
+    (packages,) = site.folder.glob("kvraft-*/lib/python*/site-packages")
+    (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
+
+    assert switch("1")
+    assert not switch("1", re.sub("release=.*", "release=/opt/kvraft", SWITCH))
+    assert all(switch(number) for number in "123")
     until(lambda: f"version in use: {NEWEST_VERSION}\n" in site.run("kvraft upgrade")[1])
     assert "leases  50000" in site.done(LIMITS)
     assert "history_bytes  536870912" in site.done(LONG_HISTORY)
