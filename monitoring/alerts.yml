@@ -275,11 +275,8 @@ groups:
             Give the smallest node more memory, or delete keys. At 100%, the store rejects writes but accepts deletes.
           manual: 'docs/sizing.md, section "Sizing"'
 
-      # Nodes of releases before 0.6 recommend no size.
       - alert: KvraftDiskLow
-        expr: >-
-          kvraft_disk_free_bytes < kvraft_disk_recommended_bytes
-          or (kvraft_disk_free_bytes < 1024 * 1024 * 1024 unless kvraft_disk_recommended_bytes)
+        expr: kvraft_disk_free_bytes < kvraft_disk_recommended_bytes
         for: 5m
         labels: {severity: critical}
         annotations:

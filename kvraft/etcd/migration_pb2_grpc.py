@@ -52,15 +52,15 @@ class MigrationServicer:
     """
 
     def ImportKeys(self, request, context):
-        """Atomically writes keys with given versions and revisions. Needs an administrator and cluster version 7.
-        A request without keys only checks these two requirements.
+        """Atomically writes keys with given versions and revisions. Needs an administrator.
+        A request without keys only checks that right.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RenewLeases(self, request, context):
-        """Renews many leases with one message. Needs cluster version 6.
+        """Renews many leases with one message.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

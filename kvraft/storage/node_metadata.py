@@ -1,6 +1,6 @@
 """Durable node state outside the log: node metadata, commit index and term history.
 
-These are three separate files. kvraft 0.1 ignores them, so a node can be downgraded to it.
+These are three separate files.
 """
 
 import json
@@ -18,7 +18,7 @@ from kvraft.storage.small_file import SmallFile, require_content
 _METADATA: Final = "standing"
 _METADATA_KIND: Final = 0x53
 _OLD: Final = ("members", "origin", "stopped")
-"""The fields that kvraft 0.2 can read. Newer fields are omitted when empty, to allow downgrades."""
+"""The fields that are always written. The others are omitted when empty."""
 _COMMITTED: Final = "committed"
 _COMMITTED_KIND: Final = 0x43
 _COMMIT_RECORD: Final = Struct(">QQQQ")  # disk ID, entry index, entry term, node's current term

@@ -296,7 +296,7 @@ class AccessServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SetLeaseQuota(self, request, context):
-        """Sets or removes the limit on a user's leases, which ListUsers shows. It needs cluster version 6.
+        """Sets or removes the limit on a user's leases, which ListUsers shows.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -71,7 +71,7 @@ def test_clients_stay_correct_while_leaders_are_killed(name, duration_s, start_c
     check(cluster, *observe(cluster, disturb))
 
 
-@pytest.mark.parametrize("old_release", ["0.6", LAST_RELEASE])
+@pytest.mark.parametrize("old_release", ["0.9", LAST_RELEASE])
 def test_no_call_fails_in_a_mixed_cluster_or_at_the_switch_of_its_version(tmp_path, old_release):
     """Leaders of both releases are killed while followers of the other release forward writes."""
 

@@ -1,7 +1,6 @@
 """docs/kubernetes-platforms.md and the upgrade from a released chart, on a real Kubernetes."""
 
 import json
-import os
 from contextlib import contextmanager
 
 import pytest
@@ -42,7 +41,6 @@ pytestmark = [
     pytest.mark.timeout(1_800),
 ]
 
-IMAGES = {"0.5": os.environ.get("KVRAFT_TEST_0_5_IMAGE"), LAST_RELEASE: OLD_IMAGE}
 PAGE = (ROOT / "docs/kubernetes-platforms.md").read_text()
 INSTALL_PARENT, COPY_CA = blocks(PAGE, "sh")
 SETTINGS, CLIENT_CERTIFICATES, EXTRA_HOSTS, DEPENDENCY, PARENT_VALUES = map(
@@ -218,12 +216,9 @@ def test_kubectl_apply_fails_and_names_the_plain_manifest(kube):
         pytest.param(["--reuse-values", f"--reuse-values --set image={IMAGE}"], id="reused-values"),
     ],
 )
-@pytest.mark.parametrize("release", IMAGES)
-def test_the_chart_of_a_release_is_upgraded_under_load(kube, show, release, upgrades):
+def test_the_chart_of_the_last_release_is_upgraded_under_load(kube, show, upgrades):
     """With reused values, the first upgrade even keeps the old image."""
-    if not IMAGES[release]:
-        pytest.skip("the chart of 0.5 needs an image of 0.5 in KVRAFT_TEST_0_5_IMAGE")
-    kube.run(f"helm install kvraft {kube.unpack_chart(release)} --set image={IMAGES[release]}")
+    kube.run(f"helm install kvraft {kube.unpack_chart(LAST_RELEASE)} --set image={OLD_IMAGE}")
     kube.run(ADD_APPLICATION)
     writer = Writer(kube.start_writer(APPLICATION, "shop/"), show, http=True)
     before = secrets_of(kube), uids(kube.claims()), cluster_id(kube)

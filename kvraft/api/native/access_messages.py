@@ -57,9 +57,7 @@ def grant_message(grant: Grant) -> access_pb2.AccessGrant:
 
 
 def grant_messages(grants: Iterable[Grant]) -> list[access_pb2.AccessGrant]:
-    """Convert grants for a response. BACKUP is left out, because a client of release 0.4 raises an
-    error for an unknown verb. Responses have a flag for it instead.
-    """
+    """Convert grants for a response. BACKUP is left out, because responses have a flag for it."""
     return [grant_message(each) for each in grants if each != BACKUP]
 
 

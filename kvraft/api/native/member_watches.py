@@ -1,10 +1,6 @@
-"""Keeps clients informed of the cluster's members. This module implements
-ClusterService.WatchMembers, and delays a removed node's exit for the clients that poll the member
-list instead.
-"""
+"""Keeps clients informed of the cluster's members (ClusterService.WatchMembers)."""
 
 import asyncio
-from math import inf
 from typing import Final
 
 from kvraft.api.common.context import RequestContext
@@ -22,10 +18,6 @@ POLL_S: Final = 0.05
 """Interval at which the node looks for changes while a client watches the members. Polling is
 needed, because a member's client address arrives with a handshake, and not through the log.
 """
-LINGER_S: Final = 4.0
-"""Time for which a removed node keeps answering clients that poll the member list. The Python
-client of release 0.3 polls at least every 3 s.
-"""
 
 
 class MemberWatches:
@@ -41,7 +33,6 @@ class MemberWatches:
         self._changed = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopped = False
-        self._polled_at = -inf
 
     async def serve(
         self,
@@ -77,15 +68,6 @@ class MemberWatches:
         finally:
             self.count -= 1
             self._reserve.add(context.caller, -1)
-
-    def note_poll(self, request: cluster_pb2.MembersRequest) -> None:
-        """Record a request for the member list, if its client may depend on polling."""
-        if request.linearizable and not request.no_linger:
-            self._polled_at = self._node.now()
-
-    def linger_s(self) -> float:
-        """Return the seconds for which this node should keep answering after its removal."""
-        return LINGER_S if self._node.now() - self._polled_at < 2 * LINGER_S else 0.0
 
     def stop(self) -> None:
         """Send the last member list and close the watches, because the node is shutting down."""

@@ -44,7 +44,7 @@ class Backlog:
         """Keep an append for `take` and return True, unless it can be handled now."""
         if not self.deferred and not (append.entries and self.is_full()):
             return False
-        # A leader before release 0.7 has no window in bytes. The newest append is always kept,
+        # The limit holds even if the leader exceeds its window. The newest append is always kept,
         # because its rejection makes the leader send the discarded entries again.
         if self.deferred:
             newest = self.deferred[-1]

@@ -219,7 +219,6 @@ CASES: dict[str, tuple[dict[str, str], str, str]] = {
         "4m",
         "6m",
     ),
-    "KvraftDiskLow, an older release": (gauge("disk_free_bytes", 1 << 29), "4m", "6m"),
     "KvraftNearLimit": (used("node", "streams"), "4m", "6m"),
     "KvraftLeasesNearLimit": (full("leases", "leases_limit"), "4m", "6m"),
     "KvraftSessionsNearLimit": (full("sessions", "sessions_limit"), "4m", "6m"),

@@ -173,8 +173,9 @@ RELEASED_CLIENT = """
 import asyncio, sys
 import grpc
 from kvraft.v1 import kv_pb2
-from kvraft_client import AsyncClient, rpc
+from kvraft_client import AsyncClient
 from kvraft_client._backends.aio import Channel
+from kvraft_client._wire import rpc
 
 async def main(address, cluster):
     channel = Channel(address, AsyncClient(address, cluster=cluster or None)._caller.config)

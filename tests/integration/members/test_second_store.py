@@ -83,9 +83,12 @@ def test_a_node_that_grew_under_0_3_without_rejoin_still_starts_but_not_empty(ma
         n3.join(n1)
         until(lambda: not any(each.is_learner for each in kv.members()))
 
-    n1.stop()
-    n1.release = None
+    for machine in machines:
+        machine.stop()
+        machine.release = None
     n1.serve("--single", "--rejoin", "false")
+    n2.join(n1)
+    n3.join(n1)
     assert value(n1) == b"v"
     with n1.client() as kv:
         (status,) = kv.status(timeout=LIMIT_S)

@@ -87,7 +87,7 @@ def test_the_status_names_what_an_upgrade_waits_for(kvraft, node):
 
 
 def test_nodes_of_the_first_release_tell_no_version(kvraft):
-    assert kvraft("upgrade").stdout == "version in use: kvraft 0.1\n"
+    assert kvraft("upgrade").stdout == "version in use: unknown\n"
 
 
 def test_an_upgrade_without_any_node_is_an_error(kvraft, node):

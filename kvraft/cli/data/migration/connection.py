@@ -74,11 +74,11 @@ class Unanswered(CopyFailed):
 class Rejected(CopyFailed):
     """A store has rejected a call."""
 
-    def __init__(self, store: str, code: str, text: str, reason: str | None) -> None:
+    def __init__(self, store: str, code: str, text: str) -> None:
         super().__init__(f"{store} rejected a request: {text}{_ADVICE.get((store, text), '')}")
         self.code, self.text = code, text
-        self.is_unsupported = code == "UNIMPLEMENTED" or reason == "UPGRADE_PENDING"
-        """Whether the node or its cluster is too old for the call."""
+        self.is_unsupported = code == "UNIMPLEMENTED"
+        """Whether the store lacks the method, as etcd lacks those of kvraft."""
 
 
 class Connection:
@@ -245,7 +245,7 @@ class Connection:
                 elif text in _OLD_TOKEN and self._renewed():
                     continue
                 elif code not in _PASSING_CODES and text not in _PASSING_TEXTS:
-                    raise Rejected(access.name, code, text, failure.reason) from error
+                    raise Rejected(access.name, code, text) from error
             failures[endpoint] = f"{endpoint}: {failure.message}"
             self._current = (current + 1) % len(self._channels)
             time.sleep(RETRY_S)

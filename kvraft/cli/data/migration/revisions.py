@@ -14,16 +14,8 @@ from kvraft.cli.data.migration.plan import Plan
 from kvraft.cli.data.migration.reading import range_of
 from kvraft.core.format.limits import REVISION_LEAP
 from kvraft.etcd import migration_pb2
-from kvraft_client._policy.failures import OLDER_NODE
 from kvraft_client.errors import KvraftError
 lazy from kvraft_client import Client
-
-_OLD_CLUSTER = "the cluster has not finished its upgrade to release 0.5 (see `kvraft upgrade`)"
-_OBSTACLES = {
-    "PERMISSION_DENIED": "this user lacks the right `operate`",
-    "UPGRADE_PENDING": _OLD_CLUSTER,
-    OLDER_NODE: _OLD_CLUSTER,
-}
 
 
 class Separation(NamedTuple):
@@ -45,9 +37,9 @@ def separate(kv: Client, comparison: Comparison, plan: Plan) -> Separation:
     try:
         kv.raise_revision(revision)
     except KvraftError as error:
-        if error.reason not in _OBSTACLES:
+        if error.reason != "PERMISSION_DENIED":
             raise
-        return Separation(_OBSTACLES[error.reason], is_compacted=False)
+        return Separation("this user lacks the right `operate`", is_compacted=False)
     if compacts:
         comparison.target.compact(revision)
     return Separation(None, compacts or _has_compacted(comparison))
@@ -58,8 +50,6 @@ def versions_obstacle(target: Connection) -> str | None:
     try:
         target.import_keys(migration_pb2.ImportKeysRequest(), ())
     except Rejected as error:
-        if error.is_unsupported:
-            return "the cluster has not finished its upgrade to release 0.6 (see `kvraft upgrade`)"
         if error.text != PERMISSION_DENIED:
             raise
         return "this user is not an administrator of kvraft"

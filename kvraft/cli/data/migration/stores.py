@@ -63,7 +63,7 @@ def _leases_of(kv: Client, options: EtcdOptions) -> list[LeaseSummary]:
     except KvraftError as error:
         if error.reason != OLDER_NODE:
             raise
-        # The store has answered a call of etcd's API, which no older node serves.
+        # The store has answered a call of etcd's API, but lacks kvraft's API.
         raise CopyFailed(f"--endpoints names an etcd cluster: {_direction(options)}") from error
 
 

@@ -1,4 +1,4 @@
-"""WatchMembers over the wire, and the time for which a removed node waits for polling clients."""
+"""WatchMembers over the wire."""
 
 import asyncio
 
@@ -7,7 +7,6 @@ import pytest
 
 from kvraft.api.common.errors import CallError
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.native.member_watches import LINGER_S
 from kvraft.api.services import Services
 from kvraft.v1 import cluster_pb2
 from tests.support.nodes.grpc_wire import Wire
@@ -47,17 +46,3 @@ async def test_the_number_of_watches_is_limited() -> None:
     watches.stop()
     await first
     await watches.serve(WATCH, context, sent.put)
-
-
-async def test_a_node_lingers_only_for_a_client_that_polled_recently(wire: Wire) -> None:
-    watches = wire.server.services.member_watches
-    await wire.cluster.Members(cluster_pb2.MembersRequest())
-    await wire.cluster.Members(cluster_pb2.MembersRequest(linearizable=True, no_linger=True))
-    assert watches.linger_s() == 0
-
-    await wire.cluster.Members(cluster_pb2.MembersRequest(linearizable=True))
-    assert watches.linger_s() == LINGER_S
-
-    later = wire.node.now() + 2 * LINGER_S
-    wire.node.now = lambda: later
-    assert watches.linger_s() == 0
