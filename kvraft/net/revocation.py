@@ -7,6 +7,7 @@ sessions.
 import asyncio
 import ssl
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
@@ -14,7 +15,9 @@ from typing import Final, NamedTuple, cast
 from weakref import WeakSet
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPublicKeyTypes
+from cryptography.hazmat.primitives.hashes import MD5, SHA1
 
 from kvraft.formats import pem
 from kvraft.net.x509_fields import (
@@ -88,10 +91,12 @@ def _require_supported(extensions: x509.Extensions) -> None:
 
 
 def _may_have_signed(authority: CertificateId, signed: RevocationList) -> bool:
-    key = authority.parsed and public_key(authority.parsed)
-    return key is None or signed.parsed.is_signature_valid(
-        cast("CertificateIssuerPublicKeyTypes", key)
-    )
+    """`cryptography` calls a signature invalid if it does not support the algorithm."""
+    key = cast("CertificateIssuerPublicKeyTypes", authority.parsed and public_key(authority.parsed))
+    with suppress(UnsupportedAlgorithm):
+        if key and not isinstance(signed.parsed.signature_hash_algorithm, SHA1 | MD5):
+            return signed.parsed.is_signature_valid(key)
+    return True
 
 
 class RevocationError(ssl.SSLError):

@@ -20,6 +20,7 @@ from kvraft.net.cert_reload import CertificateReloader
 from kvraft.net.revocation import RevocationError
 from kvraft.net.tls import Certificates, ClientAuth, TlsError, TlsFiles
 from kvraft.problems import Code
+from tests.harness.commands import captured
 from tests.harness.waiting import eventually
 from tests.support.consensus.peer_plane import free_addresses, make, running
 from tests.support.frameworks.scheduling import loop_scheduler
@@ -192,6 +193,17 @@ def test_a_list_works_with_a_ca_in_the_format_of_openssl(site):
     der = ssl.PEM_cert_to_DER_cert(CA.cert_pem.bytes().decode()) + purposes
     site.ca.write_text(ssl.DER_cert_to_PEM_cert(der).replace(" CERT", " TRUSTED CERT"))
     site.start(crl(CA, site.stolen.cert))
+    assert site.refuses_only_stolen()
+
+
+def test_a_list_may_be_signed_with_sha1(site):
+    CA.private_key_pem.write_to_path(site.folder / "ca.key")
+    (site.folder / "index").touch()
+    (site.folder / "settings").write_text("[ca]\ndatabase=index\n")
+    command = "openssl ca -config settings -name ca -cert ca -keyfile ca.key -md sha1 -crldays 1"
+    captured([*command.split(), "-revoke", "stolen"], cwd=site.folder)
+    issued = captured([*command.split(), "-gencrl"], cwd=site.folder)
+    site.start(issued.stdout.encode())
     assert site.refuses_only_stolen()
 
 
