@@ -100,7 +100,7 @@ def test_a_client_command_loads_no_server_code(node):
         "bad = ('kvraft_client._async', 'kvraft_client.recipes', 'kvraft.core',"
         " 'kvraft.storage', 'kvraft.consensus', 'kvraft.replica',"
         " 'kvraft.api', 'kvraft.frontends', 'kvraft.node', 'pysyncobj',"
-        " 'sortedcontainers', 'rich', 'lark', 'pydantic')\n"
+        " 'sortedcontainers', 'rich', 'lark', 'pydantic', 'cryptography')\n"
         "print([name for name in sys.modules if name.startswith(bad)])"
     )
     result = python(code, KVRAFT_ENDPOINTS=node.endpoint)
@@ -116,9 +116,9 @@ def test_the_help_loads_neither_grpc_nor_rich():
         "from kvraft.cli.main import main\n"
         "sys.argv = ['kvraft', '--help']\n"
         "try:\n    main()\nexcept SystemExit:\n    pass\n"
-        "print([name for name in ('grpc', 'google.protobuf', 'rich') if name in sys.modules])"
+        "print({'grpc', 'google.protobuf', 'rich', 'cryptography'} & {*sys.modules})"
     )
-    assert python(code).stdout.splitlines()[-1] == "[]"
+    assert python(code).stdout.splitlines()[-1] == "set()"
 
 
 def test_serve_loads_neither_click_nor_rich_nor_the_client():

@@ -220,3 +220,9 @@ async def test_an_unread_response_counts_against_the_budget(http):
         budget.enforce()
         await eventually(lambda: not budget.used)
     assert budget.evictions >= 1
+
+
+@pytest.mark.parametrize("text", ["+/+/+/8=", "+/+/+/8", "-_-_-_8=", "-_-_-_8"])
+async def test_both_alphabets_of_base64_store_the_same_bytes(http, text):
+    await post(http, "kv/put", KEY | {"value": text})
+    assert (await http.ask("GET", "/v1/kv/a")).body == b"\xfb\xff\xbf\xfb\xff"
