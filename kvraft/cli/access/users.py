@@ -2,7 +2,6 @@
 
 import shlex
 import sys
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Sequence
 from getpass import getpass
 from typing import Any
@@ -14,6 +13,7 @@ from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import lease_json, print_done, print_json, print_table
 from kvraft.formats.printable import printable
+from kvraft.formats.text_file import as_text
 from kvraft_client._config.credential import read_secret
 from kvraft_client.access import User
 
@@ -180,16 +180,10 @@ def _new_password(name: str, file: str | None) -> str:
 
 
 def _first_line_of_stdin() -> str:
-    """Read a line in the encoding that a byte order mark names, or else in that of the locale."""
-    data, encoding = sys.stdin.buffer.readline(), sys.stdin.encoding
-    if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):  # the line may have ended inside a character
-        data, encoding = data + sys.stdin.buffer.read(), "utf-16"
-    elif data.startswith(BOM_UTF8):
-        encoding = "utf-8-sig"
-    try:
-        return data.decode(encoding).partition("\n")[0].rstrip("\r")
-    except UnicodeDecodeError:
-        raise failure(f"error: cannot read the password, because it is not in {encoding}") from None
+    line = as_text(sys.stdin.buffer, "replace", "\n").readline()
+    if "\ufffd" in line:
+        raise failure("error: cannot read the password, because it is not in UTF-8 or UTF-16")
+    return line.rstrip("\r\n")
 
 
 def _user_json(user: User) -> dict[str, Any]:
