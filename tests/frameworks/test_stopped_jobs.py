@@ -1,4 +1,4 @@
-"""A job that is told to stop keeps its lock until all its processes have exited."""
+"""However a job ends, it keeps its lock until all its processes have exited."""
 
 import itertools
 import os
@@ -190,10 +190,67 @@ def test_the_next_holder_starts_after_the_last_process(cluster, run, other, name
         assert job.signals() == [number or SIGTERM]
 
 
+STARTED = "until [ -e go ]; do sleep 0.01; done"
+ENDINGS = {
+    "exit": (f"WORKER & {STARTED}", 0),
+    "set -e": (f"set -e; WORKER & {STARTED}; false; wait", 1),
+    "SIGKILL": (f"WORKER & {STARTED}; kill -KILL $$", 137),
+    "timeout": (f"({STARTED}; kill -ALRM $$) & exec timeout 60 sh -c 'WORKER; :'", 124),
+}
+"""Scripts that end without a signal to kvraft, and their statuses. SIGALRM expires `timeout`."""
+ENDING_CELLS = [*map("/".join, itertools.product(COMMANDS, ENDINGS, ["terminal", "detached"]))]
+ENDINGS_IN_CI = (
+    "lock/exit/terminal",
+    "once/set -e/detached",
+    "once/SIGKILL/terminal",
+    "lock/timeout/detached",
+)
+
+
+@pytest.mark.parametrize("cell", sampled(ENDING_CELLS, *ENDINGS_IN_CI))
+def test_the_next_holder_waits_for_the_processes_that_a_command_leaves(run, other, name, cell):
+    command, ending, session = cell.split("/")
+    script, status = ENDINGS[ending]
+    job = run(script, *COMMANDS[command], has_terminal=session == "terminal")
+    (job.folder / "go").touch()
+    until(lambda: WAITING in job.stderr() or job.process.poll() is not None)
+    assert other.describe_lock(name).holders
+    assert {*job.signals()} == ({SIGTERM} if ending == "timeout" else set())
+    (job.folder / "finish").touch()
+
+    with other.lock(name, wait=60):
+        assert job.running() == []
+    assert job.process.wait(60) == status
+
+
+def test_a_process_that_starts_its_session_late_is_left_running(run):
+    daemon = "touch started.0; until [ -e leave ]; do sleep 0.01; done; exec setsid sleep 60"
+    job = run(f"({daemon}) & {STARTED}")
+    (job.folder / "go").touch()
+    until(lambda: WAITING in job.stderr())
+    (job.folder / "leave").touch()
+
+    assert (job.process.wait(60), len(job.running())) == (0, 1)
+
+
+def test_a_signal_during_the_wait_ends_the_daemons_too(run):
+    job = run(f"setsid WORKER brief & sleep 60 & {STARTED}")
+    (job.folder / "go").touch()
+    until(lambda: WAITING in job.stderr())
+    job.signal(SIGTERM)
+
+    assert (job.process.wait(60), job.signals(), job.running()) == (0, [SIGTERM], [])
+
+
+def test_a_slow_shutdown_after_sigterm_ends_the_daemons(run):
+    job = run("trap 'sleep 0.3; exit 7' TERM; setsid WORKER brief & wait", "lock", "--grace", "0.1")
+    job.signal(SIGTERM)
+
+    assert (job.process.wait(60), job.signals(), job.running()) == (7, [SIGTERM], [])
+
+
 ON_A_TERMINAL = {"has_terminal": True}
 BELOW_A_SHELL = {"has_terminal": True, "by": ["sh", "-c", '"$@"; exit', "sh"]}
-FOREGROUND = "timeout -k 60 --foreground 60"
-"""Relays a signal to its child, but not to its process group."""
 KILLS_ITS_GROUP = """
 trap 'trap "" TERM; kill 0; until [ -s signals ]; do sleep 0.01; done; exit 0' INT
 WORKER & wait
@@ -214,10 +271,6 @@ WORKER & wait
         pytest.param("WORKER cleans; :", SIGTERM, {}, [SIGTERM, 0], 143, id="starts a cleanup"),
         pytest.param("trap 'exit 0' TERM; WORKER & wait", SIGTERM, {}, [SIGTERM], 0, id="trap"),
         pytest.param(KILLS_ITS_GROUP, SIGINT, {}, [SIGTERM], 0, id="trap with kill 0"),
-        pytest.param(
-            f'exec {FOREGROUND} sh -c "WORKER; :"', SIGTERM, {}, [SIGTERM], 143, id="foreground"
-        ),
-        pytest.param(f"{FOREGROUND} WORKER; :", SIGTERM, {}, [SIGTERM], 143, id="foreground child"),
     ],
 )
 def test_each_descendant_is_told_once(run, other, name, script, number, options, received, status):
@@ -242,21 +295,21 @@ def test_a_signal_from_another_sender_is_completed_but_not_repeated(run, kill, h
 
 
 TIMEOUT_THAT_DOES_NOT_RELAY = """#!/bin/sh
-trap 'echo 0 >>signals' TERM
+trap : TERM
 "$@" &
 until [ -e finish ]; do sleep 0.05; done
+exit 0
 """
 
 
 @pytest.mark.parametrize("has_terminal", [False, True])
-def test_timeout_is_left_to_signal_its_own_group(run, tmp_path, has_terminal):
+def test_a_signal_reaches_the_program_of_a_timeout_that_does_not_relay(run, tmp_path, has_terminal):
     (tmp_path / "timeout").write_text(TIMEOUT_THAT_DOES_NOT_RELAY)
     (tmp_path / "timeout").chmod(0o755)
-    job = run("setsid ./timeout WORKER; :", has_terminal=has_terminal)
+    job = run("exec ./timeout WORKER", has_terminal=has_terminal)
     job.signal(SIGTERM)
-    job.wait_until_waiting()
 
-    assert (job.finish(), job.signals()) == (143, [0])
+    assert (until(job.signals), job.finish()) == ([SIGTERM], 0)
 
 
 def test_a_closed_terminal_does_not_count_as_two_signals(run, other, name):

@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
@@ -97,6 +97,11 @@ class AsyncOnce(ProcessLocal):
         self._client, self._retry, self._keep = client, retry, keep
         self._due = self._asked = self._is_entered = False
         self._mark = RunRecord("running", 0)
+        self._replaced: Entry | None = None
+        self._is_starting = False
+        """Set by `kvraft once`, whose record says `starting` until `_record_started`."""
+        self._is_withdrawn = False
+        """Set by `kvraft once` if its command could not start, to restore the earlier record."""
         self._observation = telemetry.UNOBSERVED
         self._observing = ExitStack()
         """Holds the job's OpenTelemetry span, from entering the `with` block until leaving it."""
@@ -178,7 +183,10 @@ class AsyncOnce(ProcessLocal):
             found = await self._persist(partial(self._client.get, self.marker))
             if await self._persist(partial(self._may_run, found)):
                 begun = self._client._new_run_record(self.lock.token)  # noqa: SLF001 - same module
-                self._mark = replace(begun, permanent=self._keep is None)
+                self._mark = replace(
+                    begun, permanent=self._keep is None, starting=self._is_starting
+                )
+                self._replaced = found
                 await self._persist(partial(self._record_start, found))
                 # The response can be a replay or arrive late, after another client has taken the
                 # lock and finished the job.
@@ -200,6 +208,21 @@ class AsyncOnce(ProcessLocal):
             # The record contains the fencing token, so an equal one is from an earlier attempt.
             if conflict.current is None or conflict.current.value != self._mark.text:
                 raise
+
+    async def _record_started(self) -> None:
+        """Let other machines stop waiting for the start. After a failure, they only wait longer."""
+        started = replace(self._mark, starting=False).text
+        with suppress(KvraftError):
+            await self._client.cas(
+                self.marker, started, expect_value=self._mark.text, fence=self.lock
+            )
+
+    async def _restore_record(self) -> None:
+        if (found := self._replaced) is None:
+            await self._client.delete(self.marker, fence=self.lock)
+        else:
+            keep = self._keep if found.lease_id else None
+            await self._client.put(self.marker, found.value, ttl=keep, fence=self.lock)
 
     async def _persist[Result](self, request: Callable[[], Awaitable[Result]]) -> Result:
         """Repeat an idempotent request through an outage, while the lock is held.
@@ -273,10 +296,13 @@ class AsyncOnce(ProcessLocal):
     async def _record_end(self, error: BaseException | None) -> None:
         if not isinstance(error, Exception | None):  # a cancellation, Ctrl-C or an exit
             self._stop_retrying()
+        if self._is_withdrawn:
+            await self._persist(self._restore_record)
+            return
         try:
             mark = RunRecord("done", self.lock.token)
             if error is not None:
-                mark = failed_record(self._mark, error)
+                mark = failed_record(replace(self._mark, starting=False), error)
             await self._persist(
                 partial(self._client.put, self.marker, mark.text, ttl=self._keep, fence=self.lock)
             )

@@ -1,5 +1,6 @@
 """Starts, signals and terminates a command that runs under a lock."""
 
+import math
 import os
 import signal
 import threading
@@ -10,7 +11,7 @@ from types import FrameType
 
 from kvraft.cli.locks.descendants import Descendant, descendants_of
 from kvraft.cli.locks.programs import start
-from kvraft.cli.locks.recipients import TERMINAL_SIGNALS, Recipients, relayed, signal_each
+from kvraft.cli.locks.recipients import TERMINAL_SIGNALS, Recipients
 from kvraft.cli.locks.witness import Witness
 from kvraft.platforms import require_unix, signals_named
 
@@ -18,6 +19,8 @@ NOT_FOUND, NOT_STARTED = 127, 126
 """A shell's exit statuses for a command that does not exist or cannot be executed."""
 POLL_S = 0.05
 """Interval for checking whether the command's descendants have exited, which no signal reports."""
+REPORT_AFTER_S = 0.25
+"""A shorter wait for descendants is not reported, as for `setsid x &` at the end of a script."""
 KILLED_WAIT_S = 5.0
 """Maximum wait for killed processes to close their files. A broken disk can delay that forever."""
 STOP_SIGNALS = (*TERMINAL_SIGNALS, *signals_named("SIGTERM", "SIGHUP"))
@@ -61,14 +64,13 @@ class Child:
         self._received[number] = time.monotonic()
 
     def wait(self, report: Callable[[Sequence[Descendant]], None]) -> int:
-        """Wait for the command to exit, and return its status (128 + n if signal n killed it).
+        """Wait for the command and its descendants, which are passed to `report` once.
 
-        If the command was told to stop, also wait for its descendants, and `report` them once.
+        Return the command's status, which is 128 + n if signal n killed it.
         """
         try:
             status = self._wait_for_command()
-            if (number := self._stop_signal(status)) is not None:
-                self._wait_for_descendants(number, report)
+            self._wait_for_descendants(status, report)
         finally:
             self._witness.close()
         return status if status >= 0 else 128 - status
@@ -119,12 +121,8 @@ class Child:
         if self._group is None:
             sent = self._forward_on_terminal(number, job)
         else:
-            members = [each for each in job if each.group() == self._group]
-            if relayed(number, members):
-                signal_each(number, members)
-            else:
-                self._send_all(number, [])
-            sent = {*members}
+            sent = {each for each in job if each.group() == self._group}
+            self._send_all(number, [])
         self._recipients.add(number, sent.intersection(heeding), job)
 
     def _forward_on_terminal(self, number: int, job: Sequence[Descendant]) -> set[Descendant]:
@@ -141,40 +139,55 @@ class Child:
         if has_seen or (has_seen is None and number in TERMINAL_SIGNALS):
             self._recipients.add_group(number, own_group, job)
             targets = [each for each in targets if each.group() != own_group]
-        signal_each(number, targets)
+        for each in targets:
+            each.signal(number)
         return {*targets}
 
     def _stop_signal(self, status: int) -> int | None:
-        """Return the signal that has stopped the command, or None if it has ended by itself."""
-        if -status in STOP_SIGNALS:
+        """Return the forwarded signal that has stopped the command, if there is one.
+
+        A command that survives a signal other than SIGTERM may have taken it for a reload.
+        """
+        if -status in self._forwarded:
             return -status
         last = max(self._forwarded, key=self._forwarded.__getitem__, default=None)
-        is_recent = last is not None and time.monotonic() - self._forwarded[last] <= self._grace_s
-        return last if is_recent else None
+        if last is not None and time.monotonic() - self._forwarded[last] <= self._grace_s:
+            return last
+        return signal.SIGTERM if signal.SIGTERM in self._forwarded else None
 
     def _wait_for_descendants(
-        self, number: int, report: Callable[[Sequence[Descendant]], None]
+        self, status: int, report: Callable[[Sequence[Descendant]], None]
     ) -> None:
-        """Pass on the signal that stopped the command, and wait until no descendant is left."""
+        """Pass on the signal that stopped the command, and wait until no descendant is left.
+
+        Unless this process was told to stop, a descendant in a session of its own is a daemon.
+        """
         require_unix()
-        job = self._processes()
-        for sent in {number, signal.SIGTERM}:  # a script's trap may have run `kill 0`
+        forwarded = self._stop_signal(status)
+        number = -status if -status in STOP_SIGNALS else forwarded
+        sessions = (os.getsid(0), self._process.pid, None)
+
+        def belongs(each: Descendant) -> bool:
+            return forwarded is not None or each.session() in sessions
+
+        job = [*filter(belongs, self._processes())]
+        for sent in {number, signal.SIGTERM} if number else ():  # a trap may have run `kill 0`
             if job and sent not in self._forwarded and self._witness.has_seen(sent):
                 self._recipients.add_group(sent, self._group or os.getpgrp(), job)
-        is_changed, is_reported = True, False
+        is_changed, report_at = True, time.monotonic() + REPORT_AFTER_S
         while job and not self._is_ending:
-            if is_changed or self._recipients.is_due():
+            if number and (is_changed or self._recipients.is_due()):
                 self._recipients.signal_others(number, job)
             self._pause(POLL_S)
-            if is_changed := not all(each.is_alive() for each in job):  # avoids a scan of /proc
-                job = self._processes()
-            if job and not is_reported and not self._is_ending:
+            if is_changed := not all(each.is_alive() and belongs(each) for each in job):
+                job = [*filter(belongs, self._processes())]  # scans /proc
+            if job and time.monotonic() >= report_at and not self._is_ending:
                 report(job)
-                is_reported = True
+                report_at = math.inf
             if job and self._has_further_signal(number):
                 self._end_after_grace()
 
-    def _has_further_signal(self, first: int) -> bool:
+    def _has_further_signal(self, first: int | None) -> bool:
         require_unix()
         received = {*self._received}.intersection(STOP_SIGNALS)
         if first == signal.SIGHUP and self._group is None and not _has_terminal():

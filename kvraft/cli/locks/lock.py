@@ -107,9 +107,9 @@ def lock(
     command survives a 3 s outage. Exit status 75: the lock was not acquired, and the command did
     not run. 76: the lock was lost or not renewed, and the command was stopped.
 
-    If SIGTERM, SIGINT, SIGQUIT or SIGHUP stops the command, its descendants receive the signal too,
-    and the lock is held until they have exited. A further signal then sends them SIGTERM, and
-    SIGKILL after the grace period.
+    The lock is held until all of the command's processes have exited, except for daemons that were
+    started with setsid. A signal that stops the command is passed on to all of them. While kvraft
+    waits for them, a signal sends them SIGTERM, and SIGKILL after the grace period.
 
     The command receives the lock's name in KVRAFT_LOCK and the fencing token in KVRAFT_FENCE. If it
     writes with `--fence "$KVRAFT_LOCK=$KVRAFT_FENCE"`, the store rejects its writes once the lock

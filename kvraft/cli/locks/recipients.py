@@ -1,6 +1,5 @@
 """Records which processes have had a signal, so that each process of a job is told to stop once."""
 
-import getopt
 import signal
 import time
 from collections import defaultdict
@@ -73,37 +72,5 @@ class Recipients:
                 elif each not in self._had[signal.SIGTERM]:
                     others[signal.SIGTERM].append(each)
         for chosen, processes in others.items():
-            signal_each(chosen, processes)
-
-
-def signal_each(number: int, processes: Sequence[Descendant]) -> None:
-    """Signal each process, unless one of the others relays the signal to it."""
-    skipped = relayed(number, processes)
-    for each in processes:
-        if each not in skipped:
-            each.signal(number)
-
-
-def relayed(number: int, processes: Sequence[Descendant]) -> set[Descendant]:
-    """Return the processes to which a `timeout` among them would pass a signal.
-
-    `timeout` signals its own process group, or with `--foreground` only its child.
-    """
-    found: set[Descendant] = set()
-    for relay in processes:
-        if relay.name() != "timeout" or number in relay.ignored_signals():
-            continue
-        if _has_foreground_option(relay.arguments()):
-            found.update(each for each in processes if each.parent_entry() == relay.entry)
-        else:
-            found.update(each for each in processes if each != relay and each.group() == relay.pid)
-    return found
-
-
-def _has_foreground_option(arguments: list[str]) -> bool:
-    long_options = ["foreground", "kill-after=", "preserve-status", "signal=", "verbose"]
-    try:
-        options, _ = getopt.getopt(arguments, "fk:ps:v", long_options)
-    except getopt.GetoptError:  # a repeated signal does less harm than none
-        return True
-    return any(option in ("-f", "--foreground") for option, _ in options)
+            for each in processes:
+                each.signal(chosen)

@@ -1,14 +1,13 @@
 """Runs a command under a lock, and stops it before the lock can pass to another holder."""
 
 import os
-import shutil
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import cast
 
 from kvraft.cli.locks.child import NOT_FOUND, NOT_STARTED, Child, Signals
 from kvraft.cli.locks.descendants import Descendant, adopting_orphans, can_find_descendants
-from kvraft.cli.locks.programs import obstacle
+from kvraft.cli.locks.programs import explained
 from kvraft.cli.ui.exit_status import failure, note, print_stderr
 from kvraft.cli.ui.options import Settings
 lazy from kvraft.cli.locks.renewals import FrequentRenewals
@@ -57,20 +56,8 @@ def grace_period(grace: float | None, ttl: float) -> float:
 
 def not_started(command: list[str], error: OSError) -> int:
     """Print why a command did not start, and return the matching exit status."""
-    print_stderr(f"{command[0]}: {_why_not(command, error)}")
+    print_stderr(f"{command[0]}: {explained(command, error)}")
     return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_STARTED
-
-
-def _why_not(command: list[str], error: OSError) -> str | None:
-    foreseen = obstacle(command[0])
-    why = (foreseen if foreseen and foreseen.errno == error.errno else error).strerror
-    if isinstance(error, FileNotFoundError) and len(command) == 1 and _is_command_line(command[0]):
-        return f"{why}; pass the command's arguments as separate words, or use sh -c"
-    return why
-
-
-def _is_command_line(word: str) -> bool:
-    return " " in word and shutil.which(word) is None
 
 
 class SupervisedCommand:
@@ -82,8 +69,11 @@ class SupervisedCommand:
         self._now = self._lease._caller.now
         self._is_over = threading.Event()
         self._was_stopped = False
+        self.could_not_start = False
 
-    def status(self, command: list[str], signals: Signals) -> int:
+    def status(
+        self, command: list[str], signals: Signals, on_start: Callable[[], None] = lambda: None
+    ) -> int:
         """Run the command and return its exit status. Raise LockLost if the lock is gone."""
         granted_before = self._now()
         with FrequentRenewals(self._lease), adopting_orphans():
@@ -93,10 +83,12 @@ class SupervisedCommand:
             try:
                 child = Child(command, environment, self._grace_s)
             except OSError as error:
+                self.could_not_start = True
                 return not_started(command, error)
             signals.pass_to(child)
             guard = threading.Thread(target=self._guard, args=(child,), daemon=True)
             guard.start()
+            on_start()
             status = child.wait(self._report_waiting)
             self._is_over.set()
             if self._was_stopped:
@@ -133,8 +125,9 @@ class SupervisedCommand:
         if len(processes) > NAMED_MAX:
             named += f" and {len(processes) - NAMED_MAX} more"
         self._report(
-            f"stays held: waiting for the command's processes to exit: {named}. Another signal "
-            f"sends them SIGTERM, and SIGKILL after {self._grace_s:g} s"
+            f"stays held: waiting for the command's processes to exit: {named}. A signal to kvraft "
+            f"sends them SIGTERM, and SIGKILL after {self._grace_s:g} s. To leave a daemon behind, "
+            "start it with setsid"
         ).join(POLL_S)
 
     def _report(self, text: str) -> threading.Thread:

@@ -1,9 +1,11 @@
 """`kvraft once` and `kvraft runs`, on a real state machine."""
 
 import json
+import re
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from subprocess import Popen
 from zoneinfo import ZoneInfo
@@ -11,6 +13,7 @@ from zoneinfo import ZoneInfo
 import pytest
 import time_machine
 
+from kvraft.cli.locks import once
 from kvraft_client._records.run_records import new_record
 from kvraft_client.idempotency import idempotent
 from tests.harness.waiting import until
@@ -27,8 +30,8 @@ def test_one_machine_runs_the_command_and_all_have_status_0(node, tmp_path):
     line = (
         "once",
         "report",
-        "--per",
-        "month",
+        "--for",
+        "v1",
         "--",
         "sh",
         "-c",
@@ -72,9 +75,9 @@ def test_a_call_is_settled_from_the_shell(node):
     assert (status, "no unfinished run" in told) == (1, True)
 
 
-def test_a_machine_that_cannot_start_the_command_leaves_the_job_to_others(node, tmp_path):
+def test_a_machine_that_cannot_start_the_command_leaves_the_job_to_others(kv, tmp_path):
     script = tmp_path / "report.sh"
-    line = "once", "report", "--per", "month", "--", str(script)
+    line = "once", "report", "--for", "v1", "--", str(script)
     status, _, told = kvraft(*line)
     assert (status, "No such file" in told) == (127, True)
     script.write_text("#!/bin/sh\ntrue\n")
@@ -84,16 +87,60 @@ def test_a_machine_that_cannot_start_the_command_leaves_the_job_to_others(node, 
     for first_line in ("#!/none/python3.99", "#!/usr/bin/env python3.99"):
         script.write_text(first_line)
         status, _, told = kvraft(*line)
-        assert (status, "python3.99' named in the script's first line" in told) == (127, True)
+        assert (status, "named in the script's first line" in told) == (127, True)
+    script.write_bytes(b"\0\1")
+    assert kvraft(*line)[0] == 126
+    assert [*kv.list("kvraft/once/")] == []
     script.write_text(f"touch {tmp_path}/ran\n")
     assert kvraft(*line) == (0, "", "")
     assert (tmp_path / "ran").exists()
     assert kvraft("runs", "list", "-o", "json")[1] == '{"runs": []}\n'
 
 
+def test_a_retry_that_cannot_start_keeps_the_failed_run(kv, tmp_path):
+    (script := tmp_path / "broken").write_text("#!/none\n")
+    script.chmod(0o700)
+    assert kvraft("once", "report", "--for", "v1", "--", "false")[0] == 1
+    failed = kv.get("kvraft/once/report/v1").value
+
+    assert kvraft("once", "report", "--for", "v1", "--retry", "--", str(script))[0] == 127
+    assert kv.get("kvraft/once/report/v1").value == failed
+
+
+@pytest.mark.parametrize("wait", ["0", "15"])
+def test_a_machine_takes_over_a_simultaneous_run_that_cannot_start(kv, monkeypatch, tmp_path, wait):
+    marker, has_started = "kvraft/once/report/v1", once._has_started
+    with kv.lock("report", ttl=60, owner="another machine") as other:
+        kv.put(marker, replace(new_record(other.token, b"other"), starting=True).text, fence=other)
+
+        def fail_to_start(*given):
+            assert not has_started(*given)
+            kv.delete(marker)
+            other.release()
+            return False
+
+        monkeypatch.setattr(once, "_has_started", fail_to_start)
+        line = "--for", "v1", "--wait", wait, "--", "touch", str(tmp_path / "ran")
+        assert kvraft("once", "report", *line) == (0, "", "")
+    assert (tmp_path / "ran").exists()
+
+
+def test_other_machines_do_not_wait_for_a_run_that_has_started(kv, tmp_path):
+    line = "once", "report", "--for", "v1", "--ttl", "600", "--"
+    job = "touch started; until [ -e finish ]; do sleep 0.05; done"
+    with Popen([sys.executable, "-m", "kvraft", *line, "sh", "-c", job], cwd=tmp_path) as first:
+        try:
+            until((tmp_path / "started").exists)
+            assert kvraft(*line, "false") == (0, "", "")
+            assert b"starting" not in kv.get("kvraft/once/report/v1").value
+        finally:
+            (tmp_path / "finish").touch()
+    assert first.returncode == 0
+
+
 @pytest.mark.parametrize(("period", "is_kept"), [("minute", False), ("hour", False), ("day", True)])
 def test_what_runs_often_is_forgotten_after_a_day(node, kv, period, is_kept):
-    assert kvraft("once", "report", "--per", period, "--", "true")[0] == 0
+    assert kvraft("once", "report", "--per", period, "--timezone", "UTC", "--", "true")[0] == 0
     (marker,) = kv.list("kvraft/once/")
     assert (not marker.lease_id) == is_kept
 
@@ -135,9 +182,26 @@ def test_each_local_period_has_one_run(kv, period, zone, times, keys):
     assert found == [f"2026-{each}" for each in keys.split()]
 
 
-def test_the_default_zone_is_utc_whatever_the_machine_has(kv):
-    with time_machine.travel(datetime(2026, 4, 1, tzinfo=ZoneInfo("Europe/London"))):  # sets TZ
-        assert keys_after(kv, ["2026-04-01T00:00+01"], "--per", "month") == ["2026-03"]
+@pytest.mark.parametrize(
+    ("zone", "refused"),
+    [
+        ("UTC", ""),
+        ("Africa/Abidjan", ""),
+        ("Europe/London", "day week month"),  # although its time is UTC's in January
+        ("America/New_York", "day week month"),
+        ("Asia/Kolkata", "hour day week month"),
+    ],
+)
+@pytest.mark.parametrize("period", ["minute", "hour", "day", "week", "month"])
+def test_a_period_that_depends_on_the_zone_needs_the_option(kv, zone, refused, period):
+    line = "once", "report", "--per", period
+    with time_machine.travel(datetime(2026, 1, 15, tzinfo=ZoneInfo(zone))):  # sets TZ
+        status, _, told = kvraft(*line, "--", "true")
+        if period in refused.split():
+            assert (status, [*kv.list("kvraft/once/")]) == (1, [])
+            assert {zone, "UTC"} <= {*re.findall(r"--timezone (\S+)", told)}
+            status, _, told = kvraft(*line, "--timezone", "UTC", "--", "true")
+    assert (status, told) == (0, "")
 
 
 @pytest.mark.parametrize("zone", ["Berlin", "Europe", "", "+02:00", "/etc/localtime"])
@@ -154,7 +218,9 @@ def test_a_zone_without_a_period_is_refused(node):
     assert (status, "--timezone applies only to --per" in told) == (1, True)
 
 
-@pytest.mark.parametrize("run", [("--for", "bob"), ("--per", "hour"), ("--for", "eve", "--retry")])
+@pytest.mark.parametrize(
+    "run", [("--for", "bob"), ("--per", "minute"), ("--for", "eve", "--retry")]
+)
 def test_status_75_if_another_run_keeps_this_one_from_running(kv, tmp_path, run):
     assert kvraft("once", "report", "--for", "eve", "--", "false")[0] == 1
     line = "once", "report", *run, "--wait", "0.1", "--", "touch", str(tmp_path / "ran")
@@ -184,7 +250,7 @@ def while_waiting(kv, act, *line):
 
 def test_a_run_waits_for_its_predecessor(kv, tmp_path):
     with kv.lock("report", ttl=60, owner="another machine") as predecessor:
-        line = "--per", "hour", "--", "touch", str(tmp_path / "ran")
+        line = "--per", "minute", "--", "touch", str(tmp_path / "ran")
         assert while_waiting(kv, predecessor.release, *line) == (0, "", "")
     assert (tmp_path / "ran").exists()
 

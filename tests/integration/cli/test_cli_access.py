@@ -169,7 +169,7 @@ def test_quotas():
     run("quota set a/ --bytes 1KB", 1)
 
 
-@pytest.mark.parametrize("verb", ["lock job", "once job --per day"])
+@pytest.mark.parametrize("verb", ["lock job", "once job --for v1"])
 def test_a_command_under_a_lock_inherits_the_credential(node, tmp_path, verb):
     token = node.user("cron", "lock job", "read,write kvraft/once/job/")
     (tmp_path / "token").write_text(token)

@@ -1,6 +1,5 @@
-"""The prediction whether a command can start, compared with what the kernel does."""
+"""The kernel decides whether a command can start, except for the lookup behind `env`."""
 
-import errno
 import os
 import re
 from pathlib import Path
@@ -10,47 +9,32 @@ import pytest
 from kvraft.cli.locks import programs
 
 TRUE = Path("/bin/true").read_bytes()
-STARTS, UNFORESEEN = "starts", "unforeseen"
 FILES = {
-    "shell": (b"#!/bin/sh\n", STARTS),
-    "spaces and an option": (b"#! \t/bin/sh -e \n", STARTS),
-    "no line break": (b"#!/bin/sh", STARTS),
-    "missing": (b"#!/none/python\n", errno.ENOENT),
-    "saved on Windows": (b"#!/bin/sh\r\n", errno.ENOENT),
-    "byte order mark": (b"\xef\xbb\xbf#!/bin/sh\n", errno.ENOEXEC),
-    "not searched in PATH": (b"#!sh\n", errno.ENOENT),
-    "relative": (b"#!sound\n", STARTS),
-    "directory": (b"#!/bin\n", errno.EACCES),
-    "not executable": (b"#!./plain\n", errno.EACCES),
-    "dangling link": (b"#!./link\n", errno.ENOENT),
-    "nested": (b"#!./broken\n", errno.ENOENT),
-    "endless": (b"#!./job\n", UNFORESEEN),
-    "env": (b"#!/usr/bin/env sh \n", STARTS),
-    "env, missing": (b"#!/usr/bin/env python-none\n", errno.ENOENT),
-    "env, saved on Windows": (b"#!/usr/bin/env sh\r\n", errno.ENOENT),
-    "env, two words": (b"#!/usr/bin/env sh -e\n", errno.ENOENT),
-    "env, path": (b"#!/usr/bin/env ./plain\n", errno.EACCES),
-    "env, nested": (b"#!/usr/bin/env ./broken\n", errno.ENOENT),
-    "env, option": (b"#!/usr/bin/env -S sh -e\n", STARTS),
-    "env, option and missing": (b"#!/usr/bin/env -S python-none\n", UNFORESEEN),
-    "env, assignment": (b"#!/usr/bin/env -S A=1 sh\n", STARTS),
-    "text": (b"# caf\xe9\ntrue\n", STARTS),
-    "empty": (b"", STARTS),
-    "empty first line": (b"#!\ntrue\n", STARTS),
-    "binary": (TRUE, STARTS),
-    "missing loader": (re.sub(rb"/ld-", b"/no-", TRUE, count=1), errno.ENOENT),
-    "truncated binary": (TRUE[:40], UNFORESEEN),
-    "unknown format": (b"exit 0\n\0\1\2", UNFORESEEN),
+    "shell": (b"#!/bin/sh\n", 0),
+    "missing": (b"#!/none/python\n", "interpreter named in the script's first line"),
+    "saved on Windows": (b"#!/bin/sh\r\n", "Windows line ends"),
+    "byte order mark": (b"\xef\xbb\xbf#!/bin/sh\n", "byte order mark"),
+    "not executable": (b"#!./plain\n", "Permission denied"),
+    "endless": (b"#!./job\n", "Too many levels"),
+    "env": (b"#!/usr/bin/env sh \n", 0),
+    "env, missing": (b"#! /usr/bin/env python-none", "'python-none' named in"),
+    "env, saved on Windows": (b"#!/usr/bin/env sh\r\n", "'sh\\r' named in"),
+    "env, two words": (b"#!/usr/bin/env sh -e\n", "'sh -e' named in"),
+    "env, option": (b"#!/usr/bin/env -S sh -e\n", 0),
+    "text": (b"# caf\xe9\nexit 7\n", 7),
+    "empty": (b"", 0),
+    "empty first line": (b"#!\ntrue\n", 0),
+    "binary": (TRUE, 0),
+    "missing loader": (re.sub(rb"/ld-", b"/no-", TRUE, count=1), "loader is missing"),
+    "truncated binary": (TRUE[:40], "Exec format error"),
+    "unknown format": (b"exit 0\n\0\1\2", "Exec format error"),
 }
 
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    write("sound", b"#!/bin/sh\n")
-    write("broken", b"#!/none\n")
     Path("plain").touch()
-    Path("link").symlink_to("none")
 
 
 def write(name, content):
@@ -61,30 +45,30 @@ def write(name, content):
 
 
 def status_of(*command):
+    """Return a command's exit status, or the reason why it has not started."""
+    if error := programs.lookup_error(command[0]):
+        return programs.explained(command, error)
     try:
         return programs.start(command, os.environ, has_group=False).wait()
-    except OSError:
-        return None
+    except OSError as error:
+        return programs.explained(command, error)
 
 
 @pytest.mark.parametrize("case", FILES)
-def test_only_a_certain_failure_is_predicted(case):
+def test_a_command_starts_or_its_failure_is_explained(case):
     content, expected = FILES[case]
     write("job", content)
-    error = programs.obstacle("./job")
+    found = status_of("./job")
 
-    assert (error and error.errno) == (None if expected in (STARTS, UNFORESEEN) else expected)
-    assert status_of("./job") in ([0] if expected == STARTS else [None, 126, 127])
+    assert found == expected if isinstance(expected, int) else expected in found
 
 
 def test_a_later_folder_of_path_can_have_a_sound_program(monkeypatch):
     write("old/job", b"#!/none\n")
     write("new/job", b"#!/bin/sh\n")
-    monkeypatch.setenv("PATH", "old")
-    assert "'/none'" in programs.obstacle("job").strerror
     monkeypatch.setenv("PATH", "old:new")
 
-    assert (programs.obstacle("job"), status_of("job")) == (None, 0)
+    assert status_of("job") == 0
 
 
 def test_the_shell_gets_the_path_and_the_arguments_of_a_text_file(monkeypatch):
@@ -98,6 +82,7 @@ def test_an_unreadable_file_is_left_to_the_kernel(monkeypatch):
     def refuse(*_):
         raise PermissionError
 
+    write("job", b"#!/bin/sh\nexit 7\n")
     monkeypatch.setattr(Path, "open", refuse)
 
-    assert programs.obstacle("./broken") is None
+    assert status_of("./job") == 7
