@@ -5,6 +5,7 @@ import re
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+lazy from ipaddress import ip_address
 
 from kvraft.formats.text_file import text_in
 from kvraft.formats.tokens import bare_token
@@ -202,8 +203,6 @@ def _checked(token: str) -> str:
 
 
 def _is_loopback(endpoint: str) -> bool:
-    from ipaddress import ip_address  # noqa: PLC0415 - only with a credential
-
     host, _ = host_and_port(endpoint)
     try:
         address = ip_address(host)
