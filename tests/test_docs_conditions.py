@@ -1,7 +1,6 @@
 """Each example of docs/conditions.md as text, in Python, and on the store."""
 
 import re
-import warnings
 from decimal import Decimal
 from pathlib import Path
 
@@ -9,12 +8,12 @@ import pytest
 
 from kvraft.api.common.requests import condition_of
 from kvraft.api.native.keys import update_command
-from kvraft.core.format.commands import Put, Request
+from kvraft.core.format.commands import Delete, Put, Request
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import PutResult, Refused, Unmet
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.v1 import kv_pb2
-from kvraft_client import MisleadingUse, actions, conditions
+from kvraft_client import actions, conditions
 from kvraft_client._text.syntax import parse_action, parse_condition
 from kvraft_client._wire.requests import action_protos, condition_proto
 from tests.harness.paths import ROOT
@@ -74,38 +73,44 @@ def result_of(machine, condition):
     sent = condition_proto(condition, KEY)
     decided = condition_of(kv_pb2.Condition.FromString(sent.SerializeToString()), RequestLimits())
     result = apply(machine, Request(Put(b"probe", b""), decided, None))
-    return {PutResult: "true", Unmet: "false"}[type(result)]
+    return {PutResult: "true", Unmet: "false", Refused: "error"}[type(result)]
 
 
-@pytest.mark.parametrize("row", table("| condition | missing |", section(EXPRESSIONS, "Warnings")))
-def test_the_results_for_null_and_missing_members_are_as_documented(machine, row):
-    text, *expected = row
-    with warnings.catch_warnings(record=True, action="always") as caught:
-        parsed = parse_condition(text, KEY)
-    results = []
-    for stored in (b"{}", b'{"owner": null}', b'{"owner": "bob"}', b'{"owner": "eve"}'):
-        apply(machine, Put(KEY, stored))
-        results.append(result_of(machine, parsed))
+STORED = {
+    "missing key or member": [None, "{}"],
+    "null": ['{"a": null}'],
+    "100`, `100.0": ['{"a": 100}', '{"a": 100.0}'],
+    "12.5": ['{"a": 12.5}'],
+    "another type": ['{"a": "100"}', '{"a": true}', '{"a": [100]}', '{"a": {}}'],
+    "unreadable, or past a limit": ['{"a": 100, "b": NaN}', '{"a": 100}'.ljust(600_000)],
+}
 
-    assert (results, len(caught)) == (expected, text.endswith("!= null"))
+
+@pytest.mark.parametrize("row", table("| stored |"))
+def test_the_table_of_results(machine, row):
+    header = PAGE[PAGE.index("| stored |") :].partition("\n")[0]
+    tests = [f"{no}value./a {test}" for no, test in re.findall("`(not )?(.*?)`", header)]
+    for stored in STORED[row[0]]:
+        apply(machine, Delete(KEY) if stored is None else Put(KEY, stored.encode()))
+        assert tuple(result_of(machine, each) for each in tests) == row[1:]
 
 
 @pytest.mark.parametrize(
-    ("read", "mistake"),
+    ("text", "stored", "expected"),
     [
-        (parse_condition, 'value("order/7")./state != null'),
-        (parse_condition, 'value ( "order/7" ) ."/state" <> NULL'),
-        (parse_condition, 'value("order/7")./state != :none'),
-        (built, 'json("order/7", "/state") != None'),
+        ("not exists or not value >= 5", None, "true"),
+        ("version = 0", None, "true"),
+        ("version != 0", None, "false"),
+        ("lease_id != 0", None, "false"),
+        ("value./a != null", '{"a": 0}', "true"),
+        ("not exists./a", '{"a": null}', "false"),
+        ('value >= "1000"', "7", "error"),
     ],
 )
-def test_the_warning_of_not_null_names_working_forms(machine, read, mistake):
-    values = {"values": {"none": None}} if ":none" in mistake else {}
-    with pytest.warns(MisleadingUse) as caught:
-        assert result_of(machine, read(mistake, **values)) == "false"
-    _, is_set, is_missing = re.findall("`(.*?)`", str(caught.pop().message))
-
-    assert [result_of(machine, read(it)) for it in (is_set, is_missing)] == ["true", "false"]
+def test_the_examples_in_the_rules(machine, text, stored, expected):
+    assert f"`{text}`" in PROSE + section(EXPRESSIONS, "Comparisons")
+    apply(machine, Delete(KEY) if stored is None else Put(KEY, stored.encode()))
+    assert result_of(machine, text) == expected
 
 
 @pytest.mark.parametrize(("text", "code", "before", "after"), ACTIONS)
@@ -124,22 +129,6 @@ def test_an_action_is_what_the_page_says(machine, text, code, before, after):
         assert result.reason == after
     else:
         assert (result.entry.value.decode() if result.entry else "absent") == after
-
-
-@pytest.mark.parametrize(
-    ("mistake", "correction"),
-    [
-        ('value >= "75"', "value >= 75"),
-        ("version = 0", "not exists"),
-        ('count("seat/*") < 10', 'count("seat/") < 10'),
-        ('exists."/lines[0]"', "exists./lines/0"),
-        ("value./price < 0.12345678901234567891", "value./price < 0.123456789012346"),
-    ],
-)
-def test_a_likely_mistake_warns_and_its_correction_does_not(mistake, correction):
-    with pytest.warns(MisleadingUse):
-        parse_condition(mistake, KEY, strict=True)
-    parse_condition(correction, KEY)
 
 
 def test_every_target_operator_and_action_has_an_example():
@@ -161,16 +150,6 @@ def leaves(condition):
         case conditions.Not():
             return leaves(condition.part)
     return [leaf for part in condition.parts for leaf in leaves(part)]
-
-
-def test_a_mismatch_is_reported_as_documented(machine):
-    assert '`value("seat/1") > 5` is false, and its index is in `mismatched`' in PROSE
-    sent = condition_proto(parse_condition('value("seat/1") > 5'))
-    wrapped = Request(Put(b"probe", b""), condition_of(sent, RequestLimits()), None)
-    result = apply(machine, wrapped)
-
-    assert isinstance(result, Unmet)
-    assert tuple(result.mismatched) == (0,)
 
 
 def test_a_large_integer_differs_from_the_double_that_a_program_reads(machine):

@@ -20,18 +20,23 @@ Each line of a log has an entry, and the hash of the state after that entry. A s
 | `*_9` | writes that release their locks | `release_log()` |
 | `*_10` | restored counters, joint expiry, a long queue, an escaped name | `restore_log()` |
 | `*_10_digests` | conditions on whole prefixes | `digest_log()` |
+| `*_10_conditions` | results that change in 11 | `condition_log.py 10` of release 1.0.0 |
+| `*_11_conditions` | the same requests, and exact operands | `condition_log.py 11` |
 """
 
 from base64 import b64decode
+from itertools import islice
 from typing import get_args
 
 from kvraft.core.format.access_commands import AccessCommand, Mode, token_digest
 from kvraft.core.format.commands import ENTRY_VERSION, SetDefaults, decode_entry, unwrapped
 from kvraft.core.format.declarations import DECLARATIONS
 from kvraft.core.format.etcd_commands import EtcdCommand
+from kvraft.core.machine import StateMachine
 from tests.harness.paths import DATA
+from tests.support.core import condition_log
 from tests.support.core.random_log import first_difference
-from tests.support.core.states import digest, encoding, loaded
+from tests.support.core.states import apply, digest, encoding, loaded
 
 LOG = DATA / "stored/stored_log.txt"
 STATE = DATA / "stored/stored_state.txt"
@@ -130,6 +135,24 @@ def test_writes_that_release_their_locks_stay_the_same():
 
 def test_conditions_on_whole_prefixes_stay_the_same():
     assert first_difference(LOG.with_stem("stored_log_10_digests").read_text().splitlines()) is None
+
+
+def test_conditions_of_version_10_keep_the_results_that_version_11_corrects():
+    lines = LOG.with_stem("stored_log_10_conditions").read_text().splitlines()
+    assert first_difference(lines) is None
+    entries = [decode_entry(b64decode(line.split()[0])).commands for line in lines]
+    assert len(entries) == 2 + len(condition_log.CASES)
+    for commands in entries[2:]:
+        old, new = StateMachine(), StateMachine()
+        for machine, version in ((old, 10), (new, 11)):
+            for setup in islice(condition_log.batches(version), 2):
+                apply(machine, *setup)
+        assert apply(old, *commands)[1] != apply(new, *commands)[1], commands
+
+
+def test_conditions_and_exact_sums_of_version_11_stay_the_same():
+    lines = LOG.with_stem("stored_log_11_conditions").read_text().splitlines()
+    assert first_difference(lines) is None
 
 
 def test_restores_expiries_and_waits_of_version_10_stay_the_same():

@@ -8,21 +8,18 @@ they do not change.
 """
 # ruff: noqa: A001 - `set`, `min` and `max` are used as `actions.set` and so on
 
-import json
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
 from typing import Any
 
 from kvraft_client._arguments.conversions import (
-    number_operand,
     plain_bytes,
     plain_int,
-    plain_json,
-    plain_number,
     shown,
     text_hint,
 )
+from kvraft_client._operands.json_numbers import json_number, json_text
 from kvraft_client.conditions import INT64_MAX, INT64_MIN, Data, as_pointer
 from kvraft_client.errors import InvalidRequest
 
@@ -53,7 +50,7 @@ class Action:
     """
 
     kind: Kind
-    operand: bytes | int | float | str | None = None
+    operand: bytes | int | float | Decimal | str | None = None
     pointer: str = ""
 
 
@@ -125,44 +122,34 @@ def json_set(pointer: str, value: Any) -> Action:
     Args:
         pointer: A JSON pointer (RFC 6901) to the member, such as `"/price"`. The member's parent
             must exist. An absent key counts as an empty object.
-        value: Anything that `json.dumps` accepts, except NaN and infinities. A `Decimal` is sent
-            as a float, with a `MisleadingUse` warning if it loses digits.
+        value: Anything that `json.dumps` accepts, except NaN and infinities. An int or a
+            `Decimal` is stored with all its digits, and may have 38.
     """
-    decimals: list[Decimal] = []
-
-    def plain(given: object) -> float | None:
-        if not isinstance(given, Decimal):
-            return plain_json(given)
-        decimals.append(given)
-        return plain_number(given)
-
     try:
-        text = json.dumps(
-            value, default=plain, allow_nan=False, ensure_ascii=False, separators=(",", ":")
-        )
+        text = json_text(value)
+    except InvalidRequest:
+        raise
     except ValueError as error:
         raise InvalidRequest(
             f"the value passed to json_set is not a JSON value: {error}"
         ) from error
-    for each in decimals:  # a warning from inside `json.dumps` would not name the caller's line
-        number_operand(each)
     return Action(Kind.JSON_SET, text, as_pointer(pointer))
 
 
 def json_add(pointer: str, delta: float | Decimal) -> Action:
     """Add to a number inside a JSON value.
 
-    The sum is decimal, and is rounded half to even at 38 digits. A cluster that has not finished
-    its upgrade to release 0.6 adds binary floats instead. From release 0.7, subtracting the float
-    that `json.loads` returns for the number stores 0.0, even if the number has more digits.
+    The sum with an int or a `Decimal` is exact. If it needs more than 38 digits, the update raises
+    `InvariantViolated`. The sum with a float is rounded half to even at 38 digits, and subtracting
+    the float that `json.loads` returns for the number stores 0.0.
 
     Args:
         pointer: A JSON pointer (RFC 6901) to the number. A missing member counts as 0.
-        delta: The amount to add. May be negative. A float means its shortest decimal form. A
-            `Decimal` is sent as a float, with a `MisleadingUse` warning if it loses digits.
+        delta: The amount to add. May be negative. A float means its shortest decimal form.
     """
-    plain = number_operand(delta)
-    operand = plain if isinstance(plain, float) else int64(delta)
+    operand = json_number(delta)
+    if operand is None:
+        raise TypeError(f"the action's operand must be a number, not {type(delta).__name__}")
     return Action(Kind.JSON_ADD, operand, as_pointer(pointer))
 
 

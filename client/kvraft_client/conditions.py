@@ -3,9 +3,9 @@
 Compare a target, such as `value(key)`, with an operand to create a clause. Combine clauses with
 `&`, `|` and `~`; Python's `and`, `or` and `not` cannot be overloaded. Pass the result as `when=`.
 
-For an absent key or a missing JSON member, `!=` is true and every other comparison is false. If the
-stored value has a different type than the operand, every comparison is false, including `!=`.
-JSON `null` is a type of its own, so `!= None` is true only for a missing member, and warns.
+For an absent key, or a JSON member that is missing or null, `!=` with a number or a string is true,
+and the other comparisons are false. A comparison that the store cannot make, for example with a
+value of another type, raises `WrongType` or `TooLarge` if it decides the condition.
 """
 
 import re
@@ -16,18 +16,18 @@ from enum import IntEnum
 from typing import Any
 
 from kvraft_client._arguments.conversions import (
-    number_operand,
     plain_bytes,
     plain_int,
     plain_number,
     shown,
 )
-from kvraft_client._arguments.misuse import warn, warn_of_pattern
+from kvraft_client._arguments.misuse import warn_of_pattern
+from kvraft_client._operands.json_numbers import json_number
 from kvraft_client.errors import InvalidRequest
 
-Scalar = bytes | int | float | str | bool | None
-"""The right side of a comparison: bytes for `value()`, an int for `number()`, or any JSON scalar
-for `json()`.
+Scalar = bytes | int | float | Decimal | str | bool | None
+"""The right side of a comparison: bytes for `value()`, a number for `number()`, or any JSON
+scalar for `json()`.
 """
 JsonScalar = int | float | Decimal | str | bool | None
 Data = str | bytes
@@ -178,9 +178,7 @@ class Place[Operand]:
 
     def _clause(self, operator: Operator, *operands: object) -> Clause:
         checked = tuple(self._convert(each) for each in operands)
-        clause = Clause(self._key, self._target, operator, checked, self._pointer)
-        warn_of_comparison(clause)
-        return clause
+        return Clause(self._key, self._target, operator, checked, self._pointer)
 
     def __eq__(self, other: Operand) -> Clause:  # type: ignore[override]
         return self._clause(Operator.EQ, other)
@@ -220,69 +218,14 @@ class Place[Operand]:
 
         Args:
             low: The lower bound, inclusive.
-            high: The upper bound, inclusive.
+            high: The upper bound, inclusive. Must not be below `low`.
         """
         clause = self._clause(Operator.BETWEEN, low, high)
         if is_above(*clause.operands):
-            warn(f"between({low!r}, {high!r}) is never true: the lower bound must come first")
+            raise InvalidRequest(
+                f"between({low!r}, {high!r}) is never true: put the lower bound first"
+            )
         return clause
-
-
-NO_ZERO = "a version or revision is never 0, not even for an absent key: write "
-"""The start of the warning for a condition that compares a version or revision with 0. Unlike in
-etcd, an absent key does not have version 0.
-"""
-_FROM_ONE = frozenset({Target.VERSION, Target.MOD_REVISION, Target.CREATE_REVISION})
-_ORDERS = frozenset({Operator.LT, Operator.LE, Operator.GT, Operator.GE, Operator.BETWEEN})
-_DIGITS = 3
-"""A byte comparison with a number of at most this many digits causes a warning, because "9" sorts
-after "10". Longer numbers are often years or fixed-width IDs, which sort correctly.
-"""
-
-
-def asks_for_zero(target: Target, operator: Operator, operands: tuple[Scalar, ...]) -> bool:
-    """Internal: return whether a clause tests a version or revision for equality with 0.
-
-    Args:
-        target: The clause's target.
-        operator: The clause's operator.
-        operands: The clause's operands.
-    """
-    is_equality = operator in (Operator.EQ, Operator.NE)
-    return is_equality and target in _FROM_ONE and operands == (0,)
-
-
-def warn_of_comparison(clause: Clause, *, is_text: bool = False, place: str = "") -> None:
-    """Internal: warn about a comparison that is valid but probably a mistake.
-
-    Args:
-        clause: The clause to check.
-        is_text: Whether the clause was parsed from text, so that the advice must use that syntax.
-        place: The text that follows the clause's target, such as `("order/7")./receipt`.
-    """
-    target, operator, operands = clause.target, clause.operator, clause.operands
-    if asks_for_zero(target, operator, operands):
-        warn(NO_ZERO + ("exists, or not exists" if is_text else "exists(key), or ~exists(key)"))
-    if target is Target.VALUE and operator in _ORDERS and any(map(_is_number, operands)):
-        advice = "give a number instead of a string" if is_text else "write number(key)"
-        warn(f'value(key) is compared as text, where "9" is greater than "10": {advice}')
-    if target is Target.JSON and operator is Operator.NE and operands == (None,):
-        if is_text:
-            null, present, negation = "null", f"exists{place}", "not "
-            is_set = f"{present} and not value{place} = null"
-        else:
-            null, present, negation = "None", f"exists(key, {clause.pointer!r})", "~"
-            is_set = f"{present} & ~(json(key, {clause.pointer!r}) == None)"
-        warn(
-            f"`!= {null}` is true only if the member is missing, and false if it is set: write "
-            f'`{is_set}` for "is set", or `{negation}{present}` for "is missing"'
-        )
-
-
-def _is_number(operand: Scalar) -> bool:
-    if not isinstance(operand, bytes) or len(operand) > _DIGITS:
-        return False
-    return operand.isdigit() and not operand.startswith(b"0")
 
 
 def is_above(low: Scalar, high: Scalar) -> bool:
@@ -293,6 +236,9 @@ def is_above(low: Scalar, high: Scalar) -> bool:
         high: The upper bound.
     """
     pair: Any = (low, high)
+    if all(type(each) in (int, float, Decimal) for each in pair):
+        pair = [Decimal(str(each)) for each in pair]  # a float means its shortest decimal form
+        return all(each.is_finite() for each in pair) and bool(pair[0] > pair[1])
     return type(low) is type(high) and low is not None and bool(pair[0] > pair[1])
 
 
@@ -313,7 +259,8 @@ class Text[Operand](Place[Operand]):
 def value(key: Data) -> Text[Data]:
     """Refer to a key's value as bytes: `value("seat") == "free"`.
 
-    Values are ordered bytewise, so "9" is greater than "10". Use `number` for integers.
+    Values are ordered bytewise, but ordering "9" against "10" raises `WrongType`, because text
+    and number disagree. Use `number` for numbers.
 
     Args:
         key: The key whose value to compare.
@@ -321,23 +268,22 @@ def value(key: Data) -> Text[Data]:
     return Text(_key(key), Target.VALUE, _value)
 
 
-def number(key: Data) -> Place[int]:
-    """Refer to a key's value as a decimal int64: `number("stock") > 0`.
+def number(key: Data) -> Place[int | float | Decimal]:
+    """Refer to a key's value as a number: `number("stock") > 0`.
 
-    If the value is not an integer, every comparison is false.
+    The value must be a JSON number, such as `7` or `12.5`. It is compared as in `json`.
 
     Args:
         key: The key whose value to compare.
     """
-    return Place(_key(key), Target.NUMBER, _integer)
+    return Place(_key(key), Target.NUMBER, _number)
 
 
 def json(key: Data, pointer: str) -> Text[JsonScalar]:
     """Refer to a member of a key's JSON value: `json("order/7", "/price") >= 5`.
 
-    Numbers are compared as decimals, and a float means its shortest decimal form. A `Decimal` is
-    sent as a float, with a `MisleadingUse` warning if it loses digits. From release 0.7, a stored
-    number with a fraction or an exponent also equals the float that `json.loads` returns for it.
+    An int or a `Decimal` is compared exactly, and may have 38 digits. A float means its shortest
+    decimal form, and also equals a stored number for which `json.loads` returns that float.
 
     Args:
         key: The key that holds the JSON value.
@@ -350,7 +296,7 @@ def version(key: Data) -> Place[int]:
     """Refer to a key's version, which counts the writes since the key was created.
 
     The version restarts at 1 when a key is deleted and created again. To detect every change, use
-    `mod_revision`.
+    `mod_revision`. Under `==`, `!=` and `isin`, an absent key has version and revisions 0.
 
     Args:
         key: The key whose version to compare.
@@ -380,6 +326,8 @@ def create_revision(key: Data) -> Place[int]:
 
 def lease_id(key: Data) -> Place[int]:
     """Refer to the ID of a key's lease, which is 0 for a key without a lease.
+
+    For an absent key, both `== 0` and `!= 0` are false.
 
     Args:
         key: The key whose lease ID to compare.
@@ -419,7 +367,7 @@ def fence(lock: Data, token: int) -> Clause:
 
 
 def as_pointer(pointer: str) -> str:
-    """Internal: validate a JSON pointer, and warn about array indexes written as `[0]`.
+    """Internal: validate a JSON pointer, and reject array indexes written as `[0]`.
 
     Args:
         pointer: The JSON pointer to validate.
@@ -430,7 +378,7 @@ def as_pointer(pointer: str) -> str:
         )
     if re.search(r"\[[0-9]+\]", pointer):
         plain = pointer.replace("[", "/").replace("]", "")
-        warn(f"brackets do not index an array in a JSON pointer: write {plain!r}")
+        raise InvalidRequest(f"brackets do not index an array in a JSON pointer: write {plain!r}")
     return pointer
 
 
@@ -456,7 +404,7 @@ def _value(given: object) -> bytes:
         )
     if plain_number(given) is not None:
         raise TypeError(
-            "value(key) must be compared with bytes or str: for integers write number(key)"
+            "value(key) must be compared with bytes or str: for numbers write number(key)"
         )
     return _bytes(given)
 
@@ -470,8 +418,12 @@ def _integer(given: object) -> int:
     return plain
 
 
+def _number(given: object) -> int | float | Decimal:
+    number = json_number(given)
+    if number is None:
+        raise TypeError(f"expected a number in this condition, not {type(given).__name__}")
+    return number
+
+
 def _json_scalar(given: object) -> Scalar:
-    if isinstance(given, bool | str) or given is None:
-        return given
-    plain = number_operand(given)
-    return plain if isinstance(plain, float) else _integer(given)
+    return given if isinstance(given, bool | str) or given is None else _number(given)

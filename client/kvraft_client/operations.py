@@ -6,6 +6,7 @@ Each function builds an operation and sends nothing. The operation's result appe
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from string.templatelib import Template
 
 from kvraft.v1 import kv_pb2
 from kvraft_client._arguments.conversions import as_switch
@@ -137,7 +138,7 @@ def delete_range(start: Data | None, end: Data | None) -> Operation:
 
 def update(
     key: Data,
-    *actions: Action | str,
+    *actions: Action | Template | str,
     values: Values | None = None,
     lease: HeldLease | int | None = None,
     ttl: float | None = None,
@@ -148,8 +149,8 @@ def update(
     Args:
         key: The key to change.
         *actions: Actions from `kvraft_client.actions`, or their text form.
-        values: Values for the `:name` placeholders in text. Always pass untrusted input here, never
-            in the text itself.
+        values: Values for the `:name` placeholders in text. Pass untrusted input here or in a
+            template string, never in an f-string.
         lease: A lease, or a lease ID, to attach the key to. The key is deleted when the lease
             expires or is revoked.
         ttl: Seconds after which the key is deleted, at least 1. The default limit is one day.
@@ -167,7 +168,7 @@ def update(
 
 def txn(
     *,
-    when: Condition | str | None = None,
+    when: Condition | Template | str | None = None,
     values: Values | None = None,
     then: Iterable[Operation] = (),
     orelse: Iterable[Operation] = (),
@@ -177,8 +178,8 @@ def txn(
     Args:
         when: A condition, or its text form. The condition sees the outer transaction's earlier
             writes.
-        values: Values for the `:name` placeholders in text. Always pass untrusted input here, never
-            in the text itself.
+        values: Values for the `:name` placeholders in text. Pass untrusted input here or in a
+            template string, never in an f-string.
         then: Operations to apply if the condition is true.
         orelse: Operations to apply if the condition is false.
     """

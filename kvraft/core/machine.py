@@ -84,6 +84,12 @@ from kvraft.core.format.commands import (
     request_hash,
 )
 from kvraft.core.format.etcd_commands import Compact, EtcdLeaseGrant
+from kvraft.core.format.float_operands import (
+    WITH_OPERANDS,
+    condition_with_floats,
+    has_exact,
+    with_floats,
+)
 from kvraft.core.format.import_commands import ImportKeys
 from kvraft.core.format.limits import (
     DISCARDED_PER_APPLY,
@@ -439,9 +445,13 @@ class StateMachine:
         if identity is None:
             result = self._decide(command)
         else:
-            digest = command.digest or request_hash(
-                command.mutation, command.condition, command.fences
-            )
+            mutation, condition, digest = command.mutation, command.condition, command.digest
+            if (condition or isinstance(mutation, WITH_OPERANDS)) and has_exact(
+                mutation, condition
+            ):
+                mutation, condition = with_floats(mutation), condition_with_floats(condition)
+                digest = None
+            digest = digest or request_hash(mutation, condition, command.fences)
             context = self._context
             now_ms, limits, user_id = context.cluster_time_ms, context.limits, context.user_id
             known = self._deduplication.find(identity, digest, now_ms, limits, user_id)
@@ -481,7 +491,8 @@ class StateMachine:
         if command.condition is not None:
             missed = unmet(plan, command.condition)
             if missed is not None:
-                return bounded_unmet(missed, self._context.limits.reply_bytes)
+                limit = self._context.limits.reply_bytes
+                return missed if isinstance(missed, Refused) else bounded_unmet(missed, limit)
         if isinstance(mutation, KeyWrite):
             return self._keys.write(plan, mutation)
         if mutation.__class__ is ImportKeys:

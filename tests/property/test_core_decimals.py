@@ -13,11 +13,12 @@ from kvraft.core.format.commands import (
     Bootstrap,
     Entry,
     Put,
+    Reason,
     Request,
     Update,
     Upgrade,
 )
-from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.conditions import Clause, Exact, Operator, Target
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import PutResult
 from kvraft.core.format.versions import NEWEST_VERSION
@@ -33,6 +34,9 @@ operands = (
     | st.integers(-(1 << 63), (1 << 63) - 1)
 )
 exponents = st.integers(-60, 20) | st.integers(-400, 240)
+decimals = st.builds("{}e{}".format, st.integers(1 - 10**38, 10**38 - 1), st.integers(-40, 9)).map(
+    Exact
+)
 any_numbers = st.builds("{}e{}".format, st.integers(-(10**50), 10**50), exponents)
 ties = st.builds("{}5e{}".format, st.integers(10**37, 10**38 - 1), exponents)
 offsets = st.just("0") | st.builds("{}e{}".format, st.integers(-9, 9), exponents)
@@ -57,13 +61,18 @@ def rounded(number):
     return round(number, places)  # a fraction rounds half to even
 
 
+def without_message(result):
+    return getattr(result, "reason", result)
+
+
 def results_of(stored, *commands, version=7):
     """Return the state machine's results, which must also be the model's."""
     machine, model = StateMachine(), Model()
     setup = (Bootstrap(7, MEMBERS, ApplyLimits()), *knowing(version), Upgrade(version))
     for index, batch in enumerate([(*setup, Put(b"k", stored.encode())), commands], 1):
         results = machine.apply_whole(index, Entry(index, batch)).results
-        assert results == model.apply(index, Entry(index, batch))
+        expected = model.apply(index, Entry(index, batch))
+        assert [*map(without_message, results)] == [*map(without_message, expected)]
     return results
 
 
@@ -83,7 +92,7 @@ def check_operators(stored, pair, differences, version):
         (Operator.LE, (first,)): one <= 0,
         (Operator.GT, (first,)): one > 0,
         (Operator.GE, (first,)): one >= 0,
-        (Operator.IN, (second, "text", first)): 0 in (one, other),
+        (Operator.IN, (second, None, first)): 0 in (one, other),
         (Operator.BETWEEN, (first, second)): one >= 0 >= other,
     }
     probes = [Request(Put(b"probe", b""), Clause(b"k", Target.JSON, *each)) for each in expected]
@@ -138,13 +147,27 @@ def test_a_sum_of_the_store_equals_what_a_program_reads(stored, operand):
     check_operators(total, (read, read), (0, 0), NEWEST_VERSION)
 
 
+@given(stored_texts | int64s.map(str), int64s | decimals)
+def test_an_exact_operand_is_compared_and_added_without_rounding(stored, operand):
+    amount = Fraction(operand.text if isinstance(operand, Exact) else operand)
+    total = Fraction(stored) + amount
+    check_operators(stored, (operand,) * 2, (total - 2 * amount,) * 2, NEWEST_VERSION)
+    update = Update(b"k", (Action(ActionKind.JSON_ADD, operand, ""),))
+    (result,) = results_of(stored, update, version=NEWEST_VERSION)
+    if rounded(total) == total:
+        assert Fraction(result.entry.value.decode()) == total
+    else:
+        assert result.reason is Reason.INVARIANT
+
+
 @given(stored_texts | int64s.map(str), st.data())
 def test_a_comparison_agrees_with_the_sign_of_the_difference(stored, data):
+    version = 10  # the last in which every sum is rounded
     nearest = float(stored)
     near = [nearest, nextafter(nearest, inf), nextafter(nearest, -inf)]
     near += [round(each) for each in near if abs(each) < 1 << 63]
     pair = tuple(data.draw(st.sampled_from(near) | floats) for _ in range(2))
-    differences = [summed(stored, -each, NEWEST_VERSION) for each in pair]
-    check_operators(stored, pair, map(Fraction, differences), NEWEST_VERSION)
+    differences = [summed(stored, -each, version) for each in pair]
+    check_operators(stored, pair, map(Fraction, differences), version)
     for operand, difference in zip(pair, differences, strict=True):
         assert operand == nearest or difference == summed(stored, -operand, 7)

@@ -53,6 +53,18 @@ def sum_of(stored: str, operand: str) -> str:
     return stored if exponent <= UNROUNDED_EXPONENT else written(mantissa, exponent)
 
 
+def exact_sum_of(stored: str, operand: str) -> str | None:
+    """Return the text of an exact sum, or None if the sum needs more than 38 digits."""
+    total = amount_of(stored) + amount_of(operand)
+    if not set(stored + operand) & set(".eE"):
+        return str(total) if abs(total) < TEN**DIGITS else None
+    text = sum_of(stored, operand)
+    if amount_of(operand):
+        return text if amount_of(text) == total else None
+    (before, exponent), (after, shifted) = parts_of(stored), parts_of(text)
+    return text if before == after * TEN ** (shifted - exponent) else None
+
+
 def written(mantissa: Fraction, exponent: int) -> str:
     """Round `mantissa * 10 ** exponent` half to even, and format it."""
     if not mantissa:

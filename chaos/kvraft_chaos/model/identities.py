@@ -1,10 +1,13 @@
 """The reference model of request deduplication: sessions, idempotency keys, stored responses."""
 
 from dataclasses import dataclass, field
+from typing import Any
 
-from kvraft.core.format.commands import Reason, RequestId, SessionRequestId
+from kvraft.core.format.commands import Action, Reason, RequestId, SessionRequestId, Txn, Update
+from kvraft.core.format.conditions import Condition, Exact
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import Refused, Replayed, Resolved, Result, SessionResult
+from kvraft_chaos.model.amounts import amount_of
 from kvraft_chaos.model.replies import outlined, with_both_keys
 
 
@@ -190,3 +193,18 @@ class Deduplication:
         for sequence in [each for each in outcomes if end is None or each < end]:
             del outcomes[sequence]
             self.obsolete.append((session_id, sequence))
+
+
+def as_floats(content: Any) -> Any:
+    """Return a request's content with a float for each exact operand that has a float's digits.
+
+    A retry has the same content whether it is proposed before or after cluster version 11.
+    """
+    if isinstance(content, Exact):
+        nearest = float(content.text)
+        return nearest if amount_of(repr(nearest)) == amount_of(content.text) else content
+    if type(content) is tuple:
+        return tuple(map(as_floats, content))
+    if isinstance(content, Txn | Update | Action | Condition):
+        return type(content)(*[as_floats(getattr(content, it)) for it in content.__match_args__])
+    return content

@@ -36,7 +36,7 @@ from kvraft.core.tables.history import Cause
 from kvraft_chaos.model.access import Principal
 from kvraft_chaos.model.accounts import Accounts
 from kvraft_chaos.model.callers import concealed
-from kvraft_chaos.model.identities import Deduplication, Outcome, refused
+from kvraft_chaos.model.identities import Deduplication, Outcome, as_floats, refused
 from kvraft_chaos.model.replies import trimmed
 from kvraft_chaos.model.state import AuditRecord, bytes_of
 from kvraft_chaos.model.values import Documents, Refusal
@@ -145,12 +145,13 @@ class Model(Accounts):
         identity, known = request.identity, self.identities
         if identity is None:
             return self.release_after(self.attempt(*content), request.release)
-        told = known.find(identity, content, self.now_ms, self.limits)
+        asked = as_floats(content)
+        told = known.find(identity, asked, self.now_ms, self.limits)
         if told is not None:
             return told
         result = self.attempt(*content)
         if result != refused(Reason.OVERLOAD):
-            known.record(identity, Outcome(content, result, self.revision, self.now_ms))
+            known.record(identity, Outcome(asked, result, self.revision, self.now_ms))
         return self.release_after(result, request.release)
 
     def release_after(self, result: Result, release: c.Release | None) -> Result:
@@ -172,6 +173,7 @@ class Model(Accounts):
             keeps_numbers=self.version >= 3,
             is_decimal=self.version >= 7,
             matches_floats=self.version >= 8,
+            is_exact=self.version >= 11,
         )
         try:
             self.check_fences(fences)

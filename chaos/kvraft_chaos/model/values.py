@@ -10,10 +10,10 @@ from math import isfinite
 from typing import Any, Never
 
 from kvraft.core.format.commands import Action, ActionKind, Fence, Reason
-from kvraft.core.format.conditions import AnyOf, Clause, Condition, Not, Operator, Target
+from kvraft.core.format.conditions import AnyOf, Clause, Condition, Exact, Not, Operator, Target
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import KeyValue, Unmet
-from kvraft_chaos.model.amounts import amount_of, matches, sum_of
+from kvraft_chaos.model.amounts import amount_of, exact_sum_of, matches, sum_of
 
 INT64 = range(-(1 << 63), 1 << 63)
 INT64_DIGITS = 19
@@ -57,9 +57,9 @@ class Floating(float):
     text = ""
 
 
-def digits_of(number: float) -> str:
+def digits_of(number: float | Exact) -> str:
     """Return the text of a stored number, or the shortest text of an operand."""
-    return number.text if isinstance(number, Integer | Floating) else repr(number)
+    return number.text if isinstance(number, Integer | Floating | Exact) else repr(number)
 
 
 def exact(value: Any) -> Any:
@@ -132,15 +132,17 @@ class Documents:
         keeps_numbers: bool = False,
         is_decimal: bool = False,
         matches_floats: bool = False,
+        is_exact: bool = False,
     ) -> None:
         """With `keeps_numbers`, unmodified JSON numbers are written back with their original
         text. With `is_decimal`, sums and comparisons are decimal. With `matches_floats`, a
-        number also equals its nearest float.
+        number also equals its nearest float. With `is_exact`, only float operands are rounded.
         """
         self._budget = budget
         self.keeps_numbers = keeps_numbers
         self.is_decimal = is_decimal
         self._matches_floats = matches_floats
+        self.is_exact = is_exact
         self._seen: dict[bytes, Any] = {}
 
     def is_match(self, stored: Any, operand: Any) -> bool:
@@ -219,7 +221,7 @@ FIELDS = {
 
 
 class Evaluation:
-    """Evaluates a transaction condition against the stored keys, without short-circuiting."""
+    """Evaluates a condition as cluster versions below 11 do, without short-circuiting."""
 
     def __init__(
         self,
@@ -477,6 +479,11 @@ def summed(there: Any, operand: Any, documents: Documents) -> Any:
     there = 0 if there is MISSING else there
     if isinstance(there, bool) or not isinstance(there, int | float):
         raise Refusal(Reason.WRONG_TYPE)
+    if documents.is_exact and not isinstance(operand, float):
+        exact_text = exact_sum_of(digits_of(there), digits_of(operand))
+        if exact_text is None or not isfinite(float(exact_text)):
+            raise Refusal(Reason.INVARIANT)
+        return json_of(exact_text.encode())
     total = there + operand
     if documents.is_decimal and isinstance(total, float):
         is_cancelled = documents.is_match(there, -operand)

@@ -16,11 +16,13 @@ from kvraft.core.format.results import (
     OperationResult,
     Page,
     PutResult,
+    ReattachResult,
     TxnResult,
     Unmet,
     UpdateResult,
 )
 from kvraft.core.format.versions import LARGE_COMMANDS_SINCE
+from kvraft_chaos.model.conditions import TableEvaluation
 from kvraft_chaos.model.locks import Locks
 from kvraft_chaos.model.values import Evaluation, Mismatch, Refusal, number_of, updated
 
@@ -45,7 +47,8 @@ class Writes(Locks):
             if getattr(expect, name) is not None
         }
         if old is None:
-            is_so = expect.absent and not wanted
+            are_zero = self.version >= 11 and set(wanted.values()) == {0}
+            is_so = are_zero or (expect.absent and not wanted)
         else:
             is_so = not expect.absent and all(getattr(old, n) == v for n, v in wanted.items())
         if not is_so:
@@ -59,7 +62,8 @@ class Writes(Locks):
         before = None if old is None else old.value
         value, wrote = updated(before, command.actions, self.limits, self.documents)
         ends_lease = not command.keeps_lease and old is not None and old.lease_id != 0
-        if not (wrote or ends_lease) or (value is None and old is None):
+        renews = not wrote and old is not None and self.renews(command, old)
+        if not (wrote or ends_lease or renews) or (value is None and old is None):
             return UpdateResult(old, old)
         if value is None:
             self.check_guard(key)
@@ -70,7 +74,16 @@ class Writes(Locks):
         self.written_bytes += len(value)
         if self.written_bytes > self.limits.written_bytes:
             raise Refusal(Reason.TOO_LARGE)
-        return UpdateResult(self.write(command, value, keep_lease=command.keeps_lease), old)
+        entry = self.write(command, value, keep_lease=command.keeps_lease)
+        return ReattachResult(entry, old) if renews else UpdateResult(entry, old)
+
+    def renews(self, command: c.Update, old: KeyValue) -> bool:
+        """Whether an update whose actions wrote nothing still sets the key's TTL or lease."""
+        kinds = {action.kind for action in command.actions}
+        if self.version < 11 or kinds <= {c.ActionKind.SET_IF_ABSENT}:
+            return False
+        is_moved = command.lease_id is not None and command.lease_id != old.lease_id
+        return is_moved or command.ttl_ms is not None
 
     def keeps_lease(self, command: c.Put | c.CompareAndSet) -> bool:
         """Whether a write asks to keep the key's current lease.
@@ -176,7 +189,8 @@ class Writes(Locks):
         def is_held(fence: c.Fence) -> bool:
             return self.holder(fence) is not None
 
-        return Evaluation(self.entries, self.documents, is_held, self.digest).unmet(condition)
+        kind = TableEvaluation if self.version >= 11 else Evaluation
+        return kind(self.entries, self.documents, is_held, self.digest).unmet(condition)
 
     def digest(self, prefix: bytes) -> bytes:
         """Hash the mod_revisions below a prefix, unless the command would compare too many keys."""

@@ -10,7 +10,7 @@ from kvraft_client.errors import InvalidRequest
 
 Values = Mapping[str, Any]
 """The values for `:name` placeholders, by name. A value can be text, bytes, a number, a bool or
-None. A JSON action accepts anything that `json.dumps` accepts. A `Decimal` can replace any float.
+None. A JSON action accepts anything that `json.dumps` accepts. A `Decimal` stays exact.
 """
 
 

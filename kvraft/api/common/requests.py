@@ -1,6 +1,7 @@
 """Parts common to many requests: conditions, request IDs, fencing tokens and read options."""
 
 from collections.abc import Iterable, Sequence
+from decimal import Context, Decimal
 from itertools import filterfalse, islice
 from typing import Any, Final, Literal, NamedTuple, Protocol
 from urllib.parse import unquote_to_bytes
@@ -18,7 +19,16 @@ from kvraft.core.format.commands import (
     RequestId,
     SessionRequestId,
 )
-from kvraft.core.format.conditions import All, AnyOf, Clause, Condition, Not, Operator, Target
+from kvraft.core.format.conditions import (
+    All,
+    AnyOf,
+    Clause,
+    Condition,
+    Exact,
+    Not,
+    Operator,
+    Target,
+)
 from kvraft.core.format.conditions import Literal as Operand
 from kvraft.core.format.limits import RequestLimits
 from kvraft.v1 import kv_pb2
@@ -152,10 +162,31 @@ class ConditionReader:
 
 def _operand(given: kv_pb2.Literal, place: str) -> Operand:
     kind = given.WhichOneof("value")
+    if given.decimal:
+        return exact_operand(given, kind, f"{place}: operands")
     if kind is None:
         raise none_set(f"{place}: operands: ", kv_pb2.Literal.DESCRIPTOR.fields)
     value: Operand = None if kind == "null" else getattr(given, kind)
     return value
+
+
+_QUIET = Context(traps=[])
+
+
+def _is_same(text: str, number: float) -> bool:
+    """Return whether a text is a float's shortest decimal form. Invalid text compares as NaN."""
+    return not _QUIET.compare(Decimal(text, _QUIET), Decimal(repr(number)))
+
+
+def exact_operand(given: kv_pb2.Literal | kv_pb2.JsonAdd, other: str | None, place: str) -> Exact:
+    """Return the field `decimal`. `other` names the operand that is set beside it, if any.
+
+    A node of an earlier release reads only that other operand, so it must be the same number.
+    """
+    text = given.decimal
+    if other is None or (other == "number" and _is_same(text, given.number)):
+        return Exact(text)
+    raise invalid(f"{place}: `{other}` differs from `decimal`; set only `decimal`")
 
 
 # -- Common fields of mutations: condition, fencing tokens and request ID
@@ -234,7 +265,7 @@ def conditional(
     return identified(mutation, request, limits, condition)
 
 
-UNDERSTOOD = frozenset({"detach"})
+UNDERSTOOD = frozenset({"detach", "decimal"})
 """The optional features that this server supports. A client lists the features that a request needs
 in `must_understand`, so that an older server rejects the request instead of ignoring fields.
 """

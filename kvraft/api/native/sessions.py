@@ -9,6 +9,7 @@ from kvraft.api.native.keys import (
     fill_delete,
     fill_txn,
     fill_unmet,
+    fill_update,
     fill_written,
 )
 from kvraft.core.format.commands import Resolve, SessionClose, SessionOpen
@@ -94,7 +95,7 @@ def fill_reply(  # noqa: C901, PLR0912 - one case for each result
             fill_cas(response.compare_and_set, result)
         case UpdateResult():
             response.update.SetInParent()
-            fill_written(response.update, result, reply_bytes)
+            fill_update(response.update, result, reply_bytes)
         case TxnResult():
             fill_txn(response.txn, result, reply_bytes)
         case Unmet():

@@ -31,9 +31,7 @@ def condition_of(
 
     own = None if key is None else bytes_of(key)
     with naming_option("--if"):
-        return reduce(
-            and_, [parse_condition(text, own, values=values, strict=True) for text in texts]
-        )
+        return reduce(and_, [parse_condition(text, own, values=values) for text in texts])
 
 
 @contextmanager
@@ -109,7 +107,7 @@ def print_unmet(unmet: Unmet, when: Condition | None, key: str | None) -> None:
     click.echo(f"condition false: {printable(blamed.encode())}", err=True)
     for index in unmet.mismatched:
         text = clause_text(clauses, index, key) or f"clause {index}"
-        click.echo(f"type mismatch: {printable(text.encode())}", err=True)
+        click.echo(f"cannot be evaluated: {printable(text.encode())}", err=True)
     if unmet.entries_omitted:
         click.echo(
             "the entries were too large to store with the result of the first attempt", err=True

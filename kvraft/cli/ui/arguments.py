@@ -3,8 +3,8 @@
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from decimal import Decimal
 from itertools import product
-from math import isfinite
 from pathlib import Path
 from shlex import quote
 from typing import Any
@@ -15,7 +15,7 @@ from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.options import INT64_MAX
 from kvraft.platforms import END_OF_INPUT
-from kvraft_client._arguments.conversions import float_operand
+from kvraft_client._operands.json_numbers import decimal_of
 from kvraft_client._text.named_values import NamedValues
 from kvraft_client.errors import InvalidRequest
 lazy from kvraft_client._config.connection import MESSAGE_MAX_BYTES
@@ -188,7 +188,7 @@ def one_target(
 @contextmanager
 def named_values(texts: Sequence[str], numbers: Sequence[str]) -> Iterator[NamedValues]:
     """Yield the values given by `--text` and `--number`. Fail if the command never uses one."""
-    found: dict[str, str | int | float] = {}
+    found: dict[str, str | int | Decimal] = {}
     for option, given in (*product(["--text"], texts), *product(["--number"], numbers)):
         name, sign, value = given.partition("=")
         if not (sign and name.isidentifier()):
@@ -201,12 +201,11 @@ def named_values(texts: Sequence[str], numbers: Sequence[str]) -> Iterator[Named
     named.check_used()
 
 
-def _number(text: str) -> int | float:
+def _number(text: str) -> int | Decimal:
     with suppress(ValueError):
         return int(text)
-    with suppress(ValueError):
-        if isfinite(number := float_operand(text)):
-            return number
+    if (number := decimal_of(text)).is_finite():
+        return number
     raise click.BadParameter(f"--number: {text!r} is not a number")
 
 

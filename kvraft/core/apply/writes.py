@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from sortedcontainers import SortedList
 
+from kvraft.core.apply import evaluation, legacy_evaluation
 from kvraft.core.checks.field_checks import shown
 from kvraft.core.checks.validation import attachment_conflict
 from kvraft.core.format.commands import (
@@ -30,16 +31,18 @@ from kvraft.core.format.commands import (
     Txn,
     Update,
 )
-from kvraft.core.format.conditions import Condition, evaluate, keys_of, number, prefix_digest
+from kvraft.core.format.conditions import Condition, Exact, keys_of, number, prefix_digest
+from kvraft.core.format.decimals import SUM_DIGITS
 from kvraft.core.format.json_value import (
+    MISSING,
     JsonBudget,
     JsonNumber,
     JsonValue,
-    Missing,
     Unreadable,
     Written,
     decimal_sum,
     encode,
+    exact_sum,
     find,
     is_match,
     is_negligible,
@@ -57,13 +60,14 @@ from kvraft.core.format.results import (
     OperationResult,
     Page,
     PutResult,
+    ReattachResult,
     Refused,
     TxnResult,
     Unmet,
     UpdateResult,
     bounded,
 )
-from kvraft.core.format.versions import FIRST_VERSION
+from kvraft.core.format.versions import FIRST_VERSION, STRICT_CONDITIONS_SINCE
 from kvraft.core.tables.guards import Guards, Invariants
 from kvraft.core.tables.history import Cause, Event
 from kvraft.core.tables.keyspace import Keyspace, Record, lease_of, prefix_end
@@ -197,6 +201,10 @@ class Plan:
         else:
             records = map(self.keyspace.get, self.keyspace.between(*span))
         return prefix_digest([record[2] for record in records if record is not None])
+
+    def holds(self, lock: bytes, token: int) -> bool:
+        """Return whether a fencing token belongs to a current holder of a lock."""
+        return self.lock_requests.holder(Fence(lock, token)) is not None
 
     @property
     def json(self) -> JsonBudget:
@@ -371,7 +379,7 @@ def put(plan: Plan, command: Put) -> PutResult | Refused:
 def compare_and_set(plan: Plan, command: CompareAndSet) -> CasResult | Refused:
     key = command.key
     old = plan.keyspace.get(key)
-    if not meets(command.expect, old):
+    if not meets(command.expect, old, plan.version):
         return CasResult(False, None if old is None else KeyValue(key, *old))
     record = plan.write(command, command.value, old, keep_lease=command.keep_lease)
     return record if isinstance(record, Refused) else CasResult(True, KeyValue(key, *record))
@@ -394,7 +402,7 @@ def delete_range(plan: Plan, command: DeleteRange) -> DeleteResult | Refused:
 
 
 def update(plan: Plan, command: Update) -> UpdateResult | Refused:
-    """Plan an update. The key can be detached from its lease even if its value is unchanged."""
+    """Plan an update. The key's lease can change even if no action writes."""
     key = command.key
     old = plan.keyspace.get(key) if plan.overlay is None else plan.overlay.get(key)
     value, previous = (None, None) if old is None else (old[0], KeyValue(key, *old))
@@ -407,13 +415,16 @@ def update(plan: Plan, command: Update) -> UpdateResult | Refused:
     value, written = changed
     keep_lease = command.keeps_lease
     detaches = not keep_lease and lease_of(old) != 0
+    kind = UpdateResult
     if not (written or detaches) or (value is None and old is None):
-        return _bounded(plan, UpdateResult(previous, previous))
+        if old is None or not _reattaches(command, old, plan.version):
+            return _bounded(plan, UpdateResult(previous, previous))
+        kind = ReattachResult
     if value is not None:
         record = plan.count_written(value) or plan.write(command, value, old, keep_lease=keep_lease)
         if isinstance(record, Refused):
             return record
-        result = UpdateResult(KeyValue(key, *record), previous)
+        result = kind(KeyValue(key, *record), previous)
         fits = old is None or len(value) + len(old[0]) <= plan.limits.reply_bytes
         return result if fits else _bounded(plan, result)
     assert old is not None
@@ -421,15 +432,26 @@ def update(plan: Plan, command: Update) -> UpdateResult | Refused:
     return _bounded(plan, UpdateResult(None, previous)) if refused is None else refused
 
 
+def _reattaches(command: Update, old: Record, version: int) -> bool:
+    """Return whether an update gives a key a new TTL or lease, although no action has written."""
+    is_asked = command.ttl_ms is not None or command.lease_id not in (None, lease_of(old))
+    only_creates = all(each.kind is ActionKind.SET_IF_ABSENT for each in command.actions)
+    return is_asked and not only_creates and version >= STRICT_CONDITIONS_SINCE
+
+
 def _bounded[R: (PutResult, UpdateResult)](plan: Plan, result: R) -> R:
     """Apply the response size limit. A transaction applies it later, to its whole result."""
     return result if plan.overlay is not None else bounded(result, plan.limits.reply_bytes)
 
 
-def meets(expect: Expect, old: Record | None) -> bool:
+def meets(expect: Expect, old: Record | None, cluster_version: int) -> bool:
     """Return whether a key's current state is what a compare-and-set expects."""
     if old is None:
-        return expect is ABSENT or expect == ABSENT
+        if expect is ABSENT or expect == ABSENT:
+            return True
+        numbers = {expect.version, expect.mod_revision, expect.create_revision} - {None}
+        is_zero = numbers == {0} and expect.value is None
+        return is_zero and cluster_version >= STRICT_CONDITIONS_SINCE
     value, create_revision, mod_revision, version, _ = old
     return (
         not expect.absent
@@ -500,13 +522,17 @@ class _Draft:
     def __init__(self, value: bytes | None, budget: JsonBudget) -> None:
         self._bytes = value
         self._tails: list[bytes] = []  # pending appends, concatenated when the value is read
-        self._document: JsonValue | Missing = Missing.MISSING
+        self._document: JsonValue | MISSING = MISSING
         self._edited = False
         self._budget = budget
 
     @property
     def is_decimal(self) -> bool:
         return self._budget.is_decimal
+
+    @property
+    def is_exact(self) -> bool:
+        return self._budget.is_exact
 
     @property
     def matches_floats(self) -> bool:
@@ -519,7 +545,7 @@ class _Draft:
     @property
     def value(self) -> bytes | None:
         if self._edited:
-            assert not isinstance(self._document, Missing)
+            assert self._document is not MISSING
             data = encode(self._document)
             if not self._budget.spend(len(data)):
                 raise _over_budget(data)
@@ -531,7 +557,7 @@ class _Draft:
 
     @value.setter
     def value(self, value: bytes | None) -> None:
-        self._bytes, self._document, self._edited = value, Missing.MISSING, False
+        self._bytes, self._document, self._edited = value, MISSING, False
         self._tails = []
 
     def append(self, tail: bytes) -> None:
@@ -539,12 +565,12 @@ class _Draft:
         if self._edited:
             self.value = self.value  # the property's getter serialises the edited JSON to bytes
         elif not self._tails:
-            self._document = Missing.MISSING
+            self._document = MISSING
         self._tails.append(tail)
 
     @property
-    def document(self) -> JsonValue | Missing:
-        if isinstance(self._document, Missing):
+    def document(self) -> JsonValue | MISSING:
+        if self._document is MISSING:
             data = self.value
             if data is not None:
                 self._document = self.read(data, Reason.WRONG_TYPE, "the value")
@@ -613,13 +639,22 @@ def _json_set(draft: _Draft, action: Action) -> bool:
 
 def _json_add(draft: _Draft, action: Action) -> bool:
     operand = action.operand
-    assert isinstance(operand, int | float), action
+    assert isinstance(operand, int | float | Exact), action
     document = draft.document
-    current = Missing.MISSING if isinstance(document, Missing) else find(document, action.pointer)
-    if isinstance(current, Missing):
+    current = MISSING if document is MISSING else find(document, action.pointer)
+    if current is MISSING:
         current = 0
     if isinstance(current, bool) or not isinstance(current, JsonNumber):
         raise _RefusedStep(Reason.WRONG_TYPE, f"{_shown(action)} is not a number")
+    if isinstance(operand, Exact) or (draft.is_exact and isinstance(operand, int)):
+        total = exact_sum(current, operand)
+        if total is None:
+            message = (
+                f"the sum at {_shown(action)} needs more than {SUM_DIGITS} digits, or is beyond the"
+                " range of a double; to round the sum, add a double"
+            )
+            raise _RefusedStep(Reason.INVARIANT, message)
+        return _put(draft, action, total)
     if draft.matches_floats and is_match(current, -operand):
         return _put(draft, action, 0.0)
     return _put(draft, action, _sum(current, operand, is_decimal=draft.is_decimal))
@@ -627,7 +662,7 @@ def _json_add(draft: _Draft, action: Action) -> bool:
 
 def _json_remove(draft: _Draft, action: Action) -> bool:
     document = draft.document
-    if isinstance(document, Missing) or not remove(document, action.pointer):
+    if document is MISSING or not remove(document, action.pointer):
         return False
     draft.edit(document)
     return True
@@ -649,7 +684,7 @@ _STEPS: dict[ActionKind, Callable[[_Draft, Action], bool]] = {
 
 def _put(draft: _Draft, action: Action, value: JsonValue) -> bool:
     document = put_at(draft.document, action.pointer, value)
-    if isinstance(document, Missing):
+    if document is MISSING:
         raise _RefusedStep(Reason.WRONG_TYPE, f"{_shown(action)} has no parent that can hold it")
     draft.edit(document)
     return True
@@ -713,16 +748,12 @@ KeyMutation = Put | CompareAndSet | Update | DetachingUpdate | Delete | DeleteRa
 KeyResult = PutResult | DeleteResult | CasResult | UpdateResult | TxnResult
 
 
-def unmet(plan: Plan, condition: Condition) -> Unmet | None:
-    """Evaluate a condition, including staged writes; return None if the condition is true."""
-    verdict = evaluate(
-        condition,
-        plan.get,
-        lambda prefix: plan.count(prefix, prefix_end(prefix)),
-        plan.json,
-        holds=lambda lock, token: plan.lock_requests.holder(Fence(lock, token)) is not None,
-        digest=plan.digest,
-    )
+def unmet(plan: Plan, condition: Condition) -> Unmet | Refused | None:
+    """Evaluate a condition, including staged writes; return None if it is true."""
+    rules = evaluation if plan.version >= STRICT_CONDITIONS_SINCE else legacy_evaluation
+    verdict: evaluation.Verdict | Refused = rules.evaluate(condition, plan)
+    if isinstance(verdict, Refused):
+        return verdict
     if verdict.holds:
         return None
     records = ((key, plan.get(key)) for key in keys_of(condition))
@@ -732,6 +763,8 @@ def unmet(plan: Plan, condition: Condition) -> Unmet | None:
 
 def transact(plan: Plan, txn: Txn) -> TxnResult | Refused:
     missed = None if txn.condition is None else unmet(plan, txn.condition)
+    if isinstance(missed, Refused):
+        return missed
     name, operations = ("then", txn.then) if missed is None else ("orelse", txn.orelse)
     results: list[OperationResult] = []
     for position, operation in enumerate(operations):

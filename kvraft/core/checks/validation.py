@@ -74,6 +74,7 @@ from kvraft.core.format.conditions import (
     All,
     Clause,
     Condition,
+    Exact,
     Literal,
     Not,
     Operator,
@@ -176,6 +177,8 @@ def operand_refusal(operand: Literal, limits: RequestLimits) -> Refused | None:
         return None if isfinite(operand) else invalid(f"the operand {operand} is not finite")
     if isinstance(operand, int):
         return not_int64("operand", operand)
+    if isinstance(operand, Exact) and (fault := operand.fault()):
+        return invalid(f"decimal: {fault}")
     if isinstance(operand, str) and _utf8_bytes(operand) is None:
         return invalid("an operand is not valid Unicode: it contains a lone surrogate")
     return too_large("operand", literal_bytes(operand), limits.value_bytes)
@@ -187,7 +190,7 @@ def literal_bytes(operand: Literal) -> int:
         return len(operand)
     if isinstance(operand, str):
         return len(operand) if operand.isascii() else len(operand.encode(errors="surrogatepass"))
-    return 8
+    return len(operand.text) if isinstance(operand, Exact) else 8
 
 
 def _utf8_bytes(text: str) -> int | None:
@@ -216,21 +219,21 @@ _ORDER = frozenset({Operator.LT, Operator.LE, Operator.GT, Operator.GE, Operator
 _ANY = frozenset(Operator)
 
 _NUMERIC: dict[type, frozenset[Operator]] = {int: _EQUALITY | _ORDER}
+_DECIMALS: dict[type, frozenset[Operator]] = dict.fromkeys((int, float, Exact), _EQUALITY | _ORDER)
 _LITERALS: dict[Target, dict[type, frozenset[Operator]]] = {
     Target.EXISTS: {bool: frozenset({Operator.EQ, Operator.NE})},
     Target.VERSION: _NUMERIC,
     Target.CREATE_REVISION: _NUMERIC,
     Target.MOD_REVISION: _NUMERIC,
     Target.LEASE_ID: _NUMERIC,
-    Target.NUMBER: _NUMERIC,
+    Target.NUMBER: _DECIMALS,
     Target.COUNT: _NUMERIC,
     Target.FENCE: {int: frozenset({Operator.EQ, Operator.NE})},
     Target.PREFIX_DIGEST: {bytes: frozenset({Operator.EQ, Operator.NE})},
     Target.VALUE: {bytes: _ANY},
     Target.JSON: {
         str: _ANY,
-        int: _EQUALITY | _ORDER,
-        float: _EQUALITY | _ORDER,
+        **_DECIMALS,
         bool: _EQUALITY,
         type(None): _EQUALITY,
     },
@@ -240,6 +243,7 @@ _FIELDS: dict[type, str] = {
     bytes: "raw",
     int: "integer",
     float: "number",
+    Exact: "decimal",
     str: "text",
     bool: "flag",
     type(None): "null",
@@ -425,7 +429,7 @@ _OPERANDS: dict[ActionKind, tuple[type, ...]] = {
     ActionKind.APPEND: (bytes,),
     ActionKind.SET_IF_ABSENT: (bytes,),
     ActionKind.JSON_SET: (bytes,),
-    ActionKind.JSON_ADD: (int, float),
+    ActionKind.JSON_ADD: (int, float, Exact),
     ActionKind.JSON_REMOVE: (type(None),),
 }
 _COUNTING = frozenset({ActionKind.ADD, ActionKind.MIN, ActionKind.MAX})

@@ -31,7 +31,9 @@ from kvraft.core.format.access_commands import (
 )
 from kvraft.core.format.conditions import (
     OPERAND,
+    Clause,
     Condition,
+    Exact,
     Target,
     clauses_of,
     encode_condition,
@@ -83,6 +85,7 @@ from kvraft.core.format.versions import (
     NEWEST_VERSION,
     PREFIX_DIGESTS_SINCE,
     RELEASING_WRITES_SINCE,
+    STRICT_CONDITIONS_SINCE,
 )
 
 # -- The actions of an `Update`, applied atomically and in order
@@ -110,7 +113,7 @@ class ActionKind(IntEnum):
     key counts as an empty object.
     """
     JSON_ADD = 9
-    """Adds an int or float to the number at `pointer`; a missing member counts as 0."""
+    """Adds a number to the number at `pointer`; a missing member counts as 0."""
     JSON_REMOVE = 10
     """Removes the JSON element at `pointer`, if it exists. This action takes no operand."""
 
@@ -118,7 +121,7 @@ class ActionKind(IntEnum):
 @value
 class Action:
     kind: ActionKind
-    operand: bytes | int | float | None = None
+    operand: bytes | int | float | Exact | None = None
     pointer: str = ""
 
 
@@ -171,7 +174,10 @@ class DeleteRange:
 
 @value
 class Expect:
-    """The expected state of a key in a compare-and-set. Every field that is set must match."""
+    """The expected state of a key in a compare-and-set. Every field that is set must match.
+
+    From cluster version 11, an absent key has version and revisions 0.
+    """
 
     absent: bool = False
     value: bytes | None = None
@@ -985,6 +991,8 @@ def version_of(command: Command | Operation) -> int:
         grants = command.grants if isinstance(command, SetRole) else command.grant + command.revoke
         if any(grant.verb is Verb.BACKUP for grant in grants):
             return LIFE_CYCLES_SINCE
+    if isinstance(command, Update) and any(type(it.operand) is Exact for it in command.actions):
+        since = STRICT_CONDITIONS_SINCE
     if isinstance(command, Txn):
         inner = map(version_of, (*command.then, *command.orelse))
         since = max(since, _version_of_condition(command.condition), *inner)
@@ -992,8 +1000,14 @@ def version_of(command: Command | Operation) -> int:
 
 
 def _version_of_condition(condition: Condition | None) -> int:
-    has_digest = any(each.target is Target.PREFIX_DIGEST for each in clauses_of(condition))
-    return PREFIX_DIGESTS_SINCE if has_digest else FIRST_VERSION
+    return max(map(_version_of_clause, clauses_of(condition)), default=FIRST_VERSION)
+
+
+def _version_of_clause(clause: Clause) -> int:
+    kinds = {*map(type, clause.operands)}
+    if Exact in kinds or (float in kinds and clause.target is Target.NUMBER):
+        return STRICT_CONDITIONS_SINCE
+    return PREFIX_DIGESTS_SINCE if clause.target is Target.PREFIX_DIGEST else FIRST_VERSION
 
 
 def encode_command(command: Command) -> bytes:

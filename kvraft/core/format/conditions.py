@@ -1,24 +1,14 @@
-"""Conditions on the store: their structure, binary encoding and evaluation."""
+"""Conditions on the store: their structure and binary encoding."""
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Sequence
 from enum import IntEnum
 from hashlib import sha256
 from math import isfinite
 from struct import Struct, pack
-from typing import Any, NamedTuple
+from typing import Any
 
-from kvraft.core.format.decimals import shortened
-from kvraft.core.format.json_value import (
-    JsonBudget,
-    JsonNumber,
-    Missing,
-    Unreadable,
-    Written,
-    as_decimal,
-    find,
-    is_match,
-)
+from kvraft.core.format.decimals import Exact as Exact  # noqa: PLC0414 - exported
 from kvraft.core.format.layouts import (
     BYTES_16,
     BYTES_32,
@@ -44,11 +34,9 @@ from kvraft.core.format.layouts import (
 from kvraft.core.format.limits import ENCODED_DEPTH
 
 # -- Conditions: trees of clauses
-# Evaluating a condition never raises an exception. If a stored value cannot be compared with the
-# operand, the clause is false and the response reports a type mismatch.
 
 
-Literal = bytes | int | float | str | bool | None
+Literal = bytes | int | float | Exact | str | bool | None
 """The constant that a clause compares with: bytes, an integer, or a JSON scalar."""
 
 
@@ -65,7 +53,7 @@ class Target(IntEnum):
     VALUE = 6
     """The value as bytes."""
     NUMBER = 7
-    """The value parsed as a decimal int64."""
+    """The value parsed as a JSON number; below cluster version 11, as a decimal int64."""
     JSON = 8
     """The JSON value at `pointer` (RFC 6901)."""
     COUNT = 9
@@ -78,6 +66,16 @@ class Target(IntEnum):
 
 PREFIX_TARGETS = frozenset({Target.COUNT, Target.PREFIX_DIGEST})
 """The targets whose clause names a prefix instead of a key."""
+KEYLESS_TARGETS = PREFIX_TARGETS | {Target.FENCE}
+"""The targets whose clause names a prefix or a lock instead of a key."""
+RECORD_FIELDS = {
+    Target.VALUE: 0,
+    Target.CREATE_REVISION: 1,
+    Target.MOD_REVISION: 2,
+    Target.VERSION: 3,
+    Target.LEASE_ID: 4,
+}
+"""For each comparable property of a key, its position in the key's record tuple."""
 
 
 class Operator(IntEnum):
@@ -97,9 +95,7 @@ class Operator(IntEnum):
 
 @value
 class Clause:
-    """One comparison. If the key or JSON element is absent, only "not equal" is true. The exception
-    is a clause that tests for existence, which is evaluated normally.
-    """
+    """One comparison. `apply.evaluation` has its rules."""
 
     key: bytes
     target: Target
@@ -135,6 +131,12 @@ def clauses_of(condition: Condition | None) -> list[Clause]:
     if isinstance(condition, Not):
         return clauses_of(condition.part)
     return [clause for part in condition.parts for clause in clauses_of(part)]
+
+
+def keys_of(condition: Condition) -> tuple[bytes, ...]:
+    """Return the distinct keys that a condition reads, excluding prefixes and lock names."""
+    keys = [part.key for part in clauses_of(condition) if part.target not in KEYLESS_TARGETS]
+    return tuple(dict.fromkeys(keys))
 
 
 def prefix_digest(mod_revisions: Sequence[int]) -> bytes:
@@ -175,6 +177,7 @@ _FLOAT = Form(
     lambda value: _F64.pack(_finite(value)), lambda reader: _finite(reader.unpack(_F64)[0]), float
 )
 _OPERANDS: dict[int, Form[Any]] = {0: constant(None), 3: INT64, 4: _FLOAT, 6: BYTES_32}
+_OPERANDS[7] = layout(Exact, text=TEXT_32)
 OPERAND = tagged("is not a valid action operand", _OPERANDS)
 _FALSE = 1
 _LITERAL = tagged(
@@ -233,179 +236,3 @@ def _read_part(reader: Reader, depth: int) -> Condition:
         refused(reader, f"unknown condition {tag}")
     parts = tuple([_read_part(reader, depth - 1) for _ in range(reader.number(U16))])
     return All(parts) if tag == _ALL else AnyOf(parts)
-
-
-# -- Evaluation, without short-circuiting
-# Conditions are validated before they are proposed: operands have the right types, no group is
-# empty, and the depth is bounded, so recursion is safe.
-
-
-GetRecord = Callable[[bytes], tuple[bytes, int, int, int, int] | None]
-"""A function that returns a key's value and metadata, or None if the key is absent."""
-Count = Callable[[bytes], int]
-Holds = Callable[[bytes, int], bool]
-Digest = Callable[[bytes], bytes | None]
-
-
-class _Lookups(NamedTuple):
-    get: GetRecord
-    count: Count
-    holds: Holds
-    digest: Digest
-
-
-class Verdict(NamedTuple):
-    holds: bool
-    clause: int
-    """Zero-based index, from the left, of the first comparison that determined the result."""
-    mismatched: tuple[int, ...]
-    """Indexes of the clauses that could not be compared because of a type mismatch."""
-
-
-def evaluate(
-    condition: Condition,
-    get: GetRecord,
-    count: Count,
-    budget: JsonBudget,
-    *,
-    holds: Holds = lambda _lock, _token: False,
-    digest: Digest = lambda _prefix: None,
-) -> Verdict:
-    """Evaluate a condition against the current state.
-
-    `count` returns the number of keys with a prefix, and `holds` checks a lock's fencing token.
-    `digest` returns the digest of a prefix, or None if the prefix has too many keys.
-    """
-    lookups = _Lookups(get, count, holds, digest)
-    if isinstance(condition, Clause):
-        truth = _decide(condition, lookups, budget)
-        return Verdict(truth is True, 0, (0,) if truth is None else ())
-    truths = [_decide(clause, lookups, budget) for clause in clauses_of(condition)]
-    outcome, deciding = _combine(condition, enumerate(truths))
-    return Verdict(
-        outcome, deciding, tuple(index for index, truth in enumerate(truths) if truth is None)
-    )
-
-
-def keys_of(condition: Condition) -> tuple[bytes, ...]:
-    """Return the distinct keys that a condition reads, excluding prefixes and lock names."""
-    clauses = clauses_of(condition)
-    return tuple(dict.fromkeys([part.key for part in clauses if part.target not in _NO_KEY]))
-
-
-def _combine(condition: Condition, truths: Iterator[tuple[int, bool | None]]) -> tuple[bool, int]:
-    match condition:
-        case Clause():
-            index, truth = next(truths)
-            return truth is True, index
-        case Not():
-            holds, clause = _combine(condition.part, truths)
-            return not holds, clause
-        case All() | AnyOf():
-            parts = [_combine(part, truths) for part in condition.parts]
-            deciding = isinstance(condition, AnyOf)
-            for holds, clause in parts:
-                if holds is deciding:
-                    return deciding, clause
-            return not deciding, parts[0][1]
-
-
-RECORD_FIELDS = {
-    Target.VALUE: 0,
-    Target.CREATE_REVISION: 1,
-    Target.MOD_REVISION: 2,
-    Target.VERSION: 3,
-    Target.LEASE_ID: 4,
-}
-"""For each comparable property of a key, its position in the key's record tuple."""
-
-_NO_KEY = PREFIX_TARGETS | {Target.FENCE}
-"""The clause types whose `key` field holds a prefix or a lock name rather than a key."""
-
-
-def _decide(clause: Clause, lookups: _Lookups, budget: JsonBudget) -> bool | None:
-    """Evaluate one clause; return None on a type mismatch."""
-    target = clause.target
-    if target in _NO_KEY:
-        return _decide_no_key(clause, lookups)
-    record = lookups.get(clause.key)
-    if target is Target.EXISTS and not clause.pointer:
-        return _compare(clause, record is not None)
-    if record is None:
-        return _absent(clause)
-    field = RECORD_FIELDS.get(target)
-    if field is not None:
-        return _compare(clause, record[field])
-    if target is Target.NUMBER:
-        value = number(record[0])
-        return None if value is None else _compare(clause, value)
-    return _decide_json(clause, record[0], budget)
-
-
-def _decide_no_key(clause: Clause, lookups: _Lookups) -> bool | None:
-    if clause.target is Target.COUNT:
-        return _compare(clause, lookups.count(clause.key))
-    if clause.target is Target.PREFIX_DIGEST:
-        digest = lookups.digest(clause.key)
-        return None if digest is None else _compare(clause, digest)
-    token = clause.operands[0]
-    if type(token) is not int:
-        return None
-    return lookups.holds(clause.key, token) is (clause.operator is Operator.EQ)
-
-
-def _decide_json(clause: Clause, data: bytes, budget: JsonBudget) -> bool | None:
-    document = budget.read(data)
-    if isinstance(document, Unreadable):
-        return None
-    value = find(document, clause.pointer)
-    if clause.target is Target.EXISTS:
-        return _compare(clause, value is not Missing.MISSING)
-    if isinstance(value, Missing):
-        return _absent(clause)
-    kind = _KIND.get(type(value))
-    alike: tuple[Any, ...] = tuple(each for each in clause.operands if _KIND[type(each)] == kind)
-    if not alike:
-        return None
-    if budget.is_decimal and kind == "number":
-        assert isinstance(value, JsonNumber)
-        stored = shortened(as_decimal(value))
-        operands = tuple(
-            stored if budget.matches_floats and is_match(value, each) else as_decimal(each)
-            for each in alike
-        )
-        return _COMPARE[clause.operator](stored, operands)
-    return _COMPARE[clause.operator](value, alike)
-
-
-def _absent(clause: Clause) -> bool:
-    if clause.target is Target.EXISTS:  # the key is absent, so its JSON element does not exist
-        return _compare(clause, False)
-    return clause.operator is Operator.NE
-
-
-def _compare(clause: Clause, value: Literal) -> bool:
-    return _COMPARE[clause.operator](value, clause.operands)
-
-
-_KIND: dict[type, str] = {
-    type(None): "null",
-    bool: "bool",
-    int: "number",
-    float: "number",
-    Written: "number",
-    str: "string",
-}
-"""The JSON type of each Python scalar. Only scalars of the same JSON type can be compared."""
-
-_COMPARE: dict[Operator, Callable[[Any, tuple[Any, ...]], bool]] = {
-    Operator.EQ: lambda value, operands: value == operands[0],
-    Operator.NE: lambda value, operands: value != operands[0],
-    Operator.LT: lambda value, operands: value < operands[0],
-    Operator.LE: lambda value, operands: value <= operands[0],
-    Operator.GT: lambda value, operands: value > operands[0],
-    Operator.GE: lambda value, operands: value >= operands[0],
-    Operator.IN: lambda value, operands: value in operands,
-    Operator.BETWEEN: lambda value, operands: operands[0] <= value <= operands[1],
-    Operator.BEGINS_WITH: lambda value, operands: value.startswith(operands[0]),
-}

@@ -5,7 +5,7 @@ therefore measured before parsing, and integers of more than 19 digits are parse
 must be finite, and the last duplicate of an object key wins. Encoding preserves the order of object
 keys and, from cluster version 3, the original text of numbers. From version 7, that text also
 determines a number's value in sums and comparisons. From version 8, a number with a fraction or an
-exponent also equals its nearest float.
+exponent also equals its nearest float; from version 11, only if the operand is a float.
 """
 
 import json
@@ -16,9 +16,15 @@ from itertools import accumulate, chain
 from math import isfinite, nan
 from typing import NoReturn
 
-from kvraft.core.format.decimals import parse_decimal, rounded_sum
+from kvraft.core.format.decimals import Exact, parse_decimal, rounded_sum, unrounded_sum
 from kvraft.core.format.limits import JSON_DEPTH
-from kvraft.core.format.versions import FIRST_VERSION, is_decimal, keeps_numbers, matches_floats
+from kvraft.core.format.versions import (
+    FIRST_VERSION,
+    STRICT_CONDITIONS_SINCE,
+    is_decimal,
+    keeps_numbers,
+    matches_floats,
+)
 
 _MATCHING_INTEGERS = 1 << 53
 """From this magnitude on, several integers share one float, so integer operands do not match."""
@@ -70,7 +76,7 @@ class JsonBudget:
     A document that is too large is not charged, so a later, smaller document can still be parsed.
     """
 
-    __slots__ = ("_keeps_numbers", "_left", "_read", "is_decimal", "matches_floats")
+    __slots__ = ("_keeps_numbers", "_left", "_read", "is_decimal", "is_exact", "matches_floats")
 
     def __init__(self, json_bytes: int, version: int = FIRST_VERSION) -> None:
         """`version` is the cluster version, which determines how numbers are treated."""
@@ -78,6 +84,7 @@ class JsonBudget:
         self._keeps_numbers = keeps_numbers(version)
         self.is_decimal = is_decimal(version)
         self.matches_floats = matches_floats(version)
+        self.is_exact = version >= STRICT_CONDITIONS_SINCE
         self._read: dict[bytes, JsonValue | Unreadable] = {}
 
     def spend(self, size: int) -> bool:
@@ -235,9 +242,11 @@ _KEEPING_FRACTIONS = json.JSONDecoder(parse_constant=_constant, parse_float=Writ
 # -- Numbers as decimals
 
 
-def as_decimal(number: JsonNumber) -> Decimal:
+def as_decimal(number: JsonNumber | Exact) -> Decimal:
     """Return a number's decimal value. A float means its shortest decimal form."""
-    return number.parsed[0] if isinstance(number, Written) else Decimal(repr(number))
+    if isinstance(number, Written):
+        return number.parsed[0]
+    return Decimal(number.text if isinstance(number, Exact) else repr(number))
 
 
 def is_match(stored: JsonNumber, operand: float) -> bool:
@@ -263,14 +272,32 @@ def decimal_sum(left: JsonNumber, right: JsonNumber) -> Written | None:
     return Written(text) if isfinite(float(text)) else None
 
 
+def exact_sum(left: JsonNumber, right: int | Exact) -> JsonNumber | None:
+    """Return the sum, or None if it would be rounded or `parse` would reject it.
+
+    The sum of two integers is an integer.
+    """
+    if isinstance(left, int) and isinstance(right, int):
+        return left + right  # at most 21 digits, even after all actions of an update
+    addend = as_decimal(right)
+    if is_negligible(left):
+        return None if addend else left
+    is_integer = _is_written_as_integer(left) and _is_written_as_integer(right)
+    text = unrounded_sum(as_decimal(left), addend, is_integer=is_integer)
+    return Written(text) if text is not None and isfinite(float(text)) else None
+
+
+def _is_written_as_integer(number: JsonNumber | Exact) -> bool:
+    if isinstance(number, Written | Exact):
+        return _is_integer(number.text) is not None
+    return isinstance(number, int)
+
+
 # -- JSON pointers (RFC 6901); callers validate them with `pointer_fault` first
 
 
-class Missing(Enum):
-    """Sentinel for a missing JSON element."""
-
-    MISSING = 0
-
+MISSING = sentinel("MISSING")
+"""The result for a JSON element that does not exist. None stands for JSON null."""
 
 _INDEX = re.compile("0|[1-9][0-9]{0,8}").fullmatch  # matches an array index of up to 9 digits
 _BEHIND_LAST = "-"
@@ -286,42 +313,42 @@ def pointer_fault(pointer: str) -> str | None:
     return None
 
 
-def find(document: JsonValue, pointer: str) -> JsonValue | Missing:
+def find(document: JsonValue, pointer: str) -> JsonValue | MISSING:
     """Return the element at a JSON pointer."""
-    value: JsonValue | Missing = document
+    value: JsonValue | MISSING = document
     for token in pointer.split("/")[1:]:
         if isinstance(value, dict):
-            value = value.get(_unescaped(token), Missing.MISSING)
+            value = value.get(_unescaped(token), MISSING)
         elif isinstance(value, list):
             index = _index(value, token)
-            value = Missing.MISSING if index is None else value[index]
+            value = MISSING if index is None else value[index]
         else:
-            return Missing.MISSING
+            return MISSING
     return value
 
 
-def put_at(document: JsonValue | Missing, pointer: str, value: JsonValue) -> JsonValue | Missing:
+def put_at(document: JsonValue | MISSING, pointer: str, value: JsonValue) -> JsonValue | MISSING:
     """Set the element at a JSON pointer; return the document, or MISSING if there is no parent.
 
     A missing document counts as an empty object. The array index "-" appends.
     """
     if not pointer:
         return value
-    root: JsonValue = {} if document is Missing.MISSING else document
+    root: JsonValue = {} if document is MISSING else document
     head, _, token = pointer.rpartition("/")
     parent = find(root, head)
     if isinstance(parent, dict):
         parent[_unescaped(token)] = value
         return root
     if not isinstance(parent, list):
-        return Missing.MISSING
+        return MISSING
     index = _index(parent, token)
     if index is not None:
         parent[index] = value
     elif token == _BEHIND_LAST:
         parent.append(value)
     else:
-        return Missing.MISSING
+        return MISSING
     return root
 
 
@@ -330,7 +357,7 @@ def remove(document: JsonValue, pointer: str) -> bool:
     head, _, token = pointer.rpartition("/")
     parent = find(document, head)
     if isinstance(parent, dict):
-        return parent.pop(_unescaped(token), Missing.MISSING) is not Missing.MISSING
+        return parent.pop(_unescaped(token), MISSING) is not MISSING
     if isinstance(parent, list):
         index = _index(parent, token)
         if index is not None:

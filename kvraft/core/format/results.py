@@ -86,13 +86,18 @@ class UpdateResult:
 
 
 @value
+class ReattachResult(UpdateResult):
+    """An update that changed only the key's TTL or lease, because none of its actions wrote."""
+
+
+@value
 class Unmet:
     """The condition was false, so nothing was applied."""
 
     clause: int
     """Zero-based index, from the left, of the first clause that made the condition false."""
     mismatched: tuple[int, ...]
-    """Indexes of the clauses that could not be compared because of a type mismatch."""
+    """Indexes of the clauses that could not be evaluated, but did not cause a rejection."""
     entries: tuple[KeyValue, ...]
     """The current value and metadata of each existing key that the condition refers to."""
 
@@ -342,6 +347,7 @@ Result = (
     | DeleteResult
     | CasResult
     | UpdateResult
+    | ReattachResult
     | TxnResult
     | EtcdResult
     | Unmet
@@ -377,7 +383,9 @@ class Page:
     more: bool
 
 
-OperationResult = PutResult | DeleteResult | UpdateResult | GetResult | Page | TxnResult
+OperationResult = (
+    PutResult | DeleteResult | UpdateResult | ReattachResult | GetResult | Page | TxnResult
+)
 """The result of one operation inside a transaction."""
 
 
@@ -468,7 +476,7 @@ class _Room:
             case PutResult(entry, previous):
                 return PutResult(self._entry(entry), self._optional(previous))
             case UpdateResult(entry, previous):
-                return UpdateResult(self._optional(entry), self._optional(previous))
+                return type(result)(self._optional(entry), self._optional(previous))
             case DeleteResult(deleted, previous):
                 return DeleteResult(deleted, self._optional(previous))
             case GetResult(entry):
@@ -545,6 +553,7 @@ _KEPT: dict[int, Form[Any]] = {
         lease_count=INT64,
         lease_ids=many(U8, INT64),
     ),
+    31: layout(ReattachResult, entry=_MAYBE_ENTRY, previous=_MAYBE_ENTRY),
 }
 """Result types of mutations, which are stored so that a retry gets the same result."""
 _READS: dict[int, Form[Any]] = {

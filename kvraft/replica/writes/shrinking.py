@@ -16,7 +16,7 @@ from kvraft.core.format.commands import (
     Txn,
     Update,
 )
-from kvraft.core.format.conditions import All, Clause, Condition, Operator, Target
+from kvraft.core.format.conditions import All, Clause, Condition, Exact, Operator, Target
 from kvraft.core.view import StoreView
 from kvraft.replica.writes.traits import takes_space
 
@@ -73,6 +73,7 @@ def _added(action: Action) -> int:
     """Return the bytes that an action can add. A sum that spells out a stored exponent can take a
     few more digits, once.
     """
-    operand = action.operand if isinstance(action.operand, bytes) else str(action.operand)
+    given = action.operand.text if isinstance(action.operand, Exact) else action.operand
+    operand = given if isinstance(given, bytes) else str(given)
     levels = 1 + action.pointer.count("/")
     return len(operand) + len(json.dumps(action.pointer)) + levels * PUNCTUATION_BYTES

@@ -11,7 +11,15 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from kvraft.core.format.commands import RaiseRevision, Reason, Upgrade
+from kvraft.core.format.commands import (
+    Action,
+    ActionKind,
+    Put,
+    RaiseRevision,
+    Reason,
+    Update,
+    Upgrade,
+)
 from kvraft.core.format.versions import NEWEST_VERSION
 from tests.support.core.pair import Pair
 from tests.support.core.states import knowing
@@ -80,7 +88,9 @@ def test_long_runs_agree_with_the_model_and_produce_every_answer():
     newest = Campaign(20)  # few of the other runs reach the newest cluster version
     newest.pair.apply([*knowing(NEWEST_VERSION), Upgrade(NEWEST_VERSION)])
     for _ in range(20):
-        newest.run(20)
+        newest.run(100)
+        renewal = Update(b"a", (Action(ActionKind.MAX, 0),), ttl_ms=1_000)
+        answers.update(map(name_of, newest.pair.apply([Put(b"a", b"1"), renewal])))
         raised = newest.pair.apply([RaiseRevision(newest.pair.model.revision + 7)])
         answers.update(map(name_of, raised))
     assert answers.total() >= 30_000

@@ -5,10 +5,9 @@ from dataclasses import replace
 import pytest
 
 from kvraft.core import machine
-from kvraft.core.apply import lock_queues, writes
+from kvraft.core.apply import evaluation, legacy_evaluation, lock_queues, writes
 from kvraft.core.apply.lock_queues import LockQueues
 from kvraft.core.apply.writes import Overlay, Plan
-from kvraft.core.format import conditions
 from kvraft.core.format.commands import request_hash
 from kvraft.core.format.conditions import Operator
 from kvraft.core.format.results import ReleaseResult, Unmet
@@ -62,7 +61,7 @@ def condition_comes_before_the_identity(patch):
     def wrong(self, command):
         if command.condition is not None:
             unmet = machine.unmet(self._keys.plan(), command.condition)
-            if unmet is not None:
+            if isinstance(unmet, Unmet):
                 return machine.bounded_unmet(unmet, self._context.limits.reply_bytes)
         return request(self, command)
 
@@ -98,14 +97,16 @@ def immutable_keys_go_with_their_range(patch):
 
 
 def not_equal_is_false_on_an_absent_key(patch):
-    patch(conditions, "_absent", lambda _: False)
+    patch(legacy_evaluation, "_absent", lambda _: False)
+    patch(evaluation, "_decide_absent", lambda _, **__: False)
 
 
 def between_leaves_out_its_end(patch):
-    compare = conditions._COMPARE | {
+    compare = evaluation.COMPARE | {
         Operator.BETWEEN: lambda value, operands: operands[0] <= value < operands[1]
     }
-    patch(conditions, "_COMPARE", compare)
+    patch(evaluation, "COMPARE", compare)
+    patch(legacy_evaluation, "COMPARE", compare)
 
 
 def updates_detach_the_lease(patch):

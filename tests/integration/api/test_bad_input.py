@@ -15,6 +15,7 @@ from kvraft_client import (
     KvraftError,
     LeaseNotFound,
     NodeStatus,
+    NotApplied,
     Outcome,
     RevisionUnavailable,
     TooLarge,
@@ -151,10 +152,9 @@ def test_a_clause_of_another_type_is_false_and_marked_as_a_mismatch(kept: Cluste
             json("kept", "/a") > 5,
             json("bomb", "/0") == 1,
         ):
-            result = kv.txn(when=condition, then=[operations.put("k", b"v")])
-            assert not result.succeeded
-            assert result.unmet is not None
-            assert result.unmet.mismatched == (0,)
+            with pytest.raises(NotApplied) as error:
+                kv.txn(when=condition, then=[operations.put("k", b"v")])
+            assert error.value.reason in ("WRONG_TYPE", "TOO_LARGE")
         assert kv.get("k") is None
 
 

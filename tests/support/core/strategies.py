@@ -39,7 +39,7 @@ from kvraft.core.format.commands import (
     Txn,
     Update,
 )
-from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.format.conditions import All, AnyOf, Clause, Exact, Not, Operator, Target
 from kvraft.core.format.etcd_commands import (
     Compact,
     Compare,
@@ -67,6 +67,7 @@ from kvraft.core.format.results import (
     MemberResult,
     Page,
     PutResult,
+    ReattachResult,
     Refused,
     ReleaseResult,
     Replayed,
@@ -92,7 +93,8 @@ def tuples(strategy, max_size=3):
 any_limits = st.builds(ApplyLimits, *[int64] * len(OF_ALL_VERSIONS))
 any_members = st.builds(Member, names, int64, st.integers(0, 65_535))
 
-any_literal = st.none() | st.booleans() | int64 | floats | names | data
+any_exact = st.builds(Exact, names)
+any_literal = st.none() | st.booleans() | int64 | floats | any_exact | names | data
 any_clause = st.builds(
     Clause, data, st.sampled_from(Target), st.sampled_from(Operator), tuples(any_literal), names
 )
@@ -104,7 +106,7 @@ any_condition = st.recursive(
     max_leaves=8,
 )
 any_action = st.builds(
-    Action, st.sampled_from(ActionKind), st.none() | data | int64 | floats, names
+    Action, st.sampled_from(ActionKind), st.none() | data | int64 | floats | any_exact, names
 )
 any_identity = st.builds(SessionRequestId, int64, int64, int64) | st.builds(KeyRequestId, data)
 
@@ -209,7 +211,9 @@ any_index = st.integers(0, (1 << 32) - 1)
 any_unmet = st.builds(Unmet, any_index, tuples(any_index), tuples(any_key_value))
 any_put_result = st.builds(PutResult, any_key_value, maybe_key_value)
 any_delete_result = st.builds(DeleteResult, int64, maybe_key_value)
-any_update_result = st.builds(UpdateResult, maybe_key_value, maybe_key_value)
+any_update_result = st.one_of(
+    [st.builds(kind, maybe_key_value, maybe_key_value) for kind in (UpdateResult, ReattachResult)]
+)
 any_operation_result = st.one_of(
     any_put_result,
     any_delete_result,

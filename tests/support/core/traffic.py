@@ -8,10 +8,25 @@ from dataclasses import replace
 
 from kvraft.core.format import commands as c
 from kvraft.core.format.commands import Action, ActionKind
-from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target, prefix_digest
+from kvraft.core.format.conditions import (
+    All,
+    AnyOf,
+    Clause,
+    Exact,
+    Not,
+    Operator,
+    Target,
+    prefix_digest,
+)
 from kvraft.core.format.etcd_commands import EtcdCommand
 from kvraft.core.format.limits import ApplyLimits
-from kvraft.core.format.versions import FIRST_VERSION, HELD, NEWEST_VERSION, PREFIX_DIGESTS_SINCE
+from kvraft.core.format.versions import (
+    FIRST_VERSION,
+    HELD,
+    NEWEST_VERSION,
+    PREFIX_DIGESTS_SINCE,
+    STRICT_CONDITIONS_SINCE,
+)
 from tests.support.core.traffic_locks import LockTraffic
 
 FIRST_TARGETS = [each for each in Target if each is not Target.PREFIX_DIGEST]
@@ -261,8 +276,17 @@ class Traffic(LockTraffic):
             and operands[0] in (None, True, False)
         ):
             operands = (choice([1, "b"]),)
+        if target in (Target.JSON, Target.NUMBER):
+            operands = tuple(map(self.maybe_exact, operands))
         clause = Clause(key, target, operator, operands, pointer)
         return self.count_or_digest(clause) if target == Target.COUNT else clause
+
+    def maybe_exact(self, operand):
+        """Give some of the numbers as text, once the cluster version allows that."""
+        is_known = self.model and self.model.version >= STRICT_CONDITIONS_SINCE
+        if type(operand) not in (int, float) or not is_known or self.random.random() < 0.7:
+            return operand
+        return Exact(self.random.choice([repr(operand), "5.50", "5." + "0" * 36 + "1", "9" * 38]))
 
     def count_or_digest(self, count):
         """Replace half of the counts by the digest of their prefix before the next entry."""
@@ -277,7 +301,7 @@ class Traffic(LockTraffic):
         if target == Target.NUMBER:
             return [int(number) for number in NUMBERS]
         if target in (Target.CREATE_REVISION, Target.MOD_REVISION):
-            return [self.revision() for _ in range(3)]
+            return [0, *(self.revision() for _ in range(3))]
         return [0, 1, 2, 3]
 
     def revision(self):
@@ -339,7 +363,7 @@ class Traffic(LockTraffic):
                 c.Expect(absent=True),
                 c.Expect(),
                 c.Expect(value=self.value()),
-                c.Expect(version=choice([1, 2, 3])),
+                c.Expect(version=choice([0, 1, 2, 3])),
                 c.Expect(version=1, value=self.value()),
                 c.Expect(absent=True, version=1),
                 c.Expect(mod_revision=self.revision()),
@@ -372,6 +396,7 @@ class Traffic(LockTraffic):
             operand = choice(JSON_TEXTS)
         elif kind == ActionKind.JSON_ADD:
             operand = choice([1, -2, 0.5, 1.0, -1e308, 1e308, int(choice(NUMBERS))])
+            operand = self.maybe_exact(operand)
         pointers = [one for one in POINTERS if one or kind != ActionKind.JSON_REMOVE]
         return Action(kind, operand, choice(pointers))
 

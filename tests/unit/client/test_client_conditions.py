@@ -98,12 +98,12 @@ def both():
     [
         (both, TypeError, "combine conditions with &, | and ~"),
         (lambda: exists("a") & True, TypeError, "not bool"),
-        (lambda: number("k") == "5", TypeError, "expected an int"),
+        (lambda: number("k") == "5", TypeError, "expected a number"),
         (lambda: number("k") == True, TypeError, "not bool"),  # noqa: E712
-        (lambda: number("k") < 2**63, InvalidRequest, "does not fit int64"),
-        (lambda: value("k") == 5, TypeError, r"for integers write number\(key\)"),
+        (lambda: version("k") < 2**63, InvalidRequest, "does not fit int64"),
+        (lambda: value("k") == 5, TypeError, r"for numbers write number\(key\)"),
         (lambda: value("k") != None, TypeError, r"write ~exists\(key\)"),  # noqa: E711
-        (lambda: json("k", "/a") == [1], TypeError, "expected an int"),
+        (lambda: json("k", "/a") == [1], TypeError, "expected a number"),
         (lambda: number("k").isin([]), InvalidRequest, "at least one operand"),
         (lambda: value("k").isin("ab"), TypeError, "operands, not a str"),
         (lambda: value("k").isin(b"ab"), TypeError, "operands, not a bytes"),

@@ -1,4 +1,4 @@
-"""Decimal amounts in conditions and actions, and the warnings of text conditions."""
+"""Integers, Decimals and numbers in text keep all their digits."""
 
 import decimal
 import json
@@ -6,9 +6,10 @@ from decimal import Decimal
 
 import pytest
 
-from kvraft_client import ConditionFailed, InvalidRequest, MisleadingUse, actions
+from kvraft_client import ConditionFailed, InvalidRequest, InvariantViolated, actions
 from kvraft_client import conditions as c
 from kvraft_client._text.syntax import parse_action, parse_condition
+from kvraft_client._wire.requests import action_protos, condition_proto
 
 USES = {
     "add": lambda x: actions.json_add("/n", x),
@@ -17,11 +18,13 @@ USES = {
     "isin": lambda x: c.json("k", "/n").isin([1, x]),
     "between": lambda x: c.json("k", "/n").between(0, x),
     "named subtract": lambda x: parse_action("value./n -= :x", values={"x": x}),
+    "template add": lambda x: parse_action(t"value./n += {x}"),
+    "plain compare": lambda x: c.number("k") < x,
     "named set": lambda x: parse_action("value./n = [:x]", values={"x": x}),
     "named compare": lambda x: parse_condition("value./n = :x", b"k", values={"x": x}),
-    "literal subtract": lambda x: parse_action(f"value./n -= {x}", strict=True),
-    "literal set": lambda x: parse_action(f"value./n = {x}", strict=True),
-    "literal compare": lambda x: parse_condition(f"value./n = {x}", b"k", strict=True),
+    "literal subtract": lambda x: parse_action(f"value./n -= {x}"),
+    "literal set": lambda x: parse_action(f"value./n = {x}"),
+    "literal compare": lambda x: parse_condition(f"value./n = {x}", b"k"),
 }
 
 
@@ -32,23 +35,63 @@ def _strict_context():
 
 
 @pytest.mark.parametrize("use", USES.values(), ids=USES)
-def test_a_decimal_works_like_a_float(use):
-    for text in ("19.99", "5.00", "1E+30", "0.1" + "0" * 50):
-        assert repr(use(Decimal(text))) == repr(use(float(text)))
+def test_an_exact_number_keeps_up_to_38_digits(use):
+    for number in (
+        Decimal("19.90"),
+        Decimal("1." + "0" * 36 + "1"),
+        Decimal("1." + "0" * 50),
+        10**38 - 1,
+    ):
+        assert str(number) in repr(use(number))
+    for number in (Decimal("1." + "0" * 37 + "1"), Decimal(10**38), 10**38, Decimal("1e-999")):
+        with pytest.raises(InvalidRequest):
+            use(number)
 
 
-@pytest.mark.parametrize("use", USES.values(), ids=USES)
-def test_lost_digits_cause_one_warning_at_the_call(use):
-    for text in ("12345678901234567.89", "1e-999999"):
-        with pytest.warns(MisleadingUse) as caught:
-            made = use(Decimal(text))
-        assert made == use(float(text))
-        assert [each.filename for each in caught] == [__file__]
+def test_a_literal_with_a_long_exponent_is_refused():
+    with pytest.raises(InvalidRequest):
+        parse_action("value./n += 1e-" + "9" * 5_000)
 
 
-def test_a_literal_can_have_any_exponent():
-    with pytest.warns(MisleadingUse):
-        assert parse_action("value./n += 1e-" + "9" * 5_000).operand == 0
+@pytest.mark.parametrize(
+    ("operand", "fields"),
+    [
+        (0.1, {"number": 0.1}),
+        (2**63 - 1, {"integer": 2**63 - 1}),
+        (Decimal("0.10"), {"number": 0.1, "decimal": "0.10"}),
+        (Decimal("0.10000000000000001"), {"decimal": "0.10000000000000001"}),
+        (2**63 + 1, {"decimal": str(2**63 + 1)}),
+    ],
+)
+def test_an_older_node_can_read_only_the_numbers_that_it_gets_right(operand, fields):
+    (literal,) = condition_proto(c.json("k", "") == operand).clause.operands
+    (action,) = action_protos([actions.json_add("", operand)])
+    for message in (literal, action.json_add):
+        assert {field.name: value for field, value in message.ListFields()} == fields
+
+
+@pytest.mark.parametrize("amount", [1, Decimal(1)])
+def test_a_withdrawal_is_exact(connect, store, amount):
+    kv = connect(store)
+
+    def withdraw(balance):
+        kv.put("k", f'{{"n": {balance}}}')
+        return kv.update("k", t"value./n -= {amount}", when=t"value./n >= {amount}").entry.value
+
+    assert withdraw("1.000000000000000001") == b'{"n":1e-18}'
+    with pytest.raises(ConditionFailed):
+        withdraw("0.999999999999999999")
+    with pytest.raises(InvariantViolated):
+        withdraw("1e40")
+
+
+def test_json_set_writes_what_json_dumps_writes():
+    value = {"\xe4": [1, 2.5, None, (True,)], 7: {}, None: 'a"'}
+    expected = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    assert actions.json_set("", value).operand == expected
+    value["self"] = value
+    with pytest.raises(InvalidRequest):
+        actions.json_set("", value)
 
 
 def test_a_decimal_that_is_no_finite_float_is_rejected(connect, store):
@@ -81,22 +124,3 @@ def test_a_program_can_withdraw_the_sum_that_it_has_read(connect, store, amount)
     emptied = kv.update("usage", "value./n -= :n", when="value./n = :n", values=read)
 
     assert emptied.entry.value == b'{"n":0.0}'
-
-
-@pytest.mark.parametrize(
-    ("text", "build"),
-    [
-        ('value >= "75"', lambda: c.value("k") >= "75"),
-        ("not value < :least", lambda: ~(c.value("k") < "75")),
-        ('value between "1" and "5"', lambda: c.value("k").between("1", "5")),
-        ("mod_revision != 0", lambda: c.mod_revision("k") != 0),
-        ('count("a/*") = 1', lambda: c.count("a/*") == 1),
-        ('value."/a[0]" = 1', lambda: c.json("k", "/a[0]") == 1),
-        ('exists."/a[0]"', lambda: c.exists("k", "/a[0]")),
-    ],
-)
-def test_text_warns_like_the_builder(text, build):
-    with pytest.warns(MisleadingUse) as caught:
-        assert parse_condition(text, b"k", values={"least": "75"}, strict=True) == build()
-    of_text, of_builder = (str(each.message).partition(": ")[0] for each in caught)
-    assert of_text == of_builder

@@ -48,7 +48,10 @@ def test_only_a_commit_of_more_than_256_clauses_uses_digests(start):
         commit(kv, "p/")
     *_, small, large = (each.condition.all.parts for each in node.named("Txn"))
     assert len(small) == 256
-    assert [each.clause.target for each in large] == [kv_pb2.TARGET_PREFIX_DIGEST]
+    assert [each.clause.target for each in large] == [
+        kv_pb2.TARGET_PREFIX_DIGEST,
+        kv_pb2.TARGET_COUNT,
+    ]
 
 
 def test_a_large_conflict_names_the_prefix_or_the_key_outside_it(kv):

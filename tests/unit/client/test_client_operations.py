@@ -1,6 +1,7 @@
 """What each call sends and returns, in both clients."""
 
 import os
+import pickle
 
 import grpc
 import pytest
@@ -58,12 +59,24 @@ def test_cas_accepts_an_entry_returned_by_get(store, connect):
     assert conflict.value.outcome is Outcome.NOT_APPLIED
 
 
-@pytest.mark.filterwarnings("ignore:a version or revision is never 0")
-def test_a_revision_of_zero_does_not_mean_absent(store, connect):
+@pytest.mark.parametrize("expectation", ["expect_revision", "expect_version"])
+def test_a_revision_or_version_of_zero_means_absent(store, connect, expectation):
     kv = connect(store)
 
-    with pytest.raises(Conflict, match="use expect_absent=True"):
-        kv.cas("k", "1", expect_revision=0)
+    assert [bool(kv.try_cas("k", "1", **{expectation: 0})) for _ in range(2)] == [True, False]
+
+
+def test_an_update_that_only_renews_a_ttl_is_not_applied(store, connect):
+    kv = connect(store)
+    first = kv.update("k", "value max= 10", ttl=60)
+    again = kv.update("k", "value max= 10", ttl=60)
+    (inner,) = kv.txn(then=[operations.update("k", "value max= 10", ttl=60)]).results
+
+    assert (first.applied, again.applied, inner.applied) == (True, False, False)
+    assert (again.previous, inner.previous) == (first.entry, again.entry)
+    assert again.entry.lease_id != first.entry.lease_id
+    assert pickle.loads(pickle.dumps(again)).applied is False
+    assert kv.update("k", "value = 10", ttl=60).applied
 
 
 def test_a_failed_try_cas_is_false_and_has_the_current_entry(store, connect):

@@ -2,12 +2,13 @@
 
 import json
 from contextlib import suppress
+from decimal import Decimal
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from kvraft_client import MisleadingUse, actions
+from kvraft_client import InvalidRequest, actions
 from kvraft_client import conditions as c
 from kvraft_client._text.syntax import (
     TextError,
@@ -79,9 +80,9 @@ MISTAKES = {
     "valu > 5": (0, "unexpected 'valu'"),
     'value = "abc': (8, "no closing quote"),
     "": (0, "empty"),
-    "value > 9223372036854775808": (8, "int64"),
-    "value > true": (8, "integers or with strings"),
-    'value in (1, "a")': (13, "integers or with strings"),
+    "version > 9223372036854775808": (10, "int64"),
+    "value > true": (8, "numbers or with strings"),
+    'value in (1, "a")': (13, "numbers or with strings"),
     "value begins with 5": (18, "needs a string"),
     'version = "x"': (10, "version must be compared with integers"),
     "version./a = 1": (0, "pointer"),
@@ -204,36 +205,30 @@ def test_an_action_is_read_as_people_type_it(written, meant):
     assert parse_action(written) == parse_action(meant)
 
 
-def test_leading_zeros_are_accepted_with_a_warning_or_refused():
-    with pytest.warns(MisleadingUse, match='1234, or "01234" for a string'):
-        assert parse_condition("value = 01234", KEY) == parse_condition("value = 1234", KEY)
+def test_leading_zeros_are_refused():
     with pytest.raises(TextError, match='1234, or "01234" for a string') as caught:
-        parse_condition("value = 01234", KEY, strict=True)
+        parse_condition("value = 01234", KEY)
     assert caught.value.position == 8
     with pytest.raises(TextError, match='write 7, or "007" for a string'):
-        parse_action("value -= 007", strict=True)
-    assert parse_condition("value = 0", KEY, strict=True) == (c.number(KEY) == 0)
+        parse_action("value -= 007")
+    assert parse_condition("value = 0", KEY) == (c.number(KEY) == 0)
 
 
-def test_reversed_bounds_are_accepted_with_a_warning_or_refused():
-    with pytest.warns(MisleadingUse, match="lower bound must come first"):
-        parse_condition('value between "b" and "a"', KEY)
-    with pytest.warns(MisleadingUse, match="lower bound must come first"):
-        parse_condition("value./ok between true and false", KEY)
-    with pytest.warns(MisleadingUse, match=r"between\(5, 1\) is never true"):
-        c.number(KEY).between(5, 1)
-    with pytest.raises(TextError, match="never true") as caught:
-        parse_condition("value between 5 and 1", KEY, strict=True)
-    assert caught.value.position == 14
+@pytest.mark.parametrize("bounds", ['"b" and "a"', "true and false", "5 and 1", "5 and 4.5"])
+def test_reversed_bounds_are_refused(bounds):
+    with pytest.raises(TextError, match="never true"):
+        parse_condition(f"value./a between {bounds}", KEY)
+    with pytest.raises(InvalidRequest, match="never true"):
+        c.json(KEY, "/a").between(*map(json.loads, bounds.split(" and ")))
 
 
-@pytest.mark.parametrize("operator", ["=", "!="])
-def test_comparing_a_version_with_0_is_warned_of(operator):
-    """In etcd `version = 0` is true for an absent key; here it is false."""
-    with pytest.warns(MisleadingUse, match="write exists, or not exists"):
-        parse_condition(f"version {operator} 0", KEY, strict=True)
-    with pytest.warns(MisleadingUse, match=r"write exists\(key\), or ~exists\(key\)"):
-        _ = c.create_revision(KEY) == 0 if operator == "=" else c.mod_revision(KEY) != 0
+def test_brackets_in_a_pointer_are_refused():
+    for use in (
+        lambda: parse_condition('exists."/a[0]"', KEY),
+        lambda: actions.json_set("/a[0]", 1),
+    ):
+        with pytest.raises(InvalidRequest, match="/a/0"):
+            use()
 
 
 @pytest.mark.parametrize("text", MISTAKES)
@@ -274,7 +269,8 @@ def test_any_text_is_parsed_or_refused(text):
 keys = st.binary(min_size=1, max_size=12)
 int64 = st.integers(c.INT64_MIN, c.INT64_MAX)
 unicode = st.text(st.characters(exclude_categories=["Cs"]), max_size=12)
-scalars = st.none() | st.booleans() | int64 | st.floats(allow_nan=False, allow_infinity=False)
+fractions = st.floats(allow_nan=False, allow_infinity=False).map(lambda it: Decimal(repr(it)))
+scalars = st.none() | st.booleans() | int64 | fractions
 pointers = unicode.map(lambda text: "/" + text.replace("~", "~0"))
 NO_POINTER = st.just("")
 INT_TARGETS = [Target.VERSION, Target.CREATE_REVISION, Target.MOD_REVISION, Target.LEASE_ID]
@@ -285,7 +281,10 @@ def clauses(operands):
     def many(target, operand, pointer=NO_POINTER):
         one = st.tuples(st.sampled_from(COMPARISONS), st.tuples(operand))
         several = st.tuples(st.just(Operator.IN), st.lists(operand, min_size=1, max_size=3))
-        two = st.tuples(st.just(Operator.BETWEEN), st.tuples(operand, operand))
+        two = st.tuples(
+            st.just(Operator.BETWEEN),
+            st.tuples(operand, operand).map(lambda it: it[::-1] if c.is_above(*it) else it),
+        )
         compared = one | several | two
         return st.builds(
             lambda key, which, pair, place: Clause(key, which, pair[0], tuple(pair[1]), place),
@@ -333,9 +332,7 @@ all_actions = (
     | st.builds(actions.max, int64)
     | st.just(actions.delete())
     | st.builds(actions.json_set, pointers, json_values)
-    | st.builds(
-        actions.json_add, pointers, int64 | st.floats(allow_nan=False, allow_infinity=False)
-    )
+    | st.builds(actions.json_add, pointers, int64 | fractions)
     | st.builds(actions.json_remove, pointers)
 )
 
@@ -398,8 +395,8 @@ def test_a_named_value_may_stand_in_actions(text, given, built):
     [
         ("value = :y", 1, "no value is given for :y"),
         ("value = :x", [1], ":x must be a string or a number, not list"),
-        ("value = :x", 1 << 63, ":x does not fit int64"),
-        ("value = :x", True, "compared with integers or with strings"),
+        ("version = :x", 1 << 63, "does not fit int64"),
+        ("value = :x", True, "compared with numbers or with strings"),
         ("value = :x", None, "a value is never null"),
         ("exists(:x)", 5, ":x is not a string"),
         ("version = :x", "5", "compared with integers"),

@@ -4,12 +4,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvraft.core.apply.evaluation import evaluate
 from kvraft.core.apply.writes import Changed, apply_actions, apply_add
 from kvraft.core.format.commands import Action, ActionKind, Reason
-from kvraft.core.format.conditions import Clause, Operator, Target, evaluate
+from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.core.format.json_value import JsonBudget
 from kvraft.core.format.limits import JSON_DEPTH
 from kvraft.core.format.results import Refused
+from tests.support.core.conditions import Records
 
 MAX, MIN = (1 << 63) - 1, -(1 << 63)
 VALUE_BYTES = 64
@@ -155,7 +157,7 @@ def test_updates_behave_as_in_the_documentation_of_dynamodb():
     seen = []
     for _ in range(3):
         record = (value, 1, 1, 1, 0)
-        if evaluate(condition, lambda _, at=record: at, len, JsonBudget(0)).holds:
+        if evaluate(condition, Records({condition.key: record})).holds:
             value = run(value, action("ADD", -75)).value
         seen.append(value)
     assert seen == [b"575", b"500", b"500"]
@@ -222,7 +224,9 @@ def test_a_condition_and_an_action_parse_a_value_once():
     budget = JsonBudget(len(value) + len(b'{"price":9}'))
     record = (value, 1, 1, 1, 0)
     clause = Clause(b"k", Target.JSON, Operator.EQ, (10,), "/price")
-    assert evaluate(clause, lambda _: record, len, budget).holds
+    state = Records({clause.key: record})
+    state.json = budget
+    assert evaluate(clause, state).holds
     changed = apply_actions([action("JSON_ADD", -1, "/price")], value, budget, 100)
     assert changed == Changed(b'{"price":9}', True)
 

@@ -186,7 +186,7 @@ def test_an_unknown_entry_names_the_version_it_needs(offset, byte, needed):
         ),
         (changed(asked(CLAUSE), 9, 99), "request: 99 is not a valid Target"),
         (changed(asked(CLAUSE), 10, 99), "request: 99 is not a valid Operator"),
-        (changed(asked(CLAUSE), 20, 7), "request: type 7 is not a valid literal"),
+        (changed(asked(CLAUSE), 20, 8), "request: type 8 is not a valid literal"),
         (changed(asked(CLAUSE), 8, 5), "request: unknown condition 5"),
         (changed(asked(CLAUSE), 7, 3), "request: type 3 is not a valid request ID"),
         (

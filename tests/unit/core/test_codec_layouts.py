@@ -76,6 +76,7 @@ from kvraft.core.format.results import (
     NameResult,
     Page,
     PutResult,
+    ReattachResult,
     Refused,
     ReleaseResult,
     RemovalResult,
@@ -241,6 +242,7 @@ def test_every_command_and_operation_is_declared_with_its_own_number():
         (RevisionResult(9), "1d", Q(9)),
         (NameResult("shop"), "18", "04" + b"shop".hex()),
         (Refused(Reason.INVALID, "no"), "08", "07494e56414c4944" + "020000006e6f"),
+        (ReattachResult(ENTRY, ENTRY), "1f", 2 * ("01" + ENTRY_HEX)),
         (UpdateResult(ENTRY, None), "09", "01" + ENTRY_HEX + "00"),
         (
             TxnResult(

@@ -1,260 +1,248 @@
-"""Conditions: what each clause says, what decides a tree, and what cannot be compared."""
+"""Conditions give the true answer or an error, from cluster version 11."""
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
+from kvraft.core.apply.evaluation import Verdict, evaluate
 from kvraft.core.checks.validation import ConditionCheck
-from kvraft.core.format.conditions import (
-    All,
-    AnyOf,
-    Clause,
-    Not,
-    Operator,
-    Target,
-    Verdict,
-    evaluate,
-    keys_of,
+from kvraft.core.format.commands import (
+    Acquire,
+    CompareAndSet,
+    Expect,
+    KeyRequestId,
+    Put,
+    Reason,
+    Request,
+    Txn,
 )
-from kvraft.core.format.json_value import JsonBudget
-from kvraft.core.format.limits import JSON_DEPTH, RequestLimits
+from kvraft.core.format.conditions import All, AnyOf, Exact, Not
+from kvraft.core.format.limits import NUMERAL_BYTES, RequestLimits
+from kvraft.core.format.results import PutResult, Refused, Replayed
+from tests.support.core.access import unchanged
+from tests.support.core.conditions import Records, clause
+from tests.support.core.states import apply, upgraded
 
-JSON = b"""{"price": 7, "rate": 7.0, "name": "chair", "sold": true, "note": null,
- "tags": ["a", "b"], "a/b": {"m~n": -1}, "big": 9007199254740993}"""
-RECORDS = {
-    b"number": (b"650", 2, 5, 3, 9),
-    b"bytes": (b"abc", 3, 3, 1, 0),
-    b"json": (JSON, 4, 4, 1, 0),
-    b"deep": (b"[" * 100_000, 6, 6, 1, 0),
-    b"digits": (b"1" * 1_000_000, 7, 7, 1, 0),
-}
-NAMES = {operator.name: operator for operator in Operator}
+T, F, E, LARGE = True, False, Reason.WRONG_TYPE, Reason.TOO_LARGE
+JSON_BYTES = 2_000
 
 
-def clause(key, target, operator, *operands, pointer=""):
-    return Clause(key.encode(), Target[target], Operator[operator], operands, pointer)
-
-
-def decide(condition, json_bytes=1 << 22):
+def verdict(condition, stored):
     assert ConditionCheck(RequestLimits()).refusal(condition) is None
-    return evaluate(condition, RECORDS.get, len, JsonBudget(json_bytes))
+    records = {} if stored is None else {b"k": (stored, 2, 5, 3, 9)}
+    return evaluate(condition, Records(records, JSON_BYTES))
 
 
-def place(operator, *operands, pointer, key="json"):
-    return clause(key, "JSON", operator, *operands, pointer=pointer)
+def answer(condition, stored):
+    result = verdict(condition, stored)
+    return result.reason if isinstance(result, Refused) else result.holds
 
 
-CLAUSES = [
-    (clause("number", "EXISTS", "EQ", True), True),
-    (clause("number", "EXISTS", "NE", True), False),
-    (clause("number", "EXISTS", "EQ", False), False),
-    (clause("gone", "EXISTS", "EQ", False), True),
-    (clause("gone", "EXISTS", "NE", False), False),
-    (clause("number", "VERSION", "EQ", 3), True),
-    (clause("number", "CREATE_REVISION", "EQ", 2), True),
-    (clause("number", "MOD_REVISION", "BETWEEN", 5, 6), True),
-    (clause("number", "MOD_REVISION", "BETWEEN", 4, 5), True),
-    (clause("number", "MOD_REVISION", "BETWEEN", 6, 9), False),
-    (clause("number", "LEASE_ID", "NE", 0), True),
-    (clause("bytes", "LEASE_ID", "EQ", 0), True),
-    (clause("bytes", "VALUE", "EQ", b"abc"), True),
-    (clause("bytes", "VALUE", "LT", b"abd"), True),
-    (clause("bytes", "VALUE", "LE", b"abc"), True),
-    (clause("bytes", "VALUE", "GE", b"abcd"), False),
-    (clause("bytes", "VALUE", "GT", b"ab"), True),
-    (clause("bytes", "VALUE", "IN", b"x", b"abc"), True),
-    (clause("bytes", "VALUE", "IN", b"x", b"ab"), False),
-    (clause("bytes", "VALUE", "BETWEEN", b"abc", b"b"), True),
-    (clause("bytes", "VALUE", "BEGINS_WITH", b"ab"), True),
-    (clause("bytes", "VALUE", "BEGINS_WITH", b"b"), False),
-    (clause("number", "VALUE", "GT", b"7"), False),
-    (clause("number", "NUMBER", "GT", 7), True),
-    (clause("number", "NUMBER", "GT", 650), False),
-    (clause("number", "NUMBER", "GE", 650), True),
-    (clause("number", "NUMBER", "LT", 650), False),
-    (clause("number", "NUMBER", "LE", 649), False),
-    (clause("number", "NUMBER", "NE", 650), False),
-    (clause("number", "NUMBER", "IN", 1, 650), True),
-    (clause("ab", "COUNT", "EQ", 2), True),
-    (clause("", "COUNT", "LT", 1), True),
-    (place("EQ", 7, pointer="/price"), True),
-    (place("EQ", 7.0, pointer="/price"), True),
-    (place("EQ", 7, pointer="/rate"), True),
-    (place("GT", 6.5, pointer="/price"), True),
-    (place("EQ", 9007199254740992.0, pointer="/big"), False),  # exact, as Python compares
-    (place("EQ", "chair", pointer="/name"), True),
-    (place("BEGINS_WITH", "ch", pointer="/name"), True),
-    (place("BETWEEN", "a", "d", pointer="/name"), True),
-    (place("EQ", True, pointer="/sold"), True),
-    (place("NE", False, pointer="/sold"), True),
-    (place("IN", 1, "x", False, pointer="/sold"), False),  # one of its type, and another
-    (place("EQ", None, pointer="/note"), True),
-    (place("IN", "x", None, pointer="/note"), True),
-    (place("IN", 1, "chair", True, pointer="/name"), True),
-    (place("EQ", "b", pointer="/tags/1"), True),
-    (place("LT", 0, pointer="/a~1b/m~0n"), True),
-    (clause("json", "EXISTS", "EQ", True, pointer="/note"), True),
-    (clause("json", "EXISTS", "EQ", True, pointer="/tags"), True),
-    (clause("json", "EXISTS", "EQ", True, pointer="/tags/2"), False),
-    (clause("json", "EXISTS", "EQ", False, pointer="/nothing"), True),
-    (clause("gone", "EXISTS", "EQ", False, pointer="/price"), True),
-    (clause("gone", "EXISTS", "EQ", True, pointer="/price"), False),
-]
+def member(operator, *operands):
+    return clause("k", "JSON", operator, *operands, pointer="/a")
 
 
-@pytest.mark.parametrize(("condition", "holds"), CLAUSES, ids=repr)
-def test_a_clause(condition, holds):
-    assert decide(condition) == Verdict(holds, 0, ())
-    assert decide(Not(condition)) == Verdict(not holds, 0, ())
+def plain(operator, *operands):
+    return clause("k", "VALUE" if isinstance(operands[0], bytes) else "NUMBER", operator, *operands)
 
 
-ABSENT = [
-    clause("gone", target, operator, *operands)
-    for target, operands in (("VERSION", (0, 0)), ("NUMBER", (0, 0)), ("VALUE", (b"", b"")))
-    for operator, operands in (
-        *((name, operands[:1]) for name in ("EQ", "NE", "LT", "LE", "GT", "GE", "IN")),
-        ("BETWEEN", operands),
-    )
-] + [
-    place(operator, *["x"] * (1 + (operator == "BETWEEN")), pointer=pointer, key=key)
-    for operator in NAMES
-    for key, pointer in (("gone", "/price"), ("json", "/nothing"))
-]
+def columns(test, operand):
+    return [test("EQ", operand), test("NE", operand), test("LT", operand), Not(test("LT", operand))]
 
 
-@pytest.mark.parametrize("condition", ABSENT, ids=repr)
-def test_only_not_equal_is_true_for_an_absent_key(condition):
-    assert decide(condition) == Verdict(condition.operator is Operator.NE, 0, ())
+EXISTS = clause("k", "EXISTS", "EQ", True, pointer="/a")
+MISSING, NULL = (F, T, F, E, F, F), (F, T, F, E, T, F)
+EQUAL, LESS, OTHER = (T, F, F, T, F, T), (F, T, T, F, F, T), (E, E, E, E, F, T)
+TOO_LONG = b'{"a":100,"b":"%s"}' % (b"x" * JSON_BYTES)
+UNSET = {None: MISSING, b"{}": MISSING, b"5": MISSING, b'{"a":null}': NULL}
+UNSET |= {b'{"a":100,"b":NaN}': (E,) * 6, b"[" * 99 + b"]" * 99: (E,) * 6, TOO_LONG: (LARGE,) * 6}
+NUMBERS = {b"100": EQUAL, b"100.0": EQUAL, b"1e2": EQUAL, b"12.5": LESS, b'"100"': OTHER}
+NUMBERS |= dict.fromkeys((b"true", b"[100]", b"{}"), OTHER)
+STRINGS = {b'"paid"': EQUAL, b'"open"': LESS, b"100": OTHER, b"false": OTHER, b"[]": OTHER}
 
 
-MISMATCHES = [
-    clause("bytes", "NUMBER", "EQ", 1),
-    clause("bytes", "NUMBER", "NE", 1),
-    place("EQ", 1, pointer="", key="bytes"),
-    place("NE", 1, pointer="/a", key="bytes"),
-    clause("bytes", "EXISTS", "EQ", False, pointer="/a"),
-    place("EQ", 1, pointer="", key="deep"),
-    place("NE", 1, pointer="/0", key="deep"),
-    place("GE", 1, pointer="", key="digits"),
-    clause("digits", "NUMBER", "NE", 1),
-    place("EQ", 1, pointer="/sold"),  # true is not 1
-    place("EQ", True, pointer="/price"),
-    place("NE", "7", pointer="/price"),
-    place("NE", None, pointer="/price"),
-    place("EQ", 0, pointer="/note"),
-    place("LT", 8, pointer="/name"),
-    place("BEGINS_WITH", "7", pointer="/price"),
-    place("IN", 1, 2, pointer="/name"),
-    place("EQ", "a", pointer="/tags"),
-    place("NE", "a", pointer="/a~1b"),
-]
+@pytest.mark.parametrize("operand", [100, 100.0, Exact("100.00"), "paid"], ids=repr)
+def test_the_table_for_members(operand):
+    rows = STRINGS if isinstance(operand, str) else NUMBERS
+    table = UNSET | {b'{"a":%s}' % stored: row for stored, row in rows.items()}
+    tests = [*columns(member, operand), member("EQ", None), member("NE", None)]
+    assert {stored: tuple(answer(it, stored) for it in tests) for stored in table} == table
 
 
-@pytest.mark.parametrize("condition", MISMATCHES, ids=repr)
-def test_a_clause_of_another_type_is_false_and_marked_as_a_mismatch(condition):
-    assert decide(condition) == Verdict(False, 0, (0,))
-    assert decide(Not(condition)) == Verdict(True, 0, (0,))
+@pytest.mark.parametrize("operand", [100, 100.0, Exact("100")], ids=repr)
+def test_the_table_for_plain_numbers(operand):
+    table = NUMBERS | {None: MISSING, b"100\n": EQUAL, b"9" * 30: (F, T, F, T)}
+    table |= dict.fromkeys((b"", b"free", b"0100", b"+100", b"null", b"NaN"), OTHER)
+    table[b"1" * (JSON_BYTES + 1)] = (LARGE,) * 4
+    for stored, row in table.items():
+        assert tuple(answer(it, stored) for it in columns(plain, operand)) == row[:4], stored
+
+
+def test_the_table_for_plain_strings():
+    for stored, row in {None: MISSING, b"paid": EQUAL, b"100": LESS}.items():
+        assert tuple(answer(it, stored) for it in columns(plain, b"paid")) == row[:4]
 
 
 @pytest.mark.parametrize(
-    "value",
-    [b"", b"+1", b" 1", b"1\n", b"01", b"1.0", b"9223372036854775808", b"1" * 99, b"\xd9\xa1"],
+    ("condition", "missing", "null"),
+    [
+        (Not(member("EQ", "x")), T, T),
+        (Not(member("IN", "x", 1)), T, T),
+        (Not(member("BEGINS_WITH", "x")), T, T),
+        (member("BETWEEN", 1, 2), F, F),
+        (Not(member("BETWEEN", 1, 2)), E, E),
+        (Not(Not(member("GE", 5))), E, E),
+        (Not(AnyOf((member("EQ", 1), member("GE", 5)))), E, E),
+        (member("IN", 1, None), F, T),
+        (Not(member("IN", 1, None)), E, F),
+        (Not(member("EQ", None)), E, F),
+        (Not(member("NE", None)), E, T),
+        (AnyOf((Not(EXISTS), Not(member("GE", 5)))), T, E),
+        (All((EXISTS, Not(member("EQ", None)))), F, F),
+    ],
 )
-def test_a_value_that_is_no_integer_cannot_be_compared_as_one(value):
-    condition = clause("k", "NUMBER", "GE", -(1 << 63))
-    record = (value, 1, 1, 1, 0)
-    assert evaluate(condition, lambda _: record, len, JsonBudget(0)).mismatched == (0,)
+def test_negated_tests_of_missing_and_null_values(condition, missing, null):
+    assert [answer(condition, it) for it in (None, b"{}", b'{"a":null}')] == [missing] * 2 + [null]
 
 
-@pytest.mark.parametrize("number", [0, -1, (1 << 63) - 1, -(1 << 63)])
-def test_every_int64_is_a_number(number):
-    record = (b"%d" % number, 1, 1, 1, 0)
-    condition = clause("k", "NUMBER", "EQ", number)
-    assert evaluate(condition, lambda _: record, len, JsonBudget(0)).holds
+def test_in_is_an_or_of_equality_tests():
+    stored = b'{"a":true}'
+    assert answer(member("IN", 1, True), stored) is True
+    assert answer(member("IN", 1, False), stored) is E
+    assert answer(member("IN", None, False), stored) is False
 
 
-TRUE = clause("number", "EXISTS", "EQ", True)
-FALSE = clause("number", "EXISTS", "EQ", False)
-ODD = clause("bytes", "NUMBER", "EQ", 1)
-
-TREES = [
-    (All((TRUE, FALSE, FALSE)), False, 1, ()),
-    (All((TRUE, AnyOf((FALSE, FALSE)), FALSE)), False, 1, ()),
-    (AnyOf((FALSE, FALSE)), False, 0, ()),
-    (All((TRUE, TRUE, Not(AnyOf((FALSE, TRUE))))), False, 3, ()),
-    (All((TRUE, Not(All((TRUE, TRUE))))), False, 1, ()),
-    (All((Not(FALSE), Not(TRUE))), False, 1, ()),
-    (Not(Not(FALSE)), False, 0, ()),
-    (AnyOf((All((TRUE, FALSE)), FALSE)), False, 1, ()),
-    (AnyOf((FALSE, TRUE, ODD)), True, 1, (2,)),
-    (All((FALSE, ODD, ODD)), False, 0, (1, 2)),
-    (All((TRUE, Not(ODD))), True, 0, (1,)),
-    (All((ODD, TRUE)), False, 0, (0,)),
-]
+def test_exists_is_an_error_only_for_a_member_of_unreadable_json():
+    assert [answer(Not(EXISTS), it) for it in (None, b"{}", b'{"a":null}')] == [T, T, F]
+    assert [answer(Not(EXISTS), it) for it in (b"{", TOO_LONG)] == [E, LARGE]
+    assert answer(clause("k", "EXISTS", "EQ", True), b"{") is True
 
 
-@pytest.mark.parametrize(("condition", "holds", "index", "mismatched"), TREES)
-def test_a_tree_of_conditions_names_the_deciding_clause(condition, holds, index, mismatched):
-    assert decide(condition) == Verdict(holds, index, mismatched)
+TRUE, FALSE, ERROR = plain("EQ", b"x"), plain("NE", b"x"), plain("EQ", 1)
 
 
-@given(
-    st.recursive(
-        st.sampled_from([TRUE, FALSE, ODD]),
-        lambda part: (
-            st.builds(Not, part)
-            | st.lists(part, min_size=1, max_size=4)
-            .map(tuple)
-            .flatmap(lambda parts: st.sampled_from([All(parts), AnyOf(parts)]))
-        ),
-        max_leaves=20,
+@pytest.mark.parametrize(
+    ("condition", "expected"),
+    [
+        (All((FALSE, ERROR)), Verdict(F, 0, (1,))),
+        (All((ERROR, TRUE, FALSE)), Verdict(F, 2, (0,))),
+        (AnyOf((TRUE, ERROR)), Verdict(T, 0, (1,))),
+        (AnyOf((Not(ERROR), TRUE)), Verdict(T, 1, (0,))),
+        (AnyOf((FALSE, FALSE)), Verdict(F, 0, ())),
+        (Not(All((TRUE, TRUE))), Verdict(F, 0, ())),
+        (All((TRUE, ERROR)), 1),
+        (Not(AnyOf((ERROR, FALSE))), 0),
+        (AnyOf((All((ERROR, FALSE)), ERROR)), 2),
+    ],
+)
+def test_an_error_counts_only_if_it_decides_the_result(condition, expected):
+    result = verdict(condition, b"x")
+    if isinstance(expected, int):
+        assert (result.reason, result.message.split()[:2]) == (E, ["clause", str(expected)])
+    else:
+        assert result == expected
+
+
+@pytest.mark.parametrize(
+    ("stored", "operator", "operands", "expected"),
+    [
+        ("7", "GE", ["1000"], E),
+        ("9.00", "GE", ["12.50"], E),
+        ("-1", "LT", ["-2"], E),
+        ("+5", "GT", ["4"], E),
+        ("1.0", "LT", ["1.00"], E),
+        ("20", "BETWEEN", ["3", "100"], E),
+        ("5", "BETWEEN", ["10", "z"], E),
+        ("5", "BETWEEN", ["1", "z"], T),
+        ("7", "GE", ["10a"], T),
+        ("7a", "GE", ["1000"], T),
+        ("10", "LT", ["200"], T),
+        ("0042", "GE", ["0100"], F),
+        ("2026-05-01", "GE", ["2026-01-01"], T),
+        ("1.0", "EQ", ["1.00"], F),
+        ("70", "BEGINS_WITH", ["7"], T),
+        ("7" * NUMERAL_BYTES, "GT", ["1"], T),
+        ("7" * (NUMERAL_BYTES + 1), "GT", ["1"], LARGE),
+    ],
+    ids=lambda each: str(each)[:20],
+)
+def test_numerals_are_ordered_only_where_text_and_number_agree(
+    stored, operator, operands, expected
+):
+    assert answer(plain(operator, *map(str.encode, operands)), stored.encode()) is expected
+    assert answer(member(operator, *operands), b'{"a":"%s"}' % stored.encode()) is expected
+
+
+@pytest.mark.parametrize("target", ["VERSION", "CREATE_REVISION", "MOD_REVISION"])
+def test_an_absent_key_has_version_and_revisions_zero(target):
+    def test(*arguments):
+        return clause("k", target, *arguments)
+
+    tests = [*columns(test, 0), test("IN", 7, 0), test("LT", 1), test("NE", 7)]
+    assert [answer(each, None) for each in tests] == [T, F, F, E, T, F, T]
+    assert [answer(each, b"") for each in tests] == [F, T, F, T, F, F, T]
+
+
+def test_an_absent_key_neither_has_a_lease_nor_lacks_one():
+    def test(*arguments):
+        return clause("k", "LEASE_ID", *arguments)
+
+    tests = [*columns(test, 0), *columns(test, 9), test("IN", 0, 9)]
+    assert [answer(each, None) for each in tests] == [F, F, F, T, F, T, F, T, F]
+
+
+@pytest.mark.parametrize(
+    ("expect", "is_absent"),
+    [
+        (Expect(version=0), True),
+        (Expect(mod_revision=0), True),
+        (Expect(create_revision=0, version=0), True),
+        (Expect(version=0, mod_revision=1), False),
+        (Expect(version=0, value=b""), False),
+    ],
+)
+def test_a_compare_and_set_that_expects_zero_expects_an_absent_key(expect, is_absent):
+    machine, command = upgraded(11), CompareAndSet(b"k", b"", expect)
+    assert [apply(machine, command).succeeded for _ in range(2)] == [is_absent, False]
+    assert not apply(upgraded(10), command).succeeded
+
+
+def test_an_error_runs_neither_branch_and_is_stored_for_a_retry():
+    machine, write = upgraded(11), Put(b"written", b"")
+    apply(machine, Put(b"k", b"x"))
+    txn = Txn(ERROR, (write,), (write,))
+    for command in (txn, Txn(None, (Put(b"other", b""), txn)), Request(write, Not(ERROR))):
+        assert apply(machine, command).reason is E
+    once = Request(write, ERROR, KeyRequestId(b"id"))
+    first, _, again = apply(machine, once, Put(b"k", b"1"), once)
+    assert (type(again), again.result, len(machine.store.keys)) == (Replayed, first, 1)
+
+
+def test_the_documents_of_one_request_share_the_json_budget():
+    machine, keys = upgraded(11), [f"k{number}" for number in range(6)]
+    apply(
+        machine,
+        *(Put(key.encode(), b'{"%s":"%s"}' % (key.encode(), b"x" * 100_000)) for key in keys),
     )
-)
-def test_a_tree_of_conditions_evaluates_like_its_formula(condition):
-    flagged = []
-    count = 0
-
-    def naive(part):
-        nonlocal count
-        if isinstance(part, Clause):
-            if part is ODD:
-                flagged.append(count)
-            count += 1
-            return part is TRUE, count - 1
-        if isinstance(part, Not):
-            holds, index = naive(part.part)
-            return not holds, index
-        decided = [naive(inner) for inner in part.parts]
-        holds = (all if isinstance(part, All) else any)([each[0] for each in decided])
-        first = [index for each, index in decided if each is not isinstance(part, All)]
-        alike = all(each is decided[0][0] for each, _ in decided)
-        return holds, decided[0][1] if alike else first[0]
-
-    holds, index = naive(condition)
-    verdict = evaluate(condition, RECORDS.get, len, JsonBudget(1_000))
-    assert verdict == Verdict(holds, index, tuple(flagged))
+    locked = [clause(key, "EXISTS", "EQ", True, pointer="/locked") for key in keys]
+    assert apply(machine, Txn(Not(AnyOf(tuple(locked[:5]))), ())).unmet is None
+    assert apply(machine, Txn(Not(AnyOf(tuple(locked))), ())).reason is LARGE
 
 
-def test_json_beyond_the_budget_is_a_mismatch_and_one_value_is_parsed_once():
-    there = place("EQ", 7, pointer="/price")
-    assert decide(All((there,) * 200), json_bytes=len(JSON)) == Verdict(True, 0, ())
-    assert decide(there, json_bytes=len(JSON) - 1) == Verdict(False, 0, (0,))
+def test_a_digest_past_its_limit_is_an_error():
+    machine = upgraded(11, touched_entries=1)
+    apply(machine, Put(b"p/1", b""), Put(b"p/2", b""))
+    assert apply(machine, Txn(unchanged(b"p/1", 2), ())).unmet is None
+    assert apply(machine, Txn(Not(unchanged(b"p/", 2, 3)), ())).reason is LARGE
 
 
-def test_a_document_may_be_as_deep_as_the_limit():
-    record = (b"[" * JSON_DEPTH + b"]" * JSON_DEPTH, 1, 1, 1, 0)
-    condition = clause("k", "EXISTS", "EQ", True, pointer="/0" * (JSON_DEPTH - 1))
-    assert evaluate(condition, lambda _: record, len, JsonBudget(1_000)) == Verdict(True, 0, ())
+def test_count_and_fence():
+    machine = upgraded(11)
+    (fence,) = apply(machine, Acquire(b"id", (b"lock",), ttl_ms=60_000)).fences
+    held = All((clause("lock", "FENCE", "EQ", fence.token), Not(clause("p/", "COUNT", "GE", 1))))
+    assert isinstance(apply(machine, Request(Put(b"p/1", b""), held)), PutResult)
+    assert apply(machine, Request(Put(b"p/1", b""), held)).clause == 1
 
 
-def test_a_malformed_token_in_a_condition_is_a_mismatch():
-    """A service refuses it; whatever stands in the log must not raise."""
-    condition = clause("lock", "FENCE", "EQ", b"7")
-    assert evaluate(condition, None, None, JsonBudget(9)) == Verdict(False, 0, (0,))
-
-
-def test_the_keys_of_a_condition_once_each_in_reading_order_without_prefixes():
-    first, second = clause("b", "VERSION", "EQ", 1), clause("a", "NUMBER", "EQ", 1)
-    prefix = clause("p", "COUNT", "EQ", 1)
-    assert keys_of(All((first, Not(AnyOf((prefix, second))), first))) == (b"b", b"a")
-    assert keys_of(prefix) == keys_of(None) == ()
+def test_an_error_names_the_clause_and_the_types_but_no_value():
+    message = verdict(All((EXISTS, member("GT", 5))), b'{"a":"secret"}').message
+    assert all(each in message for each in ("clause 1", "'k'", "'/a'", "a string", "a number"))
+    assert "secret" not in message + verdict(ERROR, b"secret").message

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.core.format.json_value import (
+    MISSING,
     JsonBudget,
-    Missing,
     Unreadable,
     encode,
     find,
@@ -88,7 +88,7 @@ def test_the_examples_of_rfc_6901(pointer, value):
 
 @pytest.mark.parametrize("pointer", MISSING_PLACES)
 def test_a_missing_place(pointer):
-    assert find(DOCUMENT, pointer) is Missing.MISSING
+    assert find(DOCUMENT, pointer) is MISSING
 
 
 def test_escapes_are_undone_once():
@@ -104,17 +104,17 @@ def test_a_malformed_pointer_is_refused(pointer):
     ("document", "pointer", "after"),
     [
         ({"a": 1}, "", 5),
-        (Missing.MISSING, "", 5),
-        (Missing.MISSING, "/a", {"a": 5}),
-        (Missing.MISSING, "/a/b", Missing.MISSING),
+        (MISSING, "", 5),
+        (MISSING, "/a", {"a": 5}),
+        (MISSING, "/a/b", MISSING),
         ({"z": 1, "a": 2}, "/z", {"z": 5, "a": 2}),
         ({}, "/a~1b", {"a/b": 5}),
         ([1, 2], "/1", [1, 5]),
         ([1, 2], "/-", [1, 2, 5]),
-        ([1, 2], "/2", Missing.MISSING),
-        ({"a": 1}, "/a/b", Missing.MISSING),
-        ("text", "/0", Missing.MISSING),
-        (None, "/a", Missing.MISSING),
+        ([1, 2], "/2", MISSING),
+        ({"a": 1}, "/a/b", MISSING),
+        ("text", "/0", MISSING),
+        (None, "/a", MISSING),
     ],
 )
 def test_put_at(document, pointer, after):

@@ -79,7 +79,7 @@ REFUSED = [
     (clause("VERSION", "BETWEEN", 1, 2, 3), "INVALID", "BETWEEN takes 2 operands, not 3"),
     (clause("JSON", "BETWEEN", 1, "2"), "INVALID", "operands of BETWEEN must have the same type"),
     (clause("VERSION", "EQ", True), "INVALID", "the target VERSION cannot be compared by EQ with"),
-    (clause("NUMBER", "EQ", 1.0), "INVALID", "an operand of type number"),
+    (clause("COUNT", "EQ", 1.0), "INVALID", "an operand of type number"),
     (clause("NUMBER", "IN", 1, b"2"), "INVALID", "an operand of type raw"),
     (
         clause("VALUE", "EQ", "text"),

@@ -121,7 +121,7 @@ REFUSED = [
     ),
     (update(action("SET", 5)), "INVALID", "of type bytes, not int"),
     (update(action("DELETE", b"")), "INVALID", "of type NoneType, not bytes"),
-    (update(action("JSON_ADD", b"1", "/a")), "INVALID", "of type int or float, not bytes"),
+    (update(action("JSON_ADD", b"1", "/a")), "INVALID", "of type int or float or Exact, not bytes"),
     (update(action("JSON_ADD", float("inf"), "/a")), "INVALID", "not finite"),
     (
         update(action("JSON_ADD", 1 << 63, "/a")),

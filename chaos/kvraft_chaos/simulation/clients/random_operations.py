@@ -26,7 +26,16 @@ from kvraft.core.format.commands import (
     Txn,
     Update,
 )
-from kvraft.core.format.conditions import All, AnyOf, Clause, Condition, Not, Operator, Target
+from kvraft.core.format.conditions import (
+    All,
+    AnyOf,
+    Clause,
+    Condition,
+    Exact,
+    Not,
+    Operator,
+    Target,
+)
 from kvraft.core.format.results import KeyValue, LeaseResult, Page, Refused, Result
 from kvraft.core.view import StoreView
 from kvraft_chaos.simulation.checks.leases import Holder, LeaseChecks, granted_by
@@ -225,7 +234,7 @@ class Changes:
         """Increment a number in a JSON document, and record a unique ID of this edit."""
         number = self._numbers.next()
         actions = (
-            Action(ActionKind.JSON_ADD, 1, "/sum"),
+            Action(ActionKind.JSON_ADD, Exact("0.10"), "/sum"),
             Action(ActionKind.JSON_SET, number + b".50", "/last"),
         )
         await self._send(Update(DOCUMENT, actions), None)
@@ -269,8 +278,10 @@ class Changes:
     def _clause(self, key: bytes) -> Clause:
         seen, chance = self._seen.get(key), self._chance
         if seen is None:
-            return Clause(key, Target.EXISTS, Operator.EQ, (False,))
+            return Clause(key, Target.VERSION, Operator.EQ, (0,))
         match chance.below(4):
+            case 0 if seen.version % 2 and seen.value.isdigit():  # an error with leading zeros
+                return Clause(key, Target.NUMBER, Operator.EQ, (int(seen.value),))
             case 0:
                 return Clause(key, Target.VALUE, Operator.EQ, (seen.value,))
             case 1:

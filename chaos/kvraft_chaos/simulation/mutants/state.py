@@ -38,7 +38,6 @@ from kvraft.core.format.results import (
     Resolved,
     Result,
     TxnResult,
-    Unmet,
 )
 from kvraft.core.format.versions import NEWEST_VERSION, known_version
 from kvraft.core.frozen import FrozenState, Section, section
@@ -166,7 +165,7 @@ def state_hash_blind_to_leases() -> Patch:
 def compare_and_set_ignores_its_expectation() -> Patch:
     """Bug: a compare-and-set succeeds regardless of the expected value."""
 
-    def meets(_expect: Expect, _old: Record | None) -> bool:
+    def meets(_expect: Expect, _old: Record | None, _version: int) -> bool:
         return True
 
     return replaced(writes, "meets", meets)
@@ -345,7 +344,7 @@ def transaction_half_applied() -> Patch:
 def condition_on_the_state_before_the_entry() -> Patch:
     """Bug: a condition does not see the effects of earlier commands in the same log entry."""
     apply, decide = StateMachine.apply, StateMachine._decide  # noqa: SLF001 - the bug is injected here
-    before: dict[int, Unmet | None] = {}
+    before: dict[int, Result | None] = {}
 
     def decides_first(self: StateMachine, index: int, entry: Entry) -> EntryResult | InProgress:
         before.clear()

@@ -4,6 +4,7 @@ import re
 import traceback
 from collections.abc import Sequence
 from dataclasses import dataclass
+from decimal import Decimal
 from typing import Any
 
 from google.protobuf.message import Message
@@ -170,6 +171,12 @@ def _field(name: str, value: Any) -> str:
     return f"{name}={text}" if isinstance(value, bytes | str | int | float) else f"{name}({text})"
 
 
+def _operand(literal: kv_pb2.Literal) -> conditions.Scalar:
+    if literal.decimal:
+        return Decimal(literal.decimal)
+    return None if literal.null else literal.ListFields()[0][1]
+
+
 def _condition(message: kv_pb2.Condition) -> conditions.Condition:
     kind = message.WhichOneof("kind") or "all"
     part = getattr(message, kind)
@@ -178,6 +185,6 @@ def _condition(message: kv_pb2.Condition) -> conditions.Condition:
     if kind != "clause":
         joined = conditions.All if kind == "all" else conditions.AnyOf
         return joined(tuple(map(_condition, part.parts)))
-    operands = tuple(None if each.null else each.ListFields()[0][1] for each in part.operands)
+    operands = tuple(map(_operand, part.operands))
     target, operator = conditions.Target(part.target), conditions.Operator(part.operator)
     return conditions.Clause(part.key, target, operator, operands, part.pointer)

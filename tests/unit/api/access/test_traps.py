@@ -112,7 +112,7 @@ OPEN_RANGES = [
     {"range": {"start": b"app/"}},
     {"range": {"start": b"app/", "end": b"app1"}},
     {"range": {"start": b"", "end": b"app0"}},
-    {"prefix": b""},
+    {"range": {"start": b"\0"}},
     {"prefix": b"app"},
 ]
 

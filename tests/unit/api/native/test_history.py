@@ -163,7 +163,7 @@ async def many(wire: Wire, monkeypatch) -> kv_pb2.ListRequest:
     monkeypatch.setattr(wire.node.scheduler, "should_yield", lambda: True)
     for name in b"abcd":
         await wire.kv.Put(kv_pb2.PutRequest(key=bytes([name]), value=b"1"))
-    await wire.kv.Delete(kv_pb2.DeleteRequest(prefix=b""))
+    await wire.kv.Delete(kv_pb2.DeleteRequest(range={"start": b"\0"}))
     return kv_pb2.ListRequest(prefix=b"", revision=5, limit=3)
 
 

@@ -198,7 +198,7 @@ async def test_every_mutation_can_return_a_false_condition(wire: Wire) -> None:
     answers = [
         await wire.kv.Put(kv_pb2.PutRequest(key=b"k", condition=clause())),
         await wire.kv.Delete(kv_pb2.DeleteRequest(key=b"k", condition=clause())),
-        await wire.kv.Delete(kv_pb2.DeleteRequest(prefix=b"", condition=clause())),
+        await wire.kv.Delete(kv_pb2.DeleteRequest(prefix=b"k", condition=clause())),
         await wire.kv.CompareAndSet(
             kv_pb2.CompareAndSetRequest(
                 key=b"k", expect=kv_pb2.Expect(value=b"other"), condition=clause()
@@ -215,12 +215,6 @@ async def test_every_mutation_can_return_a_false_condition(wire: Wire) -> None:
     done = await wire.kv.Put(kv_pb2.PutRequest(key=b"k", condition=true))
     assert not done.HasField("unmet")
     assert done.entry.version == 2
-
-
-async def test_a_type_mismatch_is_flagged(wire: Wire) -> None:
-    await wire.kv.Put(kv_pb2.PutRequest(key=b"item/456", value=b"no number"))
-    answer = await wire.kv.Update(subtract(1))
-    assert list(answer.unmet.mismatched) == [0]
 
 
 BAD_CONDITIONS = {
@@ -293,7 +287,7 @@ BAD_UPDATES = {
     "two leases": (updating(ADD, lease_id=1, ttl_ms=1_000), "at most one of lease_id and ttl_ms"),
     "no delta": (
         updating(kv_pb2.Action(json_add=kv_pb2.JsonAdd(pointer="/a"))),
-        "actions[0].json_add: either `integer` or `number`",
+        "actions[0].json_add: one of `integer`, `number` and `decimal`",
     ),
     "pointer": (updating(kv_pb2.Action(json_remove=kv_pb2.JsonRemove(pointer="a"))), "pointer"),
     "no json": (

@@ -76,7 +76,7 @@ async def test_events_in_order_with_what_they_did(wire: Wire) -> None:
     assert (first.header.cluster_id, first.header.node, first.revision) == (0x1234, "n1", 2)
     written = await put(wire, b"a/1", b"new")
     await put(wire, b"b")
-    await wire.kv.Delete(kv_pb2.DeleteRequest(prefix=b""))
+    await wire.kv.Delete(kv_pb2.DeleteRequest(range={"start": b"\0"}))
     events = await watching.until(2)
     assert shown(events) == [(PUT, b"a/1", 3), (DELETE, b"a/1", 5)]
     assert events[0].entry == written.entry

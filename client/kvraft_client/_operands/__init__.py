@@ -1,0 +1,1 @@
+"""Converts the operands of conditions and actions."""
