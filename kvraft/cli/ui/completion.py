@@ -50,7 +50,8 @@ def _locations(shell: str) -> tuple[Path, tuple[Path, str] | None]:
             script = home / ".bash_completions/kvraft.sh"
             return script, (home / ".bashrc", f"source '{script}'")
         case "zsh":
-            line = "fpath+=~/.zfunc; autoload -Uz compinit; compinit"
+            # If compinit autoloaded the script instead, the second Tab would complete nothing.
+            line = "(( $+_comps )) || { autoload -Uz compinit; compinit }; source ~/.zfunc/_kvraft"
             return home / ".zfunc/_kvraft", (home / ".zshrc", line)
         case "fish":
             return home / ".config/fish/completions/kvraft.fish", None
