@@ -142,7 +142,7 @@ def _section(name: str, member: Any, level: int, types: Types, twin: Any = None)
     yield f"{'#' * level} {name}"
     if member.is_function:
         yield fenced("python", _signature(name.rpartition(".")[2], member, types))
-    elif member.is_attribute and member.value is not None:
+    elif (member.is_attribute or member.is_type_alias) and member.value is not None:
         yield fenced("python", f"{name} = {types.text(member.value)}")
     if twin is not None:
         yield (

@@ -6,12 +6,16 @@ client therefore adds the complete list of required grants to the error.
 
 from collections.abc import Iterable
 
-from kvraft_client.access import Grant
 from kvraft_client.errors import PermissionDenied
+lazy from kvraft_client.access import Grant
 
 RUNS_PREFIX = "kvraft/runs/"
 """The prefix of the locks by which processes show that their runs are still in progress."""
-RUNS_LOCKS = Grant.of_prefix("lock", RUNS_PREFIX.encode())
+
+
+def of_runs_locks() -> Grant:
+    """Return the grant for the locks under `RUNS_PREFIX`."""
+    return Grant.of_prefix("lock", RUNS_PREFIX.encode())
 
 
 def of_records(*prefixes: bytes) -> list[Grant]:

@@ -22,7 +22,7 @@ from urllib.parse import quote
 
 from kvraft_client import operations, shared
 from kvraft_client._policy.identity import Identity
-from kvraft_client._records.needed_grants import RUNS_LOCKS, add_grants, of_records
+from kvraft_client._records.needed_grants import add_grants, of_records, of_runs_locks
 from kvraft_client._records.run_records import ended, marker_of
 from kvraft_client._results.keys import Entry
 from kvraft_client._sync.client import Client
@@ -244,7 +244,7 @@ class Schedule:
     def grants(self) -> list[Grant]:
         """Return the grants that the schedule needs while access control is on."""
         last, runs = f"{LAST_PREFIX}{self.name}/".encode(), marker_of(self.name.encode(), b"")
-        return [RUNS_LOCKS, *of_records(last, self._state_prefix.encode(), runs)]
+        return [of_runs_locks(), *of_records(last, self._state_prefix.encode(), runs)]
 
     def report(self, error: KvraftError | None) -> None:
         """Log when an outage starts or ends. `error` is the last attempt's error, or None."""

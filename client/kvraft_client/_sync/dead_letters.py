@@ -9,7 +9,7 @@ from kvraft_client._sync.caller import Caller
 from kvraft_client._results.keys import DeadLetter
 from kvraft_client._wire.requests import Data, as_prefix, as_range
 from kvraft_client._wire.rpc import LIST_DEAD_LETTERS
-from kvraft_client.access import prefix_end
+lazy from kvraft_client.access import prefix_end
 
 
 class DeadLetterMethods:

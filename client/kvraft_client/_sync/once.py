@@ -20,21 +20,11 @@ from kvraft_client._process import telemetry
 from kvraft_client._process.pickling import ProcessLocal
 from kvraft_client._process.reentry import BlockGuard
 from kvraft_client._records.needed_grants import add_grants, of_marker
-from kvraft_client._records.run_records import (
-    RunRecord,
-    as_keep,
-    failed_record,
-    lock_of,
-    marker_of,
-    new_record,
-    record_from,
-)
 from kvraft_client._results.keys import Entry
 from kvraft_client._results.locks import JobState
 from kvraft_client._wire.fences import Fence, as_lock_name
 from kvraft_client._wire.interruptions import pass_identity
 from kvraft_client._wire.requests import Data, as_key
-from kvraft_client.access import Grant
 from kvraft_client.errors import (
     Conflict,
     InvalidRequest,
@@ -44,6 +34,16 @@ from kvraft_client.errors import (
     PermissionDenied,
     is_outage,
 )
+lazy from kvraft_client._records.run_records import (
+    RunRecord,
+    as_keep,
+    failed_record,
+    lock_of,
+    marker_of,
+    new_record,
+    record_from,
+)
+lazy from kvraft_client.access import Grant
 
 _LOG = logging.getLogger("kvraft_client")
 OUTAGE_MAX_S = 240.0

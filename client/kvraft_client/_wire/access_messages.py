@@ -4,15 +4,14 @@ from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 
 from kvraft.v1 import access_pb2, kv_pb2
-from kvraft_client.access import RANGED_VERBS, Grant, Mode, Quota, Refusal, Role, Token, User
+lazy from kvraft_client.access import RANGED_VERBS, Grant, Mode, Quota, Refusal, Role, Token, User
 
 MODES: Mapping[int, Mode] = {
     access_pb2.ACCESS_MODE_OFF: "off",
     access_pb2.ACCESS_MODE_DRY_RUN: "dry-run",
     access_pb2.ACCESS_MODE_ON: "on",
 }
-_BACKUP = Grant("backup")
-Grants = Grant | str | Iterable[Grant | str]
+type Grants = Grant | str | Iterable[Grant | str]
 """One grant or several, each as a `Grant` or in the text form of `Grant.parse`."""
 Names = str | Iterable[str]
 """One name or several."""
@@ -48,7 +47,7 @@ def grant_from(message: access_pb2.AccessGrant) -> Grant:
 
 
 def grants_from(message: access_pb2.AccessRole | access_pb2.WhoAmIResponse) -> tuple[Grant, ...]:
-    return (*map(grant_from, message.grants), *([_BACKUP] if message.backup else []))
+    return (*map(grant_from, message.grants), *([Grant("backup")] if message.backup else []))
 
 
 def role_from(message: access_pb2.AccessRole) -> Role:
@@ -79,7 +78,7 @@ def user_from(message: access_pb2.User) -> User:
 
 def refusal_from(node: str, message: access_pb2.AccessRefusal) -> Refusal:
     missing = grant_from(message.missing) if message.HasField("missing") else None
-    missing = _BACKUP if message.missing_backup else missing
+    missing = Grant("backup") if message.missing_backup else missing
     user = message.user or None
     return Refusal(node, user, message.address, message.message, missing, message.count)
 

@@ -4,7 +4,7 @@ import re
 from urllib.parse import unquote
 
 from kvraft_client._async.elections import LEADER_PREFIX
-from kvraft_client._records.needed_grants import RUNS_LOCKS, of_marker, of_records
+from kvraft_client._records.needed_grants import of_marker, of_records, of_runs_locks
 from kvraft_client._records.run_records import MARKER_PREFIX, marker_of
 from kvraft_client._scheduling.records import Schedule
 from kvraft_client._wire.fences import as_lock_name
@@ -43,7 +43,7 @@ def of_middleware(route: str) -> list[Grant]:
         )
     # ASGI servers decode a path as UTF-8, and WSGI servers as Latin-1.
     raw = unquote(path, errors="surrogateescape").encode(errors="surrogateescape")
-    grants = [RUNS_LOCKS]
+    grants = [of_runs_locks()]
     for each in raw.decode(errors="replace"), raw.decode("latin-1"):
         if is_prefix:
             grants += of_records(MARKER_PREFIX + f"{method} {each}".encode())
@@ -54,7 +54,7 @@ def of_middleware(route: str) -> list[Grant]:
 
 def of_idempotent(name: str) -> list[Grant]:
     """Return the grants of a function with `@idempotent(name)`."""
-    return [RUNS_LOCKS, *_of_runs(name)]
+    return [of_runs_locks(), *_of_runs(name)]
 
 
 def of_once(name: str) -> list[Grant]:

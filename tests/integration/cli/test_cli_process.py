@@ -100,6 +100,7 @@ def test_a_client_command_loads_no_server_code(node):
         "bad = ('kvraft_client._async', 'kvraft_client.recipes', 'kvraft.core',"
         " 'kvraft.storage', 'kvraft.consensus', 'kvraft.replica',"
         " 'kvraft.api', 'kvraft.frontends', 'kvraft.node', 'pysyncobj',"
+        " 'kvraft_client.access', 'kvraft_client._records.run_records',"
         " 'sortedcontainers', 'rich', 'lark', 'pydantic', 'cryptography')\n"
         "print([name for name in sys.modules if name.startswith(bad)])"
     )
