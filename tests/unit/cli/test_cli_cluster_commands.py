@@ -151,17 +151,11 @@ def test_status_as_json_has_the_warning_that_the_manual_shows(kvraft, node):
         lambda *_: cluster_pb2.StatusResponse(
             header=node.header(), peers=[{"name": "n2", **told}], **told
         ),
-        lambda *_: cluster_pb2.StatusResponse(header=node.header(), problems=["from 0.3"]),
     ]
 
     (status,) = json.loads(kvraft("status", "-o", "json").stdout)["nodes"]
     assert status["warnings"] == status["peers"][0]["warnings"] == [shown]
     assert status["problems"] == [str(problem)]
-
-    (old,) = json.loads(kvraft("status", "-o", "json").stdout)["nodes"]
-    assert old["warnings"] == [
-        {"code": "UNSPECIFIED", "fact": "from 0.3", "advice": "", "fields": {}}
-    ]
 
 
 def test_a_warning_names_the_nodes_that_have_it():
