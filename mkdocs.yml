@@ -65,6 +65,7 @@ nav:
           - reference/semantics.md
           - reference/expressions.md
           - reference/client-runtime.md
+          - reference/console.md
           - reference/protocols.md
           - reference/grpc-clients.md
           - reference/integrations.md

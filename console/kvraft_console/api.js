@@ -1,6 +1,6 @@
-// Client for the node's HTTP API: requests, key operations, the watch stream, and the connection state.
+// Client for the node's HTTP API: requests, reading keys, the watch stream, and the connection state.
 
-import { bytesOf, decode, equal, fromBase64, hex, toBase64 } from "./text.js";
+import { bytesOf, decode, fromBase64, toBase64 } from "./text.js";
 
 // -- The API's base path, which has a prefix if a proxy serves the console under a subpath
 
@@ -34,6 +34,8 @@ function following(signals) {
   return controller;
 }
 
+export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
 /** Send one request with a timeout, and return the response and its body text. */
 async function attempt(path, options, signal) {
   const limit = following(signal ? [signal] : []);
@@ -62,6 +64,8 @@ export const connection = new EventTarget();
 connection.lostAt = null;
 connection.old = null;
 connection.clusterName = "";
+/** Requests carry the ID of the displayed cluster, so that a recreated cluster rejects them. */
+connection.clusterId = null;
 
 function turn(news) {
   Object.assign(connection, news);
@@ -70,6 +74,9 @@ function turn(news) {
 
 /** Clear the stale-data flag, because the node can reach a quorum again. */
 export const hasMajority = () => connection.old && turn({ old: null });
+
+/** Mark all data as stale, because the node cannot reach a quorum. */
+export const lacksMajority = () => !connection.old && turn({ old: {} });
 
 const answered = () => connection.lostAt !== null && turn({ lostAt: null });
 
@@ -81,7 +88,7 @@ function silent() {
 
 async function retry() {
   while (connection.lostAt !== null) {
-    await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+    await pause(RETRY_MS);
     await attempt("/livez").then(answered, () => {});
   }
 }
@@ -98,33 +105,12 @@ export function setToken(text) {
   else sessionStorage.removeItem(TOKEN_PLACE);
 }
 
-/** ID of the displayed cluster. Requests carry this ID, so that a recreated cluster rejects them. */
-let cluster = null;
-
 const ownHeaders = () => ({
   ...(token() && { Authorization: `Bearer ${token()}` }),
-  ...(cluster && { "Kvraft-Cluster-Id": cluster }),
+  ...(connection.clusterId && { "Kvraft-Cluster-Id": connection.clusterId }),
 });
 
-// -- Requests, retries and errors
-
-/** How long a mutation is retried. The period covers a leader election, which takes a second or two. */
-const SETTLE_MS = 20_000;
-const PAUSE_MS = 300;
-const PASSING = new Set([
-  "SILENT",
-  "GATEWAY",
-  "NO_QUORUM",
-  "NOT_LEADER",
-  "SHUTTING_DOWN",
-  "OVERLOAD",
-  "DEADLINE",
-]);
-/**
- * HTTP statuses which prove that no earlier attempt was applied. A retry gets the state machine's stored first
- * result, and a request that is too large (413) was too large in every attempt.
- */
-const DECIDED = new Set([404, 409, 412, 413]);
+// -- Requests and errors
 
 /** An error response or a missing response. `outcome` says whether a mutation may have been applied. */
 export class Problem extends Error {
@@ -151,7 +137,7 @@ export async function ask(path, { signal, headers, ...options } = {}) {
 function contentOf({ response, text }) {
   const { status, statusText, headers } = response;
   const content = parsed(text);
-  cluster ??= headers.get("Kvraft-Cluster-Id");
+  connection.clusterId ??= headers.get("Kvraft-Cluster-Id");
   const isOwn = content?.header || content?.revision || content?.commits || Array.isArray(content);
   if (response.ok && (isOwn || headers.has("Kvraft-Revision"))) return content;
   if (!response.ok && content?.outcome) throw problemOf(content);
@@ -198,49 +184,6 @@ export async function readable(send, ageOf) {
   }
 }
 
-/** Return a random idempotency key, which makes the store apply a retried mutation only once. */
-const identity = () =>
-  Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => hex(byte)).join("");
-
-/**
- * Retry an idempotent mutation until its outcome is known or the retry period has passed. `waiting` is called with
- * the error before each retry.
- */
-async function settle(send, waiting) {
-  const deadline = Date.now() + SETTLE_MS;
-  let isUnknown = false;
-  for (;;) {
-    try {
-      return await send();
-    } catch (problem) {
-      const { reason, status } = problem;
-      if (DECIDED.has(status) && reason !== "FOREIGN") throw problem;
-      // A full store has rejected this attempt, and a retry would only delay that news.
-      const isOpen = problem.outcome === "UNKNOWN" && reason !== "NO_SPACE";
-      isUnknown ||= isOpen;
-      const mayPass = PASSING.has(reason) || (isOpen && reason !== "FOREIGN");
-      if (!mayPass || Date.now() > deadline) {
-        throw Object.assign(problem, { outcome: isUnknown ? "UNKNOWN" : "NOT_APPLIED" });
-      }
-      waiting?.(problem);
-      await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
-    }
-  }
-}
-
-/** Call a mutating RPC, such as `LeaseService/Revoke`, with an idempotency key and retries. */
-export function mutate(method, request, waiting) {
-  const named = { ...request, identity: { idempotencyKey: toBase64(bytesOf(identity())) } };
-  return settle(() => call(method, named), waiting);
-}
-
-/** Send a REST mutation of one key, with retries. `name` is the idempotency key. */
-const change = (path, { name, headers, waiting, ...options }) =>
-  settle(
-    () => ask(path, { ...options, headers: { ...headers, "Idempotency-Key": name } }),
-    waiting,
-  );
-
 /** Return a sentence that describes the outcome of a failed mutation. */
 export function outcomeOf(problem, done) {
   const known =
@@ -249,9 +192,6 @@ export function outcomeOf(problem, done) {
 }
 
 // -- Keys. Entries from all APIs are converted to `{ value, revision, created, version, lease }`
-
-/** The last write with an unknown outcome. Repeating that write reuses its idempotency key. */
-let unsettled = null;
 
 const OWN = { consistency: "CONSISTENCY_SERIALIZABLE" };
 
@@ -274,8 +214,11 @@ export const ofRpc = ({ value, valueOmitted, modRevision, createRevision, versio
   lease: leaseId,
 });
 
-/** Return the key's entry after a watch event, or null after a delete. */
-export const afterEvent = ({ type, entry }) => (type === "put" ? ofJson(entry) : null);
+/** Convert a watch event to the result of `read`. */
+export const afterEvent = ({ type, entry }) => ({
+  at: String(entry.mod_revision),
+  entry: type === "put" ? ofJson(entry) : null,
+});
 
 const ofJson = (entry) => ({
   value: dataOf(entry, "value"),
@@ -288,40 +231,6 @@ const ofJson = (entry) => ({
 /** Return the bytes of a JSON field, which is either text (`name`) or base64 (`name_base64`). */
 export const dataOf = (object, name) =>
   object[name] === undefined ? fromBase64(object[`${name}_base64`]) : bytesOf(object[name]);
-
-/**
- * Return the precondition header: the key must still have the revision of `entry`, or be absent if `entry` is null.
- */
-const condition = (entry) =>
-  entry ? { "If-Match": `"${entry.revision}"` } : { "If-None-Match": "*" };
-
-/**
- * Write a key if it still matches `entry` (null means absent), keeping its lease. The call also succeeds if the key
- * already has this value.
- */
-export async function write(key, entry, value, waiting) {
-  const isSame =
-    unsettled?.key === key && unsettled.entry === entry && equal(unsettled.value, value);
-  const attempt = isSame ? unsettled : { key, entry, value, name: identity() };
-  unsettled = null;
-  const headers = { "Content-Type": "application/octet-stream", ...condition(entry) };
-  const path = `/v1/kv?key=${key}${entry ? "&keep_lease=true" : ""}`;
-  try {
-    await change(path, { method: "PUT", headers, body: value, name: attempt.name, waiting });
-  } catch (problem) {
-    const isUnknown = problem.outcome === "UNKNOWN";
-    if (isUnknown) unsettled = attempt;
-    // An earlier attempt may have succeeded although its response was lost and its stored result has expired.
-    // A proxy's earlier attempt may also have filled the store.
-    const mayBeStored = isUnknown || problem.status === 412 || problem.reason === "NO_SPACE";
-    const stored = mayBeStored && (await read(key).catch(() => null));
-    if (!stored?.entry || !equal(stored.entry.value, value)) throw problem;
-  }
-}
-
-/** Delete a key if it still matches `entry`. */
-export const remove = (key, entry) =>
-  change(`/v1/kv?key=${key}`, { method: "DELETE", headers: condition(entry), name: identity() });
 
 // -- The watch stream. Each window has at most one
 
@@ -354,7 +263,7 @@ export async function follow(query, after, { signal, changed, state }) {
     if (mine.signal.aborted) break;
     if (!document.hidden) {
       if (!hasGivenWay) state("waiting");
-      await new Promise((resolve) => setTimeout(resolve, AGAIN_MS));
+      await pause(AGAIN_MS);
     }
   }
   mine.release();

@@ -4,9 +4,9 @@ import { granted, partial } from "./access.js";
 import { h, name, show } from "./dom.js";
 import { ofPrefix, withoutOwn } from "./ranges.js";
 import { count, decode, encode } from "./text.js";
-import { Timeline, timeOf } from "./timeline.js";
+import { CAUSES, Timeline, timeOf } from "./timeline.js";
 import { preview } from "./values.js";
-import { filter, linkToKey, more, ownSwitch, refresh, showsOwn } from "./view.js";
+import { filter, isStale, linkToKey, more, onStaleness, ownSwitch, refresh, showsOwn } from "./view.js";
 
 const EVERY_MS = 1000;
 const PAGE = 100;
@@ -42,18 +42,19 @@ export function changes(view, given, signal) {
     redraw();
   };
   redraw();
+  onStaleness(signal, redraw);
   const again = ranges.length > 0 && refresh(signal, EVERY_MS, () => timeline.update(signal), updated);
 }
 
 function title({ isLoaded }, paused, pause) {
   const missed = paused?.missed >= PAGE ? `${PAGE} or more` : count(paused?.missed);
-  const said = paused ? `Paused, ${missed} new` : isLoaded ? "Live" : "Connecting";
+  const said = paused ? `Paused, ${missed} new` : !isLoaded ? "Connecting" : isStale() ? "Interrupted" : "Live";
   return h(
     "div.title",
     { key: "title" },
     h("h1", null, "Changes"),
     pause && [
-      h("span.state", { role: "status" }, h(`span.dot.${isLoaded && !paused ? "good" : "warn"}`), said),
+      h("span.state", { role: "status" }, h(`span.dot.${said === "Live" ? "good" : "warn"}`), said),
       h("button", { type: "button", onclick: pause }, paused ? "Resume" : "Pause"),
     ],
   );
@@ -79,7 +80,7 @@ function line(change) {
       null,
       previous && h("span.soft", null, previewOf(previous), " → "),
       entry ? previewOf(entry) : h("b", null, "deleted"),
-      cause && h("span.soft", null, ` (${cause})`),
+      CAUSES[cause] && h("span.soft", null, ` (${CAUSES[cause]})`),
     ),
     h("span.soft.revision", { title: "Revision" }, count(revision)),
   );

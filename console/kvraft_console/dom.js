@@ -15,6 +15,7 @@ export function h(name, given, ...children) {
   if (classes.length) element.setAttribute("class", classes.join(" "));
   for (const [property, value] of Object.entries(given ?? {})) {
     if (property === "key" || HANDLERS.includes(property)) element[property] = value;
+    else if (property === "value" && tag === "textarea") element.value = value;
     else if (value === true) element.setAttribute(property, "");
     else if (value != null && value !== false) element.setAttribute(property, value);
   }
@@ -24,17 +25,6 @@ export function h(name, given, ...children) {
 
 /** Return the `dir` attribute for a text. Long texts get "ltr", because detecting their direction takes seconds. */
 export const directionOf = (text) => (text.length < 100_000 ? "auto" : "ltr");
-
-/** Create a text area for editing a value, initially containing `text`. */
-export function valueField(text, rows) {
-  const turn = () => {
-    field.dir = directionOf(field.value);
-  };
-  const field = h("textarea", { key: "field", id: "mine", spellcheck: "false", rows, oninput: turn });
-  field.value = text;
-  turn();
-  return field;
-}
 
 /** Render a key, lock name or owner, with invisible characters shown as escapes. */
 export function name(bytes) {
@@ -91,7 +81,10 @@ function update(old, fresh) {
     if (old.getAttribute(each) !== value) old.setAttribute(each, value);
   }
   for (const each of HANDLERS) old[each] = fresh[each];
-  if (old.nodeName === "INPUT" && old !== document.activeElement) old.value = fresh.value;
+  // A search field is ahead of the page's state while the user types in it.
+  const isAhead = old.type === "search" && old === document.activeElement;
+  if (old.nodeName === "INPUT" && !isAhead && old.value !== fresh.value) old.value = fresh.value;
+  if (old.nodeName === "TEXTAREA" && old.value !== fresh.value) old.value = fresh.value;
   if (old.nodeName === "INPUT") old.checked = fresh.checked;
   show(old, ...fresh.childNodes);
 }
@@ -141,8 +134,8 @@ export function table(titles, rows) {
 }
 
 /** Close a dialog when the URL changes, because the dialog belongs to the previous page. */
-export function closeOnNavigation(dialog, mayClose = () => true) {
-  const close = () => mayClose() && dialog.close("");
+export function closeOnNavigation(dialog) {
+  const close = () => dialog.close("");
   addEventListener("hashchange", close);
   dialog.addEventListener("close", () => removeEventListener("hashchange", close));
 }

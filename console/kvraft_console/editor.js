@@ -1,136 +1,139 @@
-// The editor of a value. It checks JSON, keeps unsaved text, and shows both versions if another client has changed
-// the key during the edit.
+// Draws an edit (edits.js): the editor of a value, with both versions after a conflict, and the form for a new key.
 
-import { outcomeOf, read, write } from "./api.js";
-import { h, show, valueField } from "./dom.js";
-import { draft, keepDraft } from "./drafts.js";
-import { indented, jsonError, looksLikeJson, oneLine } from "./json.js";
-import { bytesOf, count } from "./text.js";
-import { drawValue, editable } from "./values.js";
+import { mayChangeKey, session } from "./access.js";
+import { directionOf, h } from "./dom.js";
+import { INVALID, cancel, isJoined, jsonProblem, keyOf, replaced, save, saveAnyway, type } from "./edits.js";
+import { count, decode, duration } from "./text.js";
+import { linkTo, linkToKey } from "./view.js";
+import { writeOf } from "./writes.js";
 
-const NOT_SAVED = "Not saved: somebody has changed this key since you opened it.";
-const DELETED = "Not saved: somebody has deleted this key since you opened it.";
+const note = (key, text) => text && h("p.soft", { key }, text);
+const button = (kind, key, onclick, text, disabled) => h(kind, { key, type: "button", onclick, disabled }, text);
 
-export const draftOf = (key) => draft(`key ${key}`);
-export const discardDraft = (key) => keepDraft(`key ${key}`, null);
-
-/**
- * Return a value's text for editing, and a function that encodes the edited text. JSON that is stored on one line is
- * edited with indentation, and is stored on one line again unless the user has changed the layout.
- */
-function sourceOf(entry) {
-  const source = (entry && editable(entry.value)) ?? { text: "", bytesOf };
-  const pretty = indented(source.text);
-  const gap = pretty === null ? undefined : ["", " "].find((each) => oneLine(pretty, each) === source.text);
-  if (gap === undefined) return source;
-  return { text: pretty, bytesOf: (text) => bytesOf(indented(text) === text ? oneLine(text, gap) : text) };
-}
-
-/** Return why a text that is meant to be JSON is invalid, or null. `before` is the text that it replaces. */
-export function jsonProblem(text, before = "") {
-  const isMeant = indented(before) !== null || (looksLikeJson(text) && !looksLikeJson(before));
-  return isMeant ? jsonError(text) : null;
-}
-
-/** Render the result of `jsonProblem`. */
-export const jsonHint = (error) => error && h("p.wrong", { key: "json" }, `This is not valid JSON: ${error}`);
-
-/**
- * Create an editor for `entry`, or for a new key if `entry` is null. It continues the draft `earlier`, if given.
- * `closed` is called on closing, with the new entry if the edit was saved.
- */
-export function editor(key, entry, closed, earlier) {
-  const source = sourceOf(entry);
-  const field = valueField(earlier?.text ?? source.text, 14);
-  // `base` is the version that the user has seen. A draft may be based on an older one than `entry`.
-  const state = { opened: entry, base: earlier ? earlier.base : entry && { revision: entry.revision } };
-  state.isStale = state.base?.revision !== entry?.revision;
-  const form = h("form.editor", { key: "editor", onsubmit: (event) => event.preventDefault() });
-  // An editor that the user has not typed in leaves the key's draft alone.
-  let hasDraft = Boolean(earlier);
-  const keep = (isCancelled = false) =>
-    hasDraft &&
-    keepDraft(`key ${key}`, field.value === source.text ? null : { text: field.value, base: state.base, isCancelled });
-  const tell = (news) => {
-    Object.assign(state, { error: jsonProblem(field.value, source.text) }, news);
-    form.classList.toggle("refused", Boolean(state.rival));
-    show(form, draw(field, state, actions));
-  };
-  const compare = async () => {
-    const { entry: rival } = await read(key);
-    tell({ rival, base: rival && { revision: rival.revision }, isStale: false, said: rival ? NOT_SAVED : DELETED });
-    keep();
-  };
-  const store = async () => {
-    const waiting = (problem) => tell({ said: `Still saving: ${problem.message}. Trying again.` });
-    tell({ isSaving: true, said: null });
-    try {
-      await write(key, state.base, source.bytesOf(field.value), waiting);
-    } catch (problem) {
-      const isRefused = problem.status === 412;
-      tell({ isSaving: false, said: isRefused ? NOT_SAVED : outcomeOf(problem, "saved") });
-      if (isRefused) await compare().catch(() => {}); // if this read fails, the next save conflicts again
-      return;
-    }
-    discardDraft(key);
-    closed((await read(key).catch(() => ({}))).entry);
-  };
-  const actions = {
-    store,
-    save: () => (jsonProblem(field.value, source.text) ? tell({ said: INVALID }) : store()),
-    cancel() {
-      keep(true);
-      closed();
-    },
-  };
-  field.addEventListener("input", () => {
-    hasDraft = true;
-    keep();
-    tell(state.said === INVALID && { said: null });
+const valueField = (edit, rows) =>
+  h("textarea", {
+    key: "field",
+    id: "mine",
+    spellcheck: "false",
+    rows,
+    dir: directionOf(edit.text),
+    readonly: edit.isSaving,
+    value: edit.text,
+    oninput: ({ target }) => type(edit, { text: target.value }),
   });
-  keep();
-  tell();
-  return { element: form, changed: () => tell({ isStale: !state.isSaving }) };
+
+const jsonHint = (error) => error && h("p.wrong", { key: "json" }, `This is not valid JSON: ${error}`);
+
+/** Render the progress of the pending write, or the failure of the latest save. */
+function status(edit, ...more) {
+  const write = edit.isSaving && writeOf(edit.write);
+  if (write) return h("p.soft", { key: "saving", role: "status" }, write.end ? `${write.verbs[1]}…` : write.text);
+  return edit.said && h("p.said", { key: "said", role: "alert" }, edit.said, more);
 }
 
-const INVALID = "Not saved: the value is not valid JSON. Correct it, or choose “Save anyway”.";
+const rightNote = (edit) =>
+  !mayChangeKey(decode(keyOf(edit))) && note("right", `${session.user} may not write a key of this name.`);
 
-function draw(field, { opened, base, rival, isStale, isSaving, said, error }, { save, store, cancel }) {
-  const isRefused = rival !== undefined;
-  const button = (kind, key, onclick, text) => h(kind, { key, type: "button", onclick, disabled: isSaving }, text);
-  const verb = isSaving ? "Saving…" : isRefused ? "Save mine" : base ? "Save" : "Create";
-  field.readOnly = Boolean(isSaving);
-  return [
-    said && h("p.said", { key: "said", role: "alert" }, said),
-    rival &&
-      h(
-        "section.theirs",
-        { key: "theirs" },
-        h("h3", null, `Stored now, revision ${count(rival.revision)}`),
-        theirs(rival, opened),
-      ),
-    h("label", { key: "label", for: "mine" }, isRefused ? "Yours" : "Value"),
-    field,
-    jsonHint(error),
-    isStale &&
-      h("p.soft", { key: "stale" }, "Somebody has just changed this key. If you save, you will see both versions."),
+/**
+ * Render the editor of a key. `entry` is the key's current entry, which is undefined until it is loaded, and `lease`
+ * is the description of its lease, if known.
+ */
+export function editor(edit, entry, lease) {
+  const { conflict, isSaving, said } = edit;
+  const seen = replaced(edit);
+  const isOutdated = entry !== undefined && !isSaving && entry?.revision !== seen?.revision;
+  const verb = conflict ? "Save mine" : seen ? "Save" : "Create";
+  // The second half of a double click must not overwrite a conflict that the first half has just revealed.
+  const onSave = ({ detail: clicks }) => clicks < 2 && save(edit);
+  return h(
+    conflict?.theirs ? "form.editor.refused" : "form.editor",
+    { key: "editor", onsubmit: (event) => event.preventDefault() },
+    h("div", { key: "status" }, status(edit)),
+    conflict?.theirs && theirs(edit, isOutdated),
+    h("label", { key: "label", for: "mine" }, conflict ? "Yours" : "Value"),
+    valueField(edit, 14),
+    jsonHint(jsonProblem(edit)),
+    isJoined(edit) && note("layout", "This JSON is stored on one line, without the indentation."),
+    note("lease", leaseNote(edit, lease)),
+    isOutdated && note("outdated", outdatedNote(seen, entry)),
+    rightNote(edit),
     h(
       "div.actions",
       { key: "actions" },
-      button("button.primary", "save", save, verb),
-      said === INVALID && button("button", "anyway", store, "Save anyway"),
-      button("button", "cancel", cancel, isRefused ? "Keep theirs" : "Cancel"),
+      button("button.primary", "save", onSave, verb, isSaving),
+      said === INVALID && button("button", "anyway", () => saveAnyway(edit), "Save anyway"),
+      button("button", "cancel", () => cancel(edit), isSaving ? "Close" : conflict ? "Keep theirs" : "Cancel"),
     ),
-  ];
+  );
 }
 
-/** Render the conflicting stored value, and highlight the lines that are new since the editor was opened. */
-function theirs(rival, opened) {
-  const { text } = sourceOf(rival);
-  if (!text) return drawValue(rival.value, "Bytes", true);
-  const seen = new Set(sourceOf(opened).text.split("\n"));
-  const lines = text
-    .split("\n")
-    .map((line, index) => [index > 0 && "\n", seen.has(line) ? line : h("mark", null, line)]);
-  return h("pre.value", { tabindex: 0 }, lines);
+/** Say when the key will expire after a save, and how a conflicting write has changed that. */
+function leaseNote(edit, lease) {
+  const { base, conflict } = edit;
+  const seen = replaced(edit);
+  if (conflict && !seen) return "If you save yours, the new key will never expire.";
+  const isNews = conflict && seen.lease !== base?.lease;
+  if (!seen?.lease) return isNews && "The other write has removed the key's lease, so the key will never expire.";
+  const when = lease?.leaseId === seen.lease ? `in ${duration(lease.remainingMs)}` : "with its lease";
+  const news = isNews ? `The other write has given the key ${base?.lease ? "another" : "a"} lease (TTL). ` : "";
+  return `${news}The key expires ${when}, even if you save.`;
+}
+
+function outdatedNote(seen, entry) {
+  if (entry) return "Somebody has just changed this key. If you save, you will see both versions.";
+  return seen.lease ? "This key has just expired or been deleted." : "Somebody has just deleted this key.";
+}
+
+/** Render the conflicting version, and highlight the lines that are new since the editor was opened. */
+function theirs({ base, conflict: { theirs: { revision, text } } }, isOutdated) {
+  const opened = new Set(base?.text.split("\n"));
+  const line = (each, index) => [index > 0 && "\n", opened.has(each) ? each : h("mark", null, each)];
+  return h(
+    "section.theirs",
+    { key: "theirs" },
+    h("h3", null, `${isOutdated ? "Stored earlier" : "Stored now"}, revision ${count(revision)}`),
+    text
+      ? h("pre.value", { tabindex: 0 }, text.split("\n").map(line))
+      : h("p.empty", null, text === "" ? "The value is empty." : "The value is binary. Choose “Keep theirs” to see it."),
+    text !== undefined && text === base?.text && note("same", "The value is the same as when you opened it."),
+  );
+}
+
+/** Render the form for a new key, which is created only if it does not exist. */
+export function creation(edit) {
+  const { name, folder, isSaving, isTaken } = edit;
+  const error = jsonProblem(edit);
+  const disabled = isSaving || !name || !mayChangeKey(decode(keyOf(edit)));
+  const create = () => saveAnyway(edit);
+  return [
+    h("h2", { key: "title" }, "New key"),
+    h("label", { key: "for name", for: "name" }, "Name"),
+    h("input", {
+      key: `name in ${folder}`,
+      id: "name",
+      autocomplete: "off",
+      autocapitalize: "off",
+      spellcheck: "false",
+      readonly: isSaving,
+      value: name,
+      oninput: ({ target }) => type(edit, { name: target.value }),
+    }),
+    /^\s|\s$/.test(name) && note("blank", "The name starts or ends with whitespace."),
+    name !== "" && rightNote(edit),
+    h("label", { key: "for value", for: "mine" }, "Value"),
+    valueField(edit, 10),
+    jsonHint(error),
+    status(edit, isTaken && [" ", h("a", { href: linkToKey(keyOf(edit)) }, "Show it")]),
+    h(
+      "div.actions",
+      { key: "actions" },
+      button("button.primary", "create", create, "Create", disabled || Boolean(error)),
+      error && button("button", "anyway", create, "Create anyway", disabled),
+      h(
+        "a.button",
+        { key: "cancel", href: linkTo("keys", { prefix: folder }), onclick: () => cancel(edit) },
+        isSaving ? "Close" : "Cancel",
+      ),
+    ),
+  ];
 }

@@ -1,19 +1,23 @@
-// The panel for one key: its value, lease, versions and actions. The panel updates when another client changes the key.
+// The panel for one key: its value, lease, versions and actions, or its editor. The panel follows the key's changes.
 
 import { may, mayChangeKey, session } from "./access.js";
-import { afterEvent, follow, outcomeOf, read, remove } from "./api.js";
+import { inCluster } from "./actions.js";
+import { afterEvent, follow, read } from "./api.js";
 import { choose, h, name, show } from "./dom.js";
-import { discardDraft, draftOf, editor } from "./editor.js";
+import { discard, onChange } from "./drafts.js";
+import { creation, editor } from "./editor.js";
+import { keptEditsOf, keyOf, openEditOf, reopen, startCreation, startEdit } from "./edits.js";
 import { describe } from "./leases.js";
+import { remove } from "./mutations.js";
 import { ofKey } from "./ranges.js";
-import { count, decode, duration, size } from "./text.js";
+import { bytesOf, count, decode, duration, plain, size } from "./text.js";
 import { timeOf } from "./timeline.js";
-import { ValueView, editable } from "./values.js";
+import { ValueView, editable, previewOfChange } from "./values.js";
 import { Versions } from "./versions.js";
-import { inCluster, linkTo, linkToLease, refresh } from "./view.js";
+import { linkTo, linkToKey, linkToLease, refresh } from "./view.js";
+import { begin, ended, reportInPlace } from "./writes.js";
 
 const EVERY_MS = 2000;
-const NOT_DELETED = "Not deleted: somebody has changed it. This is the new value.";
 
 /** Render the key in `panel` until `signal` aborts. `listed` is called when the key is created or deleted. */
 export function openEntry(panel, key, signal, listed) {
@@ -21,109 +25,122 @@ export function openEntry(panel, key, signal, listed) {
     show(panel, titleOf(key), h("p.empty", { key: "none" }, `${session.user} may not read this key.`));
     return;
   }
-  const state = { entry: undefined, lease: null, said: null, editing: null };
+  /** `entry` is the key as of the revision `at`, and `removal` is the write of the Delete button. */
+  const state = { entry: undefined, at: 0n, isWatched: false, lease: null, removal: null };
   const redraw = () => !signal.aborted && show(panel, draw(key, state, actions, values, versions));
   const values = new ValueView(redraw);
   const versions = new Versions(key, { redraw, reload: () => reload() });
-  const tell = (news) => {
-    Object.assign(state, news);
+  /** Take the result of a read or a watch event, unless a newer one has overtaken it. */
+  const accept = ({ at, entry }) => {
+    if (BigInt(at) < state.at) return;
+    const before = state.entry;
+    Object.assign(state, { at: BigInt(at), entry });
     redraw();
-  };
-  const put = (entry) => {
-    const wasThere = Boolean(state.entry);
-    tell({ entry, lease: null });
-    if (wasThere !== Boolean(entry)) listed();
+    if (before !== undefined && Boolean(before) !== Boolean(entry)) listed();
   };
   const focusActions = () => panel.querySelector(".actions button")?.focus();
-  const closed = (entry = state.entry) => {
-    state.editing = null;
-    put(entry);
-    focusActions();
+  const opening = (action) => () => {
+    if (state.removal?.end) discard(state.removal);
+    state.removal = null;
+    action();
+    const field = panel.querySelector("textarea");
+    field.focus();
+    field.setSelectionRange(0, 0);
   };
   const actions = {
-    edit(unsaved) {
-      tell({ editing: editor(key, state.entry, closed, unsaved), said: null });
-      const field = panel.querySelector("textarea");
-      field.focus();
-      field.setSelectionRange(0, 0);
-    },
-    discard() {
-      discardDraft(key);
+    edit: (entry) => opening(() => startEdit(key, entry)),
+    reopen: (edit) => opening(() => reopen(edit)),
+    async remove(entry) {
+      if (!(await isRemovalConfirmed(key))) return;
+      if (state.removal?.end) discard(state.removal);
+      state.removal = startRemoval(key, entry);
       redraw();
-      focusActions();
-    },
-    async remove() {
-      const { isGone, said = null } = await askAndRemove(key, state.entry);
-      state.said = said;
-      put(isGone ? null : state.entry);
-      focusActions();
+      await ended(state.removal);
+      reload();
     },
   };
-  const changed = (event) => {
-    state.editing?.changed();
-    put(afterEvent(event));
-  };
+  onChange(signal, (record) => {
+    const hadFocus = panel.contains(document.activeElement) || panel.querySelector("textarea");
+    if (record.key === key && record.stored) accept(record.stored);
+    redraw();
+    if (hadFocus && !openEditOf(key) && document.activeElement === document.body) focusActions();
+  });
+  reportInPlace(signal, () => {
+    const edit = openEditOf(key);
+    return edit ? edit.write : state.removal?.end !== "APPLIED" && state.removal?.id;
+  });
   const load = async () => {
-    if (state.entry === undefined) {
-      const { at, entry } = await read(key, signal);
-      const unsaved = draftOf(key);
-      if (unsaved && !unsaved.isCancelled) state.editing ??= editor(key, entry, closed, unsaved);
-      tell({ entry });
+    if (!state.isWatched) {
+      const stored = await read(key, signal);
+      accept(stored);
+      state.isWatched = true;
       // If the watch closes permanently, read the key again.
-      const heard = (news) => typeof news !== "string" && (state.entry = undefined);
-      follow(`key=${key}`, at, { signal, changed, state: heard });
+      const heard = (news) => (state.isWatched = typeof news === "string");
+      follow(`key=${key}`, stored.at, { signal, changed: (event) => accept(afterEvent(event)), state: heard });
     }
     // Without a quorum, the panel still shows the value.
     await versions.update(signal).catch((problem) => problem.reason === "NO_QUORUM" || Promise.reject(problem));
+    if (BigInt(versions.latest) > state.at) accept(await read(key, signal)); // the watch lags or is interrupted
     return describe(state.entry?.lease, signal);
   };
-  if (!panel.firstChild) redraw();
-  const reload = refresh(signal, EVERY_MS, load, (lease) => tell({ lease }));
+  // A panel that already shows the key stays as it is until the key is read again.
+  if (!panel.firstChild || openEditOf(key)) redraw();
+  const reload = refresh(signal, EVERY_MS, load, (lease) => {
+    state.lease = lease;
+    redraw();
+  });
 }
 
-/** Delete the key after confirmation. Returns whether the key is gone, and an error message if it is not. */
-async function askAndRemove(key, entry) {
+/** Render the form for a new key of a folder in `panel` until `signal` aborts. */
+export function openCreation(panel, folder, signal) {
+  const isOpening = !panel.firstChild;
+  const edit = startCreation(folder);
+  const redraw = () => show(panel, back(folder), creation(edit));
+  onChange(signal, () => (edit.isSaved ? location.replace(linkToKey(keyOf(edit))) : redraw()));
+  reportInPlace(signal, () => edit.write);
+  redraw();
+  if (!isOpening) return;
+  const field = panel.querySelector("input");
+  field.focus();
+  field.setSelectionRange(field.value.length, field.value.length);
+}
+
+function isRemovalConfirmed(key) {
   const text = "The key is deleted only if it has not changed in the meantime.";
-  const title = ["Delete ", name(decode(key)), "?"];
-  if (!(await choose(title, [inCluster(), h("p", null, text)], { delete: "Delete" }))) return {};
-  try {
-    await remove(key, entry);
-    return { isGone: true };
-  } catch (problem) {
-    if (problem.status === 404) return { isGone: true };
-    return { said: problem.status === 412 ? NOT_DELETED : outcomeOf(problem, "deleted") };
-  }
+  return choose(["Delete ", name(decode(key)), "?"], [inCluster(), h("p", null, text)], { delete: "Delete" });
+}
+
+function startRemoval(key, entry) {
+  const conflict = () => "somebody has just changed or deleted the key";
+  return begin({ subject: plain(decode(key)), verbs: ["Delete", "Deleting", "deleted"], conflict }, async (send) => {
+    await send(remove(key, entry));
+  });
 }
 
 const titleOf = (key) => [back(key), h("h2", { key: "title" }, name(decode(key)))];
 const button = (text, onclick, kind = "button") => h(kind, { key: text, type: "button", onclick }, text);
 
-function draw(key, { entry, lease, editing, said }, actions, values, versions) {
-  if (editing) return [titleOf(key), editing.element];
+function draw(key, { entry, lease, removal }, actions, values, versions) {
+  const editing = openEditOf(key);
+  if (editing) return [titleOf(key), editor(editing, entry, lease)];
   if (entry === undefined) return titleOf(key);
   const mayChange = mayChangeKey(decode(key));
-  const edit = (text) => button(text, () => actions.edit(), "button.primary");
+  const edit = (text) => button(text, actions.edit(entry), "button.primary");
   const row = (...buttons) => h("div.actions", { key: "actions" }, buttons);
+  const isRemoving = Boolean(removal) && !removal.end;
   return [
     titleOf(key),
-    said && h("p.said", { key: "said", role: "alert" }, said),
-    mayChange &&
-      draftOf(key) &&
-      h(
-        "div.backlog.title",
-        { key: "draft" },
-        h("span", null, "You have unsaved text for this key."),
-        button("Continue editing", () => actions.edit(draftOf(key))),
-        button("Discard it", actions.discard),
-      ),
+    isRemoving && h("p.soft", { key: "removing", role: "status" }, removal.text),
+    removal?.end && removal.end !== "APPLIED" && h("p.said", { key: "said", role: "alert" }, removal.text),
+    mayChange && keptEditsOf(key).map((each, index) => keptText(each, index, actions)),
     entry === null
       ? [h("p.empty", { key: "none" }, "There is no such key."), mayChange && row(edit("Create it"))]
       : [
           facts(entry, lease, versions.changeOf(entry)),
           row(
-            mayChange && [
+            mayChange && !isRemoving && [
               editable(entry.value) ? edit("Edit") : h("span.soft", null, "Binary: read only"),
-              button("Delete", actions.remove),
+              button("Delete", () => actions.remove(entry)),
             ],
             values.forms(entry.value),
           ),
@@ -133,8 +150,22 @@ function draw(key, { entry, lease, editing, said }, actions, values, versions) {
   ];
 }
 
+const keptText = (edit, index, actions) =>
+  h(
+    "div.backlog.title",
+    { key: `kept ${index}` },
+    h(
+      "span",
+      null,
+      "You have unsaved text for this key: ",
+      previewOfChange(bytesOf(edit.base?.text ?? ""), bytesOf(edit.text)),
+    ),
+    button("Continue editing", actions.reopen(edit)),
+    button("Discard it", () => discard(edit)),
+  );
+
 /** Return a link back to the key list, for screens too narrow to show the list beside the panel. */
-export function back(key) {
+function back(key) {
   const folder = key.slice(0, key.lastIndexOf("/") + 1);
   return h(
     "a.back",
@@ -147,7 +178,7 @@ export function back(key) {
 /** Render an entry's metadata, with the description of its lease and the change that wrote it, if they are known. */
 function facts(entry, lease, change) {
   const fact = (label, ...content) => h("div", { key: label }, h("dt", null, label), h("dd", null, content));
-  const ends = lease && h("a", { href: linkToLease(entry.lease) }, `in ${duration(lease.remainingMs)}`);
+  const ends = lease && lease.leaseId === entry.lease && h("a", { href: linkToLease(entry.lease) }, `in ${duration(lease.remainingMs)}`);
   return h(
     "dl.facts",
     { key: "facts" },

@@ -1,15 +1,15 @@
 // The Keys view: a paginated list of the folders and keys under a prefix, beside a panel for the selected key.
 
-import { granted, mayChange, mayChangeKey, partial, session } from "./access.js";
-import { Problem, call, mutate, outcomeOf, write } from "./api.js";
-import { h, name, reveal, show, valueField } from "./dom.js";
-import { draft, keepDraft } from "./drafts.js";
-import { jsonHint, jsonProblem } from "./editor.js";
-import { back, openEntry } from "./entry.js";
+import { granted, mayChange, partial, session } from "./access.js";
+import { equals, perform } from "./actions.js";
+import { Problem, call } from "./api.js";
+import { h, name, reveal, show } from "./dom.js";
+import { openCreation, openEntry } from "./entry.js";
 import { listFolder, search } from "./listing.js";
+import { rpc } from "./mutations.js";
 import { isOwn, ofPrefix, withoutOwn } from "./ranges.js";
-import { bytesOf, count, decode, encode, fromBase64, plain, textOf, toBase64 } from "./text.js";
-import { equals, filter, linkTo, linkToKey, ownSwitch, perform, refresh, showsOwn } from "./view.js";
+import { count, decode, encode, fromBase64, plain, textOf, toBase64 } from "./text.js";
+import { filter, linkTo, ownSwitch, refresh, showsOwn } from "./view.js";
 
 const EVERY_MS = 5000;
 /** A search reads all key names under its prefix, so it is repeated less often. */
@@ -45,7 +45,7 @@ export function keys(view, given, signal) {
   panel.onkeydown = (event) => {
     if (event.key === "Escape" && !panel.querySelector("textarea")) location.hash = linkTo("keys", place);
   };
-  if (given.new) creation(panel, prefix);
+  if (given.new) openCreation(panel, prefix, signal);
   else if (key) {
     openEntry(panel, key, signal, again);
     if (isOpening) reveal(panel);
@@ -68,8 +68,8 @@ const linkIn = (view, href) =>
   [...view.querySelectorAll(".names a")].find((each) => each.getAttribute("href") === href);
 
 /** Return the panel of the selected key. The element is reused while the list changes. */
-function panelIn(view, { key, new: isNew }) {
-  const id = isNew ? "new" : `key ${key}`;
+function panelIn(view, { prefix, key, new: isNew }) {
+  const id = isNew ? `new ${prefix}` : `key ${key}`;
   const old = view.querySelector(".entry");
   return old && old.key === id ? old : h("section.entry", { key: id, tabindex: -1, "aria-label": "Key" });
 }
@@ -183,18 +183,17 @@ function removeFolder(folder) {
       entries.length > FEW && typed(entries.length),
     ];
   };
-  const act = async (waiting) => {
+  const act = async (send) => {
     const parts = [
       equals(prefix, "TARGET_COUNT", entries.length),
       ...entries.map(({ key, modRevision }) => equals(key, "TARGET_MOD_REVISION", modRevision)),
     ];
     const request = { prefix, condition: { all: { parts } } };
-    const { deleted, unmet } = await mutate("KVService/Delete", request, waiting);
-    if (unmet) throw new Problem({ detail: changedIn(entries, unmet) });
+    const { deleted } = await send(rpc("KVService/Delete", request));
     return `${count(deleted, "key")} deleted.`;
   };
-  const title = ["Delete ", name(decode(folder)), "?"];
-  return perform(title, ["Delete", "Deleting", "deleted"], prepare, act);
+  const about = { verbs: ["Delete", "Deleting", "deleted"], conflict: (unmet) => changedIn(entries, unmet) };
+  return perform(name(decode(folder)), about, prepare, act);
 }
 
 /** Return the confirmation field. The browser blocks the form until the user has typed `number`. */
@@ -217,61 +216,4 @@ function changedIn(entries, { clause }) {
   return key
     ? `somebody has just changed ${plain(fromBase64(key))}`
     : "somebody has just added or deleted a key";
-}
-
-// -- Creating a key, which succeeds only if the key does not exist
-
-const NEW_KEY = "new key";
-
-/** Render the form for a new key in `panel`. It starts with the unsaved new key, or with `prefix` as the name. */
-function creation(panel, prefix) {
-  if (panel.firstChild) return;
-  const key = h("input", { id: "name", key: "name", autocomplete: "off", autocapitalize: "off", spellcheck: "false" });
-  const value = valueField(draft(NEW_KEY)?.text ?? "", 10);
-  key.value = draft(NEW_KEY)?.name ?? textOf(decode(prefix)) ?? "";
-  const keep = (isCancelled) => keepDraft(NEW_KEY, value.value ? { name: key.value, text: value.value, isCancelled } : null);
-  const create = async () => {
-    const path = encode(bytesOf(key.value));
-    redraw("Creating…", true);
-    try {
-      await write(path, null, bytesOf(value.value));
-      keepDraft(NEW_KEY, null);
-      location.replace(linkToKey(path));
-    } catch (problem) {
-      const exists = ["Not created: there is already a key of this name. ", h("a", { href: linkToKey(path) }, "Show it")];
-      redraw(problem.status === 412 ? exists : outcomeOf(problem, "created"));
-    }
-  };
-  const redraw = (said, isBusy = false) => {
-    const error = jsonProblem(value.value);
-    const isAllowed = mayChangeKey(bytesOf(key.value));
-    const disabled = isBusy || !key.value || !isAllowed;
-    value.readOnly = isBusy;
-    show(
-      panel,
-      back(prefix),
-      h("h2", { key: "title" }, "New key"),
-      h("label", { key: "for name", for: "name" }, "Name"),
-      key,
-      /^\s|\s$/.test(key.value) && h("p.soft", { key: "blank" }, "The name starts or ends with whitespace."),
-      key.value && !isAllowed ? h("p.soft", { key: "right" }, `${session.user} may not write a key of this name.`) : null,
-      h("label", { key: "for value", for: "mine" }, "Value"),
-      value,
-      jsonHint(error),
-      said && h("p.said", { key: "said", role: "alert" }, said),
-      h(
-        "div.actions",
-        { key: "actions" },
-        h("button.primary", { type: "button", disabled: disabled || Boolean(error), onclick: create }, "Create"),
-        error && h("button", { key: "anyway", type: "button", disabled, onclick: create }, "Create anyway"),
-        h("a.button", { key: "cancel", href: linkTo("keys", { prefix }), onclick: () => keep(true) }, "Cancel"),
-      ),
-    );
-  };
-  panel.oninput = () => {
-    keep(false);
-    redraw();
-  };
-  redraw();
-  key.focus();
 }

@@ -1,11 +1,13 @@
 // The Leases view: each lease's user and remaining time, its keys and locks, and revocation.
 
-import { isAdmin, partial } from "./access.js";
-import { Problem, call, mutate } from "./api.js";
+import { isAdmin, may, partial, session } from "./access.js";
+import { perform } from "./actions.js";
+import { Problem, call } from "./api.js";
 import { h, name, reveal, show, table } from "./dom.js";
+import { rpc } from "./mutations.js";
 import { EVERYTHING } from "./ranges.js";
 import { bytesOf, count, decode, duration, encode, fromBase64, number, percent, textOf, toBase64 } from "./text.js";
-import { filter, linkTo, linkToKey, loadPages, more, perform, refresh } from "./view.js";
+import { filter, linkTo, linkToKey, loadPages, more, refresh } from "./view.js";
 
 const EVERY_MS = 2000;
 const PAGE = 100;
@@ -146,7 +148,7 @@ export async function describe(leaseId, signal) {
 }
 
 /** Describe the effect of revoking a lease, and list the affected keys and locks as `{ bytes, href, badge }`. */
-function dependents({ leaseId, keys = [], keyCount }, { found, isAll }) {
+function dependents({ header, leaseId, keys = [], keyCount }, { found, isAll }) {
   const shown = keys.slice(0, MANY).map(fromBase64);
   const places = found.get(leaseId) ?? [];
   const held = places.filter((place) => place.isHeld).length;
@@ -154,6 +156,8 @@ function dependents({ leaseId, keys = [], keyCount }, { found, isAll }) {
     number(keyCount) > 0 && `deletes ${count(keyCount, "key")}`,
     held > 0 && `frees ${count(held, "lock")}`,
     held < places.length && `cancels ${count(places.length - held, "waiting lock request")}`,
+    (header.filtered || !may("SEE", EVERYTHING)) && `may affect keys or locks that ${session.user} may not see`,
+    !isAll && "may affect locks that were not searched",
   ];
   return {
     effect: sentence.format(effects.filter(Boolean)) || "changes nothing else",
@@ -242,14 +246,14 @@ function revokeAll(user) {
       h("p.soft", { key: "wait" }, "Make sure that the user's programs have stopped."),
     ];
   };
-  const act = async (waiting) => {
+  const act = async (send) => {
     let [revoked, keys, failure] = [0, 0, null];
     const left = rows.values();
     const work = async () => {
       for (const { leaseId } of left) {
         if (failure) return;
         try {
-          const { deleted } = await mutate("LeaseService/Revoke", { leaseId }, waiting);
+          const { deleted } = await send(rpc("LeaseService/Revoke", { leaseId }));
           [revoked, keys] = [revoked + 1, keys + number(deleted)];
         } catch (problem) {
           if (problem.reason !== "LEASE_NOT_FOUND") failure = problem;
@@ -262,8 +266,8 @@ function revokeAll(user) {
     failure.message += ` (so far ${done})`;
     throw failure;
   };
-  const title = ["Revoke all leases of ", name(bytesOf(user)), "?"];
-  return perform(title, ["Revoke", "Revoking", "completely revoked"], prepare, act);
+  const about = { verbs: ["Revoke", "Revoking", "completely revoked"], isBatch: true };
+  return perform(["all leases of ", name(bytesOf(user))], about, prepare, act);
 }
 
 /**
@@ -287,10 +291,10 @@ export function revoke(leaseId, held) {
       h("p.soft", { key: "wait" }, wait, ends.isHolder && warning),
     ];
   };
-  const act = async (waiting) => {
+  const act = async (send) => {
     const fences = held && [{ lock: toBase64(held.lock), token: held.token }];
     try {
-      const { deleted } = await mutate("LeaseService/Revoke", { leaseId, fences }, waiting);
+      const { deleted } = await send(rpc("LeaseService/Revoke", { leaseId, fences }));
       return `Lease ${leaseId} is revoked, and ${count(deleted, "key")} deleted.`;
     } catch (problem) {
       if (problem.reason !== "STALE_FENCE") throw problem;
@@ -298,6 +302,6 @@ export function revoke(leaseId, held) {
     }
   };
   return held
-    ? perform(["Free ", name(held.lock), "?"], ["Free", "Freeing", "freed"], prepare, act)
-    : perform(`Revoke lease ${leaseId}?`, ["Revoke", "Revoking", "revoked"], prepare, act);
+    ? perform(name(held.lock), { verbs: ["Free", "Freeing", "freed"] }, prepare, act)
+    : perform(`lease ${leaseId}`, { verbs: ["Revoke", "Revoking", "revoked"] }, prepare, act);
 }

@@ -1,12 +1,13 @@
 // The dead letters of queues: the items that have used all their attempts.
 
 import { mayChangeKey } from "./access.js";
-import { Problem, mutate } from "./api.js";
+import { equals, perform } from "./actions.js";
 import { h, name, table } from "./dom.js";
+import { rpc } from "./mutations.js";
 import { boundOf, bytesAt } from "./ranges.js";
 import { encode, fromBase64, toBase64 } from "./text.js";
 import { preview } from "./values.js";
-import { equals, linkToKey, perform } from "./view.js";
+import { linkToKey } from "./view.js";
 
 /** Render a list of DeadLetter messages. `changed` is called after the user has acted on one. */
 export const deadLetters = (letters, changed) =>
@@ -52,15 +53,17 @@ const discard = (letter) =>
 
 /** Delete a dead letter and apply `puts`, if the dead letter is unchanged and no other item is overwritten. */
 function remove({ entry, error, queue, id }, verbs, text, puts) {
-  const act = async (waiting) => {
+  const act = async (send) => {
     const vacant = puts.map(({ key }) => equals(key, "TARGET_COUNT", 0));
     const condition = { all: { parts: [equals(entry.key, "TARGET_MOD_REVISION", entry.modRevision), ...vacant] } };
     const then = [{ delete: { key: entry.key } }, { delete: { key: error.key } }, ...puts.map((put) => ({ put }))];
-    const { succeeded, unmet } = await mutate("KVService/Txn", { condition, then }, waiting);
-    if (unmet?.clause) throw new Problem({ detail: "another item with this ID is waiting; retry after a worker has taken it" });
-    if (!succeeded) throw new Problem({ detail: "somebody has just retried or discarded the item" });
+    await send(rpc("KVService/Txn", { condition, then }));
     return `The item is ${verbs[2]}.`;
   };
-  const title = [`${verbs[0]} the item `, name(id), " of ", name(queue), "?"];
-  return perform(title, verbs, () => h("p", { key: "text" }, text), act);
+  const conflict = ({ clause }) =>
+    clause
+      ? "another item with this ID is waiting; retry after a worker has taken it"
+      : "somebody has just retried or discarded the item";
+  const subject = ["the item ", name(id), " of ", name(queue)];
+  return perform(subject, { verbs, conflict }, () => h("p", { key: "text" }, text), act);
 }

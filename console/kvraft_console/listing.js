@@ -73,13 +73,13 @@ async function partOfFolder(ranges, prefixLength, limit, signal) {
 }
 
 /**
- * Find the keys of a set whose names contain a text after their first `skipped` bytes, ignoring case. The result also
- * has the number of keys that were `searched`.
+ * Find the keys of a set whose names contain a text, ignoring case. The names' first `skipped` bytes count only if the
+ * text has a slash, because all names share them. The result also has the number of keys that were `searched`.
  */
 export async function search(ranges, skipped, text, pages, signal) {
   const wanted = text.toLowerCase();
   const matches = ({ bytes }) => {
-    const rest = bytes.subarray(skipped);
+    const rest = bytes.subarray(wanted.includes("/") ? 0 : skipped);
     return (textOf(rest) ?? plain(rest)).toLowerCase().includes(wanted);
   };
   const found = [];

@@ -5,13 +5,15 @@ import { call } from "./api.js";
 import { h, name, show } from "./dom.js";
 import { revoke } from "./leases.js";
 import { AFTER_OWN, isOwn, ofPrefix } from "./ranges.js";
-import { count, decode, duration, fromBase64, number, toBase64 } from "./text.js";
+import { bytesOf, count, decode, duration, fromBase64, number, toBase64 } from "./text.js";
 import { filter, linkToLease, loadPages, more, ownSwitch, refresh, showsOwn } from "./view.js";
 
 const EVERY_MS = 2000;
 const PAGE = 100;
 /** Number of the node's pages that are loaded and sorted for each page that is shown. */
 const SORTED_PAGES = 4;
+/** Number of contended locks whose wait chains are loaded. */
+const CHAINS = 500;
 
 export function locks(view, given, signal) {
   const prefix = decode(given.prefix ?? "");
@@ -24,7 +26,11 @@ export function locks(view, given, signal) {
     return { rows: rows.filter(isShown), next };
   };
   const free = (leaseId, held) => revoke(leaseId, held).then(again);
-  const draw = ({ rows, next }) =>
+  const load = async () => {
+    const found = await loadPages(pages * SORTED_PAGES, page);
+    return { ...found, chains: found.rows.some(waitsElsewhere) ? await waitChains(signal) : new Map() };
+  };
+  const draw = ({ rows, next, chains }) =>
     show(
       view,
       h("h1", { key: "title" }, "Locks"),
@@ -38,7 +44,7 @@ export function locks(view, given, signal) {
             rows
               .sort(byTrouble)
               .slice(0, pages * PAGE)
-              .map((each) => lock(each, free)),
+              .map((each) => lock(each, chains.get(each.name), free)),
           )
         : h("p.empty", { key: "none" }, given.prefix ? "No lock in use has this prefix." : "No lock is in use."),
       more(rows.length > pages * PAGE ? true : next, () => {
@@ -46,7 +52,7 @@ export function locks(view, given, signal) {
         again();
       }),
     );
-  const again = refresh(signal, EVERY_MS, () => loadPages(pages * SORTED_PAGES, page), draw);
+  const again = refresh(signal, EVERY_MS, load, draw);
 }
 
 const isOverdue = ({ ageMs, maxHoldMs }) => maxHoldMs !== undefined && number(ageMs) > number(maxHoldMs);
@@ -64,7 +70,7 @@ function byTrouble(one, other) {
   return troubleOf(other).map((value, at) => value - mine[at]).find(Boolean) ?? 0;
 }
 
-function lock(each, free) {
+function lock(each, chain, free) {
   const { holders = [], waiters = [] } = each;
   const left =
     number(each.holderCount) + number(each.waiterCount) - holders.length - waiters.length;
@@ -103,7 +109,7 @@ function lock(each, free) {
           { key: place.place },
           h("span.who", null, owner(place)),
           h("span", null, `has waited for ${duration(place.ageMs)}`),
-          h("span.soft", null, "behind ", blocker(holders, waiters, index)),
+          h("span.soft", null, blocker(each, index, chain)),
           lease(place),
         ),
       ),
@@ -112,12 +118,25 @@ function lock(each, free) {
   );
 }
 
-/** Return what blocks a waiter: the previous waiter, or the holders if it is first in the queue. */
-function blocker(holders, waiters, index) {
-  if (index > 0) return owner(waiters[index - 1]);
-  return holders.length
-    ? [owner(holders[0]), holders.length > 1 && ` and ${holders.length - 1} more`]
-    : "a grant";
+/** Return whether a lock has room for its first waiter, whose request then waits for another of its locks. */
+function waitsElsewhere({ holders = [], waiters: [first] = [], holderCount, capacity }) {
+  if (!first || !holders.length) return Boolean(first);
+  if (first.mode === "LOCK_MODE_COUNTED") return number(holderCount) < capacity;
+  return first.mode === "LOCK_MODE_SHARED" && holders[0].mode === first.mode;
+}
+
+/** Return the wait chain of each lock: its first waiter, that waiter's blocker, and so on. */
+async function waitChains(signal) {
+  const { locks: rows = [] } = await call("ClusterService/Contention", { limit: CHAINS }, signal);
+  return new Map(rows.map((row) => [row.name, row.blockers]));
+}
+
+/** Say what blocks a waiter: the previous waiter, the holders, or a request for another lock. */
+function blocker(each, index, chain = []) {
+  const { holders, waiters, holderCount } = each;
+  if (index > 0) return ["behind ", owner(waiters[index - 1])];
+  if (waitsElsewhere(each)) return [chain.length > 1 && ["behind ", name(bytesOf(chain[1])), ", "], "for another lock"];
+  return ["behind ", owner(holders[0]), number(holderCount) > 1 && ` and ${count(holderCount - 1)} more`];
 }
 
 const badges = (mode, each) =>

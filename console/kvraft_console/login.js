@@ -3,7 +3,9 @@
 import { identify, session } from "./access.js";
 import { Problem, call, outcomeOf, setToken, token } from "./api.js";
 import { choose, h, show } from "./dom.js";
-import { forgetDrafts, hasDrafts } from "./drafts.js";
+import { discardAll, mine } from "./drafts.js";
+import { hasUnsavedText } from "./edits.js";
+import { hasPendingWrites } from "./writes.js";
 
 /** The prefix of a login that a logout ends. A token that the user has pasted remains valid. */
 const REVOCABLE = "kvr_session_";
@@ -91,10 +93,13 @@ async function endLogin() {
 
 /** End the login, and discard the token and everything that the tab has loaded with it. */
 export async function logout() {
-  const text = "Logging out discards the text that you have not saved.";
-  if (hasDrafts() && !(await choose("Log out?", h("p", null, text), { delete: "Log out" }))) return;
+  const losses = [
+    (hasUnsavedText() || mine("answer").length > 0) && "Logging out discards the text that you have not saved.",
+    hasPendingWrites() && "A pending write may still be applied, and you will not see its outcome.",
+  ].filter(Boolean);
+  if (losses.length && !(await choose("Log out?", h("p", null, losses.join(" ")), { delete: "Log out" }))) return;
   if (!(await endLogin())) return;
-  forgetDrafts();
+  discardAll();
   setToken("");
   location.reload();
 }

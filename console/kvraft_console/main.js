@@ -1,11 +1,12 @@
 // The page frame: navigation between views, the cluster's name, the status of the serving node, and the user.
 
 import { granted, identify, needsLogin, session } from "./access.js";
-import { call, connection, hasMajority, token } from "./api.js";
+import { call, connection, hasMajority, lacksMajority, token } from "./api.js";
 import { changes } from "./changes.js";
 import { cluster } from "./cluster.js";
 import { contention } from "./contention.js";
 import { h, show } from "./dom.js";
+import { isEditing, resumeEdits } from "./edits.js";
 import { keys } from "./keys.js";
 import { leases } from "./leases.js";
 import { locks } from "./locks.js";
@@ -13,6 +14,7 @@ import { login, logout } from "./login.js";
 import { runs } from "./runs.js";
 import { decode, plain } from "./text.js";
 import { linkTo, placeOf, refresh } from "./view.js";
+import { drawWrites, hasPendingWrites, resumeWrites } from "./writes.js";
 
 const VIEWS = { cluster, keys, changes, locks, leases, contention, runs };
 /** The right without which a view has nothing to show. */
@@ -22,18 +24,27 @@ const view = document.getElementById("view");
 let open = new AbortController();
 /** The name of the open view, which is empty until the node has said who the user is. */
 let shown = "";
+/** The user for whom the view was drawn. */
+let shownUser;
 
 const title = (each) => (each === "login" ? "Log in" : each[0].toUpperCase() + each.slice(1));
 const offered = () =>
   needsLogin() ? [] : Object.keys(VIEWS).filter((each) => !RIGHTS[each] || granted(RIGHTS[each]).length);
 
-/** Open the view named in the URL. If that view is already open, its DOM elements are reused. */
+/** Open the view named in the URL. If that view is already open for this user, its DOM elements are reused. */
 function go() {
   const place = placeOf(location.hash);
   const views = offered();
   const wantsLogin = needsLogin() || (place.view === "login" && !session.user && !token());
   const chosen = wantsLogin ? "login" : views.includes(place.view) ? place.view : "cluster";
-  const isNew = chosen !== shown;
+  const isNewUser = session.user !== shownUser;
+  const isNew = chosen !== shown || isNewUser;
+  shownUser = session.user;
+  if (!shown) {
+    resumeWrites();
+    resumeEdits();
+  }
+  if (isNewUser || wantsLogin) for (const dialog of document.querySelectorAll("dialog")) dialog.close("");
   open.abort();
   open = new AbortController();
   if (isNew) {
@@ -42,6 +53,7 @@ function go() {
   }
   shown = view.dataset.view = chosen;
   drawFrame();
+  drawWrites();
   const link = (each) =>
     h("a", { key: each, href: linkTo(each), "aria-current": each === chosen && "page" }, title(each));
   show(document.getElementById("views"), views.map(link));
@@ -75,6 +87,7 @@ function drawFrame() {
 
 function drawNode({ header, leader, quorumReachable, clusterName = "" }) {
   if (quorumReachable) hasMajority();
+  else lacksMajority();
   connection.clusterName = clusterName;
   const standing = header.node === leader ? "is the leader" : leader ? `follows ${leader}` : "has no leader";
   show(
@@ -90,23 +103,21 @@ function drawSilence() {
   if (connection.lostAt) show(place, h("span.dot.bad"), "not responding");
 }
 
-let isOutdated = true;
-
 async function load(signal) {
-  if (await identify(signal)) isOutdated = true;
+  if ((await identify(signal)) || !shown) go();
   return needsLogin() ? null : call("ClusterService/Status", {}, signal);
 }
 
 function draw(status) {
   if (status) drawNode(status);
   else show(document.getElementById("answering"));
-  if (isOutdated) go();
-  else drawFrame();
-  isOutdated = false;
+  drawFrame();
 }
 
 view.replaceChildren();
 connection.addEventListener("change", drawSilence);
 document.getElementById("skip").onclick = () => view.focus();
 addEventListener("hashchange", () => shown && go());
+// Closing the tab would lose the text and the outcomes.
+addEventListener("beforeunload", (event) => (isEditing() || hasPendingWrites()) && event.preventDefault());
 const poll = refresh(new AbortController().signal, STATUS_MS, load, draw);

@@ -1,14 +1,16 @@
 // The Runs view: failed and crashed runs of idempotent calls and jobs, and the dead letters of queues.
 
 import { granted, may, mayChangeKey, partial } from "./access.js";
-import { Problem, call, mutate } from "./api.js";
+import { equals, perform } from "./actions.js";
+import { call } from "./api.js";
 import { deadLetters } from "./letters.js";
 import { h, name, show, table } from "./dom.js";
-import { draft, keepDraft } from "./drafts.js";
+import { amend, discard, keep, mine } from "./drafts.js";
 import { jsonError, membersOf, objectOf, oneLine } from "./json.js";
+import { rpc } from "./mutations.js";
 import { EVERYTHING, boundOf, bytesAt, keyRange, ofKey, ofPrefix } from "./ranges.js";
 import { bytesOf, clock, duration, encode, fromBase64, textOf, toBase64 } from "./text.js";
-import { equals, linkToKey, loadPages, more, perform, refresh } from "./view.js";
+import { linkToKey, loadPages, more, refresh } from "./view.js";
 
 const EVERY_MS = 3000;
 const PAGE = 50;
@@ -114,18 +116,20 @@ function row(run, changed) {
 
 // -- Resolving a run, with the same record and the same condition as `kvraft runs settle` and `kvraft runs repeat`
 
-const titleOf = (verb, { job, key }) => [`${verb} `, name(job), " ", name(key), "?"];
+const subjectOf = ({ job, key }) => [name(job), " ", name(key)];
+const conflict = () => "the run has just finished, started again or been resolved";
 
 function settle(run) {
-  const place = `answer ${run.entry.key}`;
+  let typed = mine("answer").find(({ key }) => key === run.entry.key);
   const answer = h("textarea.short", { key: "answer", id: "answer", spellcheck: "false", rows: 3 });
   const check = () => {
     const error = answerError(answer.value);
     answer.setCustomValidity(error ? `This is not valid JSON: ${error}` : "");
   };
-  answer.value = draft(place)?.text ?? "null";
+  answer.value = typed?.text ?? "null";
   answer.oninput = () => {
-    keepDraft(place, { text: answer.value, isCancelled: true });
+    typed ??= keep("answer", { key: run.entry.key });
+    amend(typed, { text: answer.value });
     check();
   };
   check();
@@ -134,12 +138,12 @@ function settle(run) {
     h("label", { key: "label", for: "answer" }, "The result that later calls with this key receive, as JSON"),
     answer,
   ];
-  const act = async (waiting) => {
-    await resolve(run, settled(membersOf(run.text), answer.value), waiting);
-    keepDraft(place, null);
+  const act = async (send) => {
+    await send(replacement(run, settled(membersOf(run.text), answer.value)));
+    if (typed) discard(typed);
     return "The run is settled.";
   };
-  return perform(titleOf("Settle", run), ["Settle", "Settling", "settled"], prepare, act);
+  return perform(subjectOf(run), { verbs: ["Settle", "Settling", "settled"], conflict }, prepare, act);
 }
 
 function answerError(text) {
@@ -161,21 +165,20 @@ function settled(members, text) {
 
 function repeat(run) {
   const text = "The next call with this key does the work again. Repeat the run only if you know that it had no effect.";
-  const act = async (waiting) => {
-    await resolve(run, membersOf(run.text).set("state", '"again"'), waiting);
+  const act = async (send) => {
+    await send(replacement(run, membersOf(run.text).set("state", '"again"')));
     return "The next call will run it again.";
   };
   const prepare = () => h("p", { key: "text" }, text);
-  return perform(titleOf("Repeat", run), ["Repeat", "Marking", "marked for a repeat"], prepare, act);
+  return perform(subjectOf(run), { verbs: ["Repeat", "Marking", "marked for a repeat"], conflict }, prepare, act);
 }
 
-/** Replace a run's record, if it is unchanged since the user saw it and its process has lost its lock. */
-async function resolve({ entry, fence }, members, waiting) {
+/** Return the mutation that replaces a run's record, if it is unchanged and the run's process has lost its lock. */
+function replacement({ entry, fence }, members) {
   const parts = [equals(entry.key, "TARGET_MOD_REVISION", entry.modRevision)];
   if (fence) parts.push({ not: equals(fence.lock, "TARGET_FENCE", fence.token) });
   const put = { key: entry.key, value: toBase64(bytesOf(objectOf(members))) };
   const isPermanent = members.get("permanent") === "true" && members.get("state") === '"done"';
   if (!isPermanent) put.ttlMs = KEEP_MS;
-  const { succeeded } = await mutate("KVService/Txn", { condition: { all: { parts } }, then: [{ put }] }, waiting);
-  if (!succeeded) throw new Problem({ detail: "the run has just finished, started again or been resolved" });
+  return rpc("KVService/Txn", { condition: { all: { parts } }, then: [{ put }] });
 }

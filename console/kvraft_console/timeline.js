@@ -81,12 +81,12 @@ const changeOf = ({ type, cause, entry, previous, timeMs, user }) => ({
   revision: entry.modRevision,
   at: timeMs ? new Date(number(timeMs)) : null,
   user,
-  cause: CAUSES[cause],
+  cause,
   entry: type === "EVENT_TYPE_PUT" ? ofRpc(entry) : null,
   previous: previous ? ofRpc(previous) : null,
 });
 
-const CAUSES = {
+export const CAUSES = {
   CAUSE_EXPIRED: "its lease expired",
   CAUSE_REVOKED: "its lease was revoked",
   CAUSE_FENCED: "with a fencing token",

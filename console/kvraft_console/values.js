@@ -63,14 +63,14 @@ const NARROW = 32;
 /** Bytes per line of a hex dump. Narrow screens show half as many, without offsets. */
 const WIDE = 16;
 
-/** Return the value as text with a function that encodes edits, or null if a text area would alter the value. */
+/** Return the value as `{ text, lineEnd }`, or null if a text area would alter the value. */
 export function editable(bytes) {
   const stored = textOf(bytes);
   if (stored === null) return null;
-  const end = stored.includes("\r\n") ? "\r\n" : "\n";
-  const text = stored.replaceAll(end, "\n");
-  if (CONTROL.test(text) || text.replaceAll("\n", end) !== stored) return null;
-  return { text, bytesOf: (edited) => bytesOf(edited.replaceAll("\n", end)) };
+  const lineEnd = stored.includes("\r\n") ? "\r\n" : "\n";
+  const text = stored.replaceAll(lineEnd, "\n");
+  if (CONTROL.test(text) || text.replaceAll("\n", lineEnd) !== stored) return null;
+  return { text, lineEnd };
 }
 
 function dump(bytes, width) {
@@ -135,7 +135,7 @@ export function previewOfChange(previous, bytes) {
 }
 
 /** Render a value in the given format. Long values are truncated unless `all` is true. */
-export function drawValue(bytes, form, all, showAll) {
+function drawValue(bytes, form, all, showAll) {
   if (!bytes.length) return h("p.empty", { key: "value" }, "The value is empty.");
   const text = formsOf(bytes)[form]();
   const cut = !all && text.length > SHOWN;

@@ -1,13 +1,15 @@
 // A key's versions: who changed the key and when, what each change did, and restoring a version.
 
-import { Problem, read, write } from "./api.js";
+import { perform } from "./actions.js";
+import { read } from "./api.js";
 import { difference } from "./diff.js";
 import { h, name } from "./dom.js";
+import { put } from "./mutations.js";
 import { ofKey } from "./ranges.js";
 import { count, decode, equal } from "./text.js";
-import { Timeline, timeOf } from "./timeline.js";
+import { CAUSES, Timeline, timeOf } from "./timeline.js";
 import { previewOfChange } from "./values.js";
-import { more, perform } from "./view.js";
+import { more } from "./view.js";
 
 const PAGE = 10;
 
@@ -27,6 +29,11 @@ export class Versions {
 
   update(signal) {
     return this.#timeline.update(signal);
+  }
+
+  /** The revision of the key's latest change that the history has shown. */
+  get latest() {
+    return this.#timeline.changes[0]?.revision ?? 0;
   }
 
   /** Return the change that wrote an entry, if the history still has it. */
@@ -79,7 +86,7 @@ export class Versions {
         { key: "summary", type: "button", "aria-expanded": String(isOpen), onclick: toggle },
         h("span.when", null, timeOf(change)),
         h("span.by", null, user),
-        h("span.what", null, what, cause && ` (${cause})`),
+        h("span.what", null, what, CAUSES[cause] && ` (${CAUSES[cause]})`),
         h("span.soft.revision", null, revision === current?.revision ? "current" : count(revision)),
       ),
       isOpen && [
@@ -103,15 +110,12 @@ export class Versions {
         difference(current?.value ?? null, value),
       ];
     };
-    const act = async (waiting) => {
-      try {
-        await write(key, current, value, waiting);
-      } catch (problem) {
-        throw problem.status === 412 ? new Problem({ detail: "somebody has just changed the key" }) : problem;
-      }
+    const act = async (send) => {
+      await send(put(key, current, value));
       return "The version is restored.";
     };
-    await perform(["Restore ", name(decode(key)), "?"], ["Restore", "Restoring", "restored"], prepare, act);
+    const about = { verbs: ["Restore", "Restoring", "restored"], conflict: () => "somebody has just changed the key" };
+    await perform(name(decode(key)), about, prepare, act);
     this.#hooks.reload();
   }
 }

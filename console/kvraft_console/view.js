@@ -1,7 +1,7 @@
-// Helpers shared by all views: URLs, periodic refresh, the prefix filter, pagination and confirmation dialogs.
+// Helpers shared by all views: URLs, periodic refresh, the prefix filter and pagination.
 
-import { Problem, connection, outcomeOf } from "./api.js";
-import { closeOnNavigation, h, show } from "./dom.js";
+import { connection } from "./api.js";
+import { h, show } from "./dom.js";
 import { isOwn } from "./ranges.js";
 import { bytesOf, clock, decode, encode, plain, textOf } from "./text.js";
 
@@ -68,12 +68,21 @@ async function run(loop, signal, ms, load, draw) {
   }
 }
 
+const staleness = new EventTarget();
+
+/** Return whether the open view may show stale data. */
+export const isStale = () => Boolean(connection.lostAt || connection.old || failures.size);
+
+/** Call `listener` whenever `isStale` may have changed, until `signal` aborts. */
+export const onStaleness = (signal, listener) => staleness.addEventListener("change", listener, { signal });
+
 /** Show a notice above the view if its data is stale, with the reason. */
 function notify() {
   const { lostAt, old } = connection;
   const text = lostAt ? lost(lostAt) : (failed() ?? (old && own(old)));
   show(document.getElementById("notice"), text && h("p", null, text));
-  document.getElementById("view").classList.toggle("old", Boolean(text));
+  document.getElementById("view").classList.toggle("old", isStale());
+  staleness.dispatchEvent(new Event("change"));
 }
 
 const lost = (since) =>
@@ -178,79 +187,3 @@ export async function loadPages(pages, page) {
 
 export const more = (next, onclick) =>
   next !== undefined && h("button.more", { key: "more", type: "button", onclick }, "Show more");
-
-// -- Actions: one dialog previews the change, asks for confirmation, and shows the result
-
-/** Return a condition that compares a property of a key or lock, named in base64, with an integer. */
-export const equals = (key, target, integer) => ({
-  clause: { key, target, operator: "OPERATOR_EQUAL", operands: [{ integer }] },
-});
-
-/** Name the cluster that an action would change. */
-export const inCluster = () =>
-  connection.clusterName
-    ? h("p.target", { key: "cluster" }, "In the cluster ", h("b", null, connection.clusterName))
-    : h("p.target", { key: "cluster" }, "In the unnamed cluster at ", h("b", null, location.host));
-
-/**
- * Run an action in a dialog. The second argument has the verb's forms, such as ["Revoke", "Revoking", "revoked"].
- * `prepare()` returns the preview, and `act(waiting)` performs the action and returns the success message. Both may
- * throw a Problem. Resolves when the dialog closes.
- */
-export async function perform(title, [verb, doing, done], prepare, act) {
-  let heading = h("h2", { id: "question" }, title);
-  const form = h("form", { method: "dialog" });
-  const dialog = h("dialog", { "aria-labelledby": "question" }, form);
-  const closed = new Promise((resolve) => dialog.addEventListener("close", resolve));
-  closed.then(() => dialog.remove());
-  const close = (text) =>
-    h("button", { key: text, value: "", formnovalidate: true, autofocus: true }, text);
-  const draw = (content, ...buttons) => {
-    show(form, heading, inCluster(), content, h("div.actions", { key: "actions" }, buttons));
-    form.querySelector("input, textarea, [autofocus]")?.focus();
-  };
-  const busy = (text) => draw(h("p.soft", { key: "busy", role: "status" }, text));
-  const end = (kind, ...text) => {
-    heading = h("h2", { key: "result", id: "question" }, withoutQuestionMark(title));
-    draw(h(kind, { key: "end", role: "alert" }, text), close("Close"));
-  };
-  let isActing = false;
-  dialog.addEventListener("cancel", (event) => isActing && event.preventDefault());
-  closeOnNavigation(dialog, () => !isActing); // the user must see the outcome of an action that has begun
-  document.body.append(dialog);
-  dialog.showModal();
-  try {
-    busy("Looking up what would change…");
-    draw(await prepare(), h("button.primary", { value: "delete" }, verb), close("Cancel"));
-    if (await isConfirmed(form, closed)) {
-      isActing = true;
-      busy(`${doing}…`);
-      const waiting = ({ message }) =>
-        busy(`Still ${doing.toLowerCase()}: ${message}. Trying again.`);
-      end("p", h("span.dot.good"), await act(waiting));
-      // The button that had the focus may no longer exist.
-      closed.then(() => document.getElementById("view").focus({ preventScroll: true }));
-    }
-  } catch (problem) {
-    if (!(problem instanceof Problem)) throw problem;
-    end("p.said", outcomeOf(problem, done));
-  } finally {
-    isActing = false;
-  }
-  await closed;
-}
-
-function withoutQuestionMark(title) {
-  const parts = [title].flat(Infinity);
-  return parts.map((part, index) => (index === parts.length - 1 && part.replace ? part.replace(/\?$/, "") : part));
-}
-
-const isConfirmed = (form, closed) =>
-  new Promise((resolve) => {
-    closed.then(() => resolve(false));
-    form.onsubmit = (event) => {
-      if (event.submitter.value !== "delete") return;
-      event.preventDefault();
-      resolve(true);
-    };
-  });

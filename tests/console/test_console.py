@@ -4,14 +4,21 @@
 import json
 import time
 from concurrent.futures import ThreadPoolExecutor
-from urllib.parse import quote
 
 import pytest
 
 from kvraft.replica.stats.contention import TRACKED
 from kvraft_client import Client
 from tests.harness.cluster import Cluster
-from tests.support.console.console_page import NEEDS_BROWSER, console, expect_complaint, tab  # noqa: F401 - fixtures
+from tests.support.console.console_page import (  # noqa: F401 - fixtures
+    NEEDS_BROWSER,
+    ODD_KEYS,
+    console,
+    expect_complaint,
+    script_errors,
+    tab,
+)
+from tests.support.console.site import NETWORK
 
 pytestmark = NEEDS_BROWSER
 MANY = 10_000
@@ -100,6 +107,19 @@ def test_a_lock_shows_who_waits_for_whom(console, cluster, kv):
         waiter.result()
 
 
+def test_a_request_for_several_locks_names_its_blocker_on_the_free_one(console, cluster, kv):
+    def wait():
+        with Client(cluster.endpoints) as other, other.lock(["both/a", "both/b"], owner="bob"):
+            pass
+
+    with ThreadPoolExecutor() as pool:
+        with kv.lock("both/b", owner="alice"):
+            waiter = pool.submit(wait)
+            console.open("locks?prefix=both/a")
+            console.shows("bob", "behind alice, for another lock")
+        waiter.result()
+
+
 def test_a_conflict_rate_leaves_out_the_estimated_conflicts(console, kv):
     keys = [b"displaced/%d" % number for number in range(TRACKED + 1)]
     with ThreadPoolExecutor(32) as pool:
@@ -107,150 +127,6 @@ def test_a_conflict_rate_leaves_out_the_estimated_conflicts(console, kv):
     console.open("contention")
     console.shows("1 to 2", "100 %")
     assert "200 %" not in console.text("table")
-
-
-def test_an_edit_does_not_overwrite_another_one(console, kv):
-    kv.put("config/limits", "workers = 4\nqueue = 9\n", ttl=600)
-    lease = kv.get("config/limits").lease_id
-    console.open("keys?prefix=config/&key=config/limits")
-    console.click("Edit")
-    console.edit("workers = 5\n")
-    kv.put("config/limits", "workers = 8\nqueue = 9\n", keep_lease=True)
-    console.shows("Somebody has just changed this key")
-    console.click("Cancel")
-    console.shows("workers = 8", selector=".value")
-    console.click("Edit")
-    console.edit("workers = 5\n")
-    kv.put("config/limits", "workers = 9\nqueue = 9\n", keep_lease=True)
-    console.click("Save")
-    console.shows("Not saved", "workers = 9", "Yours")
-    assert console.text("mark") == "workers = 9"
-    assert kv.get("config/limits").value == b"workers = 9\nqueue = 9\n"
-    expect_complaint(console, "412")
-
-    console.click("Save mine")
-    console.shows("Edit")
-    entry = kv.get("config/limits")
-    assert (entry.value, entry.version, entry.lease_id) == (b"workers = 5\n", 4, lease)
-
-
-def test_a_refusal_says_why_and_can_be_tried_again(console, kv):
-    kv.put("rule/number", "7")
-    kv.set_invariant("rule/number", maximum=9)
-    console.open("keys?prefix=rule/&key=rule/number")
-    console.click("Edit")
-    console.edit("12")
-    console.click("Save")
-    console.shows("Not saved: ", "12")
-    expect_complaint(console, "409")
-    kv.remove_invariant("rule/number")
-    console.click("Save")
-    console.shows("12", selector=".value")
-    assert kv.get("rule/number").value == b"12"
-
-
-GATEWAY = "new Response('<h1>Bad gateway</h1>', { status: 502 })"
-LOGIN = "new Response('<form>Password</form>', { status: 200 })"
-FULL = (
-    "Response.json({ status: 507, reason: 'NO_SPACE', outcome: 'UNKNOWN',"
-    " detail: 'the store is full' }, { status: 507 })"
-)
-
-
-@pytest.mark.parametrize(
-    ("answer", "reaches", "said"),
-    [
-        (GATEWAY, True, ""),  # the answer is lost, and the next attempt gets it
-        (LOGIN, True, ""),
-        (
-            LOGIN,
-            False,
-            "It is unknown whether it was saved: a proxy in front of the node",
-        ),
-        ("new Response('{}', { status: 403 })", False, "It is unknown whether it was saved"),
-        (FULL, False, "Not saved: the store is full"),
-        (FULL, True, ""),  # the proxy's first attempt has filled the store
-    ],
-)
-def test_what_a_proxy_answers_does_not_tell_what_was_saved(console, kv, answer, reaches, said):
-    kv.put("proxy/key", "old")
-    console.open("keys?prefix=proxy/&key=proxy/key")
-    console.click("Edit")
-    console.edit("new")
-    console.page.tell(
-        "real = fetch; window.fetch = async (path, given) => {"
-        "  if (given.method !== 'PUT') return real(path, given);"
-        f"  if ({json.dumps(reaches)}) await real(path, given);"
-        "  window.fetch = real;"
-        f"  return {answer};"
-        "}; 0"
-    )
-    console.click("Save")
-    console.shows(said or "new", selector=".said" if said else ".value")
-    assert kv.get("proxy/key").value == (b"new" if reaches else b"old")
-    if said:
-        console.click("Save")
-        console.shows("new", selector=".value")
-        assert kv.get("proxy/key").value == b"new"
-
-
-def test_a_value_that_is_too_large_is_refused_by_name(console, kv):
-    kv.put("large/one", "1")
-    console.open("keys?prefix=large/&key=large/one")
-    for size in (1_700_000, 3_300_000):
-        console.click("Edit")
-        console.page.tell(
-            f"document.activeElement.value = 'x'.repeat({size});"
-            "document.activeElement.dispatchEvent(new Event('input'))"
-        )
-        console.click("Save")
-        console.shows("Not saved: ", str(size))
-        console.click("Cancel")
-        expect_complaint(console, "413")
-
-
-def test_a_key_deleted_meanwhile_is_recreated_only_on_request(console, kv):
-    kv.put("config/gone", "1")
-    console.open("keys?prefix=config/&key=config/gone")
-    console.click("Edit")
-    kv.delete("config/gone")
-    console.click("Save")
-    console.shows("somebody has deleted this key")
-    expect_complaint(console, "412")
-    console.click("Keep theirs")
-    console.shows("There is no such key")
-    assert kv.get("config/gone") is None
-
-
-def test_a_new_key_replaces_no_existing_one(console, kv):
-    kv.put("new/there", "old")
-    console.open("keys?prefix=new/")
-    console.click("New key")
-    console.page.until("document.activeElement.id === 'name'")
-    console.page.write("there")
-    console.click("Create")
-    console.shows("already a key of this name")
-    expect_complaint(console, "412")
-    console.page.tell("document.getElementById('name').focus()")
-    console.page.write("/ü")
-    console.page.tell("document.getElementById('mine').focus()")
-    console.page.write("new")
-    console.click("Create")
-    console.shows("new/there/ü", "new", selector=".entry h2")
-    assert (kv.get("new/there").value, kv.get("new/there/ü").value) == (b"old", b"new")
-
-
-def test_a_delete_is_asked_for_twice(console, kv):
-    kv.put("old/one", "1")
-    console.open("keys?prefix=old/&key=old/one")
-    console.click("Delete")
-    console.page.press("Enter")  # cancels
-    console.page.until("!document.querySelector('dialog')")
-    assert kv.get("old/one") is not None
-    console.click("Delete")
-    console.click("Delete", "dialog")
-    console.shows("There is no such key")
-    assert kv.get("old/one") is None
 
 
 def test_a_lease_is_revoked_once_though_the_answer_is_lost(console, kv):
@@ -280,6 +156,30 @@ def test_a_lease_is_revoked_once_though_the_answer_is_lost(console, kv):
     console.click("Close", ".panel")
     console.open("leases")  # a poll that is still in flight would report another 404 later
     expect_complaint(console, "404")
+
+
+@pytest.mark.parametrize("reloads", [False, True])
+def test_an_action_outlives_its_dialog(console, kv, reloads):
+    lease = kv.leases.grant(600).lease_id
+    console.open(f"leases?lease={lease}")
+    console.page.tell(
+        "real = fetch; window.fetch = async (path, given) => {"
+        "  const answer = await real(path, given);"
+        "  if (path.endsWith('/Revoke')) await new Promise((go) => (window.release = go));"
+        "  return answer;"
+        "}; 0"
+    )
+    console.click("Revoke")
+    console.shows("unless it is renewed", selector="dialog")
+    console.click("Revoke", "dialog")
+    console.page.until("!!window.release")
+    console.go("locks")
+    console.shows(f"lease {lease} Revoking…", selector="#writes")
+    console.page.tell("location.reload()" if reloads else "release()")
+    console.shows(f"lease {lease} Revoked." if reloads else "is revoked", selector="#writes")
+    console.click("Dismiss")
+    assert console.text("#writes") == ""
+    console.page.complaints[:] = script_errors(console.page)  # a poll may have missed the lease
 
 
 def test_a_lock_is_released_only_for_the_holder_that_was_shown(console, kv):
@@ -349,24 +249,6 @@ def test_only_the_shown_keys_of_a_folder_are_deleted(console, kv):
     assert [entry.key for entry in kv.list("heap")] == [b"heap"]
 
 
-def test_values_are_not_damaged(console, kv):
-    kv.put("raw/binary", b"\x00\xff")
-    kv.put("raw/lines", "one\r\ntwo\r\n")
-    kv.put("raw/json", '{"id":12345678901234567890}')
-    console.open("keys?prefix=raw/&key=raw/binary")
-    console.shows("Binary", "00 ff", selector=".entry")
-    assert "Edit" not in console.text(".entry")
-    console.click("json")
-    console.shows('"id": 12345678901234567890', selector=".value")
-    console.click("lines")
-    console.shows("two", selector=".value")
-    console.click("Edit")
-    console.edit("one\nthree\n")
-    console.click("Save")
-    console.shows("Edit")
-    assert kv.get("raw/lines").value == b"one\r\nthree\r\n"
-
-
 def test_typing_narrows_the_list_and_keeps_the_focus(console, kv):
     for name in ("apple", "apricot", "banana"):
         kv.put(f"fruit/{name}", "")
@@ -379,6 +261,8 @@ def test_typing_narrows_the_list_and_keeps_the_focus(console, kv):
         assert console.page.tell("document.activeElement.id") == "search"
     console.click("fruit/")
     console.shows("banana", selector=".names")
+    console.fill("search", "fruit/apr")
+    console.page.until("document.querySelector('.names')?.innerText === 'apricot'")
 
 
 def test_changes_go_on_without_a_gap(console, kv):
@@ -398,26 +282,6 @@ def test_changes_go_on_without_a_gap(console, kv):
     console.hide("false")
     console.shows("while hidden", "seen → deleted")
     assert console.text(".events").count("news/") == 4
-
-
-def test_a_page_of_another_cluster_changes_nothing(console, kv):
-    """The revisions of a recreated cluster could match by coincidence."""
-    kv.put("anew/key", "old")
-    console.open("keys?prefix=anew/&key=anew/key")
-    console.click("Edit")
-    console.edit("new")
-    console.page.tell(
-        "real = fetch; window.fetch = (path, given) => {"
-        "  given.headers['Kvraft-Cluster-Id'] = 'ab';"
-        "  return real(path, given);"
-        "}; 0"
-    )
-    console.click("Save")
-    console.shows("Not saved: the cluster was recreated. Reload this page")
-    assert kv.get("anew/key").value == b"old"
-    console.click("Cancel")
-    console.open("cluster")  # the old page would go on polling
-    console.page.complaints.clear()  # each request was refused
 
 
 def test_more_windows_than_a_browser_has_connections_follow_changes(console, kv):
@@ -462,29 +326,6 @@ def test_a_page_that_cannot_begin_says_what_it_needs(console):
         console.shows("a browser of 2022 or later")
     finally:
         console.page.call("Network.setBlockedURLs", urls=[])
-
-
-ODD_KEYS = (
-    b"odd/", b"odd//", b"odd/../up", b"odd/%2F", b"odd/ blank ", b"odd/a?b#c&d=e+f",
-    b"odd/new\nline", b"odd/\xff\xfe", "odd/\u202edrow".encode(), b"odd/<script>ran = 1</script>",
-    b"odd/<img src=x onerror='ran = 1'>",
-)  # fmt: skip
-
-
-def test_any_key_can_be_opened_and_edited(console, kv):
-    console.open("keys?prefix=odd/")
-    for number, key in enumerate(ODD_KEYS):
-        markup = f"<img src=x onerror='ran = {number}'>"
-        kv.put(key, markup)
-        fragment = f"keys?prefix=odd/&key={quote(key)}"
-        console.page.tell(f"location.hash = {json.dumps(fragment)}")
-        console.shows(markup, selector=".value")
-        console.click("Edit")
-        console.edit(markup * 2)
-        console.click("Save")
-        console.shows(markup * 2, selector=".value")
-        assert kv.get(key).value.decode() == markup * 2, key
-        assert console.page.tell("typeof ran") == "undefined", key
 
 
 def test_markup_in_stored_values_never_runs(console, kv):
@@ -616,6 +457,48 @@ def test_without_a_majority_the_page_does_not_claim_that_nothing_changed(console
     console.click("Changes")
     cluster.start()
     console.shows("Live", "config/majority")
+    console.page.complaints.clear()  # requests were refused
+
+
+def test_writes_at_an_isolated_node_end_with_their_true_outcome(console, cluster, kv):
+    first, *others = cluster.nodes
+    for name in ("sent", "unsent", "deleted"):
+        kv.put(f"isolated/{name}", "old")
+    console.open("changes", first)
+    console.page.tell(f"{NETWORK}; network.plan = {{ hold: 'request' }}")
+    console.go("keys?key=isolated/sent")
+    console.click("Edit")
+    console.edit("new")
+    console.click("Save")
+    console.page.until("!!network.release")
+    console.go("changes")
+    console.shows("Live")
+    cluster.kill(others)
+    console.shows("Interrupted")
+    console.go("contention")
+    console.shows("Contended locks")
+    console.shows("cannot reach a quorum", selector="#notice")
+    console.go("keys?key=isolated/unsent")
+    console.click("Edit")
+    console.edit("new")
+    console.click("Save")
+    console.shows("Still saving: no majority", selector=".entry")
+    console.go("keys?key=isolated/deleted")
+    console.shows("isolated/deleted", selector=".entry h2")
+    console.click("Delete", ".entry")
+    console.click("Delete", "dialog")
+    console.shows("Still deleting: no majority", selector=".entry")
+    console.go("cluster")
+    console.page.tell("now = Date.now; Date.now = () => now() + 30_000; network.release()")
+    console.shows(
+        "isolated/sent It is unknown whether it was saved",
+        "isolated/unsent Not saved: no majority",
+        "isolated/deleted Not deleted: no majority",
+        selector="#writes",
+    )
+    cluster.start()
+    console.shows("isolated/sent Not saved", selector="#writes")
+    assert [entry.value for entry in kv.list("isolated/")] == [b"old"] * 3
     console.page.complaints.clear()  # requests were refused
 
 

@@ -137,6 +137,14 @@ def test_the_leases_of_one_user_are_found_and_revoked(console, visit, cluster, k
     kv.leases.revoke(kept)
 
 
+def test_a_lease_with_hidden_keys_is_not_called_harmless(console, visit, kv):
+    lease = kv.put("hidden/key", "", ttl=600).lease_id
+    visit(f"leases?lease={lease}", "alice")
+    console.shows("Expiry may affect keys or locks that alice may not see.")
+    visit("cluster")
+    kv.leases.revoke(lease)
+
+
 def test_who_changed_this_key_and_restoring_it(console, visit, cluster, tokens, kv):
     kv.put("prices/eu/tea", '{"cents": 150, "unit": "cup"}')
     with Client(cluster.endpoints, token=tokens["alice"]) as alice:

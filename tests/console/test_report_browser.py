@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from kvraft_chaos.checkers.probes import PREFIX
 from kvraft_chaos.history.events import load
 from kvraft_chaos.report import write_timeline
 from tests.support.chaos.report_samples import Sample, recorded
@@ -77,6 +78,34 @@ def test_the_header_counts_the_calls_that_the_picture_shows(page, tmp_path):
     assert "300 operations2 failed" in facts
     assert "2 unknown (0.7 %)" in facts
     assert facts.endswith("longest outage for clients 870 ms")
+
+
+def test_the_header_counts_probes_apart_like_the_findings(page, tmp_path):
+    directory = Sample(tmp_path, operations=300).write()
+    events = [json.loads(line) for line in directory.history.read_text().splitlines()]
+    for kind in ("invoke", "info"):
+        probe = {"index": len(events), "process": 999, "type": kind, "f": "get", "value": None}
+        events.append(events[-1] | probe | {"key": f"{PREFIX}n1"})
+    directory.history.write_text("".join(f"{json.dumps(each)}\n" for each in events))
+    page.open(write_timeline(directory))
+    facts = page.tell("document.getElementById('facts').innerText")
+    assert "300 operations2 failed2 unknown (0.7 %)plus 1 probe (0 failed, 1 unknown)" in facts
+
+
+def test_an_outcome_that_is_switched_off_is_not_drawn(page, tmp_path):
+    """Its bars would otherwise look like those of failed calls."""
+    page.open(sample(tmp_path, operations=300))
+    before = page.drawn
+    page.tell(
+        "shapes = 0; pen = document.getElementById('timeline').getContext('2d');"
+        "for (const name of ['fill', 'fillRect']) {"
+        "  const real = pen[name].bind(pen);"
+        "  pen[name] = (...given) => ((shapes += 1), real(...given));"
+        "}"
+        "document.querySelector('#outcomes button').click()"
+    )
+    assert painted(page, before)["drawn"] == "4"
+    assert page.tell("shapes") < int(before["drawn"]) / 2
 
 
 @pytest.mark.tier("slow")

@@ -12,6 +12,8 @@ PREFIX = "~probe/"
 """The key of every probe's call has this prefix, which no workload uses."""
 SWEEP_PREFIX = f"{PREFIX}sweep/"
 """The prefix of the calls that only minorities receive (see `run.sweeps`)."""
+STATE_HASH = "state_hash"
+"""The operation name under which each node's final state hash is recorded in the history."""
 NO_RESPONSE = "NO_RESPONSE"
 """The error type of a call to which the node sent neither a result nor an error."""
 

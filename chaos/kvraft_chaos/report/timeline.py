@@ -9,7 +9,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
-from kvraft_chaos.checkers.probes import PREFIX, SWEEP_PREFIX
+from kvraft_chaos.checkers.probes import PREFIX, STATE_HASH, SWEEP_PREFIX
 from kvraft_chaos.history.events import Event
 from kvraft_chaos.history.run_directory import RunDirectory
 from kvraft_chaos.report.evidence import FAMILIES, Evidence, read
@@ -62,6 +62,7 @@ def document(evidence: Evidence) -> dict[str, Any]:
         "end": _micros(evidence.end_ns - zero),
         "probePrefix": PREFIX,
         "sweepPrefix": SWEEP_PREFIX,
+        "stateHash": STATE_HASH,
         "total": len(pairs),
         "operations": _columns(shown, zero),
         "faults": [

@@ -2,10 +2,10 @@
 
 import time
 
+from kvraft_chaos.checkers.probes import STATE_HASH
 from kvraft_chaos.cluster.observer import NodeError, ObservedCluster
 from kvraft_chaos.history.events import Recorder
 from kvraft_chaos.machine import POLL_SECONDS
-from kvraft_chaos.verdict.judge import STATE_HASH
 
 REPORT_SECONDS = 10.0
 """Timeout for collecting the state hashes. A restarted node may first have to load a snapshot."""

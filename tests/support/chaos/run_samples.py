@@ -1,9 +1,9 @@
 """A small, valid, generated run directory."""
 
+from kvraft_chaos.checkers.probes import STATE_HASH
 from kvraft_chaos.history.events import Recorder
 from kvraft_chaos.history.run_directory import Marks, RunDirectory
 from kvraft_chaos.nemesis.plan import Plan, Step, write_plan
-from kvraft_chaos.verdict.judge import STATE_HASH
 
 NODES = ("n1", "n2", "n3")
 PLAN = Plan("register", 7, 20_000, NODES, (Step(2_000, 1_000, "kill", {"node": "n1"}),))

@@ -12,8 +12,11 @@ NEEDS_BROWSER = pytest.mark.skipif(
     BINARY is None, reason="no browser found (Debian: apt install chromium)"
 )
 OPENINGS = count()
-
-
+ODD_KEYS = (
+    b"odd/", b"odd//", b"odd/../up", b"odd/%2F", b"odd/ blank ", b"odd/a?b#c&d=e+f",
+    b"odd/new\nline", b"odd/\xff\xfe", "odd/\u202edrow".encode(), b"odd/<script>ran = 1</script>",
+    b"odd/<img src=x onerror='ran = 1'>",
+)  # fmt: skip
 DISCARD_DRAFTS = "try { sessionStorage.removeItem('kvraft-drafts') } catch {}"
 """A blank or sandboxed page has no storage."""
 
@@ -98,3 +101,10 @@ def expect_complaint(console, text):
     assert found
     for each in found:
         console.page.complaints.remove(each)
+
+
+def script_errors(page):
+    """Return the browser's complaints, except about failed requests and scripted clicks."""
+    page.tell("0")
+    expected = ("Failed to load resource", "never had a user gesture")
+    return [each for each in page.complaints if not any(it in each for it in expected)]

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvraft_chaos.checkers.probes import STATE_HASH
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.history.events import Event
 from kvraft_chaos.history.run_directory import Mark
@@ -28,7 +29,7 @@ def strike(name, *nodes):
 
 def hashes(**digests):
     return [
-        Event(index, 0, 9, "ok", judge.STATE_HASH, value={"digest": digest}, node=node)
+        Event(index, 0, 9, "ok", STATE_HASH, value={"digest": digest}, node=node)
         for index, (node, digest) in enumerate(digests.items())
     ]
 

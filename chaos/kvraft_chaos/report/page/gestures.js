@@ -10,11 +10,12 @@ function rowAt(x, y) {
   for (let at = firstEnding(lane.rows, timeAt(x - NEAR)); at < lane.rows.length; at++) {
     const row = lane.rows[at], from = xOf(run.start[row]), to = xOf(run.end[row]);
     if (from > x + NEAR) break;
+    if (!filter.outcomes[run.type[row]]) continue;
     const off = Math.max(from - x, x - to, 0) + (matching[row] ? 0 : 3);
     if (off < distance) [best, distance] = [row, off];
   }
   if (best >= 0) return best;
-  const tails = lane.unknown.filter((row) => xOf(run.end[row]) < x && x < xOf(run.end[row]) + TAIL);
+  const tails = lane.unknown.filter((row) => matching[row] && xOf(run.end[row]) < x && x < xOf(run.end[row]) + TAIL);
   return tails.length ? tails[tails.length - 1] : -1;
 }
 

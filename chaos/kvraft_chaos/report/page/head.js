@@ -10,12 +10,15 @@ function fillHead() {
   document.getElementById("facts").append(...figures().map((each) => make("span", {}, each)));
 }
 
+// Probes are counted apart, as in the findings, because many of them must fail during a fault.
 function figures() {
-  const counts = [0, 0, 0];
-  for (let row = 0; row < run.count; row++) counts[run.type[row]]++;
-  const operations = run.count, unknown = counts[INFO];
-  const share = operations ? ` (${((100 * unknown) / operations).toFixed(1)} %)` : "";
-  const list = [counted(operations, "operation", "operations"), `${counts[FAIL].toLocaleString("en")} failed`, `${unknown.toLocaleString("en")} unknown${share}`, clock(run.span, 1e5)];
+  const workload = [0, 0, 0], probes = [0, 0, 0];
+  for (let row = 0; row < run.count; row++) (isOfWorkload(row) ? workload : probes)[run.type[row]]++;
+  const sum = ([ok, fail, info]) => ok + fail + info, shown = (number) => number.toLocaleString("en");
+  const share = sum(workload) ? ` (${((100 * workload[INFO]) / sum(workload)).toFixed(1)} %)` : "";
+  const list = [counted(sum(workload), "operation", "operations"), `${shown(workload[FAIL])} failed`, `${shown(workload[INFO])} unknown${share}`];
+  if (sum(probes)) list.push(`plus ${counted(sum(probes), "probe", "probes")} (${shown(probes[FAIL])} failed, ${shown(probes[INFO])} unknown)`);
+  list.push(clock(run.span, 1e5));
   if (run.count < run.total) list.unshift(`showing part of ${run.total.toLocaleString("en")} operations:`);
   if (run.run.concerns) list.unshift(`concerns ${run.run.concerns}`);
   if (run.run.stopped_ms != null) list.push("stopped early");

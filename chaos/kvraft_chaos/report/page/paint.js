@@ -115,20 +115,21 @@ function paintGround() {
 // Draw one lane: first the filtered-out bars, then the tails of unknown operations, then the bars.
 function paintLane(lane) {
   const y = lane.y + 4, height = layout.laneHeight - 8, rows = lane.rows;
-  const seen = [[], [], []], shadows = [];
-  const last = [-1, -1, -1, -1], step = 0.7; // the last x drawn for each outcome, and for filtered-out bars
+  const seen = [[], [], []], shadows = [[], [], []];
+  const last = Array(6).fill(-1), step = 0.7; // the last x drawn for each outcome, then for its filtered-out bars
   for (let at = firstEnding(rows, view.from); at < rows.length; at++) {
     const row = rows[at];
     if (run.start[row] > view.to) break;
     const x = xOf(run.start[row]), end = Math.max(xOf(run.end[row]), x + 1.2), type = run.type[row];
-    const kind = matching[row] ? type : 3;
+    if (!filter.outcomes[type]) continue;
+    const kind = matching[row] ? type : 3 + type;
     if (end - last[kind] < step && x - last[kind] < step) continue;
     last[kind] = end;
-    (matching[row] ? seen[type] : shadows).push(row, x, end - x);
+    (matching[row] ? seen : shadows)[type].push(row, x, end - x);
   }
   paintTails(lane, y, height);
   pen.globalAlpha = 0.13;
-  bars(shadows, y, height, ink.soft);
+  OUTCOMES.forEach((name, type) => bars(shadows[type], y, height, ink[name]));
   pen.globalAlpha = focus.order.length ? 0.92 : 1;
   bars(seen[OK], y, height, ink.ok);
   hollow(seen[FAIL], y, height);
@@ -157,8 +158,8 @@ function hollow(list, y, height) {
   pen.lineWidth = 1.2;
   for (let at = 0; at < list.length; at += 3) {
     const x = list[at + 1], width = list[at + 2];
-    if (width < 5) { // too narrow for an outline, so draw it at half height
-      pen.fillRect(x, y + height * 0.3, width, height * 0.4);
+    if (width < 5) { // too narrow for an outline, so draw a tick that is taller than the other bars
+      pen.fillRect(x, y - 2, Math.max(width, 2), height + 4);
       continue;
     }
     box(x + 0.6, y + 0.6, width - 2, height - 1.2);

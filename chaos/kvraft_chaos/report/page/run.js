@@ -36,6 +36,7 @@ const errorOf = (row) => text("error", run.error[row]);
 // The name of the probe that made a call, such as "n1 cas", or "" for a call of the workload.
 const PROBES = { get: "read", cas: "cas", grant: "lease", acquire: "lock", release: "lock" };
 const probeOf = (row) => (keyOf(row)?.startsWith(run.probePrefix) ? `${nodeOf(row) ?? "?"} ${PROBES[nameOf(row)] ?? "sweep"}` : "");
+const isOfWorkload = (row) => !probeOf(row) && nameOf(row) !== run.stateHash;
 const isSweep = (row) => Boolean(keyOf(row)?.startsWith(run.sweepPrefix));
 
 // The distinct operation rows of these events, except for events that are not on the page.
@@ -45,7 +46,8 @@ function rowsOf(events) {
   return [...rows];
 }
 
-// The user's filters. Operations that do not match are drawn faintly.
+// The user's filters. Operations that do not match are drawn faintly, or not at all if their
+// outcome is switched off.
 const filter = { outcomes: [true, true, true], key: "", f: -1, process: -1 };
 let matching = new Uint8Array(run.count).fill(1);
 
