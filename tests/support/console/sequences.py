@@ -112,6 +112,7 @@ class Sequence:
         if self.visitor.typed() is None:
             if not (before := self._press("Edit", "Create it")):
                 return  # the user may only read
+            self._require(self.visitor.typed() is not None, Fault.DRAFT, "the editor did not open")
             word = f" base={before['shown']} {word}"
         self.page.tell("mine.focus(); mine.setSelectionRange(1e6, 1e6)")
         self.page.write(word)
