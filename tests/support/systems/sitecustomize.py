@@ -106,7 +106,9 @@ def become_windows():
 
 for library in f"{LIBRARIES} {os.getenv('KVRAFT_TEST_LIBRARIES', '')}".split():
     importlib.import_module(library)
+asyncio.new_event_loop().close()  # the first loop decides the kind of all loops by sys.platform
 remove(LINUX_ONLY)
+os.process_cpu_count = os.cpu_count  # as `os` defines it without sched_getaffinity
 sys.platform = os.environ["KVRAFT_TEST_SYSTEM"]
 {"darwin": become_macos, "win32": become_windows}[sys.platform]()
 importlib.reload(importlib.import_module("tempfile"))  # it remembers whether O_TMPFILE exists
