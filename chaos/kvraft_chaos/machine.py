@@ -5,7 +5,6 @@ import contextlib
 import errno
 import os
 import random
-import select
 import shutil
 import signal
 import socket
@@ -182,14 +181,16 @@ def signals_noted() -> Iterator[threading.Event]:
 
 
 CLOSED = "closed"
+REAPER_POLL_S = 0.01
+"""Polling interval while the killed processes exit."""
 
 
 class ProcessReaper:
-    """Kills the registered child processes if this process dies. Requires Linux 5.3 or later."""
+    """Kills the registered child processes if this process dies. Requires Linux."""
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[str] | None = None
-        if hasattr(os, "pidfd_open"):
+        if sys.platform == "linux":
             self._process = subprocess.Popen(  # noqa: S603  (our own command)
                 [sys.executable, "-I", "-S", __file__],
                 stdin=subprocess.PIPE,
@@ -222,38 +223,37 @@ class ProcessReaper:
 def reap(lines: Iterable[str]) -> None:
     """Read process IDs and directory paths until the pipe closes.
 
-    Then kill the processes and delete the directories. Processes are tracked by pidfd, because a
-    process ID may be reused.
+    Then kill the processes and delete the directories. A process ID may be reused, so the start
+    time identifies the process. Not every build of Python has `os.pidfd_open`.
     """
-    if sys.platform != "linux":  # This file also runs as a script, which cannot import kvraft.
-        return
-    watched: list[int] = []
+    watched: dict[int, bytes] = {}
     folders: list[str] = []
     for line in map(str.strip, lines):
         if line == CLOSED:
             folders.clear()
         elif os.path.isabs(line):  # noqa: PTH117 - a process id is no path
             folders.append(line)
-        else:
-            watched = list(_signalled(watched, 0))
-            # the process has exited, or the kernel has no pidfds
-            with contextlib.suppress(OSError):
-                watched.append(os.pidfd_open(int(line)))
-    for pidfd in list(_signalled(watched, signal.SIGKILL)):
-        select.select([pidfd], [], [])  # a pidfd becomes readable when its process exits
+        elif started := start_time(int(line)):
+            watched[int(line)] = started
+    while watched := {
+        pid: started for pid, started in watched.items() if start_time(pid) == started
+    }:
+        for pid in watched:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        time.sleep(REAPER_POLL_S)
     for folder in folders:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _signalled(watched: Iterable[int], number: int) -> Iterator[int]:
-    for pidfd in watched:
-        try:
-            if sys.platform == "linux":
-                signal.pidfd_send_signal(pidfd, number)
-        except ProcessLookupError:
-            os.close(pidfd)
-        else:
-            yield pidfd
+def start_time(pid: int) -> bytes | None:
+    """Return the start time of a process on Linux, or None if all its threads have exited."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return None
+    state, threads, started = fields[0], fields[17], fields[19]
+    return None if state in b"ZX" and int(threads) <= 1 else started
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ import atexit
 import ctypes
 import gc
 import json
+import math
 import os
 import resource
 import signal
@@ -22,12 +23,12 @@ from contextlib import contextmanager
 from functools import cache
 from importlib import import_module
 from pathlib import Path
-from selectors import EVENT_READ, PollSelector
 from typing import IO, Any
 
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36  # from <linux/prctl.h>
 COMMAND_BYTES = 4_000
 """The longest command line."""
+POLL_S = 0.005
 _CHILDREN = threading.Lock()
 
 
@@ -68,12 +69,12 @@ class ForkedNode:
         self.send_signal(signal.SIGKILL)
 
     def wait(self, timeout: float | None = None) -> int | None:
-        if self.poll() is None:
-            with os.fdopen(os.pidfd_open(self.pid)) as exited, PollSelector() as selector:
-                selector.register(exited, EVENT_READ)
-                if not selector.select(timeout):
-                    raise subprocess.TimeoutExpired("kvraft serve", timeout or 0)
-        return self.poll()
+        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+        while self.poll() is None:  # not every build of Python has `os.pidfd_open`
+            if time.monotonic() >= deadline:
+                raise subprocess.TimeoutExpired("kvraft serve", timeout or 0)
+            time.sleep(POLL_S)
+        return self.returncode
 
 
 def _prctl(option: int, value: int) -> None:

@@ -1,7 +1,6 @@
 """The test cluster replaces a disk, keeps the logs of a failure, and leaves no process."""
 
 import os
-import select
 import signal
 import subprocess
 import sys
@@ -9,12 +8,14 @@ import tempfile
 
 import pytest
 
+from kvraft_chaos.machine import start_time
 from tests.harness.cluster import Cluster
 from tests.harness.commands import captured
 from tests.harness.waiting import LIMIT_S, until
 
 OWNER = """
 import select, sys
+from kvraft_chaos.machine import start_time
 from tests.harness.cluster import Cluster
 
 with Cluster(size=1, fork=False) as executed, Cluster(size=1) as forked:
@@ -27,6 +28,7 @@ with Cluster(size=1, fork=False) as executed, Cluster(size=1) as forked:
 """
 FAILING_TEST = """
 import pytest
+from kvraft_chaos.machine import start_time
 from tests.harness.cluster import Cluster
 
 @pytest.fixture
@@ -59,13 +61,11 @@ def test_an_interrupted_owner_leaves_no_process_or_data(tmp_path, number):
     command, pipe = [sys.executable, "-c", OWNER], subprocess.PIPE
     env = os.environ | {"TMPDIR": str(tmp_path)}
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, env=env, process_group=0) as owner:
-        nodes = [os.pidfd_open(int(pid)) for pid in owner.stdout.readline().split()]
+        nodes = [int(pid) for pid in owner.stdout.readline().split()]
         assert len(nodes) == len(list(tmp_path.iterdir())) == 2
         os.killpg(owner.pid, number)
         assert owner.wait(LIMIT_S) == -number
-    for node in nodes:
-        assert select.select([node], [], [], LIMIT_S)[0], "the node is still running"
-        os.close(node)
+    until(lambda: not any(map(start_time, nodes)))
     until(lambda: not any(tmp_path.iterdir()))
 
 
