@@ -178,6 +178,8 @@ def _class_header(name: str, member: Any, types: Types) -> Iterator[str]:
         yield fenced("python", _signature(name, constructor, types))
     for each in texts:
         yield from _docstring(each)
+    if parameters := [code(each.name) for each in member.type_parameters]:
+        yield f"Type parameters: {', '.join(parameters)}."
 
 
 def _members(owner: Any, known: dict[str, Any]) -> dict[str, Any]:

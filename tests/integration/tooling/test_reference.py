@@ -119,18 +119,21 @@ def names_in_signatures(text):
     types = re.findall(r"^\| `\w+` \| `([^`]+)` \| ", text, re.MULTILINE)
     string_or_declared_name = r"b?'[^']*'|^(async )?\w+(?=\(| =)|\w+:|\*\w+"
     source = "\n".join([*signatures, *(f": {each}" for each in types)])
-    source = re.sub(string_or_declared_name, "", source, flags=re.MULTILINE)
-    return set(re.findall(r"\b[A-Za-z_][\w.]*", source))
+    declaration = r"^(?:async |type )?\w+\[([^]]*)\](?=\(| =)"
+    type_parameters = re.findall(r"\w+", " ".join(re.findall(declaration, source, re.MULTILINE)))
+    source = re.sub(f"{declaration}|{string_or_declared_name}", "", source, flags=re.MULTILINE)
+    return set(re.findall(r"\b[A-Za-z_][\w.]*", source)) - set(type_parameters)
 
 
 @pytest.mark.parametrize("name_of_page", PAGES)
 def test_a_python_page_defines_or_links_every_name_in_its_signatures(name_of_page):
     text = page(name_of_page)
     standard = {*dir(builtins), *typing.__all__, "Decimal", "Path", "datetime"}
-    standard.add("AbstractContextManager")
+    standard |= {"AbstractContextManager", "Template"}
     headings = re.findall(r"^#+ (\w+)$", text, re.MULTILINE)
     links = re.findall(r"\[`(\w+)`\]\(python", text)
-    names = names_in_signatures(text)
+    of_classes = re.findall(r"`(\w+)`", " ".join(re.findall(r"Type parameters: .*", text)))
+    names = names_in_signatures(text) - set(of_classes)
     libraries = {*sys.stdlib_module_names, "grpc"}
     qualified = {each for each in names if each.rpartition(".")[0] in libraries}
 
