@@ -40,9 +40,18 @@ def newest():
     return machine
 
 
-def bootstrapped(**limits):
+def at_first_version(**limits):
+    """Return a new cluster before its first upgrade, as the replay of an old log finds it."""
     machine = StateMachine()
     apply(machine, Bootstrap(7, MEMBERS, ApplyLimits(**limits)))
+    return machine
+
+
+def bootstrapped(**limits):
+    """Return a new cluster at the newest version, which has applied one entry."""
+    machine = StateMachine()
+    members = tuple(replace(each, command_version=NEWEST_VERSION) for each in MEMBERS)
+    apply(machine, Bootstrap(7, members, ApplyLimits(**limits)), Upgrade(NEWEST_VERSION))
     return machine
 
 
@@ -51,8 +60,8 @@ def knowing(version):
     return [MemberDisk(replace(member, command_version=version)) for member in MEMBERS]
 
 
-def upgraded(version=3, **limits):
-    machine = bootstrapped(**limits)
+def upgraded(version=NEWEST_VERSION, **limits):
+    machine = at_first_version(**limits)
     apply(machine, *knowing(version))
     assert apply(machine, Upgrade(version)) == UpgradeResult(version)
     return machine
@@ -114,9 +123,9 @@ def asked(mutation, identity):
     return Request(mutation, identity=identity)
 
 
-def full():
+def full(create=bootstrapped):
     """Make a machine that has something in every section of its state."""
-    machine = bootstrapped()
+    machine = create()
     apply(machine, SessionOpen(), SessionOpen(), SetInvariant(b"i", True, minimum=0), at=50)
     apply(machine, asked(Put(b"c", b"2"), SessionRequestId(2, 1, 1)))
     apply(machine, asked(Put(b"c", b"2"), KeyRequestId(b"id")), Resolve(KeyRequestId(b"burned")))
@@ -126,9 +135,9 @@ def full():
     return machine
 
 
-def with_locks():
+def with_locks(create=bootstrapped):
     """Like `full`, with all kinds of places, endings and guards."""
-    machine = full()
+    machine = full(create)
     shared, counted = LockMode.SHARED, LockMode.COUNTED
     apply(
         machine,

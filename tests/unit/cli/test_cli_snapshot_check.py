@@ -35,7 +35,7 @@ def test_a_whole_backup_says_what_is_in_it(kvraft, node, backup):
     assert told.exit_code == 0
     assert told.stdout == (
         f"{backup} is intact: 3 keys, revision {machine.store.revision}, "
-        "of cluster 0000000000000007, for kvraft 0.1 or newer\n"
+        "of cluster 0000000000000007, for kvraft 2.0 or newer\n"
         "access control is off, so a restored node serves anybody unless it runs with "
         "--require-access-control\n"
     )
@@ -47,7 +47,7 @@ def test_a_whole_backup_says_what_is_in_it(kvraft, node, backup):
         "keys": len(machine.store.keys),
         "cluster_id": "0000000000000007",
         "cluster_name": None,
-        "command_version": 2,
+        "command_version": NEWEST_VERSION,
         "access_mode": "off",
         "is_incomplete": False,
     }

@@ -19,7 +19,14 @@ from tests.support.core.locks import (
     standings,
     with_lease,
 )
-from tests.support.core.states import apply, bootstrapped, encoding, loaded, upgraded
+from tests.support.core.states import (
+    apply,
+    at_first_version,
+    bootstrapped,
+    encoding,
+    loaded,
+    upgraded,
+)
 
 OWN_LEASE = {"ttl_ms": 60_000}
 
@@ -201,7 +208,7 @@ def test_the_result_equals_that_of_an_exhaustive_search(monkeypatch, steps, owne
     monkeypatch.setattr(lock_queues, "refuse_deadlock", both)
     random = Random(steps)
     for _ in range(40):
-        machine = with_lease(bootstrapped(deadlock_steps=steps))
+        machine = with_lease(at_first_version(deadlock_steps=steps))
         for number in range(60):
             if random.random() < 0.3:
                 apply(machine, free(f"{random.randrange(number + 1)}"))

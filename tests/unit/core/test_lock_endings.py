@@ -29,9 +29,17 @@ from tests.support.core.locks import (
     free,
     standings,
     tokens,
+    with_lease,
 )
 from tests.support.core.locks import with_lease as with_long_lease
-from tests.support.core.states import apply, bootstrapped, encoding, last_entry, loaded
+from tests.support.core.states import (
+    apply,
+    at_first_version,
+    bootstrapped,
+    encoding,
+    last_entry,
+    loaded,
+)
 
 
 @pytest.fixture
@@ -337,7 +345,8 @@ def test_postponed_grants_have_the_same_order_on_every_node():
         assert standings(node, "eqp") == "gqg", "by the first name of each place"
 
 
-def test_a_restored_cluster_has_no_places_and_higher_tokens(machine):
+def test_a_restored_cluster_has_no_places_and_higher_tokens():
+    machine = with_lease(at_first_version())
     apply(
         machine,
         acquire("a", "x", ttl_ms=5_000),

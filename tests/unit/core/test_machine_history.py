@@ -21,7 +21,7 @@ from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.core.format.results import Refused
 from kvraft.core.tables.history import Cause, Event
 from kvraft_chaos.simulation.checks.past_reads import get_at, page_at
-from tests.support.core.states import apply, bootstrapped, last_entry
+from tests.support.core.states import apply, at_first_version, bootstrapped, last_entry
 
 WHOLE = {"limit": 9, "max_bytes": 999}
 
@@ -126,7 +126,7 @@ def test_older_revisions_can_be_read():
 
 
 def test_old_history_is_dropped_inside_apply():
-    machine = bootstrapped(history_revisions=2, history_ms=1_000)
+    machine = at_first_version(history_revisions=2, history_ms=1_000)
     for number in range(5):
         apply(machine, Put(b"k", b"%d" % number), at=100 * number)
     assert machine.store.history.compacted_revision == 1
@@ -141,7 +141,7 @@ def test_old_history_is_dropped_inside_apply():
 
 
 def test_a_restore_begins_a_new_history():
-    machine = bootstrapped()
+    machine = at_first_version()
     apply(machine, Put(b"k", b"v"), SessionOpen())
     again = machine.successor(index=0, leap=1_000)
     assert (

@@ -8,7 +8,14 @@ from kvraft.core.format.commands import EMPTY_SLOT, Configure, Member, Peer, Rea
 from kvraft.core.format.layouts import CodecError
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.snapshot import restored
-from tests.support.core.states import MEMBERS, apply, bootstrapped, digest, encoding, loaded
+from tests.support.core.states import (
+    MEMBERS,
+    apply,
+    at_first_version,
+    digest,
+    encoding,
+    loaded,
+)
 
 THREE = Configure(4, tuple(Peer(f"n{number}", f"h:{number}") for number in (1, 2, 3)))
 LEARNER = Peer("n0", "h:0", is_learner=True)
@@ -68,7 +75,7 @@ def test_what_no_leader_may_propose(wrong):
 
 
 def test_rows_follow_the_list_and_both_are_in_a_snapshot_but_in_no_restored_one():
-    machine = bootstrapped()
+    machine = at_first_version()
     assert machine.store.configuration == Configure(0, tuple(Peer(each.name) for each in MEMBERS))
     changed = Configure(1, (LEARNER, *THREE.peers[:2]))
 

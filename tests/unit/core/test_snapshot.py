@@ -50,6 +50,7 @@ from tests.support.core.states import (
     alter,
     apply,
     asked,
+    at_first_version,
     bootstrapped,
     digest,
     encoding,
@@ -180,7 +181,7 @@ def test_a_replaced_machine_is_freed_without_a_garbage_collection():
 
 def test_the_encoding_of_a_small_state_stays():
     """Snapshots outlive the code: this literal may only ever be joined by another version's."""
-    machine = bootstrapped()
+    machine = at_first_version()
     apply(machine, Put(b"k", b"v", ttl_ms=1_000), at=5)
     assert digest(machine) == "1a03bee0c3118b55fdabf3558b9bde27912fc4b60ca33a2842d8e7d6a0f437ee"
 
@@ -269,7 +270,7 @@ def test_the_size_of_a_backup_is_known_before_its_keys_are_read():
 
 
 def test_a_restore_reuses_no_ids_and_no_tokens():
-    machine = full()
+    machine = full(at_first_version)
     old = machine.store.revision
     lease_id = apply(machine, LeaseGrant(1_000)).lease_id
     session_id = apply(machine, SessionOpen()).session_id
@@ -387,7 +388,7 @@ def test_the_state_hash_covers_every_section(part):
 
 
 def test_a_history_that_was_cut_inside_a_chunk_returns():
-    machine = full()
+    machine = full(at_first_version)
     alter(machine, limits=replace(machine.store.limits, history_bytes=700))
     apply(machine)
     kept, again = machine._history, loaded(encoding(machine))._history

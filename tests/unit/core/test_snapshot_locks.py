@@ -28,6 +28,7 @@ from tests.support.core.sections import (
 from tests.support.core.states import (
     alter,
     apply,
+    at_first_version,
     bootstrapped,
     digest,
     encoding,
@@ -132,7 +133,7 @@ def test_places_are_encoded_for_the_block_that_is_asked_for(monkeypatch):
 
 
 def test_a_restore_ends_all_places_and_hands_out_no_number_twice():
-    machine = with_locks()
+    machine = with_locks(at_first_version)
     token, number, leases_before = (
         machine._locks.next_token,
         machine._lock_requests.next_id,

@@ -46,7 +46,7 @@ from tests.support.core.states import (
     MEMBERS,
     alter,
     apply,
-    bootstrapped,
+    at_first_version,
     digest,
     encoding,
     knowing,
@@ -69,7 +69,7 @@ def test_every_version_has_a_release():
     ],
 )
 def test_a_version_waits_until_every_member_knows_it(late, names):
-    machine = bootstrapped()
+    machine = at_first_version()
     assert apply(machine, Upgrade(3)) == Refused(
         Reason.UPGRADE_PENDING, "version 3 is not known to n1, n2, n3"
     )
@@ -81,20 +81,20 @@ def test_a_version_waits_until_every_member_knows_it(late, names):
 
 @pytest.mark.parametrize("late", [Member("n3", 13), Member("n3", EMPTY_SLOT)])
 def test_a_version_does_not_wait_for_the_members_that_it_skips(late):
-    machine = bootstrapped()
+    machine = at_first_version()
     apply(machine, *knowing(5), MemberDisk(late))
     assert apply(machine, Upgrade(5, ("n2",))).message == "version 5 is not known to n3"
     assert apply(machine, Upgrade(5, ("n3",))) == UpgradeResult(5)
 
 
 def test_the_hold_of_a_skipped_member_counts():
-    machine = bootstrapped()
+    machine = at_first_version()
     apply(machine, *knowing(5), MemberDisk(Member("n3", 13, FIRST_VERSION | HELD)))
     assert apply(machine, Upgrade(5, ("n3",))).reason is Reason.UPGRADE_PENDING
 
 
 def test_a_new_version_holds_from_the_next_entry_on():
-    machine = bootstrapped()
+    machine = at_first_version()
     apply(machine, Put(b"k", b'{"a":1.50,"b":1}'), *knowing(3))
     change = Update(b"k", (Action(ActionKind.JSON_SET, b"2", "/b"),))
     _, first = apply(machine, Upgrade(3), change)
@@ -116,7 +116,7 @@ def test_a_new_version_holds_from_the_next_entry_on():
 )
 def test_unchanged_numbers_in_json_keep_their_form(written):
     value = f'{{"s":"1.50 NaN \\"NaN","a":{written},"b":1.5}}'
-    machines = [bootstrapped(), upgraded()]
+    machines = [at_first_version(), upgraded(3)]
     change = Update(b"k", (Action(ActionKind.JSON_ADD, 1, "/b"),))
     after = []
     for machine in machines:
@@ -127,7 +127,7 @@ def test_unchanged_numbers_in_json_keep_their_form(written):
 
 
 def test_a_kept_number_can_be_calculated_with():
-    machine = upgraded()
+    machine = upgraded(3)
     apply(machine, Put(b"k", b'{"a":1.50,"b":12345678901234567890}'))
     add = [Action(ActionKind.JSON_ADD, 1, place) for place in ("/a", "/b")]
     assert (
@@ -137,14 +137,14 @@ def test_a_kept_number_can_be_calculated_with():
 
 
 def test_half_of_a_surrogate_pair_beside_a_kept_number():
-    machine = upgraded()
+    machine = upgraded(3)
     apply(machine, Put(b"k", b'{"a":1.50,"s":"\\ud800","b":1}'))
     change = Update(b"k", (Action(ActionKind.JSON_SET, b"2", "/b"),))
     assert apply(machine, change).entry.value == b'{"a":1.50,"s":"\\ud800","b":2}'
 
 
 def test_the_first_release_reads_a_state_until_the_switch():
-    machine = with_locks()
+    machine = with_locks(at_first_version)
     before = encoding(machine)
     apply(machine, *knowing(3))
     assert len(encoding(machine)) == len(before)
@@ -155,14 +155,14 @@ def test_the_first_release_reads_a_state_until_the_switch():
 
 
 def test_a_state_of_a_newer_version_is_refused_by_name():
-    machine = upgraded()
+    machine = upgraded(3)
     alter(machine, version=NEWEST_VERSION + 1)
     with pytest.raises(UnknownCommandError, match=f"version {NEWEST_VERSION + 1}, but this node"):
         loaded(encoding(machine))
 
 
 def test_limits_are_changed_for_all():
-    machine = upgraded()
+    machine = upgraded(3)
     limits = replace(ApplyLimits(), leases=7, sessions=20_000)
     changed = apply(machine, SetLimits((Limit("leases", 7), Limit("sessions", 20_000))))
     assert changed == LimitsResult(limits)
@@ -182,7 +182,7 @@ def test_limits_are_changed_for_all():
     ],
 )
 def test_a_limit_that_would_do_harm_is_refused(limit, words):
-    machine = upgraded()
+    machine = upgraded(3)
     before = machine.store.limits
     assert apply(machine, SetLimits((limit,))) == Refused(Reason.INVALID, words)
     assert machine.store.limits is before
@@ -191,7 +191,7 @@ def test_a_limit_that_would_do_harm_is_refused(limit, words):
 def test_the_limit_of_keys_and_values_is_part_of_the_state_once_it_is_set():
     """Until then the state is encoded as before: that version is not closed, but data is there."""
     raise_it = SetLimits((Limit("state_bytes", 1 << 30),))
-    older, machine = upgraded(), upgraded(4)
+    older, machine = upgraded(3), upgraded(4)
     assert apply(older, raise_it).reason is Reason.INVALID
     assert version_of(raise_it) == 4
     assert loaded(encoding(machine)).store.limits.state_bytes == 0
@@ -215,7 +215,7 @@ def test_a_waiter_gets_the_lock_when_a_limit_is_raised():
 
 def test_a_new_cluster_keeps_the_limits_of_its_backup():
     begin = Bootstrap(8, MEMBERS, ApplyLimits())
-    for machine, leases in ((upgraded(), 7), (bootstrapped(leases=7), 20_000)):
+    for machine, leases in ((upgraded(3), 7), (at_first_version(leases=7), 20_000)):
         if machine.store.version == 3:
             apply(machine, SetLimits((Limit("leases", 7),)))
         new = restored(machine)
@@ -224,7 +224,7 @@ def test_a_new_cluster_keeps_the_limits_of_its_backup():
 
 
 def test_a_cluster_keeps_its_first_name_and_a_backup_leaves_it_behind():
-    machine = upgraded()
+    machine = upgraded(3)
     before = encoding(machine)
     assert apply(machine, NameCluster("shop")) == NameResult("shop")
     assert apply(machine, NameCluster("bank")) == NameResult("shop")
