@@ -19,7 +19,7 @@ INT64 = range(-(1 << 63), 1 << 63)
 INT64_DIGITS = 19
 DEPTH = 64
 """Maximum nesting depth of a JSON value."""
-MISSING: Any = object()
+MISSING: Any = sentinel("MISSING")
 """A sentinel for a missing value. None cannot be used, because it represents JSON null."""
 
 

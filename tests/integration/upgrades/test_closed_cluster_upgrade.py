@@ -45,7 +45,7 @@ EXPECTED = {
     "etcd password": Rights("patroni", *SHOP),
     "etcd login token": Rights("patroni", *SHOP),
     "etcd common name": Rights("patroni", *SHOP),
-    "etcd DNS name": Rights("patroni", *SHOP),
+    "etcd DNS name": None,
     "revoked token": None,
     "disabled user's token": None,
     "unknown certificate": None,
@@ -106,11 +106,9 @@ class Site:
             with Client(endpoint, ca=self.ca, timeout=LIMIT_S, **credential) as kv:
                 return rights_of(kv)
 
-        # Only 0.4 created etcd users whom a certificate's DNS name identifies.
-        expected = EXPECTED | ({} if self.machines.release == "0.4" else {"etcd DNS name": None})
         with ThreadPoolExecutor(4) as pool:
             found = pool.map(probe, self.credentials.values())
-            assert dict(zip(self.credentials, found, strict=True)) == expected, name
+            assert dict(zip(self.credentials, found, strict=True)) == EXPECTED, name
 
 
 def rights_of(kv: Client) -> Rights | None:
@@ -248,7 +246,7 @@ def test_no_write_is_lost_and_every_credential_keeps_its_rights(machines):
         traffic.judge(site.admin)
 
 
-@pytest.mark.parametrize("release", [*cases_in("release", ["0.4"]), *long_cases(["0.5", "0.6"])])
+@pytest.mark.parametrize("release", [*cases_in("release", ["0.5"]), *long_cases(["0.6"])])
 def test_every_credential_of_an_earlier_release_keeps_its_rights(tmp_path, release):
     with Cluster(tmp_path, release=release) as machines, ExitStack() as stack:
         site = Site(machines, stack)
