@@ -178,7 +178,7 @@ def test_a_large_stored_value_is_omitted_and_its_revision_kept():
 
 def test_a_stored_false_condition_names_its_clause_however_large_the_values():
     machine = bootstrapped(outcome_reply_bytes=100)
-    apply(machine, Put(b"n", b"x" * 200))
+    apply(machine, Put(b"n", b"0." + b"1" * 198))
     request = Request(ADD, ABOVE, KeyRequestId(b"once"))
     met = machine.store.keys.entry(b"n")
     assert apply(machine, request) == Unmet(0, (0,), (met,))

@@ -124,13 +124,12 @@ def test_compare_and_set_writes_only_if_all_expectations_hold(expect, holds):
 
 
 @pytest.mark.parametrize(
-    "expect",
-    [Expect(value=b""), Expect(version=0), Expect(mod_revision=0), Expect(create_revision=0)],
+    "expect", [ABSENT, Expect(version=0), Expect(mod_revision=0), Expect(create_revision=0)]
 )
-def test_an_absent_key_meets_only_the_expectation_absent(expect):
+def test_an_absent_key_has_no_value_and_the_numbers_zero(expect):
     machine = bootstrapped()
-    assert apply(machine, CompareAndSet(b"k", b"v", expect)) == CasResult(False, None)
-    result = apply(machine, CompareAndSet(b"k", b"v", ABSENT))
+    assert apply(machine, CompareAndSet(b"k", b"v", Expect(value=b""))) == CasResult(False, None)
+    result = apply(machine, CompareAndSet(b"k", b"v", expect))
     assert result == CasResult(True, KeyValue(b"k", b"v", 2, 2, 1, 0))
 
 
