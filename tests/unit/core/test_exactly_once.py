@@ -181,9 +181,9 @@ def test_a_stored_false_condition_names_its_clause_however_large_the_values():
     apply(machine, Put(b"n", b"0." + b"1" * 198))
     request = Request(ADD, ABOVE, KeyRequestId(b"once"))
     met = machine.store.keys.entry(b"n")
-    assert apply(machine, request) == Unmet(0, (0,), (met,))
+    assert apply(machine, request) == Unmet(0, (), (met,))
     apply(machine, Put(b"n", b"501"))
-    told_twice(machine, request, Unmet(0, (0,), (valueless(met),)), 2)
+    told_twice(machine, request, Unmet(0, (), (valueless(met),)), 2)
 
 
 def test_a_stored_failed_compare_and_set_is_reported_however_large_the_value():
