@@ -446,9 +446,8 @@ class StateMachine:
             result = self._decide(command)
         else:
             mutation, condition, digest = command.mutation, command.condition, command.digest
-            if (condition or isinstance(mutation, WITH_OPERANDS)) and has_exact(
-                mutation, condition
-            ):
+            has_operands = condition is not None or isinstance(mutation, WITH_OPERANDS)
+            if has_operands and has_exact(mutation, condition):  # hash it as version 10 would
                 mutation, condition = with_floats(mutation), condition_with_floats(condition)
                 digest = None
             digest = digest or request_hash(mutation, condition, command.fences)

@@ -26,7 +26,7 @@ _WITHOUT_DETAILS = {
     Reason.FENCE_REQUIRED: "a key is under a guarded prefix, and the request lacks the fence",
     Reason.INVARIANT: "the write would violate an invariant",
     Reason.TOO_MANY_ENTRIES: "the request touches more keys than the limit allows",
-    Reason.TOO_LARGE: "the request changes more data than the limit allows",
+    Reason.TOO_LARGE: "the request reads or changes more data than the limit allows",
 }
 """Replacements for the messages that can name other keys, or show a stored value or its size."""
 _HIDDEN = "the details are hidden, because the user may not read all that they could concern"

@@ -7,7 +7,7 @@ from runpy import run_path
 import pytest
 
 from kvraft.core.format.limits import ApplyLimits, RequestLimits
-from kvraft_client import Client, NotApplied, actions
+from kvraft_client import Client, NotApplied, WrongType, actions
 from kvraft_client.testing import RaceFound
 from tests.harness.paths import ROOT
 from tests.support.manual.box_office import EXAMPLE, box_office
@@ -55,12 +55,10 @@ def test_the_newest_bookings_come_first(kv):
     assert office.newest_bookings(kv, "an") == []
 
 
-def test_the_table_of_amounts(kv):
-    rows = re.findall(r"^\| `(\{.*)` \| `(.*)` \| (true|false),", GUIDE, re.MULTILINE)
-    assert len(rows) == 3
-    for stored, condition, result in rows:
-        entry = kv.put("k", stored)
-        assert bool(kv.try_cas("k", "", expect=entry, when=condition)) is (result == "true")
+def test_an_amount_in_a_string_is_not_compared_with_a_number(kv):
+    kv.put("k", '{"balance": "100.00"}')
+    with pytest.raises(WrongType):
+        kv.put("k", "", when="value./balance >= 12.50")
 
 
 def test_the_ways_to_extend_a_ttl(kv, kvraft_store):

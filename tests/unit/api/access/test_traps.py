@@ -108,6 +108,14 @@ async def test_etcd_previous_values_and_leases_of_others_need_their_rights(front
         assert await codes(closed, frontend, "writer", calls) == [DENIED] * 5
 
 
+@every_frontend
+async def test_not_even_an_administrator_deletes_an_empty_prefix(frontend):
+    async with closed_node() as closed:
+        for span in ({"prefix": b""}, {"range": {}}):
+            calls = [(KV + "Delete", span), (KV + "Txn", {"then": [{"delete": span}]})]
+            assert set(await codes(closed, frontend, "admin", calls)) == {"INVALID"}
+
+
 OPEN_RANGES = [
     {"range": {"start": b"app/"}},
     {"range": {"start": b"app/", "end": b"app1"}},
