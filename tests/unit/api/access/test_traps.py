@@ -113,7 +113,8 @@ async def test_not_even_an_administrator_deletes_an_empty_prefix(frontend):
     async with closed_node() as closed:
         for span in ({"prefix": b""}, {"range": {}}):
             calls = [(KV + "Delete", span), (KV + "Txn", {"then": [{"delete": span}]})]
-            assert set(await codes(closed, frontend, "admin", calls)) == {"INVALID"}
+            refused = "INVALID" if frontend in ("http", "shared") else "INVALID_ARGUMENT"
+            assert await codes(closed, frontend, "admin", calls) == [refused] * 2
 
 
 OPEN_RANGES = [
