@@ -57,7 +57,9 @@ def test_the_sequences_convict_the_console_of_release_1_0(tab, tmp_path):
         for seed in range(SEQUENCES):
             visitor.open("leases")  # a violation ends a sequence in any state
             try:
-                Sequence(visitor, seed, Counter()).run()
+                Sequence(
+                    visitor, seed, Counter(), found.keys() & {Fault.LEAK, Fault.NO_REPORT}
+                ).run()
             except ViolationError as violation:
                 found.setdefault(violation.fault, str(violation))
             if found.keys() >= expected:

@@ -11,10 +11,12 @@ from enum import StrEnum
 from itertools import count
 from random import Random
 
-from tests.harness.waiting import until
+from tests.harness.waiting import LIMIT_S, until
 from tests.support.console.site import ALL_KEYS, USERS, Visitor
 
-STEPS = 8
+STEPS = 7
+STUCK_S = 5.0
+"""How long a console that is known to lose reports gets for one."""
 FOLDERS = count()
 PENDING = "/Saving…|Still saving|Still checking/.test(document.body.innerText)"
 SIGHT = """(() => {
@@ -50,10 +52,12 @@ class ViolationError(AssertionError):
 class Sequence:
     """One seed's steps on two new keys, in a page that is open: a page load costs most of a second.
 
-    `seen` counts the steps and the outcomes of the saves.
+    `seen` counts the steps and the outcomes of the saves. The `tolerated` faults do not end the
+    sequence, so that a faulty console can show its other faults.
     """
 
-    def __init__(self, visitor: Visitor, seed: int, seen: Counter[str]) -> None:
+    def __init__(self, visitor: Visitor, seed: int, seen: Counter[str], tolerated=()) -> None:
+        self.tolerated = tolerated
         self.visitor, self.page, self.kv = visitor, visitor.page, visitor.site.kv
         self.random, self.seen, self.story = Random(seed), seen, [f"seed {seed}"]
         self.folder = f"sequence-{next(FOLDERS)}/"
@@ -76,8 +80,8 @@ class Sequence:
         self._go(self.key)
         self._take(self.type)
         weights = {
-            self.type: 6, self.save: 9, self.cancel: 1, self.navigate: 3, self.reload: 2,
-            self.change_rights: 3, self.change_user: 1, self.rival: 5, self.expire: 1,
+            self.type: 4, self.save: 8, self.cancel: 1, self.navigate: 3, self.reload: 2,
+            self.change_rights: 4, self.change_user: 1, self.rival: 6, self.expire: 1,
         }  # fmt: skip
         for step in self.random.choices([*weights], [*weights.values()], k=STEPS):
             self._take(step)
@@ -98,7 +102,7 @@ class Sequence:
         self.seen[what] += 1
 
     def _require(self, holds: bool, fault: Fault, *facts: object) -> None:
-        if not holds:
+        if not holds and fault not in self.tolerated:
             raise ViolationError(fault, f"{', '.join(self.story)}: {facts}")
 
     # -- The user's steps
@@ -127,6 +131,11 @@ class Sequence:
     def navigate(self) -> None:
         self._go(self.random.choice([*self.keys, None]))
 
+    def leave_and_return(self) -> None:
+        key = self.key
+        self._go(None)
+        self._go(key)
+
     def reload(self) -> None:
         self.visitor.reload()
         self._await_view()
@@ -137,7 +146,7 @@ class Sequence:
         self._await_view()
 
     def save(self) -> None:
-        if (self.user, self.key) not in self.drafts:
+        if (self.user, self.key) not in self.drafts or self.random.random() < 0.5:
             self._take(self.type)
         while self._press("Dismiss"):
             pass
@@ -154,8 +163,18 @@ class Sequence:
             self._while_held()
         if self.user != user:
             self._take(self.change_user)
-        self.page.until(f"network.writes === 0 && !{PENDING}")
+        self._await_report()
         self._judge(key, since, before)
+        if self.key == key and self.visitor.text(".theirs") and self.random.random() < 0.7:
+            self._take(self.random.choice([self.reload, self.leave_and_return, self.rival]))
+            self._take(self.save)
+
+    def _await_report(self) -> None:
+        limit_s = STUCK_S if Fault.NO_REPORT in self.tolerated else LIMIT_S
+        try:
+            until(lambda: self.page.tell(f"network.writes === 0 && !{PENDING}"), limit_s)
+        except AssertionError:
+            self._require(False, Fault.NO_REPORT, "it stays pending")
 
     def _while_held(self) -> None:
         self.page.until("!!network.release")
@@ -188,9 +207,10 @@ class Sequence:
         report = after["bar"] + (after["said"] if self.key == key else "")
         is_closed = self.key == key and after["typed"] is None
         says_saved = "Saved." in report or (is_closed and not report)
-        self._require(says_saved or "Not saved" in report, Fault.NO_REPORT, after)
-        is_true = says_saved == bool(applied) != ("Not saved" in report)
-        self._require(is_true, Fault.FALSE_REPORT, applied, after)
+        says_not_saved = "Not saved" in report
+        self._require(says_saved or says_not_saved, Fault.NO_REPORT, after)
+        is_false = says_not_saved if applied else says_saved
+        self._require(not is_false, Fault.FALSE_REPORT, applied, after)
         self._note("saved" if applied else "not saved")
         if before["theirs"] and applied:
             self._note("saved after a conflict")
