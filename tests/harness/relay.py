@@ -1,4 +1,4 @@
-"""A TCP relay that a test can cut, silence, corrupt or redirect."""
+"""A TCP relay that a test can cut, silence, slow down, corrupt or redirect."""
 
 import asyncio
 import socket
@@ -9,6 +9,9 @@ from enum import Enum
 from functools import partial
 from itertools import cycle
 from typing import Any, Self
+
+SLOW_CHUNK_BYTES = 16 << 10
+"""On a slow link, the connections take turns with this much data."""
 
 
 class Cut(Enum):
@@ -30,6 +33,11 @@ class Relay:
         """The targets whose traffic is dropped in both directions, and collected in `dropped`."""
         self.dropped = b""
         self.mangle: Callable[[bytes], bytes] = bytes
+        self.bytes_per_s: float | None = None
+        """The rate of each direction, which all connections share."""
+        self.carried = {"requests": 0, "answers": 0}
+        """The number of bytes that each direction has carried at a limited rate."""
+        self._free_at = dict.fromkeys(self.carried, 0.0)
         self.dialed: list[str] = []
         """The target of every connection so far."""
         self.open: dict[asyncio.StreamWriter, str] = {}
@@ -141,7 +149,10 @@ class Relay:
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, target: str
     ) -> None:
         with closing(writer), suppress(OSError):
-            while data := await reader.read(1 << 16):
+            while data := await reader.read(SLOW_CHUNK_BYTES if self.bytes_per_s else 1 << 16):
+                if self.bytes_per_s:
+                    direction = "answers" if writer in self.open else "requests"
+                    await self._carry(direction, len(data), self.bytes_per_s)
                 await self._is_up.wait()
                 if target in self.silent or writer in self._lost:
                     self.dropped += data
@@ -149,6 +160,13 @@ class Relay:
                     writer.write(self.mangle(data))
                     if writer in self.open:
                         self._has_answer.set()
+
+    async def _carry(self, direction: str, size: int, bytes_per_s: float) -> None:
+        self.carried[direction] += size
+        now = self._loop.time()
+        # A late timer must not lower the rate.
+        self._free_at[direction] = max(self._free_at[direction], now - 0.05) + size / bytes_per_s
+        await asyncio.sleep(self._free_at[direction] - now)
 
     async def _close(self) -> None:
         """Let every connection end by itself, because cancelling an accept leaks its socket."""

@@ -156,6 +156,11 @@ def caddy() -> Path:
     return _conda_forge("caddy", "caddy=2") / "caddy"
 
 
+def protoc() -> Path:
+    """Return a protoc that generates Java, unlike that of grpcio-tools."""
+    return _conda_forge("protoc", "libprotobuf") / "protoc"
+
+
 def current_nginx() -> Path:
     """Return an nginx that reuses upstream connections by default, unlike that of Debian 12."""
     return _conda_forge("nginx", "nginx>=1.30").with_name("sbin") / "nginx"

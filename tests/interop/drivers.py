@@ -9,7 +9,8 @@ A command has an `action`:
 - `start` begins a call of `method` and sends `message`. `kind` is unary, server or bidirectional.
   The call has `metadata`, a `timeout` in milliseconds, and compression if `gzip` is true. It waits
   until the channel is ready. All calls to an `address` share one channel, which uses TLS if
-  `certificates` names a directory.
+  `certificates` names a directory. The channel may have a TLS `serverName`, a `serviceConfig`, and
+  the `options` of grpcio and grpc-js.
 - `send` sends another `message`, and `close` ends the requests of a bidirectional stream.
 - `cancel` cancels the call.
 
@@ -40,6 +41,8 @@ class Target(NamedTuple):
     address: str
     certificates: Path | None
     """The directory with ca.pem, client.pem and client.key, or None without TLS."""
+    channel: frozendict = frozendict()
+    """The channel's `serverName`, `serviceConfig` and `options`."""
 
 
 class Status(NamedTuple):
@@ -75,6 +78,11 @@ class Call:
         event = self.events.get(timeout=LIMIT_S)
         assert "message" in event, event
         return self._response_type.FromString(b64decode(event["message"]))
+
+    def response_or_none(self):
+        """Return the next response, or None if the call ends instead."""
+        message = self.events.get(timeout=LIMIT_S).get("message")
+        return message and self._response_type.FromString(b64decode(message))
 
     def status(self, *, after_responses: bool = False) -> Status:
         """Return the status. A response before it fails the test, unless `after_responses`."""
@@ -132,6 +140,7 @@ class Driver:
             metadata=metadata or {},
             timeout=round(timeout_s * 1000),
             gzip=gzip,
+            **target.channel,
         )
         return call
 

@@ -9,6 +9,7 @@ import sysconfig
 import pytest
 
 from tests.harness import tools
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.support.manual.reader import new_reader, section
 
@@ -50,6 +51,18 @@ def test_the_reference_clients(reader):
     shutil.copytree(ROOT / "docs/examples", reader.folder / "docs/examples")
 
     reader.follow(section(PAGE, "Reference clients"))
+
+
+@pytest.mark.timeout(900)  # the first use installs protoc
+def test_the_names_of_the_java_classes(tmp_path):
+    protos = [each.relative_to(ROOT) for each in ROOT.glob("protos/kvraft/v1/*.proto")]
+    captured([tools.protoc(), "-Iprotos", f"--java_out={tmp_path}", *protos], cwd=ROOT, check=True)
+    row = section("docs/reference/grpc-clients.md", "Libraries").partition("| grpc-java |")[2]
+    named = re.findall(r"`([A-Z]\w+)\.(\w+)`", row)
+
+    assert named
+    for outer, inner in named:
+        assert f"final class {inner} " in (tmp_path / f"kvraft/v1/{outer}.java").read_text()
 
 
 def node_advice(pattern):

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import socket
 import threading
 import time
@@ -16,14 +17,20 @@ import pytest
 
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.v1 import cluster_pb2, session_pb2, session_pb2_grpc
-from kvraft.v1.kv_pb2 import GetRequest, PutRequest, UpdateRequest
+from kvraft.v1.kv_pb2 import (
+    CompareAndSetRequest,
+    GetRequest,
+    PutRequest,
+    TxnRequest,
+    UpdateRequest,
+)
 from kvraft.v1.lease_pb2 import GrantRequest, KeepAliveRequest
 from kvraft_client import LeaseNotFound
 from tests.harness import tools
 from tests.harness.cluster import Cluster
 from tests.harness.commands import captured
 from tests.harness.relay import Cut, Relay
-from tests.harness.waiting import LIMIT_S, until
+from tests.harness.waiting import LIMIT_S, own_time, until
 from tests.interop.reference.client import CallError, ReferenceClient
 from tests.support.manual.reader import COMMAND, section
 
@@ -95,6 +102,12 @@ def reconnect(relay):
     relay.cut(None)
 
 
+def compact(kv, key):
+    kv.set_limits({"history_bytes": 16 << 20})
+    for _ in range(20):
+        kv.put(key, bytes(1 << 20))
+
+
 def close_the_latest_session(node):
     with grpc.insecure_channel(node.endpoint) as channel:
         sessions = session_pb2_grpc.SessionServiceStub(channel)
@@ -136,10 +149,24 @@ def test_typescript_is_compiled_strictly():
     assert settings["compilerOptions"]["strict"]
 
 
+@pytest.mark.tier("release")
+def test_typescript_compiles_in_a_new_project(tmp_path):
+    built = tools.reference_client("typescript")
+    (tmp_path / "node_modules").symlink_to(built / "node_modules")
+    shutil.copytree(built / "kvraft", tmp_path / "kvraft")
+    for name in "kv.ts", "package.json":
+        shutil.copy(built / name, tmp_path)
+    captured(["node_modules/.bin/tsc", "--init"], cwd=tmp_path, check=True)
+    done = captured(["node_modules/.bin/tsc", "--noEmit", "--types", "node"], cwd=tmp_path)
+
+    assert done.returncode == 0, done.stdout
+
+
 def test_the_example_prints_what_the_guide_shows(language, node):
     commands = COMMAND.findall(section("docs/other-languages.md", "Reference clients"))
     shown = next(output for _, output in commands if output.startswith("booked"))
-    done = run_example(language, KVRAFT_ENDPOINTS=node.endpoint.replace("127.0.0.1", "localhost"))
+    endpoint = node.endpoint.replace("127.0.0.1", "localhost")
+    done = run_example(language, KVRAFT_ENDPOINTS=f" {endpoint}, {endpoint} ")
 
     assert (done.stdout, done.returncode) == (shown.partition("```")[0], 0), done.stderr
 
@@ -152,6 +179,45 @@ def test_a_bad_configuration_is_refused(language, relay, endpoints, advice):
     done = run_example(language, KVRAFT_ENDPOINTS=endpoints, KVRAFT_TOKEN="secret")
 
     assert (done.returncode, advice in done.stderr, relay.dialed) == (1, True, []), done.stderr
+
+
+@pytest.mark.tier("release")
+@pytest.mark.parametrize(
+    ("settings", "advice"),
+    [
+        ({"endpoints": [" 127.0.0.1:{}"]}, "host:port"),
+        ({"endpoints": ["127.0.0.1:{} "]}, "host:port"),
+        ({"endpoints": ["127.0.0.1:{}"], "token": "secret\n"}, "line break"),
+    ],
+)
+def test_white_space_in_the_configuration_is_refused(language, relay, settings, advice):
+    argument = json.dumps(settings).replace("{}", relay.endpoint.partition(":")[2])
+    done = captured([*tools.reference_program(language, "driver"), argument], input="")
+
+    assert (done.returncode > 0, advice in done.stderr) == (True, True), done.stderr
+
+
+@pytest.mark.tier("release")
+def test_a_request_that_cannot_be_encoded_fails_at_once(client):
+    began = own_time()
+
+    assert not client.start_unencodable().error().is_unknown
+    assert own_time() - began < LIMIT_S / 2
+
+
+@pytest.mark.tier("release")
+def test_decimal_operands_stay_exact(client, key):
+    balance = "0.999999999999999999"
+    client.call(PutRequest(key=key, value=b'{"balance":%b}' % balance.encode()))
+
+    def withdraw(amount):
+        clause = {"key": key, "target": "TARGET_JSON", "pointer": "/balance"}
+        clause |= {"operator": "OPERATOR_GREATER_OR_EQUAL", "operands": [{"decimal": amount}]}
+        action = {"json_add": {"pointer": "/balance", "decimal": f"-{amount}"}}
+        return client.call(UpdateRequest(key=key, actions=[action], condition={"clause": clause}))
+
+    assert withdraw("1").HasField("unmet")
+    assert json.loads(withdraw("0.999999999999999998").entry.value) == {"balance": 1e-18}
 
 
 def test_large_numbers_stay_exact(client, key):
@@ -192,6 +258,84 @@ def test_a_lost_response_is_replayed(client, relay, kv, key):
 
     assert call.response().header.replayed
     assert kv.get(key).value == b"1"
+
+
+LARGE = b"v" * 5_000
+"""The store keeps no such value for a retry."""
+LARGE_RESPONSES = {
+    "put": lambda key: PutRequest(key=key, value=LARGE + b"2", return_previous=True),
+    "put-omitted": lambda key: PutRequest(key=key, value=LARGE + b"2", omit_value=True),
+    "swap": lambda key: CompareAndSetRequest(key=key, value=LARGE + b"2", expect={"version": 1}),
+    "conflict": lambda key: CompareAndSetRequest(key=key, value=b"2", expect={"absent": True}),
+    "update": lambda key: UpdateRequest(key=key, actions=[{"append": b"2"}]),
+    "txn": lambda key: TxnRequest(
+        then=[{"get": {"key": key}}, {"update": {"key": key, "actions": [{"append": b"2"}]}}]
+    ),
+}
+
+
+def values_in(response):
+    return re.findall(r"\bvalue(?:_omitted)?: .*", str(response))
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        pytest.param(kind, marks=[] if kind == "conflict" else pytest.mark.tier("release"))
+        for kind in LARGE_RESPONSES
+    ],
+)
+def test_a_replayed_response_has_its_values(client, relay, kv, key, kind):
+    other = key[::-1]
+    for each in key, other:
+        kv.put(each, LARGE)
+    expected = client.call(LARGE_RESPONSES[kind](other))
+    await_loss = lose_the_next_response(relay, key)
+    call = client.start(LARGE_RESPONSES[kind](key))
+    await_loss()
+    kv.put(key, "later")
+    reconnect(relay)
+    response = call.response()
+
+    assert response.header.replayed
+    assert values_in(response) == values_in(expected) != []
+
+
+@pytest.mark.tier("release")
+def test_a_value_that_cannot_be_read_again_is_an_error(client, relay, kv, key):
+    kv.put(key, LARGE)
+    await_loss = lose_the_next_response(relay, key)
+    call = client.start(LARGE_RESPONSES["conflict"](key))
+    await_loss()
+    relay.cut(Cut.RESET)
+    compact(kv, key)
+    reconnect(relay)
+
+    assert call.error().is_unknown
+
+
+def test_a_restarted_program_repeats_a_write_with_its_key(language, client, relay, kv, key):
+    request = UpdateRequest(key=key, actions=[{"add": 1}], identity={"idempotency_key": key})
+    await_loss = lose_the_next_response(relay, key)
+    call = client.start(request, cancel_s=0.5)
+    await_loss()
+    assert call.error().is_unknown
+    reconnect(relay)
+    with ReferenceClient(language, relay.endpoint) as restarted:
+        response = restarted.call(request)
+        request.actions[0].add = 2
+        error = restarted.start(request).error()
+
+    assert (response.header.replayed, kv.get(key).value) == (True, b"1")
+    assert (error.reason, error.is_unknown) == ("KEY_REUSED", False)
+
+
+@pytest.mark.tier("release")
+@pytest.mark.parametrize("identity", [{"idempotency_key": b""}, {"session": {"sequence": 1}}])
+def test_another_identity_is_refused(client, kv, key, identity):
+    error = client.start(PutRequest(key=key, identity=identity)).error()
+
+    assert ("idempotency key" in str(error), error.is_unknown, kv.get(key)) == (True, False, None)
 
 
 def test_a_replayed_rejection_settles_the_outcome(client, relay, key):
@@ -310,6 +454,30 @@ def test_a_lock_excludes_and_fences(client, kv, key):
     assert (error.reason, error.is_unknown) == ("STALE_FENCE", False)
 
 
+@pytest.mark.tier("release")
+def test_a_lock_names_its_process(client, kv, key):
+    client.lock(key.decode(), 10_000).response()
+    (holder,) = kv.describe_lock(key.decode()).holders
+
+    assert holder.owner.decode().startswith(f"{socket.gethostname()[:40]}/{client.process.pid}/")
+
+
+@pytest.mark.parametrize(
+    "cause", ["released", pytest.param("revoked", marks=pytest.mark.tier("release"))]
+)
+def test_a_lost_lock_is_reported_within_half_the_ttl(client, kv, key, cause):
+    lock = client.lock(key.decode(), 3_000)
+    granted = lock.response()
+    if cause == "released":
+        assert kv.release_lock(key.decode(), granted.fences[0].token)
+    else:
+        kv.leases.revoke(granted.lease_id)
+    began = own_time()
+
+    assert lock.error().reason == "LEASE_LOST"
+    assert own_time() - began < 1.5
+
+
 def test_a_watch_repeats_no_part_of_a_large_revision(client, relay, kv, key):
     keys = [b"%b/%d" % (key, number) for number in range(8)]
     with kv.transaction() as transaction:
@@ -326,9 +494,7 @@ def test_a_watch_repeats_no_part_of_a_large_revision(client, relay, kv, key):
 
 def test_a_compacted_watch_ends(client, kv, key):
     first = kv.put(key, "1").mod_revision
-    kv.set_limits({"history_bytes": 16 << 20})
-    for _ in range(20):
-        kv.put(key, bytes(1 << 20))
+    compact(kv, key)
 
     assert client.watch(key=key, start_revision=first).error().reason == "COMPACTED"
 

@@ -2,6 +2,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -25,6 +26,7 @@ import (
 
 type command struct {
 	Action, Address, Certificates, Method, Kind string
+	ServerName, ServiceConfig                   string
 	Call, Timeout                               int
 	Metadata                                    map[string]string
 	Gzip                                        bool
@@ -62,19 +64,20 @@ func report(call int, fields event) {
 	must(0, output.Encode(fields))
 }
 
-func connect(address, folder string) *grpc.ClientConn {
+func connect(start command) *grpc.ClientConn {
 	security := insecure.NewCredentials()
-	if folder != "" {
+	if folder := start.Certificates; folder != "" {
 		roots := x509.NewCertPool()
 		roots.AppendCertsFromPEM(must(os.ReadFile(filepath.Join(folder, "ca.pem"))))
 		own := must(tls.LoadX509KeyPair(
 			filepath.Join(folder, "client.pem"), filepath.Join(folder, "client.key")))
-		security = credentials.NewTLS(&tls.Config{RootCAs: roots, Certificates: []tls.Certificate{own}})
+		security = credentials.NewTLS(&tls.Config{RootCAs: roots, Certificates: []tls.Certificate{own}, ServerName: start.ServerName})
 	}
 	// grpc-go allows no shorter interval.
 	pings := keepalive.ClientParameters{Time: 10 * time.Second, PermitWithoutStream: true}
 	return must(grpc.NewClient(
-		address, grpc.WithTransportCredentials(security), grpc.WithKeepaliveParams(pings)))
+		start.Address, grpc.WithTransportCredentials(security), grpc.WithKeepaliveParams(pings),
+		grpc.WithDefaultServiceConfig(cmp.Or(start.ServiceConfig, "{}"))))
 }
 
 func finish(call int, headers metadata.MD, err error) {
@@ -140,7 +143,7 @@ func main() {
 		switch next.Action {
 		case "start":
 			if channels[next.Address] == nil {
-				channels[next.Address] = connect(next.Address, next.Certificates)
+				channels[next.Address] = connect(next)
 			}
 			ctx, cancel := context.WithTimeout(context.Background(), time.Duration(next.Timeout)*time.Millisecond)
 			cancels[next.Call], queues[next.Call] = cancel, make(chan command, 16)

@@ -2,6 +2,7 @@
 // The class path selects the transport: Netty or OkHttp.
 
 import com.google.gson.Gson;
+import com.google.gson.reflect.TypeToken;
 import io.grpc.CallOptions;
 import io.grpc.ChannelCredentials;
 import io.grpc.ClientCall;
@@ -39,7 +40,7 @@ public final class Main {
           "bidirectional", MethodType.BIDI_STREAMING);
 
   private static final class Command {
-    String action, address, certificates, method, kind, message;
+    String action, address, certificates, method, kind, message, serverName, serviceConfig;
     int call, timeout;
     Map<String, String> metadata;
     boolean gzip;
@@ -100,7 +101,8 @@ public final class Main {
     return Metadata.Key.of(name, Metadata.ASCII_STRING_MARSHALLER);
   }
 
-  private static ManagedChannel connect(String address, String folder) throws IOException {
+  private static ManagedChannel connect(Command command) throws IOException {
+    String folder = command.certificates;
     ChannelCredentials security =
         folder == null
             ? InsecureChannelCredentials.create()
@@ -108,7 +110,12 @@ public final class Main {
                 .trustManager(new File(folder, "ca.pem"))
                 .keyManager(new File(folder, "client.pem"), new File(folder, "client.key"))
                 .build();
-    return Grpc.newChannelBuilder(address, security)
+    var builder = Grpc.newChannelBuilder(command.address, security);
+    if (command.serverName != null) {
+      builder.overrideAuthority(command.serverName);
+      builder.defaultServiceConfig(JSON.fromJson(command.serviceConfig, new TypeToken<Map<String, ?>>() {}));
+    }
+    return builder
         .keepAliveTime(10, TimeUnit.SECONDS) // grpc-java allows no shorter interval
         .keepAliveWithoutCalls(true)
         .build();
@@ -146,7 +153,7 @@ public final class Main {
       switch (command.action) {
         case "start" -> {
           if (!channels.containsKey(command.address)) {
-            channels.put(command.address, connect(command.address, command.certificates));
+            channels.put(command.address, connect(command));
           }
           calls.put(command.call, start(channels.get(command.address), command));
         }

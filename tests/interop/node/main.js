@@ -15,7 +15,7 @@ function report(call, fields) {
 }
 
 // grpc-js sets compression for a whole channel, so compressed calls have their own.
-function channelFor({ address, certificates, gzip }) {
+function channelFor({ address, certificates, gzip, serverName, serviceConfig, options: given }) {
   const name = `${address} ${gzip}`;
   if (!channels.has(name)) {
     const read = (file) => fs.readFileSync(path.join(certificates, file));
@@ -27,6 +27,8 @@ function channelFor({ address, certificates, gzip }) {
       "grpc.keepalive_permit_without_calls": 1,
       "grpc.max_reconnect_backoff_ms": 1000,
       "grpc.default_compression_algorithm": grpc.compressionAlgorithms[gzip ? "gzip" : "identity"],
+      ...(serverName && { "grpc.ssl_target_name_override": serverName, "grpc.service_config": serviceConfig }),
+      ...given,
     };
     channels.set(name, new grpc.Client(address, security, options));
   }

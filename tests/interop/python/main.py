@@ -5,7 +5,6 @@ import os
 import sys
 import threading
 from base64 import b64decode, b64encode
-from functools import cache
 from pathlib import Path
 from queue import SimpleQueue
 
@@ -18,6 +17,7 @@ OPTIONS = (
     ("grpc.max_reconnect_backoff_ms", 1_000),
 )
 output_lock = threading.Lock()
+channels = {}
 
 
 def report(call, **fields):
@@ -26,16 +26,22 @@ def report(call, **fields):
         sys.stdout.flush()
 
 
-@cache
-def channel_to(address, folder):
+def open_channel(command):
+    options = dict(OPTIONS) | command.get("options", {})
+    if "serverName" in command:
+        options["grpc.ssl_target_name_override"] = command["serverName"]
+        options["grpc.service_config"] = command["serviceConfig"]
+    address, folder = command["address"], command["certificates"]
     if folder is None:
-        return grpc.insecure_channel(address, OPTIONS)
+        return grpc.insecure_channel(address, [*options.items()])
     files = (Path(folder, name).read_bytes() for name in ("ca.pem", "client.key", "client.pem"))
-    return grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), OPTIONS)
+    return grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), [*options.items()])
 
 
 def start(command, requests):
-    channel = channel_to(command["address"], command["certificates"])
+    if command["address"] not in channels:
+        channels[command["address"]] = open_channel(command)
+    channel = channels[command["address"]]
     options = {
         "timeout": command["timeout"] / 1000,
         "metadata": tuple(command["metadata"].items()),

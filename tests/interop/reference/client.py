@@ -76,10 +76,20 @@ class ReferenceClient:
                 self.process.kill()
                 self._reader.join()
 
-    def start(self, request, timeout_s: float = LIMIT_S) -> Call:
-        """Start the call of KVService that takes this request."""
+    def start(self, request, timeout_s: float = LIMIT_S, *, copies=1, cancel_s=0) -> Call:
+        """Start the call of KVService that takes this request.
+
+        All `copies` run at once, and the call fails if any of them does. After `cancel_s`, the
+        program cancels the call, which is no deadline for the client.
+        """
         action = type(request).__name__.removesuffix("Request")
-        return self._start(action, getattr(kv_pb2, f"{action}Response"), timeout_s, request)
+        options = {"copies": copies, "cancelMs": round(cancel_s * 1000)}
+        response_type = getattr(kv_pb2, f"{action}Response")
+        return self._start(action, response_type, timeout_s, request, **options)
+
+    def start_unencodable(self) -> Call:
+        """Start a write whose request the language's protobuf library cannot encode."""
+        return self._start("Unencodable", kv_pb2.UpdateResponse, LIMIT_S)
 
     def call(self, request, timeout_s: float = LIMIT_S):
         return self.start(request, timeout_s).response()

@@ -74,7 +74,7 @@ func main() {
 // configuration reads the variables of the kvraft command, and KVRAFT_TLS_SERVER_NAME.
 func configuration() kv.Config {
 	endpoints := cmp.Or(os.Getenv("KVRAFT_ENDPOINTS"), "127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399")
-	config := kv.Config{Endpoints: strings.Split(endpoints, ","), Token: os.Getenv("KVRAFT_TOKEN")}
+	config := kv.Config{Endpoints: strings.Fields(strings.ReplaceAll(endpoints, ",", " ")), Token: os.Getenv("KVRAFT_TOKEN")}
 	if file := os.Getenv("KVRAFT_TOKEN_FILE"); file != "" {
 		config.Token = strings.TrimSpace(string(must(os.ReadFile(file))))
 	}

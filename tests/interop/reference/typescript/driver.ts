@@ -3,13 +3,13 @@ import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { create, type DescMessage, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import { InterceptingCall, type Interceptor } from "@grpc/grpc-js";
-import { Client, KvError, type Lease } from "./kv.js";
+import { type CallOptions, Client, KvError, type Lease } from "./kv.js";
 import { KVService } from "./kvraft/v1/kv_pb.js";
 import { RevokeResponseSchema } from "./kvraft/v1/lease_pb.js";
 import { GrantedSchema } from "./kvraft/v1/lock_pb.js";
 import { EventSchema, WatchRequestSchema } from "./kvraft/v1/watch_pb.js";
 
-type Command = Record<"call" | "lease" | "timeoutMs" | "ttlMs", number> & Record<"action" | "name" | "message", string>;
+type Command = Record<"call" | "lease" | "copies" | "timeoutMs" | "cancelMs" | "ttlMs", number> & Record<"action" | "name" | "message", string>;
 
 const removeRequestId: Interceptor = (options, call) =>
   new InterceptingCall(call(options), { sendMessage: (message, next) => next({ ...message, identity: undefined }) });
@@ -18,26 +18,34 @@ const { endpoints, ca, cert, key, serverName, token, withoutRequestIds } = JSON.
 const client = new Client({
   endpoints,
   token,
-  tls: ca && { ca: readFileSync(ca), cert: readFileSync(cert), key: readFileSync(key), serverName },
+  tls: ca && { ca: readFileSync(ca), cert: cert && readFileSync(cert), key: key && readFileSync(key), serverName },
   options: { interceptors: withoutRequestIds ? [removeRequestId] : [] },
 });
 const leases = new Map<number, Lease>();
 
-async function run({ call, lease, timeoutMs, ttlMs, action, name, message }: Command): Promise<void> {
-  const options = { timeoutMs };
+async function run({ call, lease, copies, timeoutMs, cancelMs, ttlMs, action, name, message }: Command): Promise<void> {
+  const canceller = new AbortController();
+  if (cancelMs) setTimeout(() => canceller.abort(), cancelMs).unref();
+  const options = { timeoutMs, signal: canceller.signal };
   const request = <D extends DescMessage>(schema: D) => fromBinary(schema, Buffer.from(message, "base64"));
   const respond = <D extends DescMessage>(schema: D, response: MessageInitShape<D>) =>
     console.log(JSON.stringify({ call, message: Buffer.from(toBinary(schema, create(schema, response))).toString("base64") }));
-  const { get, put, compareAndSet, update } = KVService.method;
+  const unary = async <Q, R>(method: (request: Q, options: CallOptions) => Promise<R>, request: Q) =>
+    (await Promise.all(Array.from({ length: copies }, () => method(request, options))))[0]!;
+  const { get, put, compareAndSet, update, txn } = KVService.method;
   switch (action) {
     case "Get":
-      return respond(get.output, await client.get(request(get.input), options));
+      return respond(get.output, await unary(client.get, request(get.input)));
     case "Put":
-      return respond(put.output, await client.put(request(put.input), options));
+      return respond(put.output, await unary(client.put, request(put.input)));
     case "CompareAndSet":
-      return respond(compareAndSet.output, await client.compareAndSet(request(compareAndSet.input), options));
+      return respond(compareAndSet.output, await unary(client.compareAndSet, request(compareAndSet.input)));
     case "Update":
-      return respond(update.output, await client.update(request(update.input), options));
+      return respond(update.output, await unary(client.update, request(update.input)));
+    case "Txn":
+      return respond(txn.output, await unary(client.txn, request(txn.input)));
+    case "Unencodable":
+      return respond(update.output, await client.update({ key: Buffer.from("k"), actions: [{ kind: { case: "add", value: 2n ** 63n } }] }));
     case "Watch":
       return client.watch(request(WatchRequestSchema), (event) => respond(EventSchema, event), options);
     case "Revoke":

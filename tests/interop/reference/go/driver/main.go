@@ -2,6 +2,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -25,10 +26,10 @@ type settings struct {
 }
 
 type command struct {
-	Call, Lease      int
-	Action, Name     string
-	Message          []byte
-	TimeoutMs, TtlMs time.Duration
+	Call, Lease, Copies        int
+	Action, Name               string
+	Message                    []byte
+	TimeoutMs, CancelMs, TtlMs time.Duration
 }
 
 type event map[string]any
@@ -65,6 +66,9 @@ func main() {
 		go func() {
 			ctx, cancel := context.WithTimeout(context.Background(), next.TimeoutMs*time.Millisecond)
 			defer cancel()
+			if next.CancelMs > 0 {
+				time.AfterFunc(next.CancelMs*time.Millisecond, cancel)
+			}
 			if err := run(ctx, next); err != nil {
 				report(next, failure(err))
 			}
@@ -90,6 +94,12 @@ func run(ctx context.Context, c command) error {
 		return unary(ctx, c, client.CompareAndSet, &pb.CompareAndSetRequest{})
 	case "Update":
 		return unary(ctx, c, client.Update, &pb.UpdateRequest{})
+	case "Txn":
+		return unary(ctx, c, client.Txn, &pb.TxnRequest{})
+	case "Unencodable":
+		set := &pb.Action_JsonSet{JsonSet: &pb.JsonSet{Pointer: "/\xc3", Value: "1"}}
+		_, err := client.Update(ctx, &pb.UpdateRequest{Key: []byte("k"), Actions: []*pb.Action{{Kind: set}}})
+		return err
 	case "Watch":
 		request := &pb.WatchRequest{}
 		must(0, proto.Unmarshal(c.Message, request))
@@ -119,11 +129,16 @@ func run(ctx context.Context, c command) error {
 
 func unary[Q, R proto.Message](ctx context.Context, c command, method func(context.Context, Q, ...grpc.CallOption) (R, error), request Q) error {
 	must(0, proto.Unmarshal(c.Message, request))
-	response, err := method(ctx, request)
-	if err != nil {
+	responses, failures := make([]R, c.Copies), make([]error, c.Copies)
+	var copies sync.WaitGroup
+	for n := range c.Copies {
+		copies.Go(func() { responses[n], failures[n] = method(ctx, request) })
+	}
+	copies.Wait()
+	if err := cmp.Or(failures...); err != nil {
 		return err
 	}
-	return respond(c, response)
+	return respond(c, responses[0])
 }
 
 func respond(c command, message proto.Message) error {
