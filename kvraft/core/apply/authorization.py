@@ -313,7 +313,10 @@ class Authorizer:
             return
         if owner and not is_own:
             raise _forbidden("the lock request belongs to another user")
-        if not rights.allows_keys(LOCK, record.names):
+        if is_own:
+            for name in record.names:
+                self.key(LOCK, name)
+        elif not rights.allows_keys(LOCK, record.names):  # The caller may not see the names.
             raise _forbidden(f"user {rights.user!r} lacks the right to a lock of the request")
         if with_lease or record.own_lease:
             self.lease(record.lease_id, attaches=not with_lease)
@@ -332,9 +335,10 @@ class Authorizer:
     def release(self, command: Release) -> None:
         if command.fence is not None:
             self.key(LOCK, command.fence.lock)
-        elif not self.rights.allows_any(LOCK):
-            self.range(LOCK)
         self.lock_request(self._locks.released_by(command), with_lease=command.end_lease)
+        if not self.rights.allows_any(LOCK):
+            # The store would remember the unknown key. Any one lock suffices, so none is named.
+            raise _forbidden(f"user {self.rights.user!r} has no right to any lock")
 
 
 # -- The rules. A command without a rule is denied.

@@ -359,6 +359,21 @@ def test_everything_is_allowed_before_the_switch_and_a_dry_run_reports_it(mode):
     assert reported == ([] if mode is Mode.OFF else expected)
 
 
+@pytest.mark.parametrize("has_other_locks", [False, True])
+def test_a_dry_run_names_the_lock_that_a_release_needs(has_other_locks):
+    machine = with_users(Mode.DRY_RUN)
+    others = (Grant.of_key(Verb.LOCK, b"other"),) * has_other_locks
+    by(machine, ADA, SetRole("a", others))
+    commands = [
+        Acquire(b"k", (b"w/x",), ttl_ms=5_000),
+        Confirm(b"k"),
+        Release(b"k", end_lease=True),
+    ]
+    by(machine, ALICE, *commands, Release(b"k"))
+    lacking = [each.requirement for each in last_entry(machine).audit]
+    assert lacking == [Grant.of_key(Verb.LOCK, b"w/x")] * 3 + [None] * (not has_other_locks)
+
+
 # -- Request IDs
 
 
