@@ -35,7 +35,7 @@ ACQUISITION_END_LEASE_EXPIRED: AcquisitionEnd
 ACQUISITION_END_LEASE_REVOKED: AcquisitionEnd
 
 class AcquireRequest(_message.Message):
-    __slots__ = ("key", "names", "mode", "capacity", "lease_id", "ttl_ms", "owner", "wait_ms", "max_hold_ms", "reads", "must_understand")
+    __slots__ = ("key", "names", "mode", "capacity", "lease_id", "ttl_ms", "owner", "wait_ms", "max_hold_ms", "reads", "will_confirm", "must_understand")
     KEY_FIELD_NUMBER: _ClassVar[int]
     NAMES_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
@@ -46,6 +46,7 @@ class AcquireRequest(_message.Message):
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     MAX_HOLD_MS_FIELD_NUMBER: _ClassVar[int]
     READS_FIELD_NUMBER: _ClassVar[int]
+    WILL_CONFIRM_FIELD_NUMBER: _ClassVar[int]
     MUST_UNDERSTAND_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     names: _containers.RepeatedScalarFieldContainer[bytes]
@@ -57,8 +58,9 @@ class AcquireRequest(_message.Message):
     wait_ms: int
     max_hold_ms: int
     reads: _containers.RepeatedScalarFieldContainer[bytes]
+    will_confirm: bool
     must_understand: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, key: _Optional[bytes] = ..., names: _Optional[_Iterable[bytes]] = ..., mode: _Optional[_Union[LockMode, str]] = ..., capacity: _Optional[int] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., max_hold_ms: _Optional[int] = ..., reads: _Optional[_Iterable[bytes]] = ..., must_understand: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., names: _Optional[_Iterable[bytes]] = ..., mode: _Optional[_Union[LockMode, str]] = ..., capacity: _Optional[int] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., max_hold_ms: _Optional[int] = ..., reads: _Optional[_Iterable[bytes]] = ..., will_confirm: _Optional[bool] = ..., must_understand: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AcquireResponse(_message.Message):
     __slots__ = ("header", "queued", "granted", "ended", "heartbeat")
@@ -87,18 +89,20 @@ class Queued(_message.Message):
     def __init__(self, place: _Optional[int] = ..., position: _Optional[int] = ..., holders: _Optional[_Iterable[int]] = ..., lease_id: _Optional[int] = ...) -> None: ...
 
 class Granted(_message.Message):
-    __slots__ = ("place", "fences", "lease_id", "attach_ms", "results")
+    __slots__ = ("place", "fences", "lease_id", "attach_ms", "results", "confirmed")
     PLACE_FIELD_NUMBER: _ClassVar[int]
     FENCES_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     ATTACH_MS_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     place: int
     fences: _containers.RepeatedCompositeFieldContainer[_kv_messages_pb2.Fence]
     lease_id: int
     attach_ms: int
     results: _containers.RepeatedCompositeFieldContainer[_kv_messages_pb2.GetResult]
-    def __init__(self, place: _Optional[int] = ..., fences: _Optional[_Iterable[_Union[_kv_messages_pb2.Fence, _Mapping]]] = ..., lease_id: _Optional[int] = ..., attach_ms: _Optional[int] = ..., results: _Optional[_Iterable[_Union[_kv_messages_pb2.GetResult, _Mapping]]] = ...) -> None: ...
+    confirmed: bool
+    def __init__(self, place: _Optional[int] = ..., fences: _Optional[_Iterable[_Union[_kv_messages_pb2.Fence, _Mapping]]] = ..., lease_id: _Optional[int] = ..., attach_ms: _Optional[int] = ..., results: _Optional[_Iterable[_Union[_kv_messages_pb2.GetResult, _Mapping]]] = ..., confirmed: _Optional[bool] = ...) -> None: ...
 
 class ConfirmRequest(_message.Message):
     __slots__ = ("key",)

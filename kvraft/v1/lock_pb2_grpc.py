@@ -78,16 +78,16 @@ class LockServiceServicer:
     def Acquire(self, request, context):
         """Queues a lock request and streams its state: `queued` periodically, and finally `granted` or `ended`. A
         repeated call with the same key, on any node, resumes the same lock request. If the stream breaks or is
-        cancelled, the lock request is dropped after one second, unless the client repeats the call or has
-        confirmed the grant.
+        cancelled before the grant, the lock request is dropped after one second, unless the client repeats the
+        call. A granted lock lasts until it is released or its lease ends.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Confirm(self, request, context):
-        """Confirms that the client has received a grant. The store withdraws a grant that is not confirmed within
-        10 seconds.
+        """Confirms that the client has received a grant. Only a grant without `confirmed` needs this call, and the
+        store withdraws such a grant after 10 seconds otherwise.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -116,10 +116,7 @@ def every_method():
     numbers = count(1)
     yield Call(KV + "Put", "", {"key": b"app/e/1", "value": b"leader"})
     for path in sorted(METHODS, key=lambda path: path.endswith("/AuthDisable")):
-        for call in situations(path, numbers):
-            yield call
-            if path == LOCK + "Acquire" and call.label == "typical":  # or it lapses during the run
-                yield Call(LOCK + "Confirm", "", {"key": call.request["key"]})
+        yield from situations(path, numbers)
 
 
 SCRIPTS = {each.__name__: each for each in (every_method, keys, long_responses, leases_and_locks)}

@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Any, Final, cast
 
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import require
+from kvraft.api.common.errors import CallError, failure_error, require
 from kvraft.api.common.requests import (
     LINEARIZABLE,
     identified,
@@ -25,7 +25,16 @@ from kvraft.core.checks.field_checks import name_refusal, not_within, too_large,
 from kvraft.core.checks.rights import AccessDenial, Rights, lacks
 from kvraft.core.checks.validation import fence_refusal
 from kvraft.core.format.access_commands import Grant, Verb
-from kvraft.core.format.commands import Acquire, Confirm, Fence, LockMode, Release
+from kvraft.core.format.commands import (
+    Acquire,
+    Confirm,
+    Fence,
+    LeaseKeepAlive,
+    LockMode,
+    Outcome,
+    Reason,
+    Release,
+)
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import (
     AcquireResult,
@@ -40,6 +49,7 @@ from kvraft.replica.access.credentials import all_of
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.streams.locks import Waiter
 from kvraft.v1 import lock_pb2
+from kvraft.v1.kv_messages_pb2 import ResponseHeader
 
 # -- Converting requests and results
 
@@ -310,6 +320,7 @@ class LockService:
     ) -> None:
         """Stream the state of a lock request until it is granted, times out or is cancelled."""
         work, news = self.acquire(request), asyncio.Event()
+        grant, has_waited = None, False
         with (
             closing(self.calls.start(context, work, lambda _: news.set())) as execution,
             self._heartbeats.of_stream(context, news.set, awaits_lock=True) as beats,
@@ -317,8 +328,41 @@ class LockService:
             while execution.end is None:
                 if beats is not None and beats.is_due:
                     await send(lock_pb2.AcquireResponse(heartbeat=self._heartbeats.take(beats)))
-                elif (response := execution.respond(lock_pb2.AcquireResponse())) is not None:
-                    await send(response)
-                else:
+                elif (response := execution.respond(lock_pb2.AcquireResponse())) is None:
                     await news.wait()
                     news.clear()
+                elif request.will_confirm or not response.HasField("granted"):
+                    has_waited = True
+                    await send(response)
+                else:
+                    grant = response
+        if grant is not None:
+            renews = has_waited and request.HasField("ttl_ms")
+            await self._confirm_grant(request.key, grant, context, renews=renews)
+            await send(grant)
+
+    async def _confirm_grant(
+        self, key: bytes, grant: lock_pb2.AcquireResponse, context: RequestContext, *, renews: bool
+    ) -> None:
+        """Confirm a grant for its client, or replace it by the reason why its request has ended.
+
+        With `renews`, the TTL of the request's own lease starts again. A caller over HTTP does not
+        know that lease while it waits, so only a part of the TTL would remain.
+        """
+        calls = self.calls
+        try:
+            if renews:  # The confirmation reports a lease that has ended.
+                renewal = LeaseKeepAlive(grant.granted.lease_id)
+                answer = await calls.submit(calls.step_of(context), renewal)
+                if isinstance(answer, RequestFailure):
+                    raise failure_error(answer)
+            answer = await calls.submit(calls.step_of(context), Confirm(key))
+            result = calls.result_of(ResponseHeader(), answer, AcquireResult)
+        except CallError as error:
+            text = f"the lock was granted, but the grant could not be confirmed: {error.fact}"
+            advice = "repeat the lock request with the same request key"
+            raise CallError(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice=advice) from None
+        if result.standing is LockRequestState.GRANTED:
+            grant.granted.confirmed = True
+        else:
+            fill_acquisition(grant, result, 0)

@@ -191,7 +191,7 @@ def test_a_waiter_is_kept_for_longer_than_a_sign_of_life_lasts(
 def test_an_unconfirmed_grant_is_taken_back(module_cluster: Cluster) -> None:
     async def part(stubs: Stubs) -> None:
         begun, since = time.monotonic(), own_time()
-        holder = Stream(stubs, 0)
+        holder = Stream(stubs, 0, will_confirm=True)
         await holder.granted()
         await Stream(stubs, 1).granted()
         assert time.monotonic() - begun > 8

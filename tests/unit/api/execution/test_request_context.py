@@ -19,7 +19,7 @@ pytestmark = pytest.mark.asyncio
 SHOP, BANK = ((("kvraft-cluster", name),) for name in ("shop", "bank"))
 PUT = kv_pb2.PutRequest(key=b"k", value=b"v")
 GET = kv_pb2.GetRequest(key=b"k")
-ACQUIRE = lock_pb2.AcquireRequest(key=b"a", names=[b"l"], ttl_ms=60_000)
+ACQUIRE = lock_pb2.AcquireRequest(key=b"a", names=[b"l"], ttl_ms=60_000, will_confirm=True)
 OTHER = "n1 is a node of the cluster shop, but the call is meant for the cluster bank"
 
 

@@ -303,6 +303,7 @@ async def test_all_fields_reach_the_state(wire: Wire) -> None:
         owner=b"me",
         wait_ms=70,
         max_hold_ms=80,
+        will_confirm=True,
     )
     await stream.next()
     ((command, deadline),) = wire.node.submitted

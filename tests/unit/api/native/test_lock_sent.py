@@ -37,6 +37,6 @@ async def test_a_grant_that_may_have_reached_the_client_is_kept(node: ScriptedNo
 async def test_a_lagging_node_returns_the_revision_of_the_leader(wire: Wire) -> None:
     granted = AcquireResult(3, LockRequestState.GRANTED, 4, (Fence(b"l", 5),))
     wire.node.script = [Answer(granted, revision=50, index=1_000)]
-    request = lock_pb2.AcquireRequest(key=b"a", names=[b"l"], ttl_ms=60_000)
+    request = lock_pb2.AcquireRequest(key=b"a", names=[b"l"], ttl_ms=60_000, will_confirm=True)
     response = await wire.lock.Acquire(request).read()
     assert (response.header.revision, response.granted.fences[0].token) == (50, 5)

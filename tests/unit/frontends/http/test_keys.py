@@ -265,7 +265,7 @@ async def test_a_fence_is_checked(http):
     wanted = {"key": "cQ==", "names": [lock], "leaseId": granted.json["leaseId"], "waitMs": "0"}
     taken = await http.json("LockService/Acquire", wanted)
     token = taken.json["granted"]["fences"][0]["token"]
-    assert (await http.json("LockService/Confirm", {"key": "cQ=="})).json["held"]
+    assert taken.json["granted"]["confirmed"]
     fence = f"jobs/a%2Cb=c={token}"
     assert (await http.ask("PUT", "/v1/kv/a", "1", Kvraft_Fence=fence)).status == 201
     assert (await http.json("LockService/Release", {"key": "cQ=="})).status == 200
