@@ -31,6 +31,7 @@ RULES: tuple[tuple[str, str], ...] = (
     (r"\b__anext__\b", "__next__"),
     (r"\bAsyncIterator\b", "Iterator"),
     (r"\baclosing\b", "closing"),
+    (r"\baclose\b", "close"),
     (r"\bAsyncClient\b", "Client"),
     (r"\bAsyncLease\b", "Lease"),
     (r"\bAsync(?=[A-Z])", ""),  # class names of the recipes

@@ -65,7 +65,7 @@ def list(  # noqa: A001 - used as `operations.list`
         start: The first key of the range, inclusive. None means no lower bound.
         end: The end of the range, exclusive. None means no upper bound.
         limit: Maximum number of entries. 0 uses the store's maximum.
-        keys_only: Omit the values.
+        keys_only: Omit the values, so that reading one raises `ValueOmitted`.
     """
     wanted = kv_pb2.OperationList(limit=as_limit("limit", limit), keys_only=keys_only)
     if start is None and end is None:

@@ -38,9 +38,9 @@ def key(*parts: str) -> str:
 
 def write(t: Transaction, kind: str, order: Order, ttl: float | None) -> None:
     """Write an order and its seats, which expire together. Without a TTL, they are permanent."""
-    t.put(key(kind, order.id), order.model_dump_json(), ttl=ttl)
+    t.put(key(kind, order.id), order.model_dump_json(), ttl=ttl, keep_lease=False)
     for seat in order.seats:
-        t.put(key("seat", seat), order.id, ttl=ttl)
+        t.put(key("seat", seat), order.id, ttl=ttl, keep_lease=False)
 
 
 def hold(kv: Client, order: Order, ttl: float = 600) -> bool:

@@ -14,16 +14,11 @@ from kvraft_client._arguments.wording import is_on_command_line
 _OURS = "kvraft_client"
 
 
-NOT_SET = "this event is not set, but an event object is always true: check .is_set()"
-"""The warning for code that tests an event with `if lock.lost:` instead of `is_set()`."""
-
-
 class MisleadingUse(UserWarning):
     """A warning about code that is valid but probably does not do what you intend.
 
-    For example, `ttl=30000` causes this warning because times are in seconds, not milliseconds. So
-    does `if lock.lost:`, because `lost` is an event object and is always truthy. The warning's
-    message shows the correct code.
+    For example, `ttl=30000` causes this warning because times are in seconds, not milliseconds. The
+    warning's message shows the correct code.
 
     To make your tests fail on these warnings, call `warnings.simplefilter("error",
     kvraft_client.MisleadingUse)`.

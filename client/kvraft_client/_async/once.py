@@ -203,7 +203,9 @@ class AsyncOnce(ProcessLocal):
 
     async def _record_start(self, found: Entry | None) -> None:
         try:
-            await self._client.cas(self.marker, self._mark.text, expect=found, fence=self.lock)
+            await self._client.cas(
+                self.marker, self._mark.text, expect=found, keep_lease=False, fence=self.lock
+            )
         except Conflict as conflict:
             # The record contains the fencing token, so an equal one is from an earlier attempt.
             if conflict.current is None or conflict.current.value != self._mark.text:

@@ -1,6 +1,6 @@
 """Request IDs, by which the store recognises a retried mutation."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True, slots=True)
@@ -10,10 +10,13 @@ class SessionIdentity:
     Attributes:
         session_id: The ID of the session.
         sequence: The number of the mutation within the session, starting at 1.
+        has_orelse: Whether the mutation is a transaction with `orelse` operations, or None if that
+            is unknown. A shortened result does not show whether such operations ran.
     """
 
     session_id: int
     sequence: int
+    has_orelse: bool | None = field(default=None, compare=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,12 +25,43 @@ class KeyIdentity:
 
     Attributes:
         key: The idempotency key. The store remembers it for ten minutes after the mutation.
+        sent_at: The value of `time.time()` before the first attempt with this key, on the machine
+            that sent it. Without this time, `kv.outcome` never returns `NeverApplied`.
+        sent_clock: The sending client's `clock` at the same moment, if it is known. That clock
+            stays right when the time of day is set back.
+        has_orelse: Whether the mutation is a transaction with `orelse` operations, or None if that
+            is unknown. A shortened result does not show whether such operations ran.
     """
 
     key: bytes
+    sent_at: float | None = field(default=None, compare=False)
+    sent_clock: float | None = field(default=None, compare=False, repr=False)
+    has_orelse: bool | None = field(default=None, compare=False, repr=False)
 
 
 Identity = SessionIdentity | KeyIdentity
+
+KEY_KEPT_S = 594.0
+"""The time for which the store certainly keeps an idempotency key: the lowest `key_retention_ms`,
+less 1 % for the drift between clocks.
+"""
+UNRESOLVED_KEYS_MAX = 10_000
+"""Maximum number of idempotency keys with an unknown outcome whose first attempt a client
+remembers. The oldest key is dropped first.
+"""
+
+
+def would_be_kept(identity: Identity, wall_time: float, clock: float) -> bool:
+    """Return whether the store would still have a request's result if it had executed the request.
+
+    The store itself reports that a session has expired, but it cannot tell a forgotten idempotency
+    key from a new one.
+    """
+    if isinstance(identity, SessionIdentity):
+        return True
+    if identity.sent_at is None or not 0 <= wall_time - identity.sent_at < KEY_KEPT_S:
+        return False
+    return identity.sent_clock is None or 0 <= clock - identity.sent_clock < KEY_KEPT_S
 
 
 # -- Assigning request IDs. The client opens a session whenever `take` returns None
@@ -160,12 +194,11 @@ class Sessions:
             self._current = None
         self._kept.pop(session_id, None)
 
-    def settled(self, identity: Identity | Ticket) -> None:
+    def settled(self, identity: SessionIdentity | Ticket) -> None:
         """Record that a mutation's outcome is known."""
-        if not isinstance(identity, KeyIdentity):
-            window = self._window(identity.session_id)
-            if window is not None:
-                window.settled(identity.sequence)
+        window = self._window(identity.session_id)
+        if window is not None:
+            window.settled(identity.sequence)
 
     def unresolved(self, identity: SessionIdentity | Ticket) -> None:
         """Record that a mutation's outcome is unknown."""

@@ -2,7 +2,6 @@
 
 from dataclasses import dataclass
 
-from kvraft_client._arguments.misuse import warn
 from kvraft_client._results.keys import (
     CasResult,
     Entry,
@@ -20,7 +19,7 @@ number of deleted keys, and other mutations return a result object.
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """A result of `outcome`: the mutation was applied exactly once.
+    """A result of `outcome`: the mutation was applied exactly once. Always truthy.
 
     Attributes:
         result: The mutation's result, or None for a mutation without a result.
@@ -34,16 +33,10 @@ class Applied:
     reply_omitted: bool = False
 
 
-_NOT_DONE = (
-    "this mutation changed nothing, but the result of outcome() is always true: check "
-    "isinstance(result, Applied)"
-)
-
-
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A result of `outcome`: the store rejected the mutation, or its condition was false. Nothing
-    changed.
+    """A result of `outcome`: the store rejected the mutation, or its condition was false and no
+    operation ran, as in a commit that had a conflict. Nothing changed. Always falsy.
 
     Attributes:
         reason: The machine-readable reason, such as CONFLICT or CONDITION.
@@ -58,19 +51,17 @@ class Refused:
     unmet: Unmet | None = None
 
     def __bool__(self) -> bool:
-        warn(_NOT_DONE)
-        return True
+        return False
 
 
 @dataclass(frozen=True, slots=True)
 class NeverApplied:
     """A result of `outcome`: the mutation was not applied, and the store will reject any delayed
-    copy of the request.
+    copy of the request. Always falsy.
     """
 
     def __bool__(self) -> bool:
-        warn(_NOT_DONE)
-        return True
+        return False
 
 
 Fate = Applied | Refused | NeverApplied

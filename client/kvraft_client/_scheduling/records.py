@@ -13,7 +13,6 @@ One transaction claims a run and writes all three keys. Release 0.3.0 stored onl
 import json
 import logging
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from threading import Lock
@@ -30,7 +29,7 @@ from kvraft_client._sync.once import state_of
 from kvraft_client._sync.runs import Run
 from kvraft_client.access import Grant
 from kvraft_client.conditions import Condition, exists, mod_revision, value
-from kvraft_client.errors import KvraftError, OutcomeUnknown, PermissionDenied, SessionExpired
+from kvraft_client.errors import KvraftError, OutcomeUnknown, PermissionDenied
 from kvraft_client.operations import Operation
 
 _LOG = logging.getLogger("kvraft_client")
@@ -201,10 +200,8 @@ class Schedule:
         """
         run, before = claim.run, claim.before
         if claim.request_id is not None:
-            with suppress(SessionExpired):
-                # The reservation may still be in flight. Querying its outcome guarantees that the
-                # store does not apply it later.
-                self.kv.outcome(claim.request_id)
+            # The reservation may still be in flight.
+            self.kv._invalidate(claim.request_id)  # noqa: SLF001 - same package
         restore = operations.txn(
             when=value(before.last_key.key) == claim.at.isoformat(),
             then=[before.last_key.restore(), before.state_key.restore()],

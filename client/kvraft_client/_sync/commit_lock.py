@@ -21,7 +21,7 @@ from kvraft_client._policy.holds import Event
 from kvraft_client._results.keys import Entry
 from kvraft_client._wire.fences import FenceLike, fences_of, is_fence, with_fence
 from kvraft_client._wire.interruptions import note_identity
-from kvraft_client._wire.requests import Data, as_key, identity_from
+from kvraft_client._wire.requests import Data, as_key
 from kvraft_client._wire.responses import optional_entry
 from kvraft_client._wire.rpc import Method
 from kvraft_client.errors import NotApplied
@@ -106,7 +106,7 @@ class CommitLock:
     def _note_commit(self, error: BaseException) -> None:
         """Without a request ID, an interruption would mean that the write was never sent."""
         if self._sent is not None:
-            note_identity(error, identity_from(self._sent.identity))
+            note_identity(error, self._mutations.identity_of(self._sent))
 
     def take_entries(self) -> GrantedEntries | None:
         """Return the entries of the grant, if it has any. They serve only the first attempt."""

@@ -14,7 +14,10 @@ def key_range(prefix: Data, start: Data | None, end: Data | None) -> kv_pb2.KeyR
         end: The exclusive upper bound, or None.
     """
     if as_bytes("prefix", prefix):
-        raise InvalidRequest("pass either a prefix, or start= and end=, not both")
+        raise InvalidRequest(
+            "pass either a prefix, or start= and end=, not both. To continue a listing within a "
+            "prefix, pass its last key to kv.list as after="
+        )
     return as_range(start, end)
 
 

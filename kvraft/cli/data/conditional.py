@@ -94,7 +94,7 @@ def unmet_json(unmet: Unmet, when: Condition | None, key: str | None) -> dict[st
         "clause": unmet.clause,
         "text": clause_text(clauses_of(when), unmet.clause, key),
         "mismatched": list(unmet.mismatched),
-        "entries": [entry_json(entry) for entry in unmet.entries],
+        "entries": None if unmet.entries_omitted else [*map(entry_json, unmet.entries)],
     }
     if unmet.entries_omitted:
         shown["entries_omitted"] = True

@@ -11,7 +11,7 @@ from kvraft.cli.ui.exit_status import printing_result
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
 from kvraft.cli.ui.output import entry_json, print_entries, print_json
 from kvraft.formats.printable import printable
-from kvraft_client._policy.identity import Identity, SessionIdentity
+from kvraft_client._policy.identity import Identity, KeyIdentity, SessionIdentity
 from kvraft_client._results.outcomes import Applied, Fate, Refused
 lazy from kvraft_client._wire.requests import key_identity
 
@@ -25,6 +25,13 @@ app = Commands()
 @app.client_command("outcome", "kvraft outcome --idempotency-key order-17")
 @click.option("--idempotency-key", metavar="K", help="The idempotency key that the command used.")
 @click.option(
+    "--sent-at",
+    type=click.IntRange(min=0, max=INT64_MAX),
+    metavar="T",
+    help="Unix time of the first attempt with the idempotency key, from the error message. Without "
+    "it, a key of which the store has no record has an unknown outcome.",
+)
+@click.option(
     "--session",
     type=click.IntRange(min=1, max=INT64_MAX),
     metavar="ID",
@@ -37,15 +44,20 @@ app = Commands()
     help="Sequence number from the error message.",
 )
 def outcome(
-    settings: Settings, *, idempotency_key: str | None, session: int | None, sequence: int | None
+    settings: Settings,
+    *,
+    idempotency_key: str | None,
+    sent_at: int | None,
+    session: int | None,
+    sequence: int | None,
 ) -> None:
     """Determine whether a command with an unknown outcome (exit status 3) was applied.
 
     The result is final: if the store has not received the command, it will reject any delayed copy.
-    Ask within ten minutes, because the store then forgets idempotency keys. Exit status: 0 applied,
-    2 condition false, 1 refused or never applied.
+    Ask on the same machine and within ten minutes, because the store then forgets idempotency keys.
+    Exit status: 0 applied, 2 condition false, 1 refused or never applied, 3 still unknown.
     """
-    identity = _identity(idempotency_key, session, sequence)
+    identity = _identity(idempotency_key, sent_at, session, sequence)
     with settings.client() as kv:
         fate = kv.outcome(identity)
     with printing_result("the outcome is known"):
@@ -57,10 +69,12 @@ def outcome(
         raise Exit(2 if isinstance(fate, Refused) and fate.reason in CONDITIONS else 1)
 
 
-def _identity(key: str | None, session: int | None, sequence: int | None) -> Identity:
+def _identity(
+    key: str | None, sent_at: int | None, session: int | None, sequence: int | None
+) -> Identity:
     if key is not None and session is None and sequence is None:
-        return key_identity(key)
-    if key is None and session is not None and sequence is not None:
+        return KeyIdentity(key_identity(key).key, sent_at)
+    if key is None and sent_at is None and session is not None and sequence is not None:
         return SessionIdentity(session, sequence)
     raise click.BadParameter("give --idempotency-key K, or --session ID and --sequence N")
 

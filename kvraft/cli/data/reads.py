@@ -3,7 +3,6 @@
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -119,6 +118,12 @@ def _ttl_text(ttl_ms: int | None, remaining_ms: int | None) -> str:
 @prefix_option
 @start_option
 @end_option
+@click.option(
+    "--after",
+    metavar="K",
+    help="Continue after this key, such as the last key of the previous page. With --reverse, the "
+    "listing continues with the lower keys.",
+)
 @at_revision_option
 @click.option("--keys-only", is_flag=True, help="Omit the values.")
 @limit_option
@@ -134,6 +139,7 @@ def list_entries(
     prefix: str | None,
     start: str | None,
     end: str | None,
+    after: str | None,
     revision: int | None,
     keys_only: bool,
     limit: int | None,
@@ -150,9 +156,14 @@ def list_entries(
     """
     under = one_prefix(first, prefix) or ""
     if under and (start, end) != (None, None):
-        raise click.BadParameter("--prefix cannot be combined with --start or --end")
-    if count and limit is not None:
-        raise click.BadParameter("--count counts all keys, so it cannot be combined with --limit")
+        raise click.BadParameter(
+            "--prefix cannot be combined with --start or --end: to continue a listing within a "
+            "prefix, give its last key as --after"
+        )
+    if count and (limit, after) != (None, None):
+        raise click.BadParameter(
+            "--count counts all keys, so it cannot be combined with --limit or --after"
+        )
     options: dict[str, Any] = {
         "start": start,
         "end": end,
@@ -171,11 +182,11 @@ def list_entries(
             else:
                 click.echo(number)
             return
-        entries = kv.list(under, limit=limit, reverse=reverse, keys_only=keys_only, **options)
+        entries = kv.list(
+            under, after=after, limit=limit, reverse=reverse, keys_only=keys_only, **options
+        )
         if settings.as_json:
-            # Mark omitted values, or `kvraft import` would load them as empty values.
-            marked = (replace(each, value_omitted=True) if keys_only else each for each in entries)
-            print_json({"entries": [entry_json(entry) for entry in marked]})
+            print_json({"entries": [entry_json(entry) for entry in entries]})
         elif keys_only:
             print_lines(printable(entry.key) for entry in entries)
         else:

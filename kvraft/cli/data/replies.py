@@ -33,7 +33,7 @@ def txn_json(result: TxnResult, when: Condition | None) -> dict[str, Any]:
     shown: dict[str, Any] = {
         "succeeded": result.succeeded,
         "revision": result.revision,
-        "results": [_operation_json(each) for each in result.results],
+        "results": None if result.results_omitted else [*map(_operation_json, result.results)],
         "unmet": None if result.unmet is None else unmet_json(result.unmet, when, None),
     }
     if result.results_omitted:

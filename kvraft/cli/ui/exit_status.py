@@ -176,7 +176,8 @@ def _advice(error: Any) -> str:
 
 def _question(identity: Identity) -> str:
     if isinstance(identity, KeyIdentity):
-        return f"kvraft outcome --idempotency-key {_quoted(identity.key)}"
+        sent_at = "" if identity.sent_at is None else f" --sent-at {int(identity.sent_at)}"
+        return f"kvraft outcome --idempotency-key {_quoted(identity.key)}{sent_at}"
     return f"kvraft outcome --session {identity.session_id} --sequence {identity.sequence}"
 
 

@@ -217,7 +217,9 @@ def bytes_json(name: str, data: bytes) -> dict[str, str]:
 def entry_json(entry: kv_pb2.Entry, *, with_value: bool = True) -> dict[str, Any]:
     """Return a key and its value as JSON. A deleted key has only its name and its revision."""
     found: dict[str, Any] = bytes_json("key", entry.key)
-    if with_value and entry.version and not entry.value_omitted:
+    if entry.value_omitted:
+        found["value_omitted"] = True
+    elif with_value and entry.version:
         found |= bytes_json("value", entry.value)
     found["mod_revision"] = entry.mod_revision
     if entry.version:

@@ -141,7 +141,7 @@ def test_a_character_that_the_terminal_lacks_is_printed_as_a_number(node):
         (["cas", "k", "v", "--expect-absent"], 0),
         (["put", "k", "v", "--if", 'value = "other"'], 2),
         (["txn", "--if", 'exists("k")', "--then", "get k"], 2),
-        (["outcome", "--idempotency-key", "new"], 1),
+        (["outcome", "--idempotency-key", "new"], 3),
     ],
     ids=lambda given: " ".join(given) if isinstance(given, list) else "",
 )

@@ -220,11 +220,12 @@ def test_the_printed_command_quotes_any_key_correctly(kvraft, node, key):
     given = os.fsdecode(key)
     node.script["Put"] = [UNKNOWN_RESULT] * 200
     result = kvraft("put", "k", "v", "--idempotency-key", given)
-    told = result.stderr.partition("--idempotency-key ")[2].partition(" --endpoints")[0]
+    told, _, rest = result.stderr.partition("--idempotency-key ")[2].partition(" --sent-at ")
     said = subprocess.run(["bash", "-c", f"printf %s {told}"], capture_output=True, check=True)
 
     assert said.stdout == key
-    assert kvraft("outcome", "--idempotency-key", given).stdout.startswith("never applied")
+    asked = kvraft("outcome", "--idempotency-key", given, "--sent-at", rest.split()[0])
+    assert asked.stdout.startswith("never applied")
 
 
 GARBAGE_OF_A_COMMAND = """

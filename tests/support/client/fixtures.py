@@ -45,7 +45,7 @@ class AsyncDriver:
         def run(*arguments, **options):
             async def call():
                 result = method(*arguments, **options)
-                if inspect.isasyncgen(result):
+                if name == "list" or inspect.isasyncgen(result):
                     return [each async for each in result]
                 return await result if inspect.isawaitable(result) else result
 

@@ -44,7 +44,7 @@ def names(kvraft_store):
             "entry": kv.put("seat", "free"),
             "lease": kv.leases.grant(10).lease_id,
             "function": lambda old: old + b" and bob",
-            "change": lambda t: t.put("seat", t.get("seat").value) or "changed",
+            "change": lambda t: t.put("seat", t.get("seat").value, keep_lease=True) or "changed",
             "error": lost.value,
         }
 
@@ -90,7 +90,7 @@ def plain(result, kv):
 def test_calls(names):
     *others, status, fate = results("Calls", names)
     compared, deleted, changed = [b"ann", b"ann", False], [True, 0], [b"1", b"free and bob"]
-    read = [b"free", [b"free", None], [b"seat"], 1, b"free"]
+    read = [b"free", [b"free", None], [], [b"seat"], 1, b"free"]
     every = [*read, *compared, b"free", *deleted, *changed, b"held", "lock", None]
     assert others == every
     assert [each.role for each in status] == ["leader"]

@@ -1,5 +1,7 @@
 """Stored answers that were shortened still tell what was decided."""
 
+import pickle
+
 import grpc
 import pytest
 
@@ -9,6 +11,7 @@ from kvraft_client import (
     Conflict,
     KeyIdentity,
     TransactionConflict,
+    ValueOmitted,
     actions,
     operations,
 )
@@ -57,6 +60,9 @@ def test_a_shortened_false_condition_is_still_reported(node, kv):
     with pytest.raises(ConditionFailed) as raised:
         kv.put("k", "w", when="version = 7", idempotency_key="p")
     assert (raised.value.clause, raised.value.unmet.entries_omitted) == (0, True)
+    for read in lambda it: it.current, lambda it: len(it.entries), lambda it: it.unmet.entry(b"k"):
+        with pytest.raises(ValueOmitted):
+            read(pickle.loads(pickle.dumps(raised.value)))
     fate = kv.outcome(KeyIdentity(b"p"))
     assert (fate.reason, fate.unmet.entries_omitted) == ("CONDITION", True)
 
@@ -65,15 +71,27 @@ def test_a_shortened_failed_swap_is_still_reported(kv):
     kv.put("k", "v")
     with pytest.raises(Conflict) as raised:
         kv.cas("k", "w", expect=None, idempotency_key="c")
-    assert (raised.value.current.value_omitted, raised.value.current.version) == (True, 1)
+    assert (raised.value.current.value, raised.value.current.version) == (b"v", 1)
     fate = kv.outcome(KeyIdentity(b"c"))
     assert (fate.reason, fate.current.version) == ("CONFLICT", 1)
+
+
+def test_a_conflict_whose_entries_were_omitted_reads_its_key(node, kv):
+    first = kv.put("k", "v")
+    kv.put("k", "w")
+    node.script["Delete"] = [LOST]
+    with pytest.raises(Conflict) as raised:
+        kv.delete("k", expect=first)
+    assert raised.value.current == "w"
+    assert kv.try_cas("k", "x", expect_value="w", when="version = 7").entry == "w"
 
 
 def test_a_shortened_transaction_still_has_its_branch(node, kv):
     kv.put("k", "v")
     done = kv.txn(then=[operations.get("k")], idempotency_key="t")
-    assert (done.succeeded, done.results, done.results_omitted) == (True, (), True)
+    assert (done.succeeded, done.results_omitted) == (True, True)
+    with pytest.raises(ValueOmitted):
+        list(done.results)
     assert kv.outcome(KeyIdentity(b"t")).result.results_omitted
     node.script["Txn"] = [LOST]
     missed = kv.txn(when=value("k") == b"x", orelse=[operations.get("k")])

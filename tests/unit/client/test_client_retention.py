@@ -54,15 +54,3 @@ def test_a_settled_run_expires_only_if_its_result_would_have(store, runs, keep):
         runs.settle(job)
     store.advance(KEEP_S + 1)
     assert [record(runs, key) is not None for key in ("call", "job")] == [keep is None] * 2
-
-
-@pytest.mark.parametrize("options", [{}, {"keep_lease": True}])
-def test_overwriting_an_expiring_key_makes_it_permanent_without_keep_lease(store, options):
-    with Client(store.endpoints) as kv:
-        for key in "cas", "txn":
-            kv.put(key, "1", ttl=60)
-        kv.cas("cas", "2", expect=kv.get("cas"), **options)
-        with kv.transaction() as t:
-            t.put("txn", "2", **options)
-        store.advance(61)
-        assert [kv.get(key) is None for key in ("cas", "txn")] == [bool(options)] * 2

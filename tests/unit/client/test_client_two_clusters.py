@@ -120,10 +120,9 @@ def test_a_transaction_does_not_commit_reads_of_a_recreated_cluster(start):
         kv.put("k", "old")
         transaction = kv.transaction()
         transaction.get("k")
-        transaction.put("k", "mine")
         recreate(node, kv)
         with pytest.raises(TransactionConflict, match="recreated") as raised, transaction:
-            pass
+            transaction.put("k", "mine")
         assert raised.value.keys == (b"k",)
 
 

@@ -61,7 +61,8 @@ class AsyncAttempt:
             await self._outages.retry(self._give_back)
             raise
         self._marker, self._is_owner = marker, has_marker
-        if taken.results and isinstance(put := taken.results[-1], PutResult):
+        results = () if taken.results_omitted else taken.results
+        if results and isinstance(put := results[-1], PutResult):
             # With the revision, a full store can tell that completing the item frees space.
             self._is_owner &= mod_revision(self._away) == put.entry.mod_revision
         return taken.succeeded

@@ -6,7 +6,7 @@ import threading
 from collections import deque
 from zlib import crc32
 
-from kvraft_client import Client, operations
+from kvraft_client import Client, ValueOmitted, operations
 from kvraft_client.conditions import All, exists
 from kvraft_client.errors import Conflict, InvalidRequest
 from kvraft_client.recipes.toolkit import random
@@ -101,9 +101,13 @@ class TokenPool:
             )
             if done.succeeded:
                 return tuple(tokens)
-            before = None if done.unmet is None else done.unmet.entry(mine.encode())
-            if before is not None:
-                return tuple(json.loads(before.value))
+            try:
+                before = None if done.unmet is None else done.unmet.entry(mine.encode())
+                if before is not None:
+                    return tuple(json.loads(before.value))
+            except ValueOmitted:
+                if (before := self._kv.get(mine)) is not None:
+                    return tuple(json.loads(before.value))
             with self._lock:
                 self._seen.clear()  # another process is ahead in the same list
         raise Conflict(
