@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import socket
 import threading
 import time
@@ -302,6 +303,14 @@ def test_a_replayed_response_has_its_values(client, relay, kv, key, kind):
 
 
 @pytest.mark.tier("release")
+def test_a_renewal_needs_no_further_read(client, kv, key):
+    kv.put(key, "5")
+    response = client.call(UpdateRequest(key=key, actions=[{"max": 1}], ttl_ms=60_000))
+
+    assert response.before_renewal.value_omitted
+
+
+@pytest.mark.tier("release")
 def test_a_value_that_cannot_be_read_again_is_an_error(client, relay, kv, key):
     kv.put(key, LARGE)
     await_loss = lose_the_next_response(relay, key)
@@ -476,6 +485,19 @@ def test_a_lost_lock_is_reported_within_half_the_ttl(client, kv, key, cause):
 
     assert lock.error().reason == "LEASE_LOST"
     assert own_time() - began < 1.5
+
+
+@pytest.mark.tier("release")
+def test_a_frozen_waiter_delays_the_others_for_less_than_its_ttl(client, kv, key):
+    name = key.decode()
+    with kv.lock(name):
+        client.lock(name, 600_000)
+        until(lambda: kv.describe_lock(name).waiters)
+        client.process.send_signal(signal.SIGSTOP)
+    try:
+        until(lambda: kv.describe_lock(name) is None)
+    finally:
+        client.process.send_signal(signal.SIGCONT)
 
 
 def test_a_watch_repeats_no_part_of_a_large_revision(client, relay, kv, key):

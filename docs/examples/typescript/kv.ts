@@ -208,7 +208,7 @@ export class Client {
   async #acquire(name: string, leaseId: bigint, signal: AbortSignal): Promise<Fence[] | undefined> {
     const key = randomBytes(16);
     const owner = Buffer.from(`${hostname().slice(0, 40)}/${process.pid}/${key.toString("hex", 0, 7)}`); // `kvraft locks` shows it
-    const request = { key, owner, names: [Buffer.from(name)], carrier: { case: "leaseId", value: leaseId } as const };
+    const request = { key, owner, names: [Buffer.from(name)], carrier: { case: "leaseId", value: leaseId } as const, willConfirm: true };
     const standing = await this.#retry<AcquireResponse["standing"]>(signal, this.#control, async (attempt) => {
       for await (const { standing } of this.#receive(attempt, LockService.method.acquire, request)) {
         if (standing.case !== "queued") return standing;
@@ -590,10 +590,11 @@ function hear(node: Node, name: string | undefined): void {
 const isSilent = (node: Node) => performance.now() - node.heard >= SILENCE_MS;
 const isInUse = (node: Node) => node.lane.node === node || node.attempts.size > 0;
 
-/** Returns the entries anywhere in a message. */
+/** Returns the entries anywhere in a message, except for `beforeRenewal`, which never has a value. */
 function entriesOf(part: unknown): Entry[] {
   if (isMessage(part, EntrySchema)) return [part];
-  return part && typeof part === "object" && !ArrayBuffer.isView(part) ? Object.values(part).flatMap(entriesOf) : [];
+  if (!part || typeof part !== "object" || ArrayBuffer.isView(part)) return [];
+  return Object.entries(part).flatMap(([name, each]) => (name === "beforeRenewal" ? [] : entriesOf(each)));
 }
 
 /** Returns the error of a call whose signal has aborted. */

@@ -242,7 +242,7 @@ func (c *Client) acquire(ctx context.Context, name []byte, lease int64) ([]*pb.F
 	key, state := []byte(rand.Text()), &pb.AcquireResponse{}
 	host, _ := os.Hostname()
 	owner := fmt.Appendf(nil, "%.40s/%d/%.12s", host, os.Getpid(), key) // `kvraft locks` shows it
-	request := &pb.AcquireRequest{Key: key, Owner: owner, Names: [][]byte{name}, Carrier: &pb.AcquireRequest_LeaseId{LeaseId: lease}}
+	request := &pb.AcquireRequest{Key: key, Owner: owner, Names: [][]byte{name}, Carrier: &pb.AcquireRequest_LeaseId{LeaseId: lease}, WillConfirm: true}
 	err := c.retry(ctx, &c.control, func(a *attempt) error {
 		return receive(c, a, pb.NewLockServiceClient(a).Acquire, request, func(response *pb.AcquireResponse) bool {
 			state = response
@@ -361,7 +361,7 @@ func (c *Client) restoreValues(ctx context.Context, request, response proto.Mess
 		if message, ok := path.Index(-1).Value.Interface().(protoreflect.Message); ok {
 			entry, _ = message.Interface().(*pb.Entry)
 		}
-		if !entry.GetValueOmitted() {
+		if !entry.GetValueOmitted() || path.Index(-1).Step.String() == ".before_renewal" { // that entry never has a value
 			return nil
 		} else if entry == put.GetEntry() || swap.GetSucceeded() {
 			if entry.ValueOmitted = request.(interface{ GetOmitValue() bool }).GetOmitValue(); !entry.ValueOmitted {
