@@ -9,13 +9,13 @@ import json
 import sys
 from typing import Any
 
-from kvraft_client import Client, Fence, KvraftError
+from kvraft_client import NOT_GIVEN, Client, Fence, KvraftError, NotGiven
 
 
 def main() -> None:
     """Execute commands until the input ends."""
     with Client(sys.argv[1], token="") as kv:
-        fence: Fence | None = None
+        fence: Fence | NotGiven = NOT_GIVEN
         for line in sys.stdin:
             command = json.loads(line)
             answer: dict[str, Any]
@@ -26,12 +26,12 @@ def main() -> None:
                 fence = lock.fence
                 answer = {"token": fence.token}
             else:
-                answer = _write(kv, command, fence if command["fenced"] else None)
+                answer = _write(kv, command, fence if command["fenced"] else NOT_GIVEN)
             sys.stdout.write(json.dumps(answer) + "\n")
             sys.stdout.flush()
 
 
-def _write(kv: Client, command: dict[str, Any], fence: Fence | None) -> dict[str, Any]:
+def _write(kv: Client, command: dict[str, Any], fence: Fence | NotGiven) -> dict[str, Any]:
     try:
         kv.put(command["key"], command["value"], fence=fence)
     except KvraftError as error:

@@ -136,9 +136,6 @@ class AsyncAnnouncement(ProcessLocal):
 
 
 async def _end(lease: AsyncLease) -> None:
-    # A lease warns on exit if it was lost and the program never checked for the loss. Reading
-    # `lease.lost` counts as a check, and so suppresses the warning.
-    _ = lease.lost
     await lease.__aexit__(None, None, None)
 
 

@@ -12,15 +12,14 @@ from typing import Any, NamedTuple, Self
 
 from kvraft.v1 import kv_pb2
 from kvraft_client._arguments.conversions import plain_bytes
-from kvraft_client._arguments.misuse import warn
 from kvraft_client._async.caller import Answered
 from kvraft_client._async.lock_hold import LockHold
 from kvraft_client._async.locks import AsyncLock, LockMethods, Names
 from kvraft_client._policy.holds import Event
 from kvraft_client._results.keys import Entry
-from kvraft_client._wire.fences import FenceLike, fences_of, is_fence, with_fence
+from kvraft_client._wire.fences import FenceLike, is_fence, with_fence
 from kvraft_client._wire.interruptions import note_identity
-from kvraft_client._wire.requests import Data, as_key
+from kvraft_client._wire.requests import Data, NotGiven, as_key
 from kvraft_client._wire.responses import optional_entry
 from kvraft_client._wire.rpc import Method
 from kvraft_client.errors import NotApplied
@@ -123,15 +122,13 @@ class CommitLock:
         method: Method[Commit, Committed],
         request: Commit,
         *,
-        fence: FenceLike | None,
+        fence: FenceLike | NotGiven,
         **options: Any,
     ) -> Answered[Committed]:
         """Send a write under the lock, as `Mutations.send` does. A write that succeeds ends the
         hold. After any other outcome, the lock is kept for a retry or for the end of the block.
         """
         lock, hold = self._lock, self._hold
-        if fence is not None and not fences_of(fence):
-            warn("fence= is empty, so only lock= protects this write: pass a lock that you hold")
         fence = with_fence(lock, fence)
         request.release.lock, request.release.end_lease = self.names[0], hold.options.lease is None
         hold.on(Event.SEND_COMMIT)

@@ -10,7 +10,9 @@ from kvraft_client._results.cluster import (
 )
 from kvraft_client._wire.fences import FenceLike
 from kvraft_client._wire.requests import (
+    NOT_GIVEN,
     Data,
+    NotGiven,
     as_bytes,
     as_int64,
     as_key,
@@ -37,7 +39,7 @@ class InvariantMethods:
         minimum: int | None = None,
         maximum: int | None = None,
         immutable: bool = False,
-        fence: FenceLike | None = None,
+        fence: FenceLike | NotGiven = NOT_GIVEN,
         idempotency_key: Data | None = None,
         timeout: float | None = None,
     ) -> None:
@@ -87,7 +89,7 @@ class InvariantMethods:
         key: Data | None = None,
         *,
         prefix: Data | None = None,
-        fence: FenceLike | None = None,
+        fence: FenceLike | NotGiven = NOT_GIVEN,
         idempotency_key: Data | None = None,
         timeout: float | None = None,
     ) -> None:
@@ -115,7 +117,7 @@ class InvariantMethods:
     async def _set(
         self,
         wanted: cluster_pb2.Invariant,
-        fence: FenceLike | None,
+        fence: FenceLike | NotGiven,
         idempotency_key: Data | None,
         timeout: float | None,
     ) -> None:

@@ -13,8 +13,8 @@ from kvraft_client._backends import aio as backend
 from kvraft_client._policy.contention import REMEDY, KeyQueue, KeyQueues, Waiter, conflict_pause
 from kvraft_client._policy.margins import Margins, TimeLimit
 from kvraft_client._results.keys import CasResult, Entry, ModifyResult
-from kvraft_client._wire.fences import FenceLike
-from kvraft_client._wire.requests import Data, as_bytes, as_key
+from kvraft_client._wire.fences import FenceLike, check_fence_given
+from kvraft_client._wire.requests import NOT_GIVEN, Data, NotGiven, as_bytes, as_key
 from kvraft_client._wire.responses import standing
 from kvraft_client._wire.rpc import COMPARE_AND_SET
 from kvraft_client.errors import (
@@ -54,7 +54,7 @@ class ModifyMethods(LockMethods, KeyMethods):
         *,
         lock: LockLike | None = None,
         max_attempts: int = ATTEMPTS_MAX,
-        fence: FenceLike | None = None,
+        fence: FenceLike | NotGiven = NOT_GIVEN,
         timeout: float | None = None,
     ) -> ModifyResult:
         """Replace a key's value with `fn(value)`, and retry if another client writes the key first.
@@ -106,6 +106,7 @@ class ModifyMethods(LockMethods, KeyMethods):
             )
         if max_attempts < 1:
             raise InvalidRequest(f"max_attempts must be at least 1, not {max_attempts}")
+        check_fence_given(fence)
         caller, timeout_s = self._caller, self._caller.limit_s(timeout)
         options: dict[str, Any] = {
             "key": encoded,
@@ -149,7 +150,7 @@ class Modification:
         key: bytes,
         change: Change,
         max_attempts: int,
-        fence: FenceLike | None,
+        fence: FenceLike | NotGiven,
     ) -> None:
         self._client, self._caller, self._queue = client, caller, queue
         self._key, self._change, self._fence = key, change, fence

@@ -9,7 +9,6 @@ from types import TracebackType
 from typing import Self
 
 from kvraft_client._arguments.conversions import as_switch
-from kvraft_client._arguments.misuse import warn
 from kvraft_client._async.caller import Caller
 from kvraft_client._async.keys import KeyMethods
 from kvraft_client._async.lock_wait import RETRY_S
@@ -107,12 +106,12 @@ class AsyncOnce(ProcessLocal):
         """Holds the job's OpenTelemetry span, from entering the `with` block until leaving it."""
 
     def __bool__(self) -> bool:
-        self._asked = True
         if not self._is_entered:
-            warn(
-                "the job was checked before its `with` block was entered, where `if job:` is "
-                "always false. Move the check inside the `with kv.once(...) as job:` block"
+            raise TypeError(
+                "the job has no truth value, because its `with` block was not entered: move the "
+                "check inside the `with kv.once(...) as job:` block"
             )
+        self._asked = True
         return self._due
 
     @property
@@ -394,7 +393,10 @@ class OnceMethods(LockMethods, KeyMethods):
             A context manager that is truthy inside its block if the job is due.
         """
         keep_s = as_keep(keep)
-        new_lock = partial(self.lock, name, ttl=ttl, wait=wait, cancel_on_loss=cancel_on_loss)
+        # The fenced write of the run record reports a loss, and a later loss is harmless.
+        new_lock = partial(
+            self.lock, name, ttl=ttl, wait=wait, cancel_on_loss=cancel_on_loss, raise_on_loss=False
+        )
         marker = marker_of(as_lock_name(name), as_key(key))
         return AsyncOnce(
             self, self._caller, new_lock, marker, retry=as_switch("retry", retry), keep=keep_s

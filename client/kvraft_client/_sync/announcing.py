@@ -137,9 +137,6 @@ class Announcement(ProcessLocal):
 
 
 def _end(lease: Lease) -> None:
-    # A lease warns on exit if it was lost and the program never checked for the loss. Reading
-    # `lease.lost` counts as a check, and so suppresses the warning.
-    _ = lease.lost
     lease.__exit__(None, None, None)
 
 

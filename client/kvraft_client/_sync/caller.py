@@ -60,6 +60,8 @@ class Answered[Result]:
 
     result: Result
     sent_at: float
+    is_repeated: bool = False
+    """Whether an earlier attempt of the call has an unknown outcome."""
 
 
 class Caller(ClientState):
@@ -423,7 +425,7 @@ class Caller(ClientState):
             # The mutation may already have been applied by an earlier attempt, so report the send
             # time of that attempt.
             sent_at = attempts.maybe_applied_at
-        return Answered(result, sent_at)
+        return Answered(result, sent_at, attempts.maybe_applied_at is not None)
 
     def _note_failover(self, address: str) -> None:
         before, self._served_by = self._served_by, address

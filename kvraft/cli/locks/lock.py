@@ -105,7 +105,7 @@ def lock(
     If the lock cannot be renewed, the command and its descendants receive SIGTERM, and SIGKILL
     after the grace period, so they exit before another holder can start. With the defaults, the
     command survives a 3 s outage. Exit status 75: the lock was not acquired, and the command did
-    not run. 76: the lock was lost or not renewed, and the command was stopped.
+    not run. 76: the lock was lost or not renewed while the command ran, whatever its own status.
 
     The lock is held until all of the command's processes have exited, except for daemons that were
     started with setsid. A signal that stops the command is passed on to all of them. While kvraft
@@ -124,7 +124,9 @@ def lock(
         note("--timeout does not limit the wait for the lock; use --wait")
     grace_s = grace_period(grace, ttl)
     with _client(settings) as kv, forwarded_signals() as signals:
-        held = kv.lock(name, ttl=ttl, wait=wait, shared=shared, capacity=capacity)
+        held = kv.lock(
+            name, ttl=ttl, wait=wait, shared=shared, capacity=capacity, raise_on_loss=True
+        )
         try:
             if wait != 0 and not shared and capacity is None:
                 _refuse_own(kv, name)
@@ -135,12 +137,14 @@ def lock(
             settings.explain(error)
             raise _not_acquired(error) from error
         try:
-            signals.is_waiting = False
-            status = SupervisedCommand(settings, name, held, grace_s).status([*command], signals)
-        except LockLost as error:  # the lock was lost before the command started
+            with held:
+                signals.is_waiting = False
+                supervised = SupervisedCommand(settings, name, held, grace_s)
+                status = supervised.status([*command], signals)
+                if supervised.was_stopped:
+                    raise Exit(status)
+        except LockLost as error:  # before the command started, or too briefly before its end
             raise failure(str(error), LOST) from error
-        finally:
-            held.release()
     raise Exit(status)
 
 

@@ -68,7 +68,7 @@ class SupervisedCommand:
         self._lease = cast("Lease", held.lease)
         self._now = self._lease._caller.now
         self._is_over = threading.Event()
-        self._was_stopped = False
+        self.was_stopped = False
         self.could_not_start = False
 
     def status(
@@ -91,7 +91,7 @@ class SupervisedCommand:
             on_start()
             status = child.wait(self._report_waiting)
             self._is_over.set()
-            if self._was_stopped:
+            if self.was_stopped:
                 guard.join()
                 return LOST
             return status
@@ -110,7 +110,7 @@ class SupervisedCommand:
             self._held.lost.wait(min(left_s, POLL_S))
         if self._is_over.is_set():
             return
-        self._was_stopped = True
+        self.was_stopped = True
         kill_at = min(self._now() + self._grace_s, self._lease.deadline)
         why = "was not renewed in time" if self._held.held else "was lost"
         report = self._report(f"{why}: stopping the command")

@@ -20,6 +20,7 @@ from kvraft_client._text.named_values import NamedValues
 from kvraft_client.errors import InvalidRequest
 lazy from kvraft_client._config.connection import MESSAGE_MAX_BYTES
 lazy from kvraft_client._wire.fences import Fence, fence_of
+lazy from kvraft_client._wire.requests import NOT_GIVEN, NotGiven
 
 
 def _noted(_context: click.Context, _argument: click.Parameter, key: str | None) -> str | None:
@@ -219,12 +220,13 @@ _UNSET = (
 """Hint shown if `--fence "$KVRAFT_LOCK=$KVRAFT_FENCE"` was expanded with both variables unset."""
 
 
-def fences_in(texts: Sequence[str]) -> list[Fence] | None:
-    """Parse `--fence` values. A lock name may contain `=`, so the token follows the last `=`."""
-    return [_fence(text) for text in texts] or None
+def fences_in(texts: Sequence[str]) -> list[Fence] | NotGiven:
+    """Parse `--fence` values as a call's `fence=` argument."""
+    return [fence_in(text) for text in texts] or NOT_GIVEN
 
 
-def _fence(text: str) -> Fence:
+def fence_in(text: str) -> Fence:
+    """Parse one value. A lock name may contain `=`, so the token follows the last `=`."""
     name, sign, token = text.rpartition("=")
     if not (sign and name and token.isascii() and token.isdecimal()):
         hint = _UNSET if text == "=" else ""

@@ -16,9 +16,9 @@ from kvraft_client import (
     Client,
     Conflict,
     Exhausted,
+    FenceRequired,
     LockLost,
     LockTimeout,
-    MisleadingUse,
     OutcomeUnknown,
 )
 from tests.harness.waiting import eventually, own_time, until
@@ -276,9 +276,10 @@ async def test_a_cancellation_during_the_release_names_the_applied_commit(node, 
 
 
 @every_form
-def test_an_empty_fence_is_reported_beside_the_lock(node, form):
-    with Client(node.endpoint) as kv, pytest.warns(MisleadingUse, match="fence= is empty"):
+def test_an_empty_fence_is_refused_before_the_lock_is_taken(node, form):
+    with Client(node.endpoint) as kv, pytest.raises(FenceRequired):
         change_with(kv, form, lock="l", fence=[])
+    assert calls(node) == []
 
 
 def test_long_keys_beyond_the_limit_of_a_lock_request_are_read_as_usual(node):

@@ -99,7 +99,7 @@ def test_calls(names):
 
 def test_redis(names):
     held, locked, released = [True, True], False, None
-    locks = ["lock", *held, locked, released, "lock"]
+    locks = ["lock", *held, locked, released]
     values = [True, b"held", b"held", 60_000, b"1"]
     assert results("redis-py", names) == [*locks, *values, "changed", b"free"]
 

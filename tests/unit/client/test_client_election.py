@@ -14,8 +14,8 @@ from kvraft_client import (
     InvalidRequest,
     Leader,
     LockLost,
-    MisleadingUse,
     OutcomeUnknown,
+    ProtectionLost,
     StaleFence,
 )
 from tests.support.client.fake_node import deny
@@ -348,10 +348,10 @@ def test_different_names_and_keys_are_different_jobs(start):
     assert marker(node, b"kvraft/once/report/eu/monday")["state"] == "done"
 
 
-def test_the_warning_about_a_lost_leadership_gives_advice_for_elections(store):
+def test_the_error_for_a_lost_leadership_gives_advice_for_elections(store):
     with (
         Client(store.endpoints) as kv,
-        pytest.warns(MisleadingUse, match=r"fence=election.*election\.lost$"),
+        pytest.raises(ProtectionLost, match=r"fence=election.*election\.lost$"),
         kv.election("scheduler"),
     ):
         store.advance(60)

@@ -4,6 +4,7 @@ import grpc
 import pytest
 
 from kvraft_client import (
+    NOT_GIVEN,
     Client,
     Fence,
     FenceRequired,
@@ -39,14 +40,12 @@ A, B = Fence(b"a", 1), Fence(b"b", 2)
 @pytest.mark.parametrize(
     ("given", "wanted"),
     [
-        (None, ()),
         (("a", 1), (A,)),
         (A, (A,)),
         (Held(A, B), (A, B)),
         ([("a", 1), Held(B)], (A, B)),
         ([A, ("a", 1)], (A,)),
         ((A, B), (A, B)),
-        ([], ()),
     ],
 )
 def test_locks_and_fences_are_accepted_as_fence(given, wanted):
@@ -118,6 +117,28 @@ def test_every_mutation_carries_its_fences(start, mutation):
             MUTATIONS[mutation](kv, lock)
         assert not lock.held  # the store's word for it
         assert lock.lost.is_set()
+
+
+@pytest.mark.parametrize("mutation", MUTATIONS)
+def test_a_fence_that_names_no_lock_is_refused(kv, mutation):
+    def revision():
+        return kv.status()[0].revision
+
+    grants = mutation == "Revoke"  # That call first grants its lease.
+    for fence in None, [], (), [("a", 1), None]:
+        before = revision()
+        with pytest.raises(FenceRequired, match="NOT_GIVEN"):
+            MUTATIONS[mutation](kv, fence)
+        assert revision() == before + grants
+    MUTATIONS[mutation](kv, NOT_GIVEN)
+
+
+def test_a_call_that_would_write_nothing_refuses_an_empty_fence_too(kv):
+    with pytest.raises(FenceRequired):
+        kv.modify("k", pytest.fail, fence=None)
+    with pytest.raises(FenceRequired):
+        kv.run_transaction(pytest.fail, fence=None)
+    assert kv.modify("k", lambda _: "v", lock=None).entry.value == b"v"
 
 
 def test_each_step_of_a_long_delete_has_the_fences(start):

@@ -72,7 +72,7 @@ def test_a_place_under_another_lease_than_the_one_it_keeps_is_not_used(start):
             node.store.grant(*each)
         BROKEN(request, context)
 
-    with Client(node.endpoint) as kv, kv.lock("a"):
+    with Client(node.endpoint) as kv, kv.lock("a", raise_on_loss=False):
         node.script["AcquireStream"] = [restored]
         node.script["Release"] = [lambda request, context: time.sleep(1.0)]
         with kv.lock("a", owner="another") as lock:
@@ -199,7 +199,7 @@ def test_ctrl_c_during_the_release_leaves_no_place(start, monkeypatch):
 
     with Client(node.endpoint) as kv:
         lock = kv.lock("a", ttl=60.0).acquire()
-        monkeypatch.setattr(Lease, "drop", interrupted)
+        monkeypatch.setattr(Lease, "_stop", interrupted)
         with pytest.raises(KeyboardInterrupt):
             lock.release()
         until(lambda: node.store.lock_requests == [])

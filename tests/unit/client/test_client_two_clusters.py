@@ -9,6 +9,7 @@ from kvraft_client import (
     Conflict,
     LeaseNotFound,
     LockLost,
+    ProtectionLost,
     StaleFence,
     TransactionConflict,
     Unavailable,
@@ -152,7 +153,6 @@ def test_a_lease_of_a_recreated_cluster_is_not_confused_with_a_new_one(start):
             with pytest.raises(LeaseNotFound, match="recreated"):
                 kv.put("k", "v", lease=lease)
             assert lease.lost.is_set()
-        with kv.lease(ttl=60.0) as lease:
-            assert lease.lost is not None
+        with pytest.raises(ProtectionLost), kv.lease(ttl=60.0):
             recreate(node, kv)
     assert not node.named("Revoke")

@@ -75,7 +75,6 @@ class AsyncWorker:
                     await self._end(self._attempts[0])
             finally:
                 if lease is not None:
-                    _ = lease.lost  # a lost lease needs no warning, because commits check ownership
                     await lease.__aexit__(*sys.exc_info())
         return self._done
 
@@ -115,7 +114,9 @@ class AsyncWorker:
         """Take an item, or else prepare to process it in place. Return False if it is in use."""
         if self._lease is None:
             with suppress(NoSpace):
-                self._lease = await self._kv.lease(ttl=self._layout.ttl).__aenter__()
+                # The loss of the lease is harmless, because each commit checks the item's owner.
+                lease = self._kv.lease(ttl=self._layout.ttl, raise_on_loss=False)
+                self._lease = await lease.__aenter__()
         if self._backlog.is_full and not await self._lock(attempt):
             return False
         if self._lease is not None:

@@ -158,7 +158,7 @@ class AsyncWorkQueue:
         lock = await self._kv.try_lock(self._items + key, ttl=self._ttl)
         if lock is None:
             return None
-        # Do not use `with lock:`, which warns if the lock is lost. Losing the lock is harmless
+        # Do not use `with lock:`, which raises if the lock is lost. Losing the lock is harmless
         # here, because every write is protected by the lock's fencing token.
         try:
             return await self._do(key, handle, stop_on, lock) or None

@@ -76,7 +76,6 @@ class Worker:
                     self._end(self._attempts[0])
             finally:
                 if lease is not None:
-                    _ = lease.lost  # a lost lease needs no warning, because commits check ownership
                     lease.__exit__(*sys.exc_info())
         return self._done
 
@@ -116,7 +115,9 @@ class Worker:
         """Take an item, or else prepare to process it in place. Return False if it is in use."""
         if self._lease is None:
             with suppress(NoSpace):
-                self._lease = self._kv.lease(ttl=self._layout.ttl).__enter__()
+                # The loss of the lease is harmless, because each commit checks the item's owner.
+                lease = self._kv.lease(ttl=self._layout.ttl, raise_on_loss=False)
+                self._lease = lease.__enter__()
         if self._backlog.is_full and not self._lock(attempt):
             return False
         if self._lease is not None:
