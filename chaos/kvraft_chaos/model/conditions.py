@@ -61,7 +61,8 @@ def numeral_of(text: str | bytes) -> Fraction | None:
 
 def text_order(stored: Any, tests: Sequence[tuple[Operator, Any]]) -> Truth:
     """Order a string against one or two bounds, both as text and as a number."""
-    numeral = numeral_of(stored[: NUMERAL_BYTES + 1])
+    starts = (numeral_of(stored[:size]) for size in (NUMERAL_BYTES, NUMERAL_BYTES + 1))
+    numeral = next((each for each in starts if each is not None), None)
     as_text, as_number = [], []
     for operator, bound in tests:
         as_text.append(compared(stored, operator, [bound]))

@@ -319,6 +319,8 @@ def _compare_text(operator: Operator, stored: str | bytes, operands: tuple[Any, 
         return truth
     numerals = [*map(_numeral, operands)]
     value = _numeral(stored[: NUMERAL_BYTES + 1])
+    if value is None and len(stored) > NUMERAL_BYTES:  # the cut may follow the decimal point
+        value = _numeral(stored[:NUMERAL_BYTES])
     if value is None or not any(each is not None for each in numerals):
         return truth
     if len(stored) > NUMERAL_BYTES:

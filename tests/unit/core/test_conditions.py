@@ -161,6 +161,8 @@ def test_an_error_counts_only_if_it_decides_the_result(condition, expected):
         ("70", "BEGINS_WITH", ["7"], T),
         ("7" * NUMERAL_BYTES, "GT", ["1"], T),
         ("7" * (NUMERAL_BYTES + 1), "GT", ["1"], LARGE),
+        ("1" * NUMERAL_BYTES + ".5", "LT", ["2"], LARGE),
+        ("1.", "LT", ["02"], F),
     ],
     ids=lambda each: str(each)[:20],
 )
