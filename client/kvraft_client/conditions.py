@@ -223,7 +223,8 @@ class Place[Operand]:
         clause = self._clause(Operator.BETWEEN, low, high)
         if is_above(*clause.operands):
             raise InvalidRequest(
-                f"between({low!r}, {high!r}) is never true: put the lower bound first"
+                f"between({low!r}, {high!r}) is never true: the lower bound must come first, and "
+                "strings are ordered as text"
             )
         return clause
 

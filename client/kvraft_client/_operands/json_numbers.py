@@ -2,6 +2,7 @@
 
 import json
 from decimal import Context, Decimal
+from fractions import Fraction
 from math import isfinite
 
 from kvraft_client._arguments.conversions import plain_int, plain_json, plain_number, shown
@@ -22,13 +23,22 @@ def decimal_of(text: str) -> Decimal:
 def json_number(given: object) -> JsonNumber | None:
     """Return a number as an int, a Decimal or a float, and None for a non-number.
 
-    Raises InvalidRequest for an int or a Decimal that the store cannot keep exactly.
+    Raises InvalidRequest for an int, a Decimal or a Fraction that the store cannot keep exactly.
     """
+    if isinstance(given, Fraction):
+        return _exact_decimal(_as_decimal(given))
     if isinstance(given, Decimal):
         return _exact_decimal(Decimal(given))
     number = plain_number(given)
     if isinstance(number, int) and abs(number) >= 10**DIGITS:
         raise _too_long(shown(number))
+    return number
+
+
+def _as_decimal(fraction: Fraction) -> Decimal:
+    number = Context(prec=DIGITS, traps=[]).divide(fraction.numerator, fraction.denominator)
+    if number != fraction:
+        raise _too_long(f"the fraction {number}...")
     return number
 
 
@@ -60,7 +70,7 @@ def exact_float(number: int | Decimal) -> float | None:
 
 
 def json_text(given: object, depth: int = 0) -> str:
-    """Like a compact `json.dumps`, but write an int or a Decimal with all its digits."""
+    """Like a compact `json.dumps`, but write an exact number with all its digits."""
     if isinstance(given, dict | list | tuple):
         if depth == DEPTH:
             raise InvalidRequest(f"the JSON value is nested more than {DEPTH} levels deep")
@@ -68,7 +78,7 @@ def json_text(given: object, depth: int = 0) -> str:
             return f"[{','.join([json_text(each, depth + 1) for each in given])}]"
         members = [_name(name) + json_text(each, depth + 1) for name, each in given.items()]
         return f"{{{','.join(members)}}}"
-    if isinstance(given, Decimal) or plain_int(given) is not None:
+    if isinstance(given, Decimal | Fraction) or plain_int(given) is not None:
         return str(json_number(given))
     return _encode(given)
 

@@ -4,6 +4,8 @@ from kvraft.v1 import kv_pb2
 from kvraft_client._wire.requests import Data, as_bytes, as_prefix, as_range
 from kvraft_client.errors import InvalidRequest
 
+_ON_PURPOSE = r'to do that on purpose, call delete_range(b"\0", None)'
+
 
 def key_range(prefix: Data, start: Data | None, end: Data | None) -> kv_pb2.KeyRange:
     """Build the range `start <= key < end`.
@@ -29,9 +31,7 @@ def some_prefix(prefix: Data) -> bytes:
     """
     encoded = as_prefix(prefix)
     if not encoded:
-        raise InvalidRequest(
-            "the prefix is empty, which is not allowed because it would delete everything"
-        )
+        raise InvalidRequest(f"the prefix is empty, which would delete everything; {_ON_PURPOSE}")
     return encoded
 
 
@@ -46,6 +46,6 @@ def some_range(start: Data | None, end: Data | None) -> kv_pb2.KeyRange:
     if not span.start and not span.HasField("end"):
         raise InvalidRequest(
             "the range needs a start or an end, because a range with no bound would delete "
-            "everything"
+            f"everything; {_ON_PURPOSE}"
         )
     return span

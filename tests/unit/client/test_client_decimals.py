@@ -3,6 +3,7 @@
 import decimal
 import json
 from decimal import Decimal
+from fractions import Fraction
 
 import pytest
 
@@ -48,6 +49,22 @@ def test_an_exact_number_keeps_up_to_38_digits(use):
             use(number)
 
 
+@pytest.mark.parametrize("name", [each for each in USES if "literal" not in each])
+def test_a_fraction_is_exact_or_refused(name):
+    assert "1.000000000000000000001" in repr(USES[name](1 + Fraction(1, 10**21)))
+    for number in (Fraction(1, 3), Fraction(10**38 + 1), Fraction(1, 10**999)):
+        with pytest.raises(InvalidRequest):
+            USES[name](number)
+
+
+@pytest.mark.parametrize("number", ["007", "-07", "01.50", "00.5", "07e0"])
+def test_leading_zeros_are_refused(number):
+    with pytest.raises(InvalidRequest, match="leading zeros"):
+        parse_condition(f"value./n = {number}", b"k")
+    with pytest.raises(InvalidRequest, match="leading zeros"):
+        parse_action(f"value./n = [{number}]")
+
+
 def test_a_literal_with_a_long_exponent_is_refused():
     with pytest.raises(InvalidRequest):
         parse_action("value./n += 1e-" + "9" * 5_000)
@@ -70,7 +87,7 @@ def test_an_older_node_can_read_only_the_numbers_that_it_gets_right(operand, fie
         assert {field.name: value for field, value in message.ListFields()} == fields
 
 
-@pytest.mark.parametrize("amount", [1, Decimal(1)])
+@pytest.mark.parametrize("amount", [1, Decimal(1), Fraction(1)])
 def test_a_withdrawal_is_exact(connect, store, amount):
     kv = connect(store)
 

@@ -328,3 +328,13 @@ def test_all_byte_types_are_accepted_everywhere(given):
         b"\xff", conditions.Target.VALUE, conditions.Operator.EQ, (b"\xff",)
     )
     assert operations.get(given).message.get.key == b"\xff"
+
+
+def test_the_refusal_of_an_unbounded_delete_names_a_call_that_deletes_all_keys(kv):
+    for key in (b"\0", b"k", b"\xff"):
+        kv.put(key, "v")
+    for call in (lambda: kv.delete_prefix(""), lambda: kv.delete_range(None, None)):
+        with pytest.raises(InvalidRequest) as refused:
+            call()
+        assert str(refused.value).endswith(r'delete_range(b"\0", None)')
+    assert kv.delete_range(b"\0", None) == 3

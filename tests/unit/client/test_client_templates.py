@@ -45,6 +45,28 @@ def test_an_interpolation_that_is_no_whole_operand_is_refused(text):
         parse_condition(text, b"k")
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        t"value./{'a'} = 1",
+        t"value./a/{0}/b = 1",
+        t"value = -{1}",
+        t"value = '{HOSTILE}'",
+        t"value in {[1, 2]}",
+        t"{c.exists('k')} and exists",
+    ],
+    ids=lambda text: "{}".join(text.strings),
+)
+def test_a_misplaced_interpolation_gets_the_correction(text):
+    with pytest.raises(InvalidRequest, match="must be a whole key, pointer or operand"):
+        parse_condition(text, b"k")
+
+
+def test_another_mistake_in_a_template_keeps_its_message():
+    with pytest.raises(InvalidRequest, match="unexpected 'like'"):
+        parse_condition(t"value like {HOSTILE}", b"k")
+
+
 def test_every_call_with_text_takes_a_template(kv):
     who = HOSTILE
     is_other = t'value("k") = {who}'

@@ -214,6 +214,13 @@ def test_leading_zeros_are_refused():
     assert parse_condition("value = 0", KEY) == (c.number(KEY) == 0)
 
 
+def test_bounds_that_are_reversed_only_as_text_get_that_reason():
+    with pytest.raises(TextError, match="ordered as text"):
+        parse_condition('value between "9" and "10"', KEY)
+    with pytest.raises(InvalidRequest, match="ordered as text"):
+        c.json(KEY, "/a").between("9", "10")
+
+
 @pytest.mark.parametrize("bounds", ['"b" and "a"', "true and false", "5 and 1", "5 and 4.5"])
 def test_reversed_bounds_are_refused(bounds):
     with pytest.raises(TextError, match="never true"):
