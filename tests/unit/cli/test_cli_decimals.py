@@ -8,6 +8,8 @@ from click.testing import CliRunner
 from kvraft.cli.app import app
 from tests.support.nodes.access_node import open_node  # noqa: F401 - a fixture
 
+LONG = "0.12345678901234567891"
+
 
 @pytest.fixture
 def run(open_node, monkeypatch):  # noqa: F811
@@ -26,21 +28,36 @@ def test_three_withdrawals_empty_an_account(run):
 
 
 @pytest.mark.parametrize(
-    ("words", "status"),
+    ("words", "correction"),
     [
-        (("put", "k", "1", "--if", 'value >= "75"'), 0),
-        (("delete", "k", "--if", "value < :x", "--text", "x=75"), 2),
-        (("txn", "--if", 'count("k*") = 0', "--then", "get k"), 0),
-        (("put", "k", "1", "--if", 'exists."/a[0]"'), 2),
-        (("update", "j", "value./n += 0.12345678901234567891"), 0),
-        (("update", "j", "value./n += :x", "--number", "x=0.12345678901234567891"), 0),
+        (("put", "k", "1", "--if", 'value >= "75"'), "store and compare numbers"),
+        (("delete", "k", "--if", "value < :x", "--text", "x=75"), "store and compare numbers"),
+        (("put", "k", "1", "--if", 'exists."/a[0]"'), "write '/a/0'"),
     ],
 )
-def test_a_probable_mistake_gets_a_note_and_keeps_its_exit_status(run, words, status):
+def test_a_condition_without_a_true_answer_is_an_error(run, words, correction):
     run("put", "k", "9")
     result = run(*words)
 
-    assert (result.exit_code, result.stderr.count("note: ")) == (status, 1)
+    assert result.exit_code == 1
+    assert correction in result.stderr
+    assert run("cas", "k", "10", "--expect-version", "1").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    "words", [[f"value./n += {LONG}"], ["value./n += :x", f"--number=x={LONG}"]]
+)
+def test_a_number_keeps_all_its_digits(run, words):
+    result = run("update", "j", *words)
+
+    assert (result.exit_code, result.stderr) == (0, "")
+    assert f'{{"n":{LONG}}}' in result.stdout
+
+
+def test_a_probable_mistake_gets_a_note_and_keeps_its_exit_status(run):
+    result = run("txn", "--if", 'count("k*") = 0', "--then", "get k")
+
+    assert (result.exit_code, result.stderr.count("note: ")) == (0, 1)
 
 
 def test_the_advice_for_a_long_ttl_works(run):
