@@ -20,6 +20,12 @@ unlimited.
 OUTAGE_WARNING_S = 5.0
 """Duration of an outage after which a watch or a candidate warns. A failover is shorter."""
 
+LATE_START = (
+    "the watch may have missed changes, because the client has sent requests between kv.watch() "
+    "and the watch's first read: start it with `async with kv.watch(...) as changes:`"
+)
+"""The error of an asyncio watch without a block, which can start only at its first read."""
+
 
 class WatchPosition:
     """The position at which a watch resumes after a reconnect.

@@ -183,7 +183,7 @@ def test_a_waiting_watch_keeps_its_timeout_and_can_be_closed(endpoint, monkeypat
     monkeypatch.setattr("kvraft_client._sync.watching.OUTAGE_WARNING_S", 3_600)
     with ThreadPoolExecutor() as pool, Client(endpoint) as kv:
         begin_outage(kv)
-        watch = kv.watch("k")
+        watch = kv.watch("k", start_revision=1)
         assert pool.submit(watch.next, 0.01).result(30) is None
         assert isinstance(watch.outage, Unreachable)
         events = pool.submit(list, watch)

@@ -74,7 +74,7 @@ async def test_a_task_with_a_short_timeout_does_not_prevent_the_login(distant):
 
     async def write_beside_a_poll(count):
         async with AsyncClient(endpoints[:count], **options) as kv, asyncio.TaskGroup() as tasks:
-            polling = tasks.create_task(poll(kv.watch("other")))
+            polling = tasks.create_task(poll(kv.watch("other", start_revision=1)))
             entry = await tasks.create_task(kv.put("k", "v"))  # the first task begins the login
             polling.cancel()
         return entry.version

@@ -146,7 +146,7 @@ def test_the_bookmark_is_the_revision_to_resume_from(store):
         take(watch, 2)
         again = kv.watch(prefix="k/", start_revision=watch.revision + 1)
         assert [event.revision for event in take(again, 2)] == revisions[2:]
-        assert kv.watch("k").revision is None
+        assert kv.watch("k", start_revision=9).revision == 8
 
 
 def test_events_of_one_revision_count_as_delivered_together(store):

@@ -58,7 +58,7 @@ def test_no_change_is_missed_between_two_waits(start):
 def test_an_outage_does_not_extend_the_timeout(store, closed_port):
     with Client(closed_port) as kv:
         since = own_time()
-        assert kv.watch("k").next(timeout=0.2) is None
+        assert kv.watch("k", start_revision=1).next(timeout=0.2) is None
         assert own_time() - since < 3
 
     with Client(store.endpoints) as kv, pytest.raises(InvalidRequest, match="timeout must be"):
