@@ -78,9 +78,3 @@ PUBLISHED: dict[str, dict[str, Any]] = {
 }
 """The parts that have a table in README.md, with the options that `--published` gives them."""
 NAMES = (*GROUPS, *PARTS, *TESTS, WORK)
-ALIASES = {
-    **dict.fromkeys(("cas", "reads", "unary", "go", "clientv3", "unbatched"), "throughput"),
-    "memory-peers": "memory",
-    "scale": "growth",
-}
-"""The names in the manual of release 0.5, each with the part that includes its measurements."""

@@ -8,9 +8,9 @@ from argparse import Namespace
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.catalog import ALIASES, GROUPS, NAMES, PARTS, PUBLISHED, TESTS, WORK
+from benchmarks.catalog import GROUPS, NAMES, PARTS, PUBLISHED, TESTS, WORK
 from benchmarks.work.operations import OPERATIONS
-from tests.harness.releases import NEED_OLD_PYTHON, RELEASES
+from tests.harness.releases import SUPPORTED
 
 ETCD, NONE = "etcd", "none"
 PUBLISHED_ROUNDS = 3
@@ -26,8 +26,7 @@ def parse(arguments: list[str] | None) -> Namespace:
     )
     add, repeated = parser.add_argument, {"action": "append", "default": []}
     add("parts", nargs="*", metavar="PART", help="a part or a group (speed)")
-    releases = [each for each in RELEASES if each not in NEED_OLD_PYTHON]
-    add("--beside", choices=[ETCD, *releases, NONE], help="compare with this (etcd)", **repeated)
+    add("--beside", choices=[ETCD, *SUPPORTED, NONE], help="compare with this (etcd)", **repeated)
     add("--case", metavar="TEXT", help="run the cases whose names contain TEXT", **repeated)
     add("--size", type=size, metavar="NAME=N", help="change a size", **repeated)
     add("--rounds", type=count, metavar="N", help="number of rounds")
@@ -38,7 +37,7 @@ def parse(arguments: list[str] | None) -> Namespace:
     add("--functions", type=count, default=0, metavar="N", help="list `work` by function")
     options = parser.parse_intermixed_args(arguments)
     default = PUBLISHED if options.published else ["speed"]
-    names = [ALIASES.get(name, name) for name in options.parts or default]
+    names = options.parts or default
     options.parts = list(dict.fromkeys(it for x in names for it in GROUPS.get(x, [x])))
     options.size = dict(options.size)
     for check in (_unknown_names, _conflicts):

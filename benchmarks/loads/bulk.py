@@ -8,14 +8,10 @@ import sys
 from pathlib import Path
 
 from benchmarks.loads.keys import VALUE, key
+from kvraft.core.format.commands import Entry, Put
 from kvraft.core.machine import StateMachine
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.snapshots import SnapshotStore
-
-try:
-    from kvraft.core.format.commands import Entry, Put
-except ImportError:  # a release before 0.6
-    from kvraft.core.commands import Entry, Put
 
 BATCH = 1000
 

@@ -4,9 +4,7 @@ Real clients need too much processor time to fail over together in one process. 
 takes its decisions from the client's own `_policy`, and replaces only the I/O around them. It
 stands for a process with one client and one watch, without a proxy.
 
-The arguments are the endpoints, a mode, the number of watchers, and optionally the files of
-`TLS_PARTS`. With the mode `pings`, only gRPC's ping finds a silent node, as in release 0.7.
-`heartbeats` is release 0.9, and `links` also allows more time after a connection has timed out.
+The arguments are the endpoints, the number of watchers, and optionally the files of `TLS_PARTS`.
 """
 
 import asyncio
@@ -54,9 +52,8 @@ async def _own_turn() -> None:
 
 
 class Watcher:
-    def __init__(self, addresses: list[str], tls: ssl.SSLContext | None, mode: str) -> None:
-        self._tls, self._has_links = tls, mode == "links"
-        self._endpoints, self._has_heartbeats = Endpoints(addresses, QUIET_S), mode != "pings"
+    def __init__(self, addresses: list[str], tls: ssl.SSLContext | None) -> None:
+        self._tls, self._endpoints = tls, Endpoints(addresses, QUIET_S)
         self._connections: dict[str, Connection] = {}
         self._probes: dict[str, asyncio.Task[bool]] = {}
         self._questions: dict[str, asyncio.Task[None]] = {}
@@ -93,7 +90,7 @@ class Watcher:
                 reason = "OVERLOAD" if isinstance(error, RefusedError) else None
                 failure = Failure("UNAVAILABLE", "", address, sent=False, reason=reason)
                 self._outage.failed(failure, now())
-                if self._has_links and not is_ready:
+                if not is_ready:
                     endpoints.links.failed(failure)
                 endpoints.attempt_failed(failure, now(), random)
                 await asyncio.sleep(self._attempts.failed(failure, endpoints, now(), random) or 0)
@@ -144,7 +141,7 @@ class Watcher:
         limit_s = self._attempts.probe_limit(now(), self._endpoints.patience(random()))
         self._probes = {key: it for key, it in self._probes.items() if not it.done()}
         if address not in self._probes:
-            continues = self._has_heartbeats and not self._connection(address).is_ready
+            continues = not self._connection(address).is_ready
             dial_s = self._endpoints.links.limit_s(address, PROBE_LIMITS * WATCH_RETRY.probe_s)
             own_s = dial_s if continues else limit_s
             self._probes[address] = asyncio.create_task(self._probe(address, own_s))
@@ -158,11 +155,10 @@ class Watcher:
         raise TimeoutError
 
     async def _watch(self, address: str, ready: Callable[[], None]) -> None:
-        origin, check = Origin(Pulses(address, now), now), None
-        metadata = {"kvraft_heartbeats": token_hex(8)} if self._has_heartbeats else {}
+        origin = Origin(Pulses(address, now), now)
+        metadata = {"kvraft_heartbeats": token_hex(8)}
+        check = asyncio.create_task(self._listen(address, origin))
         try:
-            if self._has_heartbeats:
-                check = asyncio.create_task(self._listen(address, origin))
             with self._connection(address).call(WATCH, self._request, **metadata) as call:
                 while True:
                     if origin.received(response := await call.read()):
@@ -176,8 +172,7 @@ class Watcher:
                     for each in self._connections.keys() - {address}:  # gRPC's idle timeout
                         self._connections.pop(each).close()
         finally:
-            if check is not None:
-                check.cancel()
+            check.cancel()
 
     async def _listen(self, address: str, origin: Origin) -> None:
         """Ask the node and the witnesses whenever a heartbeat is missed."""
@@ -217,16 +212,16 @@ class Watcher:
 
 
 async def _run(
-    tls: ssl.SSLContext | None, endpoints: str, mode: str, number: int, ready: Callable[[], None]
+    tls: ssl.SSLContext | None, endpoints: str, number: int, ready: Callable[[], None]
 ) -> None:
     # Vary the order of the followers, so that the result does not depend on the next election.
     leader, *followers = endpoints.split(",")
     addresses = [leader, *(reversed(followers) if number % 2 else followers)]
-    await Watcher(addresses, tls, mode).run(ready)
+    await Watcher(addresses, tls).run(ready)
 
 
 if __name__ == "__main__":
     gc.disable()  # A collection would stall all watchers at once, unlike in a real fleet.
-    files = dict(zip(TLS_PARTS, sys.argv[4:], strict=False))
+    files = dict(zip(TLS_PARTS, sys.argv[3:], strict=False))
     context = context_of(files, "h2") if files else None
-    uvloop.run(run_all(partial(_run, context, *sys.argv[1:3]), int(sys.argv[3])))
+    uvloop.run(run_all(partial(_run, context, sys.argv[1]), int(sys.argv[2])))

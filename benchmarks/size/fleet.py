@@ -25,8 +25,6 @@ from tests.support.net.certificate_files import certificates
 
 EVENTS_S = 60.0
 """An event that has not arrived after this time counts as missed."""
-EMULATIONS = {None: "links", "0.9": "heartbeats", "0.7": "pings"}
-"""The releases whose watchers can be emulated, and how each finds a silent node."""
 CROWD, SECURED = "crowd without TLS", "crowd with TLS"
 
 
@@ -108,7 +106,6 @@ def _delays(output: Path, count: int, begun: float) -> list[float]:
 
 def _crowd(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
     """Freeze the leader of many emulated watchers. A few real ones show that they behave alike."""
-    mode = EMULATIONS[trial.store.release]
     leader, real = cluster.leader(), trial.sizes["real"]
     most, secured = (trial.sizes["many"], " with TLS") if cluster.tls else (trial.sizes["most"], "")
     files: dict[str, Any] = cluster.tls._asdict() if cluster.tls else {}
@@ -119,7 +116,7 @@ def _crowd(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
 
     name, first_term = f"{most:,} emulated watchers{secured}", term()
     others = ",".join(each.endpoint for each in cluster if each is not leader)
-    words = "-m", emulated_watchers.__name__, _endpoints(cluster), mode, most, *files.values()
+    words = "-m", emulated_watchers.__name__, _endpoints(cluster), most, *files.values()
     with (
         _running(cluster, cluster.folder / "emulated", None, *words) as emulated,
         _fleet(trial, cluster, "watchers", real) as sample,
@@ -140,7 +137,7 @@ def _crowd(trial: Trial, cluster: Cluster) -> Iterator[Figure]:
 
 def _measure(trial: Trial) -> Iterator[Figure]:
     allow_many_files()
-    is_emulated = trial.store.release in EMULATIONS and not trial.store.etcd
+    is_emulated = trial.store.release is None and not trial.store.etcd
     for case in trial.cases:
         if is_emulated or case not in (CROWD, SECURED):
             with trial.store.cluster(metrics=case == SECURED) as cluster:

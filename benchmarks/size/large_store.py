@@ -100,7 +100,6 @@ class LargeStore:
         self.rounds = 0
 
     def measure(self, cases: list[str], seconds: float) -> Iterator[Figure]:
-        """The backup comes last, because releases before 0.6 write a snapshot for it."""
         load, leader, term = self._load, self._leader, _term(self._leader)
         if not self.rounds:
             yield self._timed("fill", leader, load.fill)

@@ -32,9 +32,7 @@ class Case(NamedTuple):
     is_hot: bool = False
     """Whether calls give up after `limit_s`."""
     has_lock_option: bool = False
-    """Whether kvraft is called with `lock=`, which the released clients lack. On a hot key, such a
-    call has the client's default timeout.
-    """
+    """Whether kvraft is called with `lock=`. On a hot key, such a call has the default timeout."""
     round_trip_ms: int = 0
     """The delay that a relay adds between the nodes."""
 
@@ -114,8 +112,7 @@ def _measure_case(name: str, trial: Trial) -> Iterator[Figure]:
 def _measure(trial: Trial) -> Iterator[Figure]:
     trial.kept.value = trial.kept.value or {}
     for name in trial.cases:
-        if trial.store.release is None or not CASES[name].has_lock_option:
-            yield from _measure_case(name, trial)
+        yield from _measure_case(name, trial)
 
 
 SIZES = {

@@ -11,8 +11,8 @@ from kvraft.api.services import Services
 
 Metadata = Sequence[tuple[str, str | bytes]]
 CLUSTER_KEY: Final = "kvraft-cluster"
-"""The gRPC metadata key for the cluster name that the client expects. Older nodes ignore the key,
-so a node that has checked the name echoes it in the initial metadata of each stream.
+"""The gRPC metadata key for the cluster name that the client expects. A node that has checked the
+name echoes it in the initial metadata of each stream, for which clients before 2.0 wait.
 """
 DETAILS_KEY: Final = "grpc-status-details-bin"
 TOKEN_KEYS: Final = ("authorization", "token")

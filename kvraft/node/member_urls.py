@@ -21,9 +21,7 @@ from kvraft.storage.record import read_file, replace_file
 
 POLL_S: Final = 1.0
 _FILE: Final = "client_urls"
-"""The file that stores the members' client URLs. It is in the snapshot directory, because release
-0.3 tolerates unknown files only there.
-"""
+"""The file that stores the members' client URLs, in the snapshot directory."""
 _FILE_KIND: Final = 0x55
 
 

@@ -28,7 +28,7 @@ class ServingFloor(NamedTuple):
 
 
 class FloorFile:
-    """Reads and writes a data directory's serving floor. Releases before 0.5 ignore the file."""
+    """Reads and writes a data directory's serving floor."""
 
     def __init__(self, disk: Disk, directory: str) -> None:
         """Read the file if it exists. Raises DamagedFile."""

@@ -81,8 +81,6 @@ def cut_response(server, purchase, chance):
 
 @pytest.mark.parametrize(("name", "app"), COMBINATIONS)
 def test_a_request_is_handled_once_wherever_its_connection_is_cut(name, app, endpoints, tmp_path):
-    if name == "gunicorn-asgi":
-        pytest.importorskip("gunicorn.workers.gasgi", reason="this gunicorn has no ASGI worker")
     may_be_chunked = name not in WITHOUT_CHUNKED_REQUESTS
     with serving(name, app, tmp_path, endpoints) as server:
         for seed in range(SEEDS):

@@ -12,7 +12,6 @@ ALLOWED_SKIPS = {
     "*/test_compose.py::test_compose_reads_the_file_*": "CI does not require Docker.",
     "*/test_tcp.py::test_a_lost_packet_is_sent_*": "Linux has the socket option only since 6.15.",
     "*/test_jepsen_verdicts.py::*": "The public histories are not part of the repository.",
-    "*::test_fastapi_replays_*scope-*": "The oldest supported FastAPI has no dependency scopes.",
 }
 """Patterns of the IDs of the tests that CI may skip, each with the reason."""
 

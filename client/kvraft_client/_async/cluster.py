@@ -124,7 +124,7 @@ class ClusterMethods:
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
         """
         linearizable = consistency_of(consistency) != kv_pb2.CONSISTENCY_SERIALIZABLE
-        request = cluster_pb2.MembersRequest(linearizable=linearizable, no_linger=True)
+        request = cluster_pb2.MembersRequest(linearizable=linearizable)
         answer = await self._caller.call(MEMBERS, request, timeout=timeout)
         return [member_from(each) for each in answer.result.members]
 
@@ -146,7 +146,6 @@ class ClusterMethods:
             InvalidRequest: A name or address is invalid or in use, or the cluster would have too
                 many members.
             Exhausted: Another membership change is still in progress.
-            UpgradePending: Some nodes run a version without membership changes.
             OutcomeUnknown: The members may have been added. You can safely repeat the call.
         """
         if not isinstance(peer_addresses, Mapping) or not all(
@@ -186,7 +185,6 @@ class ClusterMethods:
             Unavailable: The remaining voters would have no reachable, up-to-date majority, or the
                 member is healthy while another voter is unreachable (reason MEMBER_SILENT).
             Exhausted: Another membership change is still in progress.
-            UpgradePending: Some nodes run a version without membership changes.
             OutcomeUnknown: The member may have been removed. Check `members()`, or repeat the call.
         """
         if not isinstance(name, str):
@@ -286,7 +284,6 @@ class ClusterMethods:
 
         Raises:
             InvalidRequest: A name is unknown, or a value is out of range.
-            UpgradePending: Some nodes run a version without adjustable limits.
             OutcomeUnknown: The limits may have changed. Check `limits()`.
         """
         numbers = {name: as_int64(name, value) for name, value in limits.items()}

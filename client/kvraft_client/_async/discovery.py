@@ -172,7 +172,7 @@ class Discovery:
                 return policy.MemberReport(hearsay=hearsay)
             tried.append(address)
             for linearizable in (True, False):
-                request = cluster_pb2.MembersRequest(linearizable=linearizable, no_linger=True)
+                request = cluster_pb2.MembersRequest(linearizable=linearizable)
                 answer = await monitor.ask(
                     address, MEMBERS, request, monitor.state.config.retry.attempt_s
                 )

@@ -1,6 +1,5 @@
 # Generated from _async/cluster.py by scripts/generate_sync_client.py: do not edit.
 """The client's methods for cluster administration."""
-# ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
 
 import os
 from collections.abc import Mapping, Sequence
@@ -10,7 +9,6 @@ from typing import BinaryIO
 
 from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_client._arguments.conversions import as_switch
-from kvraft_client._sync.caller import Caller
 from kvraft_client._backends import threads as backend
 from kvraft_client._config.connection import (
     SNAPSHOT_TIMEOUT_S,
@@ -30,6 +28,7 @@ from kvraft_client._results.cluster import (
     StateHash,
     strangers,
 )
+from kvraft_client._sync.caller import Caller
 from kvraft_client._wire.requests import (
     Consistency,
     as_int64,
@@ -104,9 +103,7 @@ class ClusterMethods:
         request = cluster_pb2.StateHashRequest()
         # Limit each attempt to half of the timeout, so that there is time to try another node if
         # the first node hangs.
-        answer = self._caller.call(
-            STATE_HASH, request, timeout=limit_s, attempt_s=limit_s / 2
-        )
+        answer = self._caller.call(STATE_HASH, request, timeout=limit_s, attempt_s=limit_s / 2)
         hashes = tuple(
             NodeHash(each.node, each.index, each.revision, each.digest)
             for each in answer.result.hashes
@@ -125,7 +122,7 @@ class ClusterMethods:
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
         """
         linearizable = consistency_of(consistency) != kv_pb2.CONSISTENCY_SERIALIZABLE
-        request = cluster_pb2.MembersRequest(linearizable=linearizable, no_linger=True)
+        request = cluster_pb2.MembersRequest(linearizable=linearizable)
         answer = self._caller.call(MEMBERS, request, timeout=timeout)
         return [member_from(each) for each in answer.result.members]
 
@@ -147,7 +144,6 @@ class ClusterMethods:
             InvalidRequest: A name or address is invalid or in use, or the cluster would have too
                 many members.
             Exhausted: Another membership change is still in progress.
-            UpgradePending: Some nodes run a version without membership changes.
             OutcomeUnknown: The members may have been added. You can safely repeat the call.
         """
         if not isinstance(peer_addresses, Mapping) or not all(
@@ -187,7 +183,6 @@ class ClusterMethods:
             Unavailable: The remaining voters would have no reachable, up-to-date majority, or the
                 member is healthy while another voter is unreachable (reason MEMBER_SILENT).
             Exhausted: Another membership change is still in progress.
-            UpgradePending: Some nodes run a version without membership changes.
             OutcomeUnknown: The member may have been removed. Check `members()`, or repeat the call.
         """
         if not isinstance(name, str):
@@ -241,9 +236,7 @@ class ClusterMethods:
         limit_s = self._caller.limit_s(timeout)
         self._caller.call(REPLACE_MEMBER, request, timeout=limit_s, attempt_s=limit_s / 2)
 
-    def transfer_leadership(
-        self, to: str | None = None, *, timeout: float | None = None
-    ) -> str:
+    def transfer_leadership(self, to: str | None = None, *, timeout: float | None = None) -> str:
         """Transfer Raft leadership to another voter.
 
         Args:
@@ -259,9 +252,7 @@ class ClusterMethods:
             OutcomeUnknown: Leadership may have moved. Check `status()`.
         """
         request = cluster_pb2.TransferLeadershipRequest(to=to)
-        return (
-            self._caller.call(TRANSFER_LEADERSHIP, request, timeout=timeout)
-        ).result.leader
+        return (self._caller.call(TRANSFER_LEADERSHIP, request, timeout=timeout)).result.leader
 
     def limits(self, *, timeout: float | None = None) -> list[Limit]:
         """Return the store's adjustable limits with their current values.
@@ -287,7 +278,6 @@ class ClusterMethods:
 
         Raises:
             InvalidRequest: A name is unknown, or a value is out of range.
-            UpgradePending: Some nodes run a version without adjustable limits.
             OutcomeUnknown: The limits may have changed. Check `limits()`.
         """
         numbers = {name: as_int64(name, value) for name, value in limits.items()}
@@ -332,9 +322,7 @@ class ClusterMethods:
         request = cluster_pb2.HoldUpgradeRequest(hold=as_switch("hold", hold, usual=True))
         self._caller.call(HOLD_UPGRADE, request, timeout=timeout)
 
-    def begin_cluster(
-        self, *, without: Sequence[str] = (), timeout: float | None = None
-    ) -> None:
+    def begin_cluster(self, *, without: Sequence[str] = (), timeout: float | None = None) -> None:
         """Force a node that is waiting for the other initial members to bootstrap a new, empty
         cluster.
 

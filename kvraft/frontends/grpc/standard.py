@@ -24,13 +24,12 @@ def all_methods(services: Services) -> Mapping[str, Method]:
     reflection = ReflectionService(
         {*SERVICES, _HEALTH.full_name, *(path.split("/")[1] for path in etcd)}
     )
-    check, watch = _HEALTH.methods_by_name["Check"], _HEALTH.methods_by_name["Watch"]
+    check, watch, listing = (_HEALTH.methods_by_name[name] for name in ("Check", "Watch", "List"))
     row = partial(MethodSpec, sizes=services.sizes, checks_cluster=False)
     rows = {
-        f"/{_HEALTH.full_name}/Check": row(check, health.check, TASK, PROBE),
-        f"/{_HEALTH.full_name}/Watch": row(watch, health.watch, STREAM, PROBE),
-        # Older gRPC packages lack the types of `List`. Its request is empty, so any type will do.
-        f"/{_HEALTH.full_name}/List": row(check, health.list, TASK, PROBE, encode=bytes),
+        path_of(check): row(check, health.check, TASK, PROBE),
+        path_of(watch): row(watch, health.watch, STREAM, PROBE),
+        path_of(listing): row(listing, health.list, TASK, PROBE),
         path_of(describe): row(describe, reflection.serve, STREAM, ANY_USER),
     }
     # These methods do not count towards the limits, so that an overloaded node answers its probes.
@@ -74,17 +73,10 @@ class HealthService:
             await self._health.check()
         return self._response(name)
 
-    async def list(self, _request: object, _context: RequestContext) -> bytes:
-        """Return the status of all services as an encoded `HealthListResponse`."""
+    async def list(self, _request: object, _context: RequestContext) -> Any:
+        """Return the status of all services."""
         await self._health.check()
-
-        def field(number: int, content: bytes) -> bytes:
-            return bytes((number << 3 | 2, len(content))) + content  # one-byte length prefix
-
-        return b"".join(
-            field(1, field(1, name.encode()) + field(2, self._response(name).SerializeToString()))
-            for name in NAMES
-        )
+        return health_pb2.HealthListResponse(statuses={it: self._response(it) for it in NAMES})
 
     async def watch(self, request: Any, context: RequestContext, send: Send[Any]) -> None:
         """Send the status of the named service now and whenever it changes."""

@@ -41,7 +41,6 @@ def cycles():
         gc.collect()
         kinds = map(type, gc.garbage)
         found.update(each.__name__ for each in kinds if each.__module__.startswith("kvraft."))
-        del found["_Socket"]  # in older versions of Python, a closed transport refers to itself
     finally:
         gc.set_debug(0)
         gc.garbage.clear()

@@ -59,7 +59,6 @@ def test_a_refusal_of_the_toxiproxy_server_is_quoted(proxies):
 
 
 def test_a_client_connects_again_at_the_call_after_a_refusal():
-    """Older releases of grpcio never finish the reconnection that they begin by themselves."""
     (port,) = free_ports(1)
     with NodeClient("n1", f"127.0.0.1:{port}") as client:
         with pytest.raises(NodeError, match="UNAVAILABLE"):

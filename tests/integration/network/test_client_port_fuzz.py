@@ -60,11 +60,6 @@ async def still_serves(wire: Wire, value: bytes) -> None:
     assert (await wire.kv.CompareAndSet(request, timeout=30.0)).succeeded
 
 
-def is_repeated(field) -> bool:
-    """protobuf 7 has no labels any more, and older ones no such property."""
-    return field.is_repeated if hasattr(field, "is_repeated") else field.label == 3
-
-
 def http2_frame(chance: random.Random) -> bytes:
     """A frame with a plausible or a lying header."""
     payload = chance.randbytes(chance.choice((0, 4, 5, 8, 9, 100, 16_384)))
@@ -210,7 +205,7 @@ def scramble(message: Message, chance: random.Random, depth: int = 0) -> None:
             key = chance.choice(["", "leases", "x" * 300])
             getattr(message, field.name)[key] = "-1" if is_text else -1
             continue
-        if is_repeated(field):
+        if field.is_repeated:
             for _ in range(chance.randrange(3) if is_message else 0):
                 scramble(getattr(message, field.name).add(), chance, depth + 1)
             continue

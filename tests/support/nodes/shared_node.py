@@ -8,7 +8,7 @@ from tests.support.nodes.named_node import NamedNodes
 
 @pytest.fixture(scope="module")
 def nodes():
-    """The nodes' loop. While it runs, an old gRPC logs errors in the loops of other tests."""
+    """The nodes' event loop."""
     every = NamedNodes()
     yield every
     every.stop()

@@ -13,7 +13,6 @@ import io
 import os
 import stat
 import sys
-import time
 
 LIBRARIES = """
 concurrent.futures.thread ctypes getpass logging.handlers multiprocessing random shutil ssl
@@ -39,8 +38,6 @@ UNIX_ONLY = {
     "time": "clock_gettime CLOCK_MONOTONIC CLOCK_REALTIME tzset",
 }
 F_FULLFSYNC = 51
-TICK_S = 1 / 64
-"""The resolution of `time.monotonic` on Windows before Python 3.13."""
 
 
 def remove(names_by_module):
@@ -87,7 +84,7 @@ def become_macos():
 
 
 def become_windows():
-    plain_open, monotonic = os.open, time.monotonic
+    plain_open = os.open
 
     def open_no_directory(path, *arguments, **options):
         descriptor = plain_open(path, *arguments, **options)
@@ -97,7 +94,7 @@ def become_windows():
         return descriptor
 
     remove(UNIX_ONLY)
-    os.open, time.monotonic = open_no_directory, lambda: monotonic() // TICK_S * TICK_S
+    os.open = open_no_directory
     loop = asyncio.SelectorEventLoop
     loop.add_signal_handler = asyncio.AbstractEventLoop.add_signal_handler  # raises an error
     sys.modules.update(dict.fromkeys(("fcntl", "grp", "pty", "pwd", "resource", "termios", "tty")))

@@ -152,10 +152,10 @@ def test_many_rounds_add_quartiles(run, capsys):
 
 
 def test_the_page_names_the_release_and_the_options_that_repeat_a_partial_run(run):
-    options = "--write", "--case=pu", "--size=keys=7", "--beside=0.5"
+    options = "--write", "--case=pu", "--size=keys=7", "--beside=0.9"
     assert run([1, 1, 1], [1, 1, 1], *options) == 0
 
-    caption = "Rounds: 3, with `--beside 0.5 --case pu --size keys=7`. Machine: M."
+    caption = "Rounds: 3, with `--beside 0.9 --case pu --size keys=7`. Machine: M."
     assert f"Release: {runner.VERSION}. {caption}" in tables.PAGE.read_text()
 
 
@@ -189,18 +189,12 @@ def test_only_faults_and_errors_of_this_code_fail_a_run(run, own, etcd, status):
         "kubernetes --quick",
         "memory --published",
         "sync --published --rounds 3",
-        "sync --published --beside 0.7",
+        "sync --published --beside 0.9",
     ],
 )
 def test_invalid_options_are_refused(arguments):
     with pytest.raises(SystemExit, match="2"):
         runner.parse(arguments.split())
-
-
-def test_former_names_select_the_parts_that_replaced_them():
-    names = ["cas", "reads", "unary", "go", "clientv3", "unbatched", "memory-peers", "scale"]
-
-    assert runner.parse(names).parts == ["throughput", "memory", "growth"]
 
 
 def test_a_missing_tool_fails_the_run(monkeypatch):

@@ -85,7 +85,7 @@ def a_slow_disk_fills_no_leaders_memory(world: World) -> Findings:
 
 @schedule(settings=SMALL_QUEUES)
 def a_slow_disk_fills_no_followers_memory(world: World) -> Findings:
-    """The leader has no window in bytes, like a leader of release 0.6."""
+    """The leader has no window in bytes."""
     world.boot("A")
     process(world, "A").set_flow(replace(SMALL_QUEUES.flow, backlog_bytes=1 << 30))
     slow_down(world, "C", 1.0)

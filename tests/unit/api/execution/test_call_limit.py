@@ -8,7 +8,6 @@ import grpc
 import pytest
 
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.frontends.grpc.grpcio_server import GrpcioServer
 from kvraft.v1 import kv_pb2
 from tests.harness.waiting import eventually
 from tests.support.nodes.grpc_wire import Wire
@@ -65,9 +64,7 @@ class TestWithRoomForFour:
         idle = [begin() for _ in range(CALLERS)]
         ending = [asyncio.ensure_future(call.code()) for call in idle]
         # Twice the limit is accepted: four unary calls, and four streams.
-        # The server of grpcio 1.71 miscounts after a refusal, and then accepts more calls.
-        refusals = 1 if isinstance(wire.server, GrpcioServer) else CALLERS - 8
-        for refused in itertools.islice(asyncio.as_completed(ending, timeout=10), refusals):
+        for refused in itertools.islice(asyncio.as_completed(ending, timeout=10), CALLERS - 8):
             assert await refused is grpc.StatusCode.RESOURCE_EXHAUSTED
         told = {await call.details() for call in idle if call.done()}
         assert told == {"Concurrent RPC limit exceeded!"}

@@ -4,7 +4,6 @@ import asyncio
 
 import grpc
 import pytest
-from google.protobuf.struct_pb2 import Struct
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from kvraft.api.common.context import RequestContext
@@ -79,11 +78,9 @@ async def test_a_process_is_alive_without_a_majority_until_it_stops(wire: Wire) 
 
 
 async def test_all_services_are_listed(wire: Wire) -> None:
-    """Also to clients whose package is newer than the node's, so the response is read as a Struct:
-    that is a map of messages with one number, too."""
     wire.node.reachable = False
-    listed = await wire.channel.unary_unary("/grpc.health.v1.Health/List")(b"")
-    statuses = {name: each.null_value for name, each in Struct.FromString(listed).fields.items()}
+    listed = await health(wire).List(health_pb2.HealthListRequest())
+    statuses = {name: each.status for name, each in listed.statuses.items()}
     assert statuses == {**dict.fromkeys(("", *SERVICES), NOT_SERVING), LIVENESS: SERVING}
 
 

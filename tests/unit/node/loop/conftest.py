@@ -3,11 +3,8 @@
 Other tests in one process use the loop of `asyncio`, whose timers can follow `own_time`.
 """
 
-import pytest
-
 from kvraft.node.loop import NodeLoop
 
 
-@pytest.hookimpl(optionalhook=True)  # the oldest supported pytest-asyncio lacks the hook
 def pytest_asyncio_loop_factories():
     return {"node": NodeLoop}

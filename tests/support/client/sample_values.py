@@ -1,20 +1,11 @@
-"""Prints a pickle of every public value class and error of the client, as JSON.
-
-Run this file with a release's client, and save its output for `test_client_pickles.py`. Each pickle
-holds an object and a dictionary of its attributes, so that a test can detect a shifted field.
-"""
+"""Builds a sample of every public value class and error of the client."""
 
 import inspect
-import json
-import pickle
-import sys
-from base64 import b64encode
 from collections.abc import Callable, Mapping
-from dataclasses import fields, is_dataclass
+from dataclasses import is_dataclass
 from datetime import UTC, date, datetime
 from enum import Enum
 from importlib import import_module
-from importlib.util import find_spec
 from itertools import count
 from types import UnionType
 from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
@@ -68,7 +59,7 @@ def sample(kind, outer=()):
 
 
 def instance(kind, outer):
-    if kind.__name__ == "Grant":  # early releases lack this class
+    if kind.__name__ == "Grant":  # it checks its arguments
         return kind("read", sample(bytes))
     if issubclass(kind, Enum):
         return next(iter(kind))
@@ -80,32 +71,11 @@ def instance(kind, outer):
     return kind(**{name: sample(hints[name], (*outer, kind)) for name in names})
 
 
-def attributes(value):
-    if isinstance(value, Exception):
-        names = ["args", *vars(value)]
-    else:
-        names = [each.name for each in fields(value)] if is_dataclass(value) else value._fields
-    return {name: getattr(value, name) for name in names if not name.startswith("_")}
-
-
 def public_classes():
-    for path in filter(find_spec, (f"kvraft_client{each}" for each in MODULES)):
-        module = import_module(path)
+    for path in MODULES:
+        module = import_module(f"kvraft_client{path}")
         for name, kind in inspect.getmembers(module, inspect.isclass):
             is_value = is_dataclass(kind) or issubclass(kind, Exception | tuple)
             is_own = kind.__module__ == module.__name__ and not name.startswith("_")
             if is_value and (name in module.__all__ if hasattr(module, "__all__") else is_own):
                 yield kind
-
-
-def main():
-    pickles = {}
-    for kind in dict.fromkeys(public_classes()):
-        value = sample(kind)
-        name = f"{kind.__module__}.{kind.__name__}".removeprefix("kvraft_client.")
-        pickles[name] = b64encode(pickle.dumps((value, attributes(value)), protocol=4)).decode()
-    sys.stdout.write(json.dumps(pickles, indent=2, sort_keys=True) + "\n")
-
-
-if __name__ == "__main__":
-    main()
