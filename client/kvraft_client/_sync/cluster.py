@@ -1,5 +1,6 @@
 # Generated from _async/cluster.py by scripts/generate_sync_client.py: do not edit.
 """The client's methods for cluster administration."""
+# ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
 
 import os
 from collections.abc import Mapping, Sequence
@@ -9,6 +10,7 @@ from typing import BinaryIO
 
 from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_client._arguments.conversions import as_switch
+from kvraft_client._sync.caller import Caller
 from kvraft_client._backends import threads as backend
 from kvraft_client._config.connection import (
     SNAPSHOT_TIMEOUT_S,
@@ -28,7 +30,6 @@ from kvraft_client._results.cluster import (
     StateHash,
     strangers,
 )
-from kvraft_client._sync.caller import Caller
 from kvraft_client._wire.requests import (
     Consistency,
     as_int64,
@@ -103,7 +104,9 @@ class ClusterMethods:
         request = cluster_pb2.StateHashRequest()
         # Limit each attempt to half of the timeout, so that there is time to try another node if
         # the first node hangs.
-        answer = self._caller.call(STATE_HASH, request, timeout=limit_s, attempt_s=limit_s / 2)
+        answer = self._caller.call(
+            STATE_HASH, request, timeout=limit_s, attempt_s=limit_s / 2
+        )
         hashes = tuple(
             NodeHash(each.node, each.index, each.revision, each.digest)
             for each in answer.result.hashes
@@ -236,7 +239,9 @@ class ClusterMethods:
         limit_s = self._caller.limit_s(timeout)
         self._caller.call(REPLACE_MEMBER, request, timeout=limit_s, attempt_s=limit_s / 2)
 
-    def transfer_leadership(self, to: str | None = None, *, timeout: float | None = None) -> str:
+    def transfer_leadership(
+        self, to: str | None = None, *, timeout: float | None = None
+    ) -> str:
         """Transfer Raft leadership to another voter.
 
         Args:
@@ -252,7 +257,9 @@ class ClusterMethods:
             OutcomeUnknown: Leadership may have moved. Check `status()`.
         """
         request = cluster_pb2.TransferLeadershipRequest(to=to)
-        return (self._caller.call(TRANSFER_LEADERSHIP, request, timeout=timeout)).result.leader
+        return (
+            self._caller.call(TRANSFER_LEADERSHIP, request, timeout=timeout)
+        ).result.leader
 
     def limits(self, *, timeout: float | None = None) -> list[Limit]:
         """Return the store's adjustable limits with their current values.
@@ -322,7 +329,9 @@ class ClusterMethods:
         request = cluster_pb2.HoldUpgradeRequest(hold=as_switch("hold", hold, usual=True))
         self._caller.call(HOLD_UPGRADE, request, timeout=timeout)
 
-    def begin_cluster(self, *, without: Sequence[str] = (), timeout: float | None = None) -> None:
+    def begin_cluster(
+        self, *, without: Sequence[str] = (), timeout: float | None = None
+    ) -> None:
         """Force a node that is waiting for the other initial members to bootstrap a new, empty
         cluster.
 
