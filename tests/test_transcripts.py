@@ -10,6 +10,7 @@ of etcd/raft's testdata.)
 """
 
 import os
+import re
 import shlex
 
 import pytest
@@ -40,10 +41,11 @@ from kvraft.core.format.results import (
     Refused,
     RevokeResult,
 )
+from kvraft.core.format.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import restored
 from tests.harness.paths import DATA
-from tests.support.core.states import apply_entry, digest, encoding, loaded
+from tests.support.core.states import alter, apply_entry, digest, encoding, loaded
 
 TRANSCRIPTS = sorted((DATA / "transcripts").glob("*.txt"))
 REGENERATE = os.environ.get("KVRAFT_REGENERATE") == "1"
@@ -144,8 +146,8 @@ def show(result):
 class Transcript:
     """One run: `answer` takes a block's lines and gives what stands below its `----`."""
 
-    def __init__(self):
-        self.machine = StateMachine()
+    def __init__(self, version):
+        self.machine, self.version = StateMachine(), version
 
     def answer(self, lines):
         stamp_ms, commands, reads = None, [], []
@@ -161,6 +163,7 @@ class Transcript:
         if stamp_ms is not None or commands:
             entry = Entry(stamp_ms, tuple(commands))
             told += map(show, apply_entry(self.machine, entry))
+            alter(self.machine, version=self.version)  # a bootstrap sets limits only before this
         for verb, words in reads:
             told += getattr(self, f"read_{verb}")(*words)
         machine, store = self.machine, self.machine.store
@@ -201,9 +204,9 @@ class Transcript:
         return ["restored"]
 
 
-def run(text):
+def run(text, version=FIRST_VERSION):
     """Answer every block anew; comments and blank lines stay."""
-    transcript, out = Transcript(), []
+    transcript, out = Transcript(version), []
     for block in text.strip().split("\n\n"):
         asked = block.partition("\n----")[0].splitlines()
         lines = [line for line in asked if not line.startswith("#")]
@@ -219,6 +222,14 @@ def test_each_transcript_matches_the_state_machine(path):
         path.write_text(answered)
     else:
         assert answered == text
+
+
+@pytest.mark.parametrize("name", ["expiry", "implicit_leases", "leases", "limits", "revisions"])
+def test_only_the_hashes_differ_at_the_newest_version(name):
+    """The rules for restores and for the version of an absent key have changed."""
+    text = TRANSCRIPTS[0].with_stem(name).read_text()
+    answered = run(text, NEWEST_VERSION)
+    assert re.sub("hash=.*", "", answered) == re.sub("hash=.*", "", text)
 
 
 def test_there_are_transcripts():

@@ -58,7 +58,7 @@ def check_order(machine, last_token, last_place):
 
 @given(steps)
 def test_queues_are_served_in_order_and_as_by_the_model(run):
-    pair = Pair(ApplyLimits())
+    pair = Pair(ApplyLimits()).upgraded()
     pair.apply([LeaseGrant(DAY_MS, lease_id=lease_id) for lease_id in (LEASE, LEASE + 1)])
     last_token, last_place = 0, {}
     for number, (kind, *rest) in enumerate(run):
@@ -161,7 +161,7 @@ def check_cycle(model, request, message):
 def test_a_refused_deadlock_names_a_cycle_that_exists():
     chance, cycles = Random(1), 0
     for _ in range(150):
-        pair = Pair(ApplyLimits())
+        pair = Pair(ApplyLimits()).upgraded()
         pair.apply([LeaseGrant(DAY_MS, lease_id=LEASE)])
         for number in range(12):
             names = tuple(sorted(chance.sample(NAMES, chance.choice([1, 1, 2]))))

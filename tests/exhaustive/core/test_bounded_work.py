@@ -39,7 +39,7 @@ from kvraft.core.tables.history import Chunk
 from kvraft.core.tables.keyspace import Keyspace, Table
 from kvraft_chaos.simulation.checks.past_reads import page_at
 from tests.support.core.access import unchanged
-from tests.support.core.states import alter, apply, at_first_version, last_entry, upgraded
+from tests.support.core.states import alter, apply, bootstrapped, last_entry, upgraded
 
 LIMITS = ApplyLimits()
 OPERATIONS = RequestLimits().txn_operations
@@ -79,7 +79,7 @@ def fill(machine, keys, **attachment):
 
 
 def test_a_range_at_the_limit_touches_each_key_once(touched):
-    machine = at_first_version()
+    machine = bootstrapped()
     fill(machine, LIMITS.touched_entries)
     touched.clear()
     assert apply(machine, DeleteRange(b"", None)) == DeleteResult(10_000)
@@ -87,7 +87,7 @@ def test_a_range_at_the_limit_touches_each_key_once(touched):
 
 
 def test_a_range_beyond_the_limit_touches_and_scans_nothing(touched):
-    machine = at_first_version()
+    machine = bootstrapped()
     fill(machine, LIMITS.touched_entries + 1)
     touched.clear()
     assert apply(machine, DeleteRange(b"", None)).reason is Reason.TOO_MANY_ENTRIES
@@ -103,7 +103,7 @@ def test_the_digests_of_a_command_scan_no_more_than_the_limit(touched):
 
 
 def test_a_thousand_leases_with_keys_expire_in_one_entry_and_no_more(touched):
-    machine = at_first_version()
+    machine = bootstrapped()
     apply(machine, *(LeaseGrant(1_000) for _ in range(1_500)), at=0)
     for lease_id in range(1, 1_501):
         apply(machine, *(Put(b"%d/%d" % (lease_id, n), b"", lease_id=lease_id) for n in range(10)))
@@ -114,7 +114,7 @@ def test_a_thousand_leases_with_keys_expire_in_one_entry_and_no_more(touched):
 
 
 def test_leases_with_many_keys_share_the_bound_of_an_entry(touched):
-    machine = at_first_version()
+    machine = bootstrapped()
     apply(machine, *(LeaseGrant(1_000, lease_id=lease_id) for lease_id in (1, 2, 3)), at=0)
     for lease_id, keys in ((1, 6_000), (2, 4_000), (3, 1)):
         for start in range(0, keys, 500):
@@ -156,7 +156,7 @@ def calls_of():
 def test_the_largest_deletes_take_few_calls_a_key(calls_of, kind):
     """10,000 keys at 16 calls are 20 ms."""
     keys = 2_000
-    machine = at_first_version()
+    machine = bootstrapped()
     apply(machine, LeaseGrant(1_000, lease_id=1))
     fill(machine, keys, **{"range": {}, "lease": {"lease_id": 1}, "ttl": {"ttl_ms": 9_000}}[kind])
     command = LeaseRevoke(1) if kind == "lease" else DeleteRange(b"", None)
@@ -166,7 +166,7 @@ def test_the_largest_deletes_take_few_calls_a_key(calls_of, kind):
 
 
 def test_dropping_history_takes_few_calls_per_event(calls_of):
-    machine = at_first_version()
+    machine = bootstrapped()
     fill(machine, 4_000)
     alter(machine, limits=replace(LIMITS, history_bytes=1, history_removals=4_000))
     assert calls_of(lambda: apply(machine)) <= 14 * 4_000
@@ -174,7 +174,7 @@ def test_dropping_history_takes_few_calls_per_event(calls_of):
 
 
 def test_a_lease_above_the_bound_of_an_entry_still_ends():
-    machine = at_first_version(touched_entries=2)
+    machine = bootstrapped(touched_entries=2)
     apply(machine, LeaseGrant(1_000), at=0)
     fill(machine, 5, lease_id=1)
     apply(machine, at=1_000)
@@ -182,7 +182,7 @@ def test_a_lease_above_the_bound_of_an_entry_still_ends():
 
 
 def test_a_revoke_is_bounded_by_what_a_lease_may_carry(touched):
-    machine = at_first_version()
+    machine = bootstrapped()
     apply(machine, LeaseGrant(1_000, lease_id=1))
     fill(machine, LIMITS.keys_per_lease, lease_id=1)
     assert apply(machine, Put(b"more", b"", lease_id=1)).reason is Reason.LEASE_FULL
@@ -192,7 +192,7 @@ def test_a_revoke_is_bounded_by_what_a_lease_may_carry(touched):
 
 
 def test_a_released_view_is_freed_a_bounded_piece_an_entry():
-    machine = at_first_version()
+    machine = bootstrapped()
     fill(machine, 5_000)
     frozen = machine.freeze()
     fill(machine, 5_000)
@@ -213,7 +213,7 @@ def count_of(prefix, number):
 
 
 def test_a_transaction_of_many_writes_touches_each_key_once(touched):
-    machine = at_first_version()
+    machine = bootstrapped()
     fill(machine, 2 * OPERATIONS)
     touched.clear()
     writes = [Put(b"k%06d" % number, b"w") for number in range(0, OPERATIONS, 2)]
@@ -225,7 +225,7 @@ def test_a_transaction_of_many_writes_touches_each_key_once(touched):
 
 
 def test_a_transaction_deletes_no_more_than_a_range_may(touched):
-    machine = at_first_version()
+    machine = bootstrapped()
     fill(machine, LIMITS.touched_entries)
     whole = DeleteRange(b"", None)
     touched.clear()
@@ -239,7 +239,7 @@ def test_a_transaction_deletes_no_more_than_a_range_may(touched):
 
 def test_all_ranges_of_a_transaction_together_read_a_bounded_number_of_keys(touched):
     """Repeated ranges over deleted keys must not read them again each time."""
-    machine = at_first_version()
+    machine = bootstrapped()
     fill(machine, 5_000)
     gone = DeleteRange(b"", b"k004990")
     read = (GetRange(b"", None, 10),) * (OPERATIONS - 1)
@@ -252,7 +252,7 @@ def test_all_ranges_of_a_transaction_together_read_a_bounded_number_of_keys(touc
 
 
 def test_counting_in_a_condition_scans_nothing(touched):
-    machine = at_first_version()
+    machine = bootstrapped()
     fill(machine, LIMITS.touched_entries)
     clauses = All(tuple(count_of(b"k", 10_001 - number) for number in range(CLAUSES)))
     touched.clear()
@@ -265,7 +265,7 @@ def test_counting_in_a_condition_scans_nothing(touched):
 
 
 def test_deleting_a_range_checks_immutable_prefixes_and_not_each_key(monkeypatch):
-    machine = at_first_version()
+    machine = bootstrapped()
     fill(machine, LIMITS.touched_entries)
     looked_at = []
     plain = Table.count
@@ -278,7 +278,7 @@ def test_deleting_a_range_checks_immutable_prefixes_and_not_each_key(monkeypatch
 
 
 def test_the_lengths_of_prefixes_that_a_write_looks_at_are_bounded():
-    machine = at_first_version()
+    machine = bootstrapped()
     most = LIMITS.prefix_lengths
     for size in range(most):
         apply(machine, SetInvariant(b"p" * size, True, immutable=True))
@@ -328,7 +328,7 @@ def test_an_appended_value_is_visible_to_the_next_action():
 
 
 def test_the_updates_of_one_command_write_a_bounded_number_of_bytes():
-    machine = at_first_version(written_bytes=100)
+    machine = bootstrapped(written_bytes=100)
     for name in (b"a", b"b", b"c"):
         apply(machine, Put(name, b"v" * 40))
     more = {name: Update(name, (Action(ActionKind.APPEND, b"w" * 10),)) for name in (b"a", b"b")}
@@ -336,7 +336,7 @@ def test_the_updates_of_one_command_write_a_bounded_number_of_bytes():
     gone = Update(b"c", (Action(ActionKind.APPEND, b"w"), Action(ActionKind.DELETE)))
     put = Put(b"d", b"v" * 99)
     assert isinstance(apply(machine, Txn(None, (more[b"a"], more[b"b"], gone, put))), TxnResult)
-    machine = at_first_version(written_bytes=100)
+    machine = bootstrapped(written_bytes=100)
     for name in (b"a", b"b", b"c"):
         apply(machine, Put(name, b"v" * 40))
     beyond = Txn(None, (more[b"a"], idle, Update(b"b", (Action(ActionKind.APPEND, b"w" * 11),))))
@@ -354,7 +354,7 @@ def test_the_updates_of_one_command_write_a_bounded_number_of_bytes():
 
 
 def test_a_page_of_the_past_looks_at_a_bounded_number_of_keys_a_call(touched):
-    machine = at_first_version()
+    machine = bootstrapped()
     fill(machine, 1_000)
     apply(machine, DeleteRange(b"k000500", None))
     at = machine.store.revision - 1
@@ -375,7 +375,7 @@ def test_a_page_of_the_past_looks_at_a_bounded_number_of_keys_a_call(touched):
 def test_a_read_of_the_past_undoes_only_the_events_near_its_page(monkeypatch):
     monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_BYTES", 10_000)
     monkeypatch.setattr("kvraft.core.tables.etcd_reads.RANGE_READ_EVENTS", 500)
-    machine = at_first_version()
+    machine = bootstrapped()
     fill(machine, 2_000)
     at = machine.store.revision
     fill(machine, 2_000)
@@ -396,7 +396,7 @@ def test_a_read_of_the_past_undoes_only_the_events_near_its_page(monkeypatch):
 
 def test_a_page_of_an_older_revision_is_unaffected_by_new_writes(monkeypatch):
     monkeypatch.setattr("kvraft.core.tables.etcd_reads.PAGE_READ_KEYS", 1)
-    machine = at_first_version()
+    machine = bootstrapped()
     fill(machine, 20)
     at = machine.store.revision
     whole = page_at(machine.store, b"", None, at, limit=15, max_bytes=1 << 20)

@@ -9,7 +9,7 @@ from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.tables import keyspace
 from kvraft.core.tables.keyspace import Table
 from tests.support.core.locks import SHARED, acquire, free, standings, tokens, with_lease
-from tests.support.core.states import apply, at_first_version, last_entry
+from tests.support.core.states import apply, bootstrapped, last_entry
 
 LIMITS = ApplyLimits()
 
@@ -55,7 +55,7 @@ def crowd(machine, count, *names, lease_ids=range(1, 11), **how):
 
 
 def many_leases(count=11):
-    machine = at_first_version()
+    machine = bootstrapped()
     apply(machine, *(LeaseGrant(86_400_000) for _ in range(count)), at=0)
     return machine
 
@@ -125,7 +125,7 @@ def test_a_lease_with_a_thousand_locks_ends_and_hands_over_each_once(touched):
 
 
 def test_leases_with_many_places_share_the_bound_of_an_entry():
-    machine = at_first_version()
+    machine = bootstrapped()
     apply(machine, *(LeaseGrant(1_000) for _ in range(100)), at=0)
     for lease_id in range(1, 101):
         names = (f"{lease_id}.{n}" for n in range(50))
@@ -138,7 +138,7 @@ def test_leases_with_many_places_share_the_bound_of_an_entry():
 
 
 def test_grants_of_many_locks_at_once_share_the_bound_of_an_entry():
-    machine = with_lease(at_first_version(grants_per_entry=5))
+    machine = with_lease(bootstrapped(grants_per_entry=5))
     apply(machine, LeaseGrant(1_000, lease_id=5))
     apply(machine, acquire("h", *"abcdefghi", lease_id=5))
     apply(machine, acquire("1", *"abc"), acquire("2", *"def"), acquire("3", *"ghi"), LeaseRevoke(5))

@@ -20,7 +20,7 @@ from kvraft.core.format.commands import (
     SetInvariant,
     Update,
 )
-from tests.support.core.states import apply, at_first_version, digest, encoding, loaded
+from tests.support.core.states import apply, bootstrapped, digest, encoding, loaded
 
 TIGHT = {
     "history_revisions": 4,
@@ -75,7 +75,7 @@ entries = st.tuples(st.lists(commands, max_size=4), st.integers(0, 1_200))
 
 @given(st.lists(entries, max_size=30), st.sets(st.integers(0, 30)), st.integers(1, 99))
 def test_a_state_reloaded_at_any_point_behaves_the_same(walk, reloads, piece):
-    machine, again, now_ms = at_first_version(**TIGHT), at_first_version(**TIGHT), 0
+    machine, again, now_ms = bootstrapped(**TIGHT), bootstrapped(**TIGHT), 0
     frozen = []
     for number, (batch, later_ms) in enumerate(walk):
         now_ms += later_ms

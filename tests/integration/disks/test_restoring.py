@@ -10,7 +10,7 @@ from kvraft.storage.disk import OsDisk
 from kvraft.storage.snapshot_file import SnapshotEncoder
 from kvraft.storage.snapshots import SnapshotStore
 from kvraft_client import Client
-from tests.support.core.states import MEMBERS, at_first_version
+from tests.support.core.states import MEMBERS, bootstrapped
 from tests.support.core.states import apply as applied
 from tests.support.processes.command_line import kvraft
 from tests.support.processes.dev_clusters import kill, start
@@ -21,7 +21,7 @@ KEYS = 50
 @pytest.fixture
 def backup(tmp_path):
     """As `kvraft snapshot save` makes it."""
-    machine = at_first_version()
+    machine = bootstrapped()
     applied(machine, *(Put(b"k/%d" % number, b"v") for number in range(KEYS)))
     encoder, file = SnapshotEncoder(machine.store.index, 1, b""), tmp_path / "backup.kvraft"
     frozen = machine.freeze()

@@ -3,13 +3,22 @@
 from dataclasses import replace
 
 from kvraft.core.format import limits
-from kvraft.core.format.commands import Bootstrap, Entry, decode_entry, encode_entry
+from kvraft.core.format.commands import Bootstrap, Entry, Upgrade, decode_entry, encode_entry
 from kvraft.core.format.results import Refused
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import StateMachine
 from kvraft_chaos.model.locks import NEVER
 from kvraft_chaos.model.store import Model, without_messages
 from kvraft_chaos.simulation.checks.past_reads import get_at, page_at
-from tests.support.core.states import MEMBERS, apply_entry, digest, encoding, last_entry, loaded
+from tests.support.core.states import (
+    MEMBERS,
+    apply_entry,
+    digest,
+    encoding,
+    knowing,
+    last_entry,
+    loaded,
+)
 from tests.support.core.traffic_locks import LOCKS
 
 FAR = 1 << 40
@@ -22,6 +31,10 @@ class Pair:
         self.machine, self.model = StateMachine(), Model()
         self.frozen = []
         self.apply([Bootstrap(7, MEMBERS, apply_limits)])
+
+    def upgraded(self, version=NEWEST_VERSION):
+        self.apply([*knowing(version), Upgrade(version)])
+        return self
 
     def apply(self, commands, *, gap=1, passed_ms=None):
         # A stamp from behind (a new leader's base may lie below) must not turn time back.

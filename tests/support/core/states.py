@@ -88,6 +88,7 @@ def alter(machine, **fields):
     """Set the index, the limits, the version or the cluster's identity without a log entry."""
     for name, value in fields.items():
         setattr(machine._context, name, value)
+    machine._next_version = machine._context.version  # or the next entry would switch back
     machine.store.publish()
 
 

@@ -42,14 +42,14 @@ TOKEN = 7
 
 
 def with_large_lease():
-    machine = upgraded(6, touched_entries=4)
+    machine = upgraded(touched_entries=4)
     apply(machine, EtcdLeaseGrant(5_000, 9), *(EtcdPut(b"k%d" % n, b"", 9) for n in range(6)))
     return machine
 
 
 def with_waiter():
     """Return a machine in which the lock request 2 waits, with its own lease 2."""
-    machine = upgraded(6)
+    machine = upgraded()
     apply(machine, *(Acquire(key, (b"x",), ttl_ms=9_000, wait_ms=100) for key in (b"a", b"b")))
     return machine
 

@@ -35,7 +35,7 @@ def values(rows):
 
 
 def test_the_steps_give_what_each_operation_saw():
-    machine = upgraded(5)
+    machine = upgraded()
     apply(
         machine, EtcdPut(b"a", b"0"), EtcdPut(b"a", b"1"), EtcdPut(b"b", b"2"), EtcdPut(b"c", b"3")
     )
@@ -66,7 +66,7 @@ def test_a_read_returns_its_moment_despite_writes_and_snapshots(monkeypatch, see
     monkeypatch.setattr(etcd_reads, "RANGE_READ_EVENTS", 6)
     monkeypatch.setattr(history, "HISTORY_CHUNK_BYTES", 1_000)
     monkeypatch.setattr(history, "HISTORY_EXTEND_EVENTS", 2)
-    random, machine = Random(seed), upgraded(5)
+    random, machine = Random(seed), upgraded()
     state, states = {}, {HistoryPoint(1): {}}
 
     def write():
@@ -97,7 +97,7 @@ def test_a_read_returns_its_moment_despite_writes_and_snapshots(monkeypatch, see
 
 
 def test_dropped_events_are_reported_but_a_read_that_keeps_up_outlives_its_revision():
-    machine = upgraded(5, history_bytes=1_000)
+    machine = upgraded(history_bytes=1_000)
     apply(machine, *[EtcdPut(key, b"old") for key in KEYS])
     moment, put = HistoryPoint(machine.store.revision), EtcdPut(b"a", b"new", prev_kv=True)
     (step,) = steps(put, apply(machine, put))
@@ -113,7 +113,7 @@ def test_dropped_events_are_reported_but_a_read_that_keeps_up_outlives_its_revis
 
 
 def test_a_count_at_a_past_revision_visits_no_key(monkeypatch):
-    machine = upgraded(5)
+    machine = upgraded()
     apply(machine, *[EtcdPut(key, b"") for key in KEYS])
     read = RangeRead(b"b", b"k", HistoryPoint(machine.store.revision))
     apply(machine, EtcdDelete(b"a", b"e"), EtcdPut(b"b", b""), EtcdPut(b"bb", b""))
@@ -124,7 +124,7 @@ def test_a_count_at_a_past_revision_visits_no_key(monkeypatch):
 @pytest.mark.parametrize(("end", "growth"), [(b"k", -1), (None, 0)])
 def test_the_growth_of_a_range_counts_its_creations_and_deletions(monkeypatch, end, growth):
     monkeypatch.setattr(etcd_reads, "RANGE_READ_EVENTS", 2)
-    machine = upgraded(5)
+    machine = upgraded()
     apply(machine, *[EtcdPut(key, b"") for key in KEYS])
     point, total = HistoryPoint(machine.store.revision), 0
     apply(
@@ -138,7 +138,7 @@ def test_the_growth_of_a_range_counts_its_creations_and_deletions(monkeypatch, e
 
 @pytest.mark.parametrize(("reverse", "keys"), [(False, [b"a", b"z"]), (True, [b"z", b"a"])])
 def test_a_past_page_continues_beyond_windows_of_newer_keys(reverse, keys):
-    machine = upgraded(5)
+    machine = upgraded()
     apply(machine, EtcdPut(b"a", b""), EtcdPut(b"z", b""))
     read = PageRead(b"a", None, machine.store.revision, limit=2, max_bytes=100, reverse=reverse)
     apply(machine, *[EtcdPut(key, b"") for key in KEYS])

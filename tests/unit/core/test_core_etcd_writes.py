@@ -30,6 +30,7 @@ from kvraft.core.format.etcd_commands import (
 from kvraft.core.format.layouts import I64, INT64_MAX, CodecError
 from kvraft.core.format.limits import ETCD_LEASE_IDS, ETCD_TTL_MAX_MS
 from kvraft.core.format.results import EtcdResult, KeyValue, LeaseResult, Replayed, RevokeResult
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.frozen import HISTORY_WITH_FLOOR, Section, section
 from kvraft.core.snapshot import restored
 from kvraft.core.tables.etcd_reads import refuse_revision
@@ -40,9 +41,9 @@ EQ, NE, LT, GT = Operator.EQ, Operator.NE, Operator.LT, Operator.GT
 VERSION, VALUE, MOD = Target.VERSION, Target.VALUE, Target.MOD_REVISION
 
 
-def filled(**limits):
+def filled(version=NEWEST_VERSION, **limits):
     """Return a store at revision 5: a=1 with the lease 9, b=2 in its second version, and c=3."""
-    machine = upgraded(5, **limits)
+    machine = upgraded(version, **limits)
     apply(machine, EtcdLeaseGrant(5_000, 9), EtcdPut(b"a", b"1", 9), EtcdPut(b"b", b""))
     apply(machine, EtcdPut(b"b", b"2"), EtcdPut(b"c", b"3"))
     return machine
@@ -141,8 +142,8 @@ def test_overlapping_deletes_count_each_key_once(machine):
 
 
 def test_the_touched_entries_are_limited():
-    machine = filled(touched_entries=2)
-    assert reason_of(machine, EtcdDelete(b"a", b"\0")) is Reason.TOO_MANY_ENTRIES
+    machine, old = filled(touched_entries=2), filled(5, touched_entries=2)
+    assert reason_of(old, EtcdDelete(b"a", b"\0")) is Reason.TOO_MANY_ENTRIES
     puts = [EtcdPut(key, b"") for key in (b"x", b"y", b"z")]
     assert reason_of(machine, then(*puts)) is Reason.TOO_MANY_ENTRIES
 
@@ -276,7 +277,7 @@ def test_only_the_etcd_api_obeys_the_floor(machine):
 
 def test_a_trimmed_revision_cannot_be_read_but_can_be_compacted():
     machine = filled(history_bytes=500)
-    assert machine.store.history.compacted_revision == 3
+    assert machine.store.history.compacted_revision == 4
     assert reason_of(machine, then(EtcdRange(b"a", revision=2))) is Reason.COMPACTED
     assert apply(machine, Compact(2)) == EtcdResult(5)
 
@@ -355,7 +356,7 @@ def test_the_smallest_ttl_covers_leases_of_both_apis(machine):
 
 
 def test_a_chosen_id_is_large_and_never_one_in_use_or_chosen_before():
-    machine = upgraded(5)
+    machine = upgraded()
     first = ETCD_LEASE_IDS + machine.store.cluster_id // 4 + 1
     assert apply(machine, EtcdLeaseGrant(2_000)).lease_id == first
     apply(machine, LeaseRevoke(first), EtcdLeaseGrant(2_000, first + 1))

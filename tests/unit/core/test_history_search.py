@@ -18,7 +18,7 @@ def machine(monkeypatch):
     monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_EVENTS", 4)
     for name in ("SEARCHED_EVENTS", "SCANNED_EVENTS", "LARGE_EVENTS"):
         monkeypatch.setattr(f"kvraft.core.tables.history_search.{name}", 6)
-    machine, puts = upgraded(6, touched_entries=12), tuple(Put(key, b"") for key in KEYS)
+    machine, puts = upgraded(touched_entries=12), tuple(Put(key, b"") for key in KEYS)
     apply(machine, *(Put(b"04/%d" % number, b"") for number in range(40)), EtcdDelete(b"0", b"1"))
     apply(machine, *puts[:6], Txn(None, puts, ()), *map(Delete, KEYS[4:9]))
     apply(machine, Txn(None, puts[::-1], ()), puts[5])
@@ -72,7 +72,7 @@ def test_a_search_does_not_reveal_whether_a_key_outside_its_ranges_changed(machi
 
 
 def test_the_times_of_the_oldest_event():
-    machine = upgraded(6)
+    machine = upgraded()
     assert (machine.store.history.oldest_ms(), machine.store.history.oldest_unix_ms()) == (None, 0)
     for time_ms in (5, 6):
         apply_entry(machine, Entry(time_ms, (Put(b"k", b""),), 1_000 + time_ms))
@@ -80,14 +80,14 @@ def test_the_times_of_the_oldest_event():
 
 
 def test_an_idle_history_keeps_its_minimum_of_revisions():
-    machine = upgraded(6, history_revisions=4, history_ms=100)
+    machine = upgraded(history_revisions=4, history_ms=100)
     apply(machine, *(Put(key, b"") for key in KEYS), at=1)
     apply(machine, at=1_000)
     assert machine.store.history.compacted_revision == machine.store.revision - 4
 
 
 def test_a_full_history_knows_which_revisions_it_dropped_for_space():
-    machine = upgraded(6, history_bytes=1_000)
+    machine = upgraded(history_bytes=1_000)
     apply(machine, *(Put(key, b"") for key in KEYS), at=5)
     history = machine.store.history
     assert not history.lacked_space_for(history.compacted_revision)

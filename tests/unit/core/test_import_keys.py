@@ -14,7 +14,6 @@ from kvraft.core.format.commands import (
     Put,
     Reason,
     Request,
-    Upgrade,
     version_of,
 )
 from kvraft.core.format.etcd_commands import EtcdLeaseGrant
@@ -22,7 +21,7 @@ from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.limits import IMPORTED_KEYS, RAISED_REVISION_MAX, ApplyLimits, RequestLimits
 from kvraft.core.format.results import EtcdResult
 from tests.support.core.pair import Pair
-from tests.support.core.states import knowing, last_entry
+from tests.support.core.states import last_entry
 
 A = ImportedKey(b"a", b"1", 9, create_revision=3, mod_revision=8, version=50)
 B = replace(A, key=b"b")
@@ -30,8 +29,7 @@ B = replace(A, key=b"b")
 
 @pytest.fixture
 def pair():
-    made = Pair(ApplyLimits())
-    made.apply([*knowing(7), Upgrade(7)])
+    made = Pair(ApplyLimits()).upgraded()
     made.apply([EtcdLeaseGrant(60_000, 9), *[Put(b"z", b"")] * 9])
     assert made.machine.store.revision == 10
     yield made

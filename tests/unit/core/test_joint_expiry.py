@@ -4,6 +4,7 @@ import pytest
 
 from kvraft.core.format.commands import LeaseGrant, LeaseKeepAlive, Put, Txn, Upgrade
 from kvraft.core.format.limits import JOINT_EXPIRY_KEYS, ApplyLimits, RequestLimits
+from kvraft.core.format.versions import NEWEST_VERSION
 from tests.support.core.pair import Pair
 from tests.support.core.states import apply, knowing, last_entry, upgraded
 from tests.support.counting import Lines
@@ -11,10 +12,8 @@ from tests.support.counting import Lines
 TTL_MS = 5_000
 
 
-def store(version=10, **limits):
-    pair = Pair(ApplyLimits(**{"expiries_per_entry": 1, **limits}))
-    pair.apply([*knowing(version), Upgrade(version)])
-    return pair
+def store(version=NEWEST_VERSION, **limits):
+    return Pair(ApplyLimits(**{"expiries_per_entry": 1, **limits})).upgraded(version)
 
 
 def put(key, ttl_ms=TTL_MS):

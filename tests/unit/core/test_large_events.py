@@ -10,7 +10,7 @@ from tests.support.core.states import apply, last_entry, upgraded
 
 
 def events_of(**limits):
-    machine = upgraded(6, **limits)
+    machine = upgraded(**limits)
     apply(machine, *(Put(bytes([key]), b"") for key in b"bcdfgh"))
     apply(
         machine, EtcdTxn((), (EtcdDelete(b"f", b"i"), EtcdPut(b"e", b""), EtcdDelete(b"b", b"e")))

@@ -29,7 +29,7 @@ def remaining(machine):
 
 
 def test_each_lease_is_renewed_by_its_own_ttl_without_a_revision():
-    machine = upgraded(6)
+    machine = upgraded()
     apply(machine, LeaseGrant(2_000, 1), LeaseGrant(3_000, 2), LeaseGrant(4_000, 3))
     revision = machine.store.revision
     assert apply(machine, RenewLeases((2, 9, 1)), at=500) == RenewalResult((3_000, 0, 2_000))
@@ -38,7 +38,7 @@ def test_each_lease_is_renewed_by_its_own_ttl_without_a_revision():
 
 
 def test_a_renewal_confirms_the_lock_of_its_lease():
-    machine = upgraded(6)
+    machine = upgraded()
     lease_id = apply(machine, Acquire(b"key", (b"lock",), ttl_ms=60_000)).lease_id
     apply(machine, RenewLeases((lease_id, 99)))
     apply(machine, at=2 * machine.store.limits.attach_ms)
@@ -47,7 +47,7 @@ def test_a_renewal_confirms_the_lock_of_its_lease():
 
 def test_forbidden_and_unchecked_leases_are_skipped(monkeypatch):
     monkeypatch.setattr(authorization, "RENEWAL_CHECKED_KEYS", 2)
-    machine = upgraded(6)
+    machine = upgraded()
     apply(machine, *SETUP, As(ADA, SetAccess(Mode.ON)), As(BOB, LeaseGrant(2_000, 1)))
     apply(machine, *(As(ALICE, LeaseGrant(2_000, number)) for number in (2, 3, 4)))
     keys = {b"a/1": 2, b"a/2": 3, b"a/3": 3, b"a/4": 4}
@@ -88,7 +88,7 @@ def test_the_range_of_the_limit_depends_on_the_cluster_version():
 
 
 def test_deadlines_of_several_leases():
-    machine = upgraded(6)
+    machine = upgraded()
     apply(machine, LeaseGrant(2_000, 1), LeaseGrant(1_000, 2), at=10)
 
     assert [machine.store.leases.first_expiry_ms(ids) for ids in ([1, 2], [1, 9], [9])] == [

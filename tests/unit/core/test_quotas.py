@@ -27,7 +27,7 @@ def allowed(machine, *commands):
 
 
 def test_a_quota_limits_keys_and_bytes():
-    machine = upgraded(5)
+    machine = upgraded()
     apply(machine, SetQuota(b"a/", max_keys=2), SetQuota(b"a/b", max_bytes=5))
     writes = Put(b"a/b", b"123"), Put(b"a/b", b"12"), Put(b"a/1", b""), EtcdPut(b"a/2", b"")
     assert allowed(machine, *writes, Put(b"a", b"outside")) == [False, True, True, False, True]
@@ -37,7 +37,7 @@ def test_a_quota_limits_keys_and_bytes():
 
 
 def test_shrinking_is_allowed_above_the_limit():
-    machine = upgraded(5)
+    machine = upgraded()
     apply(machine, Put(b"1", b"long"), Put(b"2", b"long"), SetQuota(b"", 9), SetQuota(b"", 0, 0))
     writes = Put(b"1", b"same"), Put(b"1", b"s"), Put(b"1", b"up"), Delete(b"2"), Put(b"2", b"")
     assert allowed(machine, *writes) == [True, True, False, True, False]
@@ -46,7 +46,7 @@ def test_shrinking_is_allowed_above_the_limit():
 def test_the_error_does_not_depend_on_the_use():
     errors = set()
     for count in (1, 3):
-        machine = upgraded(5)
+        machine = upgraded()
         apply(machine, *(Put(b"%d" % n, b"") for n in range(count)), SetQuota(b"", 1))
         errors.add(apply(machine, Put(b"new", b"")))
     assert len(errors) == 1
@@ -55,14 +55,14 @@ def test_the_error_does_not_depend_on_the_use():
 def test_quotas_are_bounded(monkeypatch):
     monkeypatch.setattr("kvraft.core.tables.quotas.QUOTAS", 2)
     quotas = (SetQuota(prefix, 1) for prefix in (b"a", b"bb", b"b", b"c", b"a"))
-    results = apply(upgraded(5, prefix_lengths=1), *quotas)
+    results = apply(upgraded(prefix_lengths=1), *quotas)
     reasons = [getattr(each, "reason", None) for each in results]
     assert reasons == [None, Reason.ACCESS_LIMIT, None, Reason.ACCESS_LIMIT, None]
 
 
 def test_many_keys_are_measured_over_several_entries(monkeypatch):
     monkeypatch.setattr("kvraft.core.tables.quotas.QUOTA_COUNTED_KEYS", 4)
-    machine = upgraded(5)
+    machine = upgraded()
     apply(machine, *(Put(b"%d" % n, b"v") for n in range(10)), SetQuota(b"", 99))
     seen = [machine.store.quotas.rows()[0].used_bytes]
     while machine.store.next_deadline_ms() is not None:
@@ -74,7 +74,7 @@ def test_many_keys_are_measured_over_several_entries(monkeypatch):
 @pytest.mark.parametrize("seed", range(2))
 def test_counters_stay_exact_through_leases_ranges_snapshots_and_restores(monkeypatch, seed):
     monkeypatch.setattr("kvraft.core.tables.quotas.QUOTA_COUNTED_KEYS", 1)
-    random, machine = Random(seed), upgraded(5)
+    random, machine = Random(seed), upgraded()
 
     def name(least=1):
         return bytes(random.choices(b"ab\xff", k=random.randint(least, 3)))

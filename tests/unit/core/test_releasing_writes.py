@@ -43,7 +43,7 @@ def releasing(mutation, held=FENCE, *, end_lease=True, **fields):
 
 
 def contended(**limits):
-    machine = upgraded(9, **limits)
+    machine = upgraded(**limits)
     apply(machine, acquire("a", "l", ttl_ms=9_000), acquire("b", "l", ttl_ms=9_000))
     return machine
 

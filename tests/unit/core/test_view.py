@@ -41,7 +41,7 @@ def test_the_server_only_reads_the_tables_of_the_view():
 
 
 def test_readers_see_the_state_before_a_large_delete_until_its_last_step():
-    machine = upgraded(6, touched_entries=2)
+    machine = upgraded(touched_entries=2)
     apply(machine, *(Put(b"k%d" % number, b"") for number in range(9)))
     store = machine.store
     index, revision = store.index, store.revision

@@ -4,9 +4,7 @@ from base64 import b64encode
 
 import pytest
 
-from tests.support.core.states import install, upgraded
 from tests.support.nodes.http_node import serving
-from tests.support.nodes.scripted_node import ScriptedNode
 
 
 @pytest.mark.asyncio
@@ -23,10 +21,7 @@ async def test_three_withdrawals_empty_an_account():
         "condition": {"clause": {**clause, "operands": [{"number": 0.1}]}},
         "actions": [{"jsonAdd": {"pointer": "/n", "number": -0.1}}],
     }
-    node = ScriptedNode()
-    install(node, upgraded(7))
-    node.form()
-    async with serving(node=node) as http:
+    async with serving() as http:
         await http.ask("PUT", "/v1/kv/k", '{"n": 0.30}')
         answers = [await http.json("KVService/Update", request) for _ in range(4)]
 
