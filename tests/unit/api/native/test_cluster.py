@@ -74,7 +74,7 @@ async def test_status_shows_everything_and_needs_no_quorum(wire: Wire) -> None:
         counters={"elections": 1, "fsyncs": 11, "commands": 12},
         quorum_reachable=False,
         state_limit_bytes=RequestLimits().state_bytes,
-        command_version=FIRST_VERSION,
+        command_version=NEWEST_VERSION,
         access_mode="ACCESS_MODE_OFF",
         upgrade_waits_for=["n3 runs kvraft 0.1.0"],
     )
