@@ -22,7 +22,7 @@ from kvraft.api.execution.methods import Method
 from kvraft.api.services import Services
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.formats.duration import EXAMPLES, milliseconds_in
-from kvraft.formats.protobuf_json import filled
+from kvraft.formats.protobuf_json import filled, parse_float
 from kvraft.frontends.http.connection import Headers, Request, Response
 from kvraft.frontends.http.json_steps import blocks_of, protobuf_pieces
 from kvraft.frontends.metadata import TOKEN_KEYS, token_credential
@@ -362,7 +362,7 @@ async def parsed[T](size: int, parse: Callable[[], T]) -> T:
 
 def _parsed(request: Message, body: bytes) -> Message:
     """Fill a protobuf request from a JSON body in UTF-8, UTF-16 or UTF-32."""
-    content = json.loads(body, object_pairs_hook=_object)
+    content = json.loads(body, object_pairs_hook=_object, parse_float=parse_float)
     if not isinstance(content, dict):
         raise TypeError(f"expected a JSON object, got {type(content).__name__}")
     _encode(content).encode()  # rejects lone surrogates, on which protobuf's name lookups fail

@@ -294,6 +294,17 @@ async def test_both_alphabets_of_base64_store_the_same_bytes(http, text):
     assert (await http.ask("GET", "/v1/kv/a")).body == b"\xfb\xff\xbf\xfb\xff"
 
 
+@pytest.mark.parametrize("quote", ["", '"'])
+@pytest.mark.parametrize(
+    ("number", "status"),
+    [("5000.0", 200), ("5e3", 200), ("4999.9999999999999999999", 400), ("9007199254740993.0", 400)],
+)
+async def test_an_integer_is_never_rounded(http, quote, number, status):
+    body, headers = f'{{"ttlMs": {quote}{number}{quote}}}', {"Content-Type": "application/json"}
+    told = await http.ask("POST", "/kvraft.v1.LeaseService/Grant", body, **headers)
+    assert (told.status, b"must be an integer" in told.body) == (status, status == 400)
+
+
 async def test_a_lease_is_renewed(http):
     lease = (await http.json("LeaseService/Grant", {"ttlMs": "10000"})).json["leaseId"]
     http.node.time_ms = 6_000
