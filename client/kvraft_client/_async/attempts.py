@@ -7,6 +7,7 @@ import grpc
 
 from kvraft_client._backends import aio as backend
 from kvraft_client._backends.client_state import ClientState
+from kvraft_client._config.connection import CLOSE_TIMEOUT_S
 from kvraft_client._policy.failures import Failure, Outcome
 from kvraft_client._wire.pipeline import CallFailed
 from kvraft_client._wire.responses import failure_from
@@ -126,6 +127,11 @@ class SharedAttempts:
             if self._under_way.get(address) is attempt:
                 del self._under_way[address]
         attempt.over.set()
+
+    async def stop(self) -> None:
+        """Wait briefly for the requests of a closed client, which outlive a cancelled sender."""
+        for attempt in self._under_way.copy().values():
+            await backend.wait(attempt.over, CLOSE_TIMEOUT_S)
 
     def is_asking(self, address: str) -> bool:
         """Return whether a request to an endpoint is in flight."""

@@ -39,6 +39,7 @@ class ChannelPool:
         """
         self.on_open: Callable[[], None] | None = None
         """Called before a main channel to a real node is opened."""
+        self.strays = backend.StrayTasks()
         self.on_overdue: WeakMethod[Callable[[str], object]] | None = None
         """Called with the endpoint of a call that has had no response for `OVERDUE_S`. The
         reference is weak, because gRPC's threads must not keep an unused client alive.

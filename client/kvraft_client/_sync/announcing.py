@@ -2,18 +2,25 @@
 """Announcements: keys that exist only while the process that wrote them is running."""
 
 import logging
+from contextlib import closing, suppress
 from types import TracebackType
 from typing import Self
 
-from kvraft_client._sync.caller import Caller
+from kvraft.v1 import kv_pb2
 from kvraft_client._sync.keys import KeyMethods
 from kvraft_client._sync.leases import POLL_S, Lease, LeaseKeeper
+from kvraft_client._sync.watching import Watch, WatchMethods
 from kvraft_client._backends import threads as backend
 from kvraft_client._process.pickling import ProcessLocal
 from kvraft_client._process.reentry import BlockGuard
+from kvraft_client._results.events import Event
+from kvraft_client._results.keys import Entry
 from kvraft_client._wire.interruptions import pass_identity
 from kvraft_client._wire.requests import Data, as_bytes, as_key, as_ttl_ms
-from kvraft_client.errors import ClientClosed, KvraftError
+from kvraft_client._wire.responses import optional_entry
+from kvraft_client._wire.rpc import GET
+from kvraft_client.conditions import lease_id
+from kvraft_client.errors import ClientClosed, Compacted, KvraftError, LeaseLost, LeaseNotFound
 
 _LOG = logging.getLogger("kvraft_client")
 
@@ -21,40 +28,46 @@ _LOG = logging.getLogger("kvraft_client")
 class Announcement(ProcessLocal):
     """A key that exists for the duration of a `with` block. Returned by `kv.announce()`.
 
-    The key is deleted at the end of the block, or `ttl` seconds after the process dies. If an
-    outage lasts long enough for the key to expire, the client writes the key again. An announcement
-    can be entered only once.
+    The key is deleted at the end of the block, or `ttl` seconds after the process dies. The client
+    watches the key, and writes it again with its latest value if it expires or is deleted. It
+    leaves the key alone while another lease holds it. An announcement can be entered only once.
 
     Attributes:
         key: The announced key.
-        value: The announced value.
+        value: The latest value that the key has had without another lease.
     """
 
     _instead_of_pickling = "Pass announcement.key instead, which other processes can read or watch"
 
     def __init__(
-        self,
-        client: KeyMethods,
-        caller: Caller,
-        keeper: LeaseKeeper,
-        *,
-        key: bytes,
-        value: bytes,
-        ttl: float,
+        self, client: AnnouncementMethods, *, key: bytes, value: bytes, ttl_ms: int
     ) -> None:
         self.key, self.value = key, value
-        self._client, self._caller, self._keeper = client, caller, keeper
-        self._ttl = ttl
+        self._client, self._ttl_ms = client, ttl_ms
+        self._caller, self._keeper = client._caller, client._keeper  # noqa: SLF001 - same module
         self._lease: Lease | None = None
+        self._own_ids: set[int | None] = {0}
+        """The IDs of this announcement's leases, and 0 for a key without a lease."""
+        self._entry: Entry | None = None
+        self._revision: int | None = None
+        """The revision at which the key had `_entry`, or None if the key must be read again."""
         self._block = BlockGuard()
         self._stopping = backend.Event()
-        self._repeating: backend.Task | None = None
+        self._keeping: backend.Task | None = None
+        self._watch: Watch | None = None
 
     def __enter__(self) -> Self:
         self._block.enter(
             f"the announcement object for {self.key!r} was already used: call kv.announce() again"
         )
-        self._announce()
+        try:
+            self._entry = self._write(self._live_lease())
+            self._revision = self._entry.mod_revision
+            with self._caller.channels.strays.adding():
+                self._keeping = backend.Task(self._keep, "kvraft-announce")
+        except BaseException:
+            self._end_lease()
+            raise
         return self
 
     def __exit__(
@@ -63,84 +76,119 @@ class Announcement(ProcessLocal):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Delete the key."""
+        """Delete the key, unless another lease holds it."""
         self._stopping.set()
         try:
-            if self._repeating is not None:
-                self._repeating.stop()
-            lease = self._put_in_place(None)
-            if lease is not None:
-                lease._off_over(self._lease_over)
-                _end(lease)
+            try:
+                self._interrupt()
+                if self._keeping is not None:
+                    self._keeping.stop()
+                with suppress(KvraftError):  # Usually, the key has its lease.
+                    self._keeper.cleanup.attempt(self._delete_detached)
+            finally:
+                self._end_lease()
         except BaseException as replacement:
             pass_identity(error, replacement)
             raise
 
-    def _announce(self) -> None:
-        lease = Lease(self._caller, self._keeper, ttl_ms=as_ttl_ms(self._ttl))
-        lease.__enter__()
-        try:
-            self._write(lease)
-        except BaseException:
-            _end(lease)
-            raise
-        self._put_in_place(lease)
-        # The `with` block exited while this lease was being granted, so revoke the lease here.
-        if self._stopping.is_set():
-            _end(lease)
-        else:
-            lease._on_over(self._lease_over)
+    def _delete_detached(self, limit_s: float) -> None:
+        """Delete the key if the end of the lease would not, as after a recent plain `put`."""
+        self._client.delete(self.key, when=lease_id(self.key) == 0, timeout=limit_s)
 
-    def _write(self, lease: Lease) -> None:
-        if not self._client.try_cas(self.key, self.value, expect_absent=True, lease=lease):
-            _LOG.warning(
-                "announced key %r already exists and will be overwritten. Either an earlier run "
-                "of this program left it behind, or another process uses the same key. Give each "
-                "running process its own key",
-                self.key,
-            )
-            self._client.put(self.key, self.value, lease=lease)
+    def _write(self, lease: Lease) -> Entry:
+        created = self._client.try_cas(self.key, self.value, expect_absent=True, lease=lease)
+        if created and created.entry is not None:
+            return created.entry
+        _LOG.warning(
+            "announced key %r already exists and will be overwritten. Either an earlier run "
+            "of this program left it behind, or another process uses the same key. Give each "
+            "running process its own key",
+            self.key,
+        )
+        return self._client.put(self.key, self.value, lease=lease)
 
-    def _put_in_place(self, lease: Lease | None) -> Lease | None:
-        with self._caller.lock:
-            before, self._lease = self._lease, lease
-        return before
+    def _live_lease(self) -> Lease:
+        """Return the announcement's lease, which is a new one after a loss."""
+        if not self._lease:
+            lease = Lease(self._caller, self._keeper, ttl_ms=self._ttl_ms)
+            lease.__enter__()
+            # Revoking a lost lease could delete the key before it has moved to the new lease.
+            self._lease = lease
+            self._own_ids.add(lease.granted_id)
+            lease._on_over(self._interrupt)
+        return self._lease
 
-    def _lease_over(self) -> None:
-        if not (self._stopping.is_set() or self._caller.is_closed):
-            self._repeating = backend.Task(self._announce_again, "kvraft-announce")
+    def _end_lease(self) -> None:
+        lease, self._lease = self._lease, None
+        if lease is not None:
+            lease._off_over(self._interrupt)
+            lease.__exit__(None, None, None)
 
-    def _announce_again(self) -> None:
-        """Write the key again with a new lease, retrying until the write succeeds."""
-        level = logging.WARNING  # Only the first failure is logged as a warning.
-        while not self._stopping.is_set():
+    def _interrupt(self) -> None:
+        """End the wait for the key's next change, because the lease or the block has ended."""
+        if (watch := self._watch) is not None:
+            watch.close()
+
+    def _keep(self) -> None:
+        """Keep the key right until the block ends or the client is closed."""
+        level = logging.WARNING  # Only the first of several failures is logged as a warning.
+        while not (self._stopping.is_set() or self._caller.is_closed):
             try:
-                self._announce()
+                self._follow()
             except ClientClosed:
                 return
+            except Compacted:
+                self._revision = None
+            except LeaseLost, LeaseNotFound:
+                continue
             except KvraftError as failed:
-                _LOG.log(
-                    level,
-                    "announced key %r expired with its lease and could not be written again: %s",
-                    self.key,
-                    failed,
-                )
+                _LOG.log(level, "announced key %r could not be written again: %s", self.key, failed)
                 level = logging.DEBUG
                 backend.wait(self._stopping, POLL_S)
             else:
-                _LOG.warning(
-                    "announced key %r was deleted when its lease expired, and was announced again "
-                    "with a new lease",
-                    self.key,
-                )
+                level = logging.WARNING
+
+    def _follow(self) -> None:
+        """Repair the key now and after each change, until `_interrupt` is called."""
+        if (revision := self._revision) is None:
+            read = self._caller.call(GET, kv_pb2.GetRequest(key=self.key), timeout=None)
+            revision = read.result.header.revision
+            self._note(optional_entry(read.result), revision)
+        with closing(self._client.watch(self.key, start_revision=revision + 1)) as watch:
+            self._watch = watch
+            if self._stopping.is_set():
                 return
+            self._repair()
+            for first in watch:
+                event: Event | None = first
+                while event is not None:  # A later event may have a newer value.
+                    self._note(event.entry if event.type == "put" else None, event.revision)
+                    event = watch.next(0)
+                if not self._stopping.is_set():
+                    self._repair()
+
+    def _note(self, entry: Entry | None, revision: int) -> None:
+        self._entry, self._revision = entry, revision
+        if entry is not None and entry.lease_id in self._own_ids:
+            self.value = entry.value
+
+    def _repair(self) -> None:
+        """Attach the key to a live lease. After a conflict, the watch delivers the newer entry."""
+        entry = self._entry
+        if entry is not None and entry.lease_id not in self._own_ids:
+            return
+        lease = self._live_lease()
+        if entry is not None and entry.lease_id == lease.granted_id:
+            return
+        written = self._client.try_cas(self.key, self.value, expect=entry, lease=lease)
+        if written and (entry is None or entry.lease_id):
+            _LOG.warning(
+                "announced key %r was deleted or has lost its lease, and was announced again",
+                self.key,
+            )
 
 
-def _end(lease: Lease) -> None:
-    lease.__exit__(None, None, None)
-
-
-class AnnouncementMethods(KeyMethods):
+class AnnouncementMethods(KeyMethods, WatchMethods):
     """Methods for keys that exist only while this process is running."""
 
     _keeper: LeaseKeeper
@@ -151,8 +199,8 @@ class AnnouncementMethods(KeyMethods):
         If the key already exists, the client overwrites it and logs a warning. This can happen when
         a program restarts before its old key has expired.
 
-        To change the value inside the block, write it with `keep_lease=True`. Otherwise the key
-        outlives the block.
+        To change the value inside the block, write it with `keep_lease=True`. After a write that
+        detaches the key, the client attaches it again. It needs the right to read the key.
 
         Args:
             key: The key to write. Each running process needs its own key.
@@ -162,8 +210,5 @@ class AnnouncementMethods(KeyMethods):
         Returns:
             A context manager that writes the key on entry and deletes it on exit.
         """
-        as_ttl_ms(ttl)
-        encoded, content = as_key(key), as_bytes("value", value)
-        return Announcement(
-            self, self._caller, self._keeper, key=encoded, value=content, ttl=ttl
-        )
+        ttl_ms, encoded, content = as_ttl_ms(ttl), as_key(key), as_bytes("value", value)
+        return Announcement(self, key=encoded, value=content, ttl_ms=ttl_ms)

@@ -33,7 +33,7 @@ from kvraft_client._sync.monitor import EndpointMonitor, Source
 from kvraft_client._backends import threads as backend
 from kvraft_client._backends.client_state import ClientState
 from kvraft_client._config import redirection
-from kvraft_client._config.connection import ClientConfig, check_timeout
+from kvraft_client._config.connection import CLOSE_TIMEOUT_S, ClientConfig, check_timeout
 from kvraft_client._policy.failures import OTHER_CLUSTER, Effect, Failure, Outcome, may_retry
 from kvraft_client._policy.links import SLOW_REQUEST_S
 from kvraft_client._policy.retry import Attempts, RetryBudget, RetrySettings
@@ -467,7 +467,11 @@ class Caller(ClientState):
             self.liveness.stop()
             self._connector.stop()
             self.recovery.stop()
+            if not (self.nesting.inside or is_finalizing()):
+                self.monitor.probes.stop()
+                self._login.attempts.stop()
             if self._discovery is not None:
                 self._discovery.stop()
+            self.channels.strays.wait(CLOSE_TIMEOUT_S)
         if self._spare is not None:
             self._spare.close()

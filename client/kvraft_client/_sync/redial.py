@@ -127,7 +127,8 @@ class NodeSearch:
         return 2 if status.quorum_reachable else 1
 
     def _ask(self, candidate: _Candidate, limit_s: float) -> None:
-        backend.Task(partial(self._probe_and_drain, candidate, limit_s), "kvraft redial")
+        with self._channels.strays.adding():
+            backend.Task(partial(self._probe_and_drain, candidate, limit_s), "kvraft redial")
         self._candidates.append(candidate)
 
     def _probe_and_drain(self, candidate: _Candidate, limit_s: float) -> None:

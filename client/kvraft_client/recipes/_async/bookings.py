@@ -3,7 +3,7 @@
 from kvraft_client import AsyncClient, operations
 from kvraft_client.conditions import All, count, exists
 from kvraft_client.errors import InvalidRequest, KeyReused
-from kvraft_client.recipes.toolkit import as_bytes
+from kvraft_client.recipes.toolkit import as_bytes, claim_prefix
 
 PLACES_MAX = 64
 """Maximum number of seats in one order. Each seat adds an operation and a condition clause to the
@@ -24,6 +24,7 @@ class AsyncBookings:
 
     def __init__(self, kv: AsyncClient, prefix: str, *, capacity: int) -> None:
         self._kv, self._prefix, self._capacity = kv, prefix, capacity
+        self._prefix_claim = claim_prefix(kv, "Bookings", prefix)
 
     async def hold(self, order: str, places: int, *, ttl: float) -> bool:
         """Hold seats for an order temporarily. The order gets all requested seats or none.

@@ -5,7 +5,7 @@ a common pool.
 from kvraft_client import AsyncClient, actions, operations
 from kvraft_client.conditions import number
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.recipes.toolkit import as_counter
+from kvraft_client.recipes.toolkit import as_counter, claim_prefix
 
 
 class AsyncQuota:
@@ -30,6 +30,7 @@ class AsyncQuota:
         if chunk < 1:
             raise InvalidRequest(f"chunk must be at least 1, not {chunk}")
         self._kv = kv
+        self._prefix_claim = claim_prefix(kv, "Quota", prefix)
         self._chunk = chunk
         self._pool = f"{prefix}/pool"
         self._share, self._spent = f"{prefix}/shares/{region}", f"{prefix}/spent/{region}"

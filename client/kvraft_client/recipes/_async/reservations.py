@@ -3,6 +3,7 @@
 from kvraft_client import AsyncClient, operations
 from kvraft_client.conditions import count, exists, value
 from kvraft_client.errors import ConditionFailed
+from kvraft_client.recipes.toolkit import claim_prefix
 
 HELD, CONFIRMED = b"held", b"confirmed"
 
@@ -21,6 +22,7 @@ class AsyncReservations:
 
     def __init__(self, kv: AsyncClient, prefix: str, capacity: int) -> None:
         self._kv = kv
+        self._prefix_claim = claim_prefix(kv, "Reservations", prefix)
         self._orders = f"{prefix}/"
         self._capacity = capacity
 

@@ -2,7 +2,7 @@
 
 from kvraft_client import AsyncClient, actions, operations
 from kvraft_client.conditions import exists, number
-from kvraft_client.recipes.toolkit import as_counter
+from kvraft_client.recipes.toolkit import as_counter, claim_prefix
 
 
 class AsyncSeats:
@@ -18,6 +18,7 @@ class AsyncSeats:
 
     def __init__(self, kv: AsyncClient, prefix: str) -> None:
         self._kv = kv
+        self._prefix_claim = claim_prefix(kv, "Seats", prefix)
         self._free = f"{prefix}/free"
         self._guests = f"{prefix}/guests/"
 

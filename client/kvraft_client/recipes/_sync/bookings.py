@@ -4,7 +4,7 @@
 from kvraft_client import Client, operations
 from kvraft_client.conditions import All, count, exists
 from kvraft_client.errors import InvalidRequest, KeyReused
-from kvraft_client.recipes.toolkit import as_bytes
+from kvraft_client.recipes.toolkit import as_bytes, claim_prefix
 
 PLACES_MAX = 64
 """Maximum number of seats in one order. Each seat adds an operation and a condition clause to the
@@ -25,6 +25,7 @@ class Bookings:
 
     def __init__(self, kv: Client, prefix: str, *, capacity: int) -> None:
         self._kv, self._prefix, self._capacity = kv, prefix, capacity
+        self._prefix_claim = claim_prefix(kv, "Bookings", prefix)
 
     def hold(self, order: str, places: int, *, ttl: float) -> bool:
         """Hold seats for an order temporarily. The order gets all requested seats or none.

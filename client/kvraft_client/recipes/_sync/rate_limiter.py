@@ -7,7 +7,13 @@ from collections import deque
 from kvraft_client import Client, operations
 from kvraft_client.conditions import count
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.recipes.toolkit import CheckedSeconds, check_timeout, now, random_id
+from kvraft_client.recipes.toolkit import (
+    CheckedSeconds,
+    check_timeout,
+    claim_prefix,
+    now,
+    random_id,
+)
 
 BATCH_MAX = 200
 """Maximum number of permits in a batch. A transaction can have at most 256 operations."""
@@ -56,6 +62,7 @@ class RateLimiter:
         if not 1 <= batch <= min(limit, BATCH_MAX):
             raise InvalidRequest(f"batch must be 1 to {min(limit, BATCH_MAX)}, not {batch}")
         self._kv = kv
+        self._prefix_claim = claim_prefix(kv, "RateLimiter", prefix)
         self._permits = f"{prefix}/"
         self._limit, self._batch = limit, batch
         spend_s = check_timeout(spend_within, "spend_within") if batch > 1 else 0.0

@@ -4,6 +4,7 @@
 from kvraft_client import Client, operations
 from kvraft_client.conditions import count, exists, value
 from kvraft_client.errors import ConditionFailed
+from kvraft_client.recipes.toolkit import claim_prefix
 
 HELD, CONFIRMED = b"held", b"confirmed"
 
@@ -22,6 +23,7 @@ class Reservations:
 
     def __init__(self, kv: Client, prefix: str, capacity: int) -> None:
         self._kv = kv
+        self._prefix_claim = claim_prefix(kv, "Reservations", prefix)
         self._orders = f"{prefix}/"
         self._capacity = capacity
 

@@ -1,0 +1,57 @@
+"""The prefixes of each client's recipes, which must not nest."""
+
+from collections import deque
+from dataclasses import dataclass
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+from kvraft_client.errors import InvalidRequest
+
+RECENT_MAX = 1_000
+"""Number of recent prefixes that a client remembers even if their recipe objects are gone. The
+limit bounds the memory of a program that creates a recipe for each user or order.
+"""
+
+
+@dataclass(frozen=True, slots=True, weakref_slot=True, eq=False)
+class _Level:
+    """A recipe's prefix, or a part of it up to a slash. A level keeps its parents alive."""
+
+    parent: _Level | None
+    kind: str
+    prefix: str
+    """The whole prefix of the first recipe at or below this level."""
+
+
+_of_clients: WeakKeyDictionary[object, tuple[WeakValueDictionary[str, _Level], deque[_Level]]] = (
+    WeakKeyDictionary()
+)
+
+
+def claim_prefix(kv: object, kind: str, prefix: str) -> object:
+    """Refuse a recipe whose prefix nests with that of another recipe of the same client.
+
+    Args:
+        kv: The client.
+        kind: The recipe's name. Recipes of the same kind may share a prefix.
+        prefix: The recipe's prefix, to which its keys add a slash.
+
+    Returns:
+        An object that the recipe keeps, so that the client remembers the prefix.
+
+    Raises:
+        InvalidRequest: The prefix contains or is within another recipe's prefix, or belongs to a
+            recipe of another kind.
+    """
+    levels, recent = _of_clients.setdefault(kv, (WeakValueDictionary(), deque(maxlen=RECENT_MAX)))
+    whole, parent = f"{prefix}", None
+    for end in (at for at, char in enumerate(f"{whole}/") if char == "/"):
+        path = whole[:end]
+        level = parent = levels.setdefault(path, _Level(parent, kind, whole))
+        if path in (whole, level.prefix) and (level.kind, level.prefix) != (kind, whole):
+            raise InvalidRequest(
+                f"the {kind} {whole!r} and the {level.kind} {level.prefix!r} could take each "
+                "other's keys, because one prefix contains the other: give them separate "
+                "prefixes, such as 'mail' and 'mail-sms'"
+            )
+    recent.append(level)
+    return level
