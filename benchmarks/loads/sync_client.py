@@ -23,6 +23,7 @@ from kvraft.etcd.kv_pb2_grpc import KVStub
 from kvraft.etcd.lease_pb2_grpc import LeaseStub
 from kvraft.etcd.lock_pb2_grpc import LockStub
 from kvraft_client import Client, Conflict, LockTimeout, OutcomeUnknown, Unavailable, actions
+from kvraft_client._policy.contention import conflict_pause
 
 TIMEOUT_S = 60.0
 """The timeout of a request. The limit of a workload applies only to waiting for other callers."""
@@ -70,9 +71,6 @@ class Etcd:
     """Blocking stubs. All locks share a lease, so a lock cycle has two commits, as on kvraft."""
 
     def __init__(self, channel: grpc.Channel) -> None:
-        from kvraft_client._policy import contention  # noqa: PLC0415 - releases lack this path
-
-        self._pause_s = contention.conflict_pause
         self._kv, self._leases, self._locks = KVStub(channel), LeaseStub(channel), LockStub(channel)
         self._lease, self._revision = self._grant(), 0
         self.cas(TIMEOUT_S)
@@ -97,7 +95,7 @@ class Etcd:
             (entry,) = response.responses[0].response_range.kvs
             if conflicts:
                 left_s = max(0.0, deadline - time.monotonic())
-                time.sleep(min(self._pause_s(conflicts, random.random()), left_s))
+                time.sleep(min(conflict_pause(conflicts, random.random()), left_s))
                 entry = self._counter()
             conflicts += 1
         raise TimeoutError

@@ -193,6 +193,7 @@ class FakeNode:
             quorum_reachable=self.has_quorum,
             version="0.1.0",
             disk_id="0f",
+            election_timeout_ms=500,
             peers=[cluster_pb2.PeerStatus(name="n9", connected=True, match_index=11)],
             counters={"fsyncs": 3, "entries": 5},
         )

@@ -5,6 +5,14 @@ import sys
 from types import ModuleType
 
 from werkzeug.test import Client as WsgiClient
+lazy from django.conf import settings
+lazy from django.core.asgi import get_asgi_application
+lazy from django.core.wsgi import get_wsgi_application
+lazy from django.http import HttpResponse
+lazy from django.urls import re_path
+lazy from fastapi import FastAPI, Request, Response
+lazy from flask import Flask
+lazy from flask import request as flask_request
 
 from kvraft_client import shared
 from kvraft_client.idempotency import asgi, wsgi
@@ -98,14 +106,12 @@ class Wsgi:
 
 def fastapi(handle, **options):
     """Make a FastAPI application. `handle` returns a status, a body and optionally headers."""
-    import fastapi  # noqa: PLC0415 - each test loads one of them
-
-    app = fastapi.FastAPI()
+    app = FastAPI()
 
     @app.api_route("/{path:path}", methods=["GET", "POST"])
-    async def every(path: str, request: fastapi.Request):
+    async def every(path: str, request: Request):
         status, body, *headers = handle(path, await request.body())
-        return fastapi.Response(body, status, dict(*headers, **{"X-Path": path}))
+        return Response(body, status, dict(*headers, **{"X-Path": path}))
 
     app.add_middleware(asgi.IdempotencyMiddleware, **options)
     return Asgi(app)
@@ -113,14 +119,12 @@ def fastapi(handle, **options):
 
 def flask(handle, **options):
     """Make a Flask application."""
-    import flask  # noqa: PLC0415 - each test loads one of them
-
-    app = flask.Flask("shop")
+    app = Flask("shop")
 
     @app.route("/<path:path>", methods=["GET", "POST"])
     def every(path):
-        status, body, *headers = handle(path, flask.request.get_data())
-        response = flask.Response(body, status, {"X-Path": path})
+        status, body, *headers = handle(path, flask_request.get_data())
+        response = app.response_class(body, status, {"X-Path": path})
         response.headers.update(*headers)
         return response
 
@@ -130,10 +134,6 @@ def flask(handle, **options):
 
 def route_django(handle):
     """Route all paths of Django to `handle`. The settings stay those of the first test."""
-    from django.conf import settings  # noqa: PLC0415 - each test loads one of them
-    from django.http import HttpResponse  # noqa: PLC0415
-    from django.urls import re_path  # noqa: PLC0415
-
     if not settings.configured:
         settings.configure(ALLOWED_HOSTS=["*"], ROOT_URLCONF="shop_urls", SECRET_KEY="only a test")
 
@@ -149,16 +149,12 @@ def route_django(handle):
 
 def django(handle, **options):
     """Make a Django application for WSGI."""
-    from django.core.wsgi import get_wsgi_application  # noqa: PLC0415 - each test loads one of them
-
     route_django(handle)
     return Wsgi(wsgi.IdempotencyMiddleware(get_wsgi_application(), **options))
 
 
 def django_asgi(handle, **options):
     """Make a Django application for ASGI."""
-    from django.core.asgi import get_asgi_application  # noqa: PLC0415 - each test loads one of them
-
     route_django(handle)
     return Asgi(asgi.IdempotencyMiddleware(get_asgi_application(), **options))
 

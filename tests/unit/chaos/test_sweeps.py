@@ -8,10 +8,8 @@ import pytest
 
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.execution.methods import path_of
-from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft_chaos.run.quorum_calls import Fixture, quorum_calls
 from kvraft_chaos.run.sweeps import Sweep
-from tests.support.core.access import upgrade
 from tests.support.nodes.http_node import serving
 
 pytestmark = pytest.mark.asyncio
@@ -52,8 +50,7 @@ async def test_every_method_has_a_probe_or_an_exemption():
 
 
 async def test_every_request_succeeds_on_its_fixture():
-    async with swept() as (served, sweep):
-        upgrade(served.node.machine, NEWEST_VERSION)
+    async with swept() as (_, sweep):
         await sweep.prepare()
         for name, call in CALLS.items():
             response = await sweep.send(sweep.calls[name])

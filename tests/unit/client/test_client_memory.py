@@ -1,6 +1,7 @@
 """A store in the test's own process, and what a test can do to a program."""
 
 import asyncio
+import os
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -49,8 +50,6 @@ def test_each_store_is_a_world_of_its_own(kv):
 
 
 def test_a_program_that_makes_its_own_client_finds_the_store(kv, monkeypatch):
-    import os  # noqa: PLC0415 - as the program does
-
     kv.put("k", "v")
     for endpoints in ("memory:", os.environ["KVRAFT_ENDPOINTS"]):
         with Client(endpoints) as theirs:
