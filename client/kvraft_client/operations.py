@@ -41,6 +41,12 @@ class Operation:
     message: kv_pb2.Operation
 
 
+class _RequiredOperation(Operation):
+    """A recipe's conditional operation, whose condition `kv.txn` adds to its own."""
+
+    __slots__ = ()
+
+
 def get(key: Data) -> Operation:
     """Read a key, seeing the transaction's earlier writes. The result is an `Entry` or None.
 
@@ -175,6 +181,10 @@ def txn(
 ) -> Operation:
     """Run a nested transaction, at most one level deep. The result is a `TxnResult`.
 
+    In `kv.txn`, a false condition only selects `orelse`. In `Transaction.write`, `this_run().write`
+    and the result of a queue's handler, the condition is required unless there is an `orelse`: if
+    it is false, nothing is committed.
+
     Args:
         when: A condition, or its text form. The condition sees the outer transaction's earlier
             writes.
@@ -192,7 +202,12 @@ def txn(
 
 
 def _messages(operations: Iterable[Operation]) -> Sequence[kv_pb2.Operation]:
-    """Convert operations to protobuf messages.
+    """Convert operations to protobuf messages."""
+    return [each.message for each in _checked(operations)]
+
+
+def _checked(operations: Iterable[Operation]) -> Sequence[Operation]:
+    """Return operations as a sequence.
 
     Args:
         operations: The operations. Any other object raises a TypeError.
@@ -210,4 +225,4 @@ def _messages(operations: Iterable[Operation]) -> Sequence[kv_pb2.Operation]:
                 "an operation must be built with kvraft_client.operations, not "
                 f"{type(each).__name__}"
             )
-    return [each.message for each in given]
+    return given

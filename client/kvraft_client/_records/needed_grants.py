@@ -13,6 +13,10 @@ RUNS_PREFIX = "kvraft/runs/"
 """The prefix of the locks by which processes show that their runs are still in progress."""
 
 
+class RunsLockDenied(PermissionDenied):
+    """The user may not take a lock under `RUNS_PREFIX`, so no run of any name can start."""
+
+
 def of_runs_locks() -> Grant:
     """Return the grant for the locks under `RUNS_PREFIX`."""
     return Grant.of_prefix("lock", RUNS_PREFIX.encode())

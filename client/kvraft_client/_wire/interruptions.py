@@ -36,8 +36,13 @@ def pass_identity(error: BaseException | None, replacement: BaseException) -> No
         return
     if isinstance(error, TimeoutError) and isinstance(error.__context__, CancelledError):
         error = error.__context__  # as raised by `asyncio.timeout`
+    _set_identity(replacement, identity_of(error))
+
+
+def identity_of(error: BaseException) -> Identity | None:
+    """Return the request ID of the write that an exception has interrupted, if it has one."""
     identity = getattr(error, "identity", None)
-    _set_identity(replacement, identity if isinstance(identity, Identity) else None)
+    return identity if isinstance(identity, Identity) else None
 
 
 def _note(identity: Identity) -> str:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any
 
+from kvraft_client._records.needed_grants import RunsLockDenied
 from kvraft_client._records.run_records import (
     ANSWER_MAX_BYTES,
     AnswerNotKept,
@@ -19,16 +20,18 @@ from kvraft_client._records.run_records import (
     Unkept,
 )
 from kvraft_client.errors import (
+    ConditionFailed,
     Exhausted,
-    InvalidRequest,
     KeyReused,
     KvraftError,
     PermissionDenied,
+    TransactionConflict,
     Unavailable,
 )
 
 _JSON = (("Content-Type", "application/json"),)
 _NOT_KEPT = "this request was already processed, but its response was not stored"
+_RETRY_LATER = "the request was not processed: retry later with the same Idempotency-Key"
 _WITHOUT_BODY = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
 _BODY_FROM_PROXY = ("x-sendfile", "x-accel-redirect")
 """Response headers that tell a reverse proxy to send a file as the response body."""
@@ -127,10 +130,10 @@ def _decompressed(response: Response) -> Response:
     return Response(response.status, headers, body)
 
 
-def refusal(error: KvraftError) -> Response | None:
+def refusal(error: KvraftError) -> Response:
     """Return the HTTP response for an error that prevented the handler from starting.
 
-    The response reveals no details of the store. Return None for an unexpected error.
+    The response reveals no details of the store. Only a fault of the request gets a 4xx status.
     """
     match error:
         case KeyReused():
@@ -139,11 +142,9 @@ def refusal(error: KvraftError) -> Response | None:
                 "this Idempotency-Key was used for another request, which may have had an effect: "
                 "to get its response, send that request again unchanged"
             )
-        case PermissionDenied():
+        case PermissionDenied() if not isinstance(error, RunsLockDenied):
             status = 403
             detail = "the request was not processed: the server does not allow this method and path"
-        case InvalidRequest():
-            status, detail = 400, str(error)
         case StillRunning():
             status = 409
             detail = "the first request with this Idempotency-Key is still being handled"
@@ -156,11 +157,24 @@ def refusal(error: KvraftError) -> Response | None:
                 "failed or was interrupted, and may have had an effect"
             )
         case Unavailable() | Exhausted():
-            status = 503
-            detail = "the request was not processed: retry later with the same Idempotency-Key"
+            status, detail = 503, _RETRY_LATER
         case _:
-            return None
+            status, detail = 500, "the request was not processed, because of a fault of the server"
     return problem(status, detail)
+
+
+def uncommitted(error: KvraftError, *, is_repeatable: bool) -> Response:
+    """Return the HTTP response that replaces a handler's response whose commit has failed.
+
+    Only a repeatable handler is known to have had no effect.
+    """
+    if is_repeatable and isinstance(error, ConditionFailed):
+        return problem(412, "the request was not processed, because a condition is not met")
+    if is_repeatable and isinstance(error, TransactionConflict | Unavailable | Exhausted):
+        return problem(503, _RETRY_LATER)
+    return problem(
+        500, "the request may have had an effect: to find out, retry with the same Idempotency-Key"
+    )
 
 
 def problem(status: int, detail: str) -> Response:

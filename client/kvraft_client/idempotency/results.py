@@ -1,16 +1,16 @@
 """Stores the result of an idempotent function, and returns it to repeated calls.
 
-Results are always stored as JSON, and are returned in one of two ways:
+Results are always stored as JSON. The first caller gets the original object. Later callers get an
+object that is rebuilt with the return annotation, or else the plain JSON data. The result is stored
+only if that object equals the original and has the same types.
 
-- As JSON data, as in release 0.3.0. Every caller gets, for example, a list instead of a tuple.
-- As the function's annotated return type. The first caller gets the original object, and later
-  callers get an object rebuilt from the JSON. The result is stored only if the rebuilt object
-  equals the original.
+With `typed=False`, all callers get JSON data where the result has a JSON form, such as a list for a
+tuple.
 """
 
-import logging
 from annotationlib import Format
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 from inspect import Signature, signature, unwrap
@@ -21,7 +21,6 @@ from kvraft_client._records.run_records import JsonResults, RunRecord, Unkept, a
 from kvraft_client.idempotency.fingerprints import is_model, is_secret
 from kvraft_client.idempotency.typed_json import dump, is_same, load, parts_of, unwrapped, walk
 
-_LOG = logging.getLogger("kvraft_client")
 _MASK = "**********"
 """The text that pydantic serializes in place of a secret."""
 _REASON_MAX = 300
@@ -30,6 +29,9 @@ _NEEDS_UPGRADE = "reading it needs the return annotation and a release of kvraft
 """The error text that release 0.3.0 reports when it reads a stored result that it cannot
 deserialize. Newer releases store this text alongside such results.
 """
+_PLAIN = "plain JSON"
+"""The `answer_type` of a result that equals its JSON data, although the annotation differs."""
+_JSON_TYPES = frozenset({"dict", "list", "str", "int", "float", "bool", "NoneType"})
 
 
 class AnnotatedResults(JsonResults):
@@ -37,7 +39,6 @@ class AnnotatedResults(JsonResults):
 
     def __init__(self, function: Callable[..., Any], *, typed: bool | None) -> None:
         self._function, self._typed = function, typed
-        self._should_advise = typed is None
 
     @cached_property
     def _annotation(self) -> Any:
@@ -86,6 +87,8 @@ class AnnotatedResults(JsonResults):
         as_json = ended(begun, result)
         if as_json.lacks:
             return self._without_json_form(as_json, result), result
+        if self._typed is not False:
+            return self._faithful(as_json, result), result
         # If the return annotation is a pydantic model but the function returned a dict, convert the
         # dict to the model, as FastAPI does.
         if self._is_model and isinstance(result, dict):
@@ -95,8 +98,18 @@ class AnnotatedResults(JsonResults):
         if self._is_typed(result):
             return self._verified(as_json, result), result
         _check_json_form(result)
-        self._advise(result)
         return as_json, as_json.answer
+
+    def _faithful(self, as_json: RunRecord, result: Any) -> RunRecord:
+        """Return the record of a result that has a JSON form. Raises TypeError if neither the
+        annotation nor the plain JSON data reproduces the result.
+        """
+        if not is_same(result, as_json.answer):
+            return self._verified(as_json, result)
+        with suppress(Exception):  # Validators and constructors can raise anything.
+            if self._annotation is Any or is_same(result, load(self._annotation, as_json.answer)):
+                return as_json
+        return replace(as_json, answer_type=_PLAIN)
 
     def _without_json_form(self, as_json: RunRecord, result: Any) -> RunRecord:
         """Return the record to store for a result that is not plain JSON data, such as a
@@ -117,7 +130,7 @@ class AnnotatedResults(JsonResults):
         """Return whether callers get the result as the function's return type rather than as JSON
         data.
         """
-        return bool(self._typed) or (self._is_model and is_model(result))
+        return self._typed is not False or (self._is_model and is_model(result))
 
     def _verified(self, done: RunRecord, result: Any) -> RunRecord:
         """Verify that a result survives conversion to JSON and back, and add its class name to the
@@ -131,24 +144,10 @@ class AnnotatedResults(JsonResults):
         if not is_same(result, load(self._annotation, done.answer, name)):
             raise TypeError(
                 f"the returned {name} would change when it is stored as JSON and loaded again. "
-                "Common causes are a secret, an excluded field, a private attribute and a class "
-                "that the annotation does not name"
+                "Common causes are a type that the return annotation does not name, a secret, an "
+                "excluded field and a private attribute"
             )
         return replace(done, answer_type=name)
-
-    def _advise(self, result: object) -> None:
-        """Warn once if the function returns pydantic models that callers receive as
-        dictionaries.
-        """
-        if self._should_advise and self._annotation is not Any and any(map(is_model, walk(result))):
-            self._should_advise = False
-            _LOG.warning(
-                "%s returns pydantic models, but its callers receive dictionaries instead of the "
-                "annotated type %s. Pass typed=True to @idempotent to get the models, or "
-                "typed=False to keep the dictionaries",
-                getattr(self._function, "__qualname__", self._function),
-                self._annotation,
-            )
 
     def replay(self, marker: bytes, done: RunRecord) -> Any:
         """Return the first call's stored result to a repeated call.
@@ -157,21 +156,34 @@ class AnnotatedResults(JsonResults):
         """
         is_readable = done.is_kept and self._annotation is not Any
         data = done.answer if is_readable else answer_of(marker, done)
-        if not (done.answer_type or self._typed or (self._is_model and isinstance(data, dict))):
+        if done.answer_type == _PLAIN:
             return data
+        is_expected = self._typed or self._is_model
+        is_model_data = self._is_model and isinstance(data, dict)
+        if self._typed is False and not (done.answer_type or is_model_data):
+            return data
+        was_object = self._typed is not False and done.answer_type not in {"", *_JSON_TYPES}
         try:
             value = load(self._annotation, data, done.answer_type)
-            if not done.answer_type:
-                _check_unverified(value, data)
         except Exception as error:  # noqa: BLE001 - validators and constructors can raise anything
-            is_type_expected = self._typed or self._is_model
-            if done.lacks or (is_type_expected and isinstance(data, dict | list)):
+            if done.lacks or was_object or (is_expected and isinstance(data, dict | list)):
                 return answer_of(marker, replace(done, lacks=_reason(error)))
             # The stored JSON does not match the return annotation, for example because an operator
             # set the result manually. Return the JSON data unchanged.
             return data
+        try:
+            if not done.answer_type and value is not data:
+                _check_unverified(value, data)
+            if was_object and type(value).__name__ in _JSON_TYPES:
+                _refuse_other_type(done.answer_type)
+        except TypeError as error:
+            return answer_of(marker, replace(done, lacks=_reason(error)))
         has_json_form = not (done.lacks or self._is_typed(value) or ended(done, value).lacks)
         return data if has_json_form else value
+
+
+def _refuse_other_type(name: str) -> None:
+    raise TypeError(f"the result was a {name}, which the return annotation no longer names")
 
 
 def _reason(error: Exception) -> str:

@@ -13,6 +13,7 @@ from dataclasses import fields, is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
+from functools import partial
 from pathlib import PurePath
 from types import NoneType, UnionType
 from typing import (
@@ -49,6 +50,8 @@ _CONCRETE: dict[Any, type] = {
     **dict.fromkeys((abc.Set, abc.MutableSet), set),
     **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
 }
+_CONTAINERS: dict[str, type] = {each.__name__: each for each in (set, frozenset, frozendict)}
+"""The further classes that can stand behind an abstract annotation, by name."""
 _MISMATCH = (TypeError, ValueError, LookupError, ArithmeticError)
 """Exceptions that indicate that some data does not fit a type."""
 
@@ -84,8 +87,8 @@ def _as_key(data: object) -> str:
 def load(annotation: Any, data: Any, class_name: str = "") -> Any:
     """Rebuild a value of the annotated type from its JSON `data`.
 
-    If the annotation is a union, `class_name` selects among the types that match the data. If no
-    type matches, this raises TypeError or the exception from the type's constructor.
+    If the annotation is a union or an abstract container, `class_name` selects among the types
+    that match the data. If no type matches, this raises TypeError or the constructor's exception.
     """
     annotation = unwrapped(annotation)
     kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
@@ -97,7 +100,12 @@ def load(annotation: Any, data: Any, class_name: str = "") -> Any:
         return _load_choice(arguments, data)
     if not isinstance(kind, type):
         raise TypeError(f"{annotation} cannot be rebuilt from JSON")
-    return _load_instance(_CONCRETE.get(kind, kind), arguments, data)
+    if kind in _CONCRETE:
+        if class_name == "tuple" and issubclass(tuple, kind):
+            return tuple(_load_instance(list, arguments, data))
+        named = _CONTAINERS.get(class_name, object)
+        kind = named if issubclass(named, kind) else _CONCRETE[kind]
+    return _load_instance(kind, arguments, data)
 
 
 def unwrapped(annotation: Any) -> Any:
@@ -151,11 +159,11 @@ def _load_scalar(kind: Any, data: Any) -> Any:
     for kinds, (_, read) in _AS_TEXT.items():
         if isinstance(data, str) and issubclass(kind, kinds):
             return read(kind, data)
-    if isinstance(data, kind) or (kind is float and isinstance(data, int)):
+    # Accept an int for the other numbers, because `sum([])`, for example, returns 0.
+    if isinstance(data, kind) or (kind in (float, Decimal) and isinstance(data, int)):
         return data
-    # Accept an int where the annotation says Decimal, because `sum([])`, for example, returns 0.
-    if kind is Decimal and isinstance(data, int):
-        return Decimal(data)
+    if type(data) in (str, int, float) and issubclass(kind, type(data)) and kind is not bool:
+        return kind(data)
     raise TypeError(
         f"cannot convert a stored {type(data).__name__} to the annotated type {kind.__name__}"
     )
@@ -241,27 +249,27 @@ def walk(value: Any) -> Iterator[Any]:
         yield from walk(each)
 
 
-def is_same(original: Any, rebuilt: Any) -> bool:
-    """Compare two values recursively, including fields that a class's `__eq__` ignores."""
+def is_same(original: Any, rebuilt: Any, *, is_field: bool = False) -> bool:
+    """Compare two values and their types recursively, including fields that `__eq__` ignores.
+
+    `is_field` says that the values are inside a pydantic model, whose `float` field may hold an int
+    as its default, because pydantic does not convert defaults.
+    """
+    kinds = {_class_of(original), _class_of(rebuilt)}
+    if len(kinds) > 1 and not (is_field and kinds <= {int, float, Decimal}):
+        return False
     parts, others = parts_of(original), parts_of(rebuilt)
     if parts is None or others is None:
-        if isinstance(original, datetime) and isinstance(rebuilt, datetime):
+        if isinstance(original, datetime):
             # Also compare the ISO strings. In the repeated hour at the end of daylight saving time,
             # Python treats datetimes in different time zones as unequal even if they are the same
             # instant.
-            return original == rebuilt or original.isoformat() == rebuilt.isoformat()
+            return bool(original == rebuilt or original.isoformat() == rebuilt.isoformat())
         return bool(original == rebuilt)
-    if is_model(original) or is_dataclass(original):
-        is_same_kind = _class_of(original) is _class_of(rebuilt)
-    else:
-        is_same_kind = all(
-            isinstance(original, kind) == isinstance(rebuilt, kind)
-            for kind in (list, tuple, abc.Set, abc.Mapping)
-        )
-    return (
-        is_same_kind
-        and parts.keys() == others.keys()
-        and all(is_same(each, others[name]) for name, each in parts.items())
+    same = partial(is_same, is_field=is_field or is_model(original))
+    names = {each: each for each in others}
+    return parts.keys() == others.keys() and all(
+        same(name, names[name]) and same(each, others[name]) for name, each in parts.items()
     )
 
 

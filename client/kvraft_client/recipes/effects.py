@@ -32,7 +32,8 @@ class Effect:
     Attributes:
         operations: The operations to apply. Transactions are not allowed.
         when: A condition for the operations. If the condition of a step is false, the saga aborts.
-            If the condition of a compensation is false, its operations are skipped.
+            If the condition of a compensation is false, its operations are skipped. A false
+            condition in the result of a queue's handler fails the attempt.
     """
 
     operations: Sequence[Operation] = ()

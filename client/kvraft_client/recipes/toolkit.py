@@ -4,7 +4,9 @@
 sleeps, random numbers and IDs.
 """
 
-from kvraft_client import AsyncClient, Client
+from collections.abc import Iterable
+
+from kvraft_client import AsyncClient, Client, operations
 from kvraft_client._arguments.conversions import as_switch, check_has_run
 from kvraft_client._arguments.misuse import CheckedSeconds
 from kvraft_client._backends.runtime import new_id, random, random_id
@@ -12,7 +14,9 @@ from kvraft_client._backends.threads import sleep
 from kvraft_client._config.connection import DEFAULT_TIMEOUT_S, check_timeout
 from kvraft_client._process.recipe_prefixes import claim_prefix
 from kvraft_client._wire.fences import OneFence, fences_of, tell_stale
-from kvraft_client._wire.requests import as_bytes, as_counter
+from kvraft_client._wire.requests import as_bytes, as_counter, clauses_of
+from kvraft_client.conditions import Condition
+from kvraft_client.operations import Operation, _RequiredOperation
 
 __all__ = [
     "DEFAULT_TIMEOUT_S",
@@ -24,11 +28,13 @@ __all__ = [
     "check_has_run",
     "check_timeout",
     "claim_prefix",
+    "clause_count",
     "fences_of",
     "new_id",
     "now",
     "random",
     "random_id",
+    "required",
     "sleep",
     "tell_stale",
 ]
@@ -41,3 +47,23 @@ def now(kv: Client | AsyncClient) -> float:
         kv: The client.
     """
     return kv._caller.now()
+
+
+def required(when: Condition, then: Iterable[Operation]) -> Operation:
+    """Return a conditional operation that no transaction skips, not even `kv.txn`. If the condition
+    is false, the whole transaction fails.
+
+    Args:
+        when: The condition.
+        then: The operations to apply.
+    """
+    return _RequiredOperation(operations.txn(when=when, then=then).message)
+
+
+def clause_count(condition: Condition) -> int:
+    """Return the number of comparisons in a condition, as `ConditionFailed.clause` counts them.
+
+    Args:
+        condition: The condition.
+    """
+    return len(clauses_of(operations.txn(when=condition).message.txn.condition))

@@ -46,7 +46,7 @@ def test_a_result_is_rebuilt_as_a_local_class_and_as_a_frozendict(kv):
 
 def test_a_return_type_that_only_type_checkers_know_counts_as_none(kv):
     def unknown(key: str) -> list[Connection]:
-        return (1,)
+        return [1]
 
     assert [idempotent("f", key="key")(unknown)("a") for _ in range(2)] == [[1], [1]]
     with pytest.raises(TypeError, match=r"resolves at run time.*Connection"):

@@ -229,7 +229,10 @@ class Shown:
         return "<Request: POST '/pay'>"
 
 
-@pytest.mark.parametrize("key", [None, "", object(), lambda: "a", {"a", "b"}, {"a": 1}, Shown()])
+MISSING = [None, "", (), ("a", None), ["a", ""], ("a", [b""]), ("a", ())]
+
+
+@pytest.mark.parametrize("key", [*MISSING, object(), lambda: "a", {"a", "b"}, {"a": 1}, Shown()])
 def test_a_key_that_others_would_share_or_none_repeats_is_refused(define, key):
     charged = define(lambda order, cents=1: pytest.fail("called"), "charge", key="order")
     with pytest.raises(InvalidRequest):
@@ -255,11 +258,11 @@ def test_an_answer_that_cannot_be_kept_is_returned_once(define):
             charged(order)
 
 
-@pytest.mark.parametrize("answer", [None, 0, False, "", [], (1, 2), {"a": None}])
+@pytest.mark.parametrize("answer", [None, 0, False, "", [], [1, 2.0], {"a": None}])
 def test_the_first_answer_is_the_same_as_the_later_ones(define, answer):
     charged = define(lambda order, cents=1: answer, "charge", key="order")
     first, second = charged("a"), charged("a")
-    assert (first, type(first)) == (second, type(second))
+    assert (first is answer, repr(second)) == (True, repr(answer))
 
 
 class Order(BaseModel):
@@ -286,7 +289,7 @@ def test_a_model_is_returned_as_the_annotation_says(node):
 
     ordered = idempotent("annotated", key="order")(annotated)
     assert [ordered("a"), ordered("a"), *asyncio.run(twice())] == [annotated("a")] * 4
-    plain = idempotent("plain", key="order")(lambda order: [annotated(order)])
+    plain = idempotent("plain", key="order", typed=False)(lambda order: [annotated(order)])
     assert [plain("a"), plain("a")] == [[{"no": 7, "day": "2026-12-22"}]] * 2
 
 

@@ -16,7 +16,7 @@ import pytest
 from pydantic import AnyUrl, BaseModel, PrivateAttr, SecretBytes, SecretStr
 from werkzeug.local import LocalProxy
 
-from kvraft_client import InvalidRequest, KeyReused, MisleadingUse
+from kvraft_client import InvalidRequest, KeyReused
 from kvraft_client.idempotency import Runs, Unfinished, idempotent
 from kvraft_client.idempotency.fingerprints import fingerprint_of
 from tests.support.frameworks import web_apps
@@ -123,7 +123,7 @@ def record(kv):
     "key",
     [
         *(42, 1.5, True, Decimal("9.90"), UUID(int=7), date(2026, 1, 2), Colour.RED),
-        *(PurePosixPath("a"), ip_address("192.0.2.1"), (1, "a", None, [UUID(int=7)])),
+        *(PurePosixPath("a"), ip_address("192.0.2.1"), (1, "a", [UUID(int=7)])),
     ],
     ids=repr,
 )
@@ -299,9 +299,9 @@ def test_an_object_whose_state_cannot_be_compared_is_refused(charge):
             charge(key)
 
 
-def test_a_key_that_prints_a_set_gets_a_warning(charge):
-    with pytest.warns(MisleadingUse, match="print in a different order"):
-        assert charge((1, {"a", "b"})) == 1
+def test_a_key_that_prints_a_set_is_refused(charge):
+    with pytest.raises(InvalidRequest, match="print in a different order"):
+        charge((1, {"a", "b"}))
 
 
 def test_a_record_or_a_call_without_a_fingerprint_matches_by_text(charge):

@@ -2,7 +2,8 @@
 
 import json
 import sys
-from collections.abc import Mapping, Sequence
+from collections import OrderedDict
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -173,8 +174,15 @@ ALWAYS_TYPED = [
     (Path, Path("a/b")),
     (State, State.PAID),
     (Rights, Rights.READ | Rights.WRITE),
+    (Decimal, 0),
+    (Sequence[int], (1, 2)),
+    (Collection[int], frozenset({1})),
+    (OrderedDict[str, int], OrderedDict(a=1)),
+    (tuple[int, int], [1, 2]),
+    (str, {"not": "as annotated"}),
+    (Access, {"password": "x"}),
 ]
-TYPED_ON_REQUEST = [
+WITH_JSON_FORM = [
     (Order | None, ORDER, ORDER_JSON),
     (Order | Refund, Refund(no=7), ORDER_JSON),
     (list[Order], [ORDER], [ORDER_JSON]),
@@ -185,6 +193,7 @@ TYPED_ON_REQUEST = [
         [ORDER_JSON | {"reason": "late"}, ORDER_JSON],
     ),
     (HTTPStatus, HTTPStatus.OK, 200),
+    (dict[int, int], {7: 1250}, {"7": 1250}),
     (tuple[int, str], (1, "a"), [1, "a"]),
 ]
 
@@ -193,26 +202,18 @@ TYPED_ON_REQUEST = [
 def test_a_result_comes_back_as_its_annotated_type(node, annotation, result):
     call = returning(result, annotation)
     first, second = call(), call()
-    assert first is result or (first, type(first)) == (result, str)
+    assert first is result
     assert second == result
     assert isinstance(second, type(result))
 
 
-@pytest.mark.parametrize(("annotation", "result", "as_json"), TYPED_ON_REQUEST, ids=str)
-def test_the_json_form_stays_until_the_annotated_type_is_requested(
-    node, annotation, result, as_json
-):
-    plain, typed = returning(result, annotation), returning(result, annotation, typed=True)
+@pytest.mark.parametrize(("annotation", "result", "as_json"), WITH_JSON_FORM, ids=str)
+def test_the_json_form_is_returned_only_on_request(node, annotation, result, as_json):
+    plain, typed = returning(result, annotation, typed=False), returning(result, annotation)
     assert [plain("a"), plain("a"), typed("b") is result] == [as_json, as_json, True]
     assert (typed("b"), type(typed("b"))) == (result, type(result))
-    assert plain("b") == as_json, "a worker that does not have the option yet"
-
-
-@pytest.mark.parametrize(("typed", "lines"), [(None, 1), (False, 0), (True, 0)])
-def test_the_log_says_once_that_models_come_back_as_dictionaries(node, caplog, typed, lines):
-    call = returning([ORDER], list[Order], typed=typed)
-    call("a"), call("b")
-    assert caplog.text.count("typed=True to @idempotent to get the models") == lines
+    assert plain("b") == as_json, "a worker that still has the option"
+    assert typed("a") == result or isinstance(result, Refund), "JSON alone selects the first class"
 
 
 LOSSY = [
@@ -237,6 +238,13 @@ ALTERED = [
     (Doubled, Doubled(5)),
     (dict, {"price": Decimal(1)}),
     (Any, RECEIPT),
+    (Any, ORDER),
+    (Any, (1, 2)),
+    (Any, {7: 1250}),
+    (int, HTTPStatus.OK),
+    (dict[int, int], {HTTPStatus.OK: 1}),
+    (list[dict[str, int]], [OrderedDict(a=1)]),
+    (Envelope[Any], Envelope[Any](content=HTTPStatus.OK)),
 ]
 
 
@@ -254,7 +262,7 @@ def test_a_result_that_would_come_back_altered_is_returned_once(kv, annotation, 
 
 
 def test_the_json_form_may_convert_what_it_does_not_lose(node):
-    call = returning([Envelope[Any](content=(UUID(int=1), ORDER))], Any)
+    call = returning([Envelope[Any](content=(UUID(int=1), ORDER))], Any, typed=False)
     assert [call(), call()] == [[{"content": [str(UUID(int=1)), ORDER_JSON]}]] * 2
 
 
@@ -270,7 +278,7 @@ def test_a_time_in_the_repeated_hour_of_a_clock_change_is_kept(node):
     [({"password": "x"}, Access(password="x")), (None, None), (("made", 201), ["made", 201])],
 )
 def test_a_function_annotated_with_a_model_may_return_json(node, result, expected):
-    call = returning(result, Access)
+    call = returning(result, Access, typed=False)
     assert [call(), call()] == [expected] * 2
 
 
@@ -303,7 +311,7 @@ def test_only_the_return_annotation_must_resolve(node):
 
     call = idempotent("call", key="order")(order)
     assert [call("a"), call("a")] == [ORDER] * 2
-    assert returning(ORDER, "OnlyForTypeCheckers")("b") == ORDER_JSON
+    assert returning([1], "OnlyForTypeCheckers")("b") == [1]
 
 
 def test_typed_results_need_an_annotation_before_anything_runs(kv):
@@ -321,8 +329,9 @@ def test_a_record_that_no_longer_fits_the_annotation_is_refused(node, before, af
         returning(None, after)()
 
 
-def test_a_typed_record_is_refused_after_its_annotation_was_removed(node):
-    returning(RECEIPT, Receipt)()
+@pytest.mark.parametrize("result", [RECEIPT, ORDER, HTTPStatus.OK])
+def test_a_typed_record_is_refused_after_its_annotation_was_removed(node, result):
+    returning(result, type(result))()
     with pytest.raises(AnswerNotKept):
         returning(None, Any)()
 
@@ -366,7 +375,7 @@ def test_a_record_of_release_0_3_that_may_be_altered_is_refused(kv, annotation, 
         (Order, ORDER, ORDER),
         (Order, "paid", "paid"),
         (Order, None, None),
-        (list[Order], [{"no": 7}], [{"no": 7}]),
+        (list[Order], [{"no": 7}], [ORDER]),
     ],
 )
 def test_the_answer_of_an_operator_takes_the_same_form(kv, annotation, answer, expected):
@@ -393,9 +402,9 @@ class Paid:
 @idempotent("pay", key="order")
 def pay(order) -> list[Paid]:
     print("paid")
-    return [order]
+    return [Paid(order)]
 
-print(pay(Paid(5)), pay(Paid(5)))
+print(pay(5), pay(5))
 """
 
 

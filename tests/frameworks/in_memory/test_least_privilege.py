@@ -132,8 +132,10 @@ def test_the_middleware_needs_exactly_the_grants_in_its_warning(node, post, capl
     grants = ["lock kvraft/runs/*", *records("'kvraft/once/POST /orders/'*")]
     for lacking in grants:
         node.admin.access.set_role("app", [each for each in grants if each != lacking])
-        assert post("/orders") == 403
-    assert named_grants(client_log(caplog)) == grants
+        caplog.clear()
+        assert post("/orders") == (500 if lacking.startswith("lock") else 403)
+        if lacking != grants[-1]:  # The route is logged only once.
+            assert named_grants(client_log(caplog)) == grants
     granted(node, "--middleware 'POST /orders'")
     before = node.refusals()
     assert (post("/orders"), node.refusals()) == (201, before)
@@ -188,11 +190,11 @@ def test_missing_grants_are_logged_at_a_bounded_rate(node, post, caplog, monkeyp
     now = 0.0
     monkeypatch.setattr(requests, "monotonic", lambda: now)
     granted(node, "--middleware 'POST /orders'")
-    assert {post(f"/typo{number // 2}") for number in range(3 * requests.DENIALS_MAX)} == {403}
+    assert {post(f"/typo{number // 2}") for number in range(3 * requests.LOGGED_MAX)} == {403}
     logged = re.findall(r"--middleware 'POST /typo(\d+)'", client_log(caplog))
-    assert logged == list(map(str, range(requests.DENIALS_MAX)))
+    assert logged == list(map(str, range(requests.LOGGED_MAX)))
 
-    now += requests.DENIALS_INTERVAL_S
+    now += requests.LOG_INTERVAL_S
     assert post("/refunds") == 403
     assert client_log(caplog).endswith("--middleware 'POST /refunds'")
 

@@ -70,7 +70,7 @@ def results():
         yield value, 0
     yield from [(COUNT, 1), ([operations.get("count"), None, COUNT], 1), (([COUNT], "id-17"), 1)]
     yield (each for each in [COUNT]), 1
-    yield from [(Effect([COUNT]), 1), (Effect([COUNT], when=exists("missing")), 0)]
+    yield from [(Effect([COUNT]), 1), (Effect([COUNT], when=exists("count")), 1)]
 
 
 def through_queue(kv, name, handle):
@@ -93,8 +93,7 @@ def through_saga(kv, name, handle):
 def test_operations_in_a_result_are_applied_and_other_values_are_ignored(kv, completes):
     for number, (result, count) in enumerate(results()):
         kv.put("count", "0")
-        is_aborted = completes is through_saga and getattr(result, "when", None) is not None
-        assert completes(kv, f"{number}", lambda *_, result=result: result) != is_aborted, result
+        assert completes(kv, f"{number}", lambda *_, result=result: result), result
         assert kv.get("count") == f"{count}", result
 
 

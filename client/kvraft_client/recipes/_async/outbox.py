@@ -7,6 +7,7 @@ from itertools import islice
 from kvraft_client import AsyncClient, Entry, operations
 from kvraft_client.conditions import mod_revision
 from kvraft_client.operations import Operation
+from kvraft_client.recipes._async.commits import commit_if
 from kvraft_client.recipes.toolkit import check_has_run, new_id
 
 Deliver = Callable[[str, bytes], Awaitable[object]]
@@ -95,12 +96,15 @@ class AsyncOutbox:
         Returns:
             True if this call removed the message. False if the message was removed or replaced
                 since it was read; the operations are then not applied.
+
+        Raises:
+            ConditionFailed: The condition of an `operations.txn` without `orelse` is false. The
+                message stays.
         """
-        done = await self._kv.txn(
-            when=mod_revision(message.key) == message.mod_revision,
-            then=[operations.delete(message.key), *effects],
+        is_same = mod_revision(message.key) == message.mod_revision
+        return await commit_if(
+            self._kv.transaction(), is_same, [operations.delete(message.key), *effects]
         )
-        return done.succeeded
 
 
 def _new_uuid() -> str:

@@ -10,6 +10,7 @@ from kvraft_client import AsyncClient, AsyncLease, AsyncLock, Entry, PutResult, 
 from kvraft_client.conditions import All, Condition, exists, mod_revision, value
 from kvraft_client.errors import ClientClosed, InvalidRequest, NoSpace, NotApplied, OutcomeUnknown
 from kvraft_client.operations import Operation
+from kvraft_client.recipes._async.commits import commit_if
 from kvraft_client.recipes._async.outages import TRANSIENT, AsyncOutages, is_outage
 from kvraft_client.recipes._async.queue_moves import to_dead_letters, vacant_ready_key
 from kvraft_client.recipes.effects import StopOn, operations_in
@@ -183,4 +184,4 @@ class AsyncAttempt:
         twice.
         """
         when = All((self._is_owner, *conditions))
-        return (await self._kv.txn(when=when, then=changes)).succeeded
+        return await commit_if(self._kv.transaction(), when, changes)

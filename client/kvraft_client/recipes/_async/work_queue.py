@@ -8,6 +8,7 @@ from kvraft_client import AsyncClient, AsyncLock, Entry, operations
 from kvraft_client.conditions import mod_revision
 from kvraft_client.errors import InvalidRequest, KvraftError, LockLost
 from kvraft_client.operations import Operation
+from kvraft_client.recipes._async.commits import commit_if
 from kvraft_client.recipes.effects import StopOn, operations_in, stop_classes
 from kvraft_client.recipes.toolkit import new_id, random
 
@@ -173,7 +174,7 @@ class AsyncWorkQueue:
                 is_same = mod_revision(entry.key) == entry.mod_revision
                 removal = [operations.delete(entry.key), *effects]
                 try:
-                    if not await self._kv.txn(when=is_same, then=removal, fence=lock):
+                    if not await commit_if(self._kv.transaction(fence=lock), is_same, removal):
                         break  # a replacement of the item precedes the later items
                 except LockLost:
                     return done  # another worker will process the remaining items of this key

@@ -8,6 +8,7 @@ from itertools import islice
 from kvraft_client import Client, Entry, operations
 from kvraft_client.conditions import mod_revision
 from kvraft_client.operations import Operation
+from kvraft_client.recipes._sync.commits import commit_if
 from kvraft_client.recipes.toolkit import check_has_run, new_id
 
 Deliver = Callable[[str, bytes], object]
@@ -96,12 +97,15 @@ class Outbox:
         Returns:
             True if this call removed the message. False if the message was removed or replaced
                 since it was read; the operations are then not applied.
+
+        Raises:
+            ConditionFailed: The condition of an `operations.txn` without `orelse` is false. The
+                message stays.
         """
-        done = self._kv.txn(
-            when=mod_revision(message.key) == message.mod_revision,
-            then=[operations.delete(message.key), *effects],
+        is_same = mod_revision(message.key) == message.mod_revision
+        return commit_if(
+            self._kv.transaction(), is_same, [operations.delete(message.key), *effects]
         )
-        return done.succeeded
 
 
 def _new_uuid() -> str:

@@ -11,6 +11,7 @@ from kvraft_client import Client, Lease, Lock, Entry, PutResult, operations
 from kvraft_client.conditions import All, Condition, exists, mod_revision, value
 from kvraft_client.errors import ClientClosed, InvalidRequest, NoSpace, NotApplied, OutcomeUnknown
 from kvraft_client.operations import Operation
+from kvraft_client.recipes._sync.commits import commit_if
 from kvraft_client.recipes._sync.outages import TRANSIENT, Outages, is_outage
 from kvraft_client.recipes._sync.queue_moves import to_dead_letters, vacant_ready_key
 from kvraft_client.recipes.effects import StopOn, operations_in
@@ -184,4 +185,4 @@ class Attempt:
         twice.
         """
         when = All((self._is_owner, *conditions))
-        return (self._kv.txn(when=when, then=changes)).succeeded
+        return commit_if(self._kv.transaction(), when, changes)

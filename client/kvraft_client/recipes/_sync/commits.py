@@ -1,0 +1,28 @@
+# Generated from _async/commits.py by scripts/generate_sync_client.py: do not edit.
+"""Commits a handler's operations together with the removal of its item or message."""
+
+from collections.abc import Iterable
+
+from kvraft_client import Transaction, operations
+from kvraft_client.conditions import Condition
+from kvraft_client.errors import ConditionFailed
+from kvraft_client.operations import Operation
+from kvraft_client.recipes.toolkit import clause_count
+
+
+def commit_if(
+    transaction: Transaction, when: Condition, changes: Iterable[Operation]
+) -> bool:
+    """Commit operations in a new transaction, or return False if `when` is false.
+
+    Raises:
+        ConditionFailed: `when` is true, but a condition that the operations require is false.
+    """
+    try:
+        with transaction:
+            transaction.write(operations.txn(when=when), *changes)
+    except ConditionFailed as error:
+        if error.clause >= clause_count(when):
+            raise
+        return False
+    return True
