@@ -17,9 +17,9 @@ export const inCluster = () =>
     : h("p.target", { key: "cluster" }, "In the unnamed cluster at ", h("b", null, location.host));
 
 /**
- * Run an action on `subject` in a dialog. `prepare()` returns the preview, and may throw a Problem. `about` and `act` are
- * as for `begin` in writes.js. If the dialog closes during the write, the bar shows its outcome. Resolves when the dialog
- * has closed and the write has ended.
+ * Run an action on `subject` in a dialog. `prepare()` returns the preview, and may throw a Problem. `about` and `act`
+ * are as for `begin` in writes.js. If the dialog closes during the write, the bar shows its outcome. Resolves when the
+ * dialog has closed and the write has ended.
  */
 export async function perform(subject, about, prepare, act) {
   const [verb, , done] = about.verbs;

@@ -94,7 +94,7 @@ function theirs({ base, conflict: { theirs: { revision, text } } }, isOutdated) 
     h("h3", null, `${isOutdated ? "Stored earlier" : "Stored now"}, revision ${count(revision)}`),
     text
       ? h("pre.value", { tabindex: 0 }, text.split("\n").map(line))
-      : h("p.empty", null, text === "" ? "The value is empty." : "The value is binary. Choose “Keep theirs” to see it."),
+      : h("p.empty", null, text === "" ? "The value is empty." : "The value is binary. “Keep theirs” shows it."),
     text !== undefined && text === base?.text && note("same", "The value is the same as when you opened it."),
   );
 }

@@ -74,7 +74,8 @@ export function startEdit(key, entry) {
 /** Return the edit of a new key in a folder, which continues an earlier edit in the same folder. */
 export function startCreation(folder) {
   const name = (textOf(decode(folder)) ?? "").replace(/[\r\n]/g, ""); // a text field has one line
-  const edit = mine("edit").find((each) => each.folder === folder) ?? keep("edit", { folder, name, base: null, text: "" });
+  const earlier = mine("edit").find((each) => each.folder === folder);
+  const edit = earlier ?? keep("edit", { folder, name, base: null, text: "" });
   reopen(edit);
   return edit;
 }
@@ -130,7 +131,7 @@ export function resumeEdits() {
   for (const edit of all("edit")) if (edit.isSaving) conclude(edit);
 }
 
-/** Apply the outcome of the pending write. A saved edit is discarded, with the result of reading its key as `stored`. */
+/** Apply the outcome of the pending write. A saved edit is discarded, with its key's new state as `stored`. */
 async function conclude(edit) {
   const write = writeOf(edit.write);
   if (!write) return amend(edit, { isSaving: false }); // the user has dismissed the outcome

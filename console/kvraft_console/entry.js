@@ -178,7 +178,8 @@ function back(key) {
 /** Render an entry's metadata, with the description of its lease and the change that wrote it, if they are known. */
 function facts(entry, lease, change) {
   const fact = (label, ...content) => h("div", { key: label }, h("dt", null, label), h("dd", null, content));
-  const ends = lease && lease.leaseId === entry.lease && h("a", { href: linkToLease(entry.lease) }, `in ${duration(lease.remainingMs)}`);
+  const isDescribed = lease && lease.leaseId === entry.lease;
+  const ends = isDescribed && h("a", { href: linkToLease(entry.lease) }, `in ${duration(lease.remainingMs)}`);
   return h(
     "dl.facts",
     { key: "facts" },

@@ -130,8 +130,8 @@ export async function resolve(request, cause, doubting) {
       return responseIn(stored, cause);
     } catch (problem) {
       // A key that is forgotten, or looked up among another caller's keys, appears never to have arrived.
-      const isSame =
-        (caller.user ?? "") === request.user && caller.mode === request.mode && connection.clusterId === request.cluster;
+      const { user = "", mode } = caller;
+      const isSame = user === request.user && mode === request.mode && connection.clusterId === request.cluster;
       if (isSame && isRemembered(request)) throw withOutcome(problem, "NOT_APPLIED");
       throw new Problem({ detail: "the store may no longer find the request", outcome: "UNKNOWN" });
     }

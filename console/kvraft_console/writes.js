@@ -1,4 +1,4 @@
-// The user's writes, from their start until the user dismisses their outcome, and the bar that shows them in every view.
+// The user's writes, from their start until the user dismisses their outcome, and the bar that shows them.
 //
 // A write is `{ id, subject, verbs, request, text, end }`. `verbs` is like ["Save", "Saving", "saved"]. `end` is
 // missing while the write is pending, and then "APPLIED", "CONFLICT", "NOT_APPLIED" or "UNKNOWN".
@@ -12,8 +12,8 @@ const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
 
 /**
  * Start a write, and return its record. `act(send)` returns the message of success, or nothing for the default, and
- * throws a Problem on failure. `send(mutation)` settles one of the mutations of mutations.js. A write that sends several
- * has `isBatch`. `conflict(unmet)` describes a false condition.
+ * throws a Problem on failure. `send(mutation)` settles one of the mutations of mutations.js. A write that sends
+ * several has `isBatch`. `conflict(unmet)` describes a false condition.
  */
 export function begin({ subject, verbs, isBatch, conflict }, act) {
   for (const each of mine("write")) if (each.end === "APPLIED") discard(each);
