@@ -16,7 +16,6 @@ from kvraft_client import (
     LeaseLost,
     LeaseNotFound,
     LeaseState,
-    MisleadingUse,
     OutcomeUnknown,
     actions,
     operations,
@@ -312,8 +311,7 @@ def test_an_ended_lease_is_not_true(store):
     with Client(store.endpoints) as kv:
         with kv.lease(ttl=3.0) as lease:
             assert lease
-        with pytest.warns(MisleadingUse, match=r"check lease\.lost\.is_set\(\)"):
-            assert lease
+        assert not lease
 
 
 @pytest.mark.usefixtures("frequent_renewals")

@@ -9,7 +9,15 @@ from itertools import permutations
 
 import pytest
 
-from kvraft_client import AsyncClient, Client, LockTimeout, OutcomeUnknown, actions, operations
+from kvraft_client import (
+    NOT_GIVEN,
+    AsyncClient,
+    Client,
+    LockTimeout,
+    OutcomeUnknown,
+    actions,
+    operations,
+)
 from kvraft_client._backends import runtime
 from kvraft_client.conditions import exists, mod_revision
 from kvraft_client.settings import Settings
@@ -60,9 +68,9 @@ def assumed_success(race, *, is_fixed):
 
 def unfenced_write(race, *, is_fixed):
     def add():
-        with race.kv.lock("count") as lock:
+        with race.kv.lock("count", raise_on_loss=False) as lock:
             count = int(race.kv.get("count").value)
-            race.kv.put("count", str(count + 1), fence=lock if is_fixed else None)
+            race.kv.put("count", str(count + 1), fence=lock if is_fixed else NOT_GIVEN)
 
     race.kv.put("count", "0")
     done = race.run(ann=add, bob=add)
@@ -71,9 +79,9 @@ def unfenced_write(race, *, is_fixed):
 
 def async_unfenced_write(race, *, is_fixed):
     async def add():
-        async with AsyncClient.from_env() as kv, kv.lock("count") as lock:
+        async with AsyncClient.from_env() as kv, kv.lock("count", raise_on_loss=False) as lock:
             count = int((await kv.get("count")).value)
-            await kv.put("count", str(count + 1), fence=lock if is_fixed else None)
+            await kv.put("count", str(count + 1), fence=lock if is_fixed else NOT_GIVEN)
 
     race.kv.put("count", "0")
     done = race.run(ann=add, bob=add)
@@ -200,7 +208,7 @@ def lock_of_the_setup(race, *, is_fixed):
 
     kv = race.kv
     lock = kv.lock("leader").acquire()
-    fence = lock if is_fixed else None
+    fence = lock if is_fixed else NOT_GIVEN
     results = race.run(old=lambda: kv.put("config", "old", fence=fence), new=take_over)
     assert not results.get("new") or kv.get("config").value == b"new"
 

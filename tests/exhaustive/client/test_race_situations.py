@@ -8,7 +8,7 @@ from itertools import count
 
 import pytest
 
-from kvraft_client import OutcomeUnknown, TransactionConflict, actions, operations
+from kvraft_client import NOT_GIVEN, OutcomeUnknown, TransactionConflict, actions, operations
 from kvraft_client.conditions import exists, mod_revision, value
 from kvraft_client.testing import RaceFound, find_races
 
@@ -212,7 +212,7 @@ def paused_leader_writes_after_the_handover(race, is_fixed):
     def lead(_name):
         with race.kv.lock("leader") as lock:
             term = actions.append(f"{lock.token} ")
-            race.kv.update("terms", term, fence=lock if is_fixed else None)
+            race.kv.update("terms", term, fence=lock if is_fixed else NOT_GIVEN)
 
     both(race, lead)
     terms = race.kv.get("terms").value.split()

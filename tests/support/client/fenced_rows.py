@@ -81,7 +81,7 @@ class PausedHolder:
 
     def _run(self, kv, increment):
         try:
-            with kv.lock("counter", ttl=3_600.0) as lock:
+            with kv.lock("counter", ttl=3_600.0, raise_on_loss=False) as lock:
                 increment(kv, lock, self)
         except LockLost:
             return False

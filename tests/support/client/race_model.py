@@ -18,6 +18,7 @@ from random import Random
 from typing import NamedTuple
 
 from kvraft_client import (
+    NOT_GIVEN,
     LeaseNotFound,
     LockLost,
     OutcomeUnknown,
@@ -180,7 +181,7 @@ def _call(kv, op, lock):
     elif op.kind == "attach":
         kv.put(op.key, op.value, lease=LEASE_ID)
     else:
-        kv.put(op.key, op.value, ttl=ttl, fence=lock if op.kind == "fenced" else None)
+        kv.put(op.key, op.value, ttl=ttl, fence=lock if op.kind == "fenced" else NOT_GIVEN)
     return "ok"
 
 
