@@ -19,8 +19,9 @@ from kvraft_client._arguments.conversions import (
     shown,
     text_hint,
 )
+from kvraft_client._operands.checks import as_pointer
 from kvraft_client._operands.json_numbers import json_number, json_text
-from kvraft_client.conditions import INT64_MAX, INT64_MIN, Data, as_pointer
+from kvraft_client.conditions import INT64_MAX, INT64_MIN, Data
 from kvraft_client.errors import InvalidRequest
 
 
@@ -77,7 +78,7 @@ def add(delta: int) -> Action:
     Args:
         delta: The amount to add. May be negative.
     """
-    return Action(Kind.ADD, int64(delta))
+    return Action(Kind.ADD, _int64(delta))
 
 
 def min(bound: int) -> Action:
@@ -86,7 +87,7 @@ def min(bound: int) -> Action:
     Args:
         bound: The upper bound. An absent key is set to this number.
     """
-    return Action(Kind.MIN, int64(bound))
+    return Action(Kind.MIN, _int64(bound))
 
 
 def max(bound: int) -> Action:
@@ -95,7 +96,7 @@ def max(bound: int) -> Action:
     Args:
         bound: The lower bound. An absent key is set to this number.
     """
-    return Action(Kind.MAX, int64(bound))
+    return Action(Kind.MAX, _int64(bound))
 
 
 def append(tail: Data) -> Action:
@@ -170,12 +171,8 @@ def _bytes(given: object) -> bytes:
     raise TypeError(f"the action's operand must be bytes or str, not {type(given).__name__}{way}")
 
 
-def int64(given: object) -> int:
-    """Internal: validate an integer operand.
-
-    Args:
-        given: An integer of any type that fits int64.
-    """
+def _int64(given: object) -> int:
+    """Validate an integer operand."""
     plain = plain_int(given)
     if plain is None:
         raise TypeError(f"the action's operand must be an int, not {type(given).__name__}")

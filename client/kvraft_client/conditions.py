@@ -8,12 +8,10 @@ and the other comparisons are false. A comparison that the store cannot make, fo
 value of another type, raises `WrongType` or `TooLarge` if it decides the condition.
 """
 
-import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
-from typing import Any
 
 from kvraft_client._arguments.conversions import (
     plain_bytes,
@@ -21,7 +19,8 @@ from kvraft_client._arguments.conversions import (
     plain_number,
     shown,
 )
-from kvraft_client._arguments.misuse import warn_of_pattern
+from kvraft_client._arguments.prefixes import without_wildcard
+from kvraft_client._operands.checks import as_pointer, is_above
 from kvraft_client._operands.json_numbers import json_number
 from kvraft_client.errors import InvalidRequest
 
@@ -229,20 +228,6 @@ class Place[Operand]:
         return clause
 
 
-def is_above(low: Scalar, high: Scalar) -> bool:
-    """Internal: return whether the bounds of `between` are in the wrong order.
-
-    Args:
-        low: The lower bound.
-        high: The upper bound.
-    """
-    pair: Any = (low, high)
-    if all(type(each) in (int, float, Decimal) for each in pair):
-        pair = [Decimal(str(each)) for each in pair]  # a float means its shortest decimal form
-        return all(each.is_finite() for each in pair) and bool(pair[0] > pair[1])
-    return type(low) is type(high) and low is not None and bool(pair[0] > pair[1])
-
-
 class Text[Operand](Place[Operand]):
     """The left side of a comparison with bytes or JSON. Also supports `startswith`."""
 
@@ -342,9 +327,7 @@ def count(prefix: Data) -> Place[int]:
     Args:
         prefix: The prefix of the keys to count. An empty prefix counts all keys.
     """
-    encoded = _bytes(prefix)
-    warn_of_pattern(encoded)
-    return Place(encoded, Target.COUNT, _integer)
+    return Place(without_wildcard(prefix, _bytes(prefix)), Target.COUNT, _integer)
 
 
 def exists(key: Data, pointer: str = "") -> Clause:
@@ -365,22 +348,6 @@ def fence(lock: Data, token: int) -> Clause:
         token: The fencing token.
     """
     return Clause(_key(lock), Target.FENCE, Operator.EQ, (_integer(token),))
-
-
-def as_pointer(pointer: str) -> str:
-    """Internal: validate a JSON pointer, and reject array indexes written as `[0]`.
-
-    Args:
-        pointer: The JSON pointer to validate.
-    """
-    if not isinstance(pointer, str):
-        raise TypeError(
-            f"a JSON pointer must be a str such as '/a/0', not {type(pointer).__name__}"
-        )
-    if re.search(r"\[[0-9]+\]", pointer):
-        plain = pointer.replace("[", "/").replace("]", "")
-        raise InvalidRequest(f"brackets do not index an array in a JSON pointer: write {plain!r}")
-    return pointer
 
 
 def _key(key: Data) -> bytes:

@@ -13,6 +13,7 @@ from kvraft_client._arguments.conversions import as_switch
 from kvraft_client._text.named_values import Values
 from kvraft_client._wire.ranges import key_range, some_prefix, some_range
 from kvraft_client._wire.requests import (
+    DEPTH_MAX,
     Data,
     HeldLease,
     action_protos,
@@ -27,6 +28,7 @@ from kvraft_client._wire.requests import (
 )
 from kvraft_client.actions import Action
 from kvraft_client.conditions import Condition
+from kvraft_client.errors import InvalidRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,7 +200,15 @@ def txn(
         then=_messages(then),
         otherwise=_messages(orelse),
     )
+    # The store enforces the exact limit. Far beyond it, protobuf could not copy the message.
+    if _depth(wanted) > DEPTH_MAX:
+        raise InvalidRequest("a transaction can be nested only one level deep")
     return Operation(kv_pb2.Operation(txn=wanted))
+
+
+def _depth(nested: kv_pb2.OperationTxn) -> int:
+    inner = (each.txn for each in (*nested.then, *nested.otherwise) if each.HasField("txn"))
+    return 1 + max(map(_depth, inner), default=0)
 
 
 def _messages(operations: Iterable[Operation]) -> Sequence[kv_pb2.Operation]:

@@ -115,7 +115,7 @@ def _exported(module: Any) -> dict[str, Any]:
     names = module.exports or [
         name
         for name, each in module.members.items()
-        if not each.is_alias and not each.is_attribute and _is_public(name, each)
+        if not each.is_alias and not each.is_attribute and not name.startswith("_")
     ]
 
     def order(name: str) -> tuple[bool, bool, str, bool]:
@@ -123,11 +123,6 @@ def _exported(module: Any) -> dict[str, Any]:
         return base != "Client", _is_exception(module[name]), base.lower(), base != name
 
     return {name: module[name] for name in sorted(map(str, names), key=order)}
-
-
-def _is_public(name: str, member: Any) -> bool:
-    is_internal = member.docstring is not None and member.docstring.value.startswith("Internal:")
-    return not name.startswith("_") and not is_internal
 
 
 def _is_exception(member: Any) -> bool:
@@ -191,7 +186,7 @@ def _members(owner: Any, known: dict[str, Any]) -> dict[str, Any]:
     return {
         name: each
         for name, each in sorted(members.items())
-        if _is_public(name, each)
+        if not name.startswith("_")
         and (name not in known or (each.is_attribute and is_backend_class(each.annotation)))
     }
 

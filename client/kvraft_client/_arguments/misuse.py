@@ -1,9 +1,4 @@
-"""Warnings about calls that are valid but probably a mistake.
-
-Calls that are probably mistakes issue warnings rather than errors, because existing programs may
-contain such calls. To turn the warnings into errors, use `warnings.simplefilter("error",
-kvraft_client.MisleadingUse)`.
-"""
+"""Warnings about legal calls that are probably a mistake. A certain mistake raises an error."""
 
 import sys
 import warnings
@@ -65,19 +60,6 @@ def check_unit(what: str, given: object, seconds: float) -> float:
             f"milliseconds. Write {seconds / 1_000:g} if you meant milliseconds"
         )
     return CheckedSeconds(seconds)
-
-
-def warn_of_pattern(prefix: bytes) -> None:
-    """Warn about a prefix that ends in `*`, which was probably meant as a glob pattern."""
-    if prefix.endswith(b"*"):
-        given, meant = (
-            each.decode(errors="replace") if is_on_command_line() else each
-            for each in (prefix, prefix.rstrip(b"*"))
-        )
-        warn(
-            f"prefixes do not support wildcards, so {given!r} matches only keys with a literal "
-            f"star: write {meant!r}"
-        )
 
 
 def _package(frame: FrameType) -> str:

@@ -2,7 +2,7 @@
 # ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
 
 from kvraft.v1 import cluster_pb2
-from kvraft_client._arguments.misuse import warn_of_pattern
+from kvraft_client._arguments.prefixes import without_wildcard
 from kvraft_client._async.caller import Caller
 from kvraft_client._async.mutations import Mutations
 from kvraft_client._results.cluster import (
@@ -72,7 +72,7 @@ class InvariantMethods:
         """
         wanted = _invariant(key, prefix)
         if prefix is not None:
-            warn_of_pattern(wanted.key)
+            without_wildcard(prefix, wanted.key)
         wanted.immutable = immutable
         if minimum is not None:
             wanted.min = as_int64("minimum", minimum)

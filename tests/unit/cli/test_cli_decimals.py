@@ -54,10 +54,10 @@ def test_a_number_keeps_all_its_digits(run, words):
     assert f'{{"n":{LONG}}}' in result.stdout
 
 
-def test_a_probable_mistake_gets_a_note_and_keeps_its_exit_status(run):
+def test_a_wildcard_in_a_count_is_refused(run):
     result = run("txn", "--if", 'count("k*") = 0', "--then", "get k")
 
-    assert (result.exit_code, result.stderr.count("note: ")) == (0, 1)
+    assert (result.exit_code, "wildcards" in result.stderr) == (1, True)
 
 
 def test_the_advice_for_a_long_ttl_works(run):

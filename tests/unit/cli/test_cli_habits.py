@@ -142,7 +142,10 @@ def test_a_watch_of_compacted_revisions_names_its_options(kvraft, node):
 
 
 def test_a_prefix_with_a_star_is_quoted_as_it_was_typed(kvraft):
-    assert kvraft("list", "job/*").stderr.endswith(" 'job/'\n")
+    told = kvraft("list", "job/*")
+
+    assert (told.exit_code, "write 'job/'" in told.stderr) == (1, True)
+    assert "from 'job/*' to 'job/+'" in told.stderr
 
 
 @pytest.mark.parametrize(

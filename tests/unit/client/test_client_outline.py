@@ -103,6 +103,7 @@ def test_a_complete_answer_is_not_marked_as_shortened(store, connect):
     kv.put("k", "v")
     done = kv.txn(when=value("k") == b"x", then=[operations.get("k")])
     assert (done.results, done.results_omitted, done.unmet.entries_omitted) == ((), False, False)
+    assert done.unmet.entry("k") == "v"
 
 
 def _met_another(kv, block, first):

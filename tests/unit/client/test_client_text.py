@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from kvraft_client import InvalidRequest, actions
 from kvraft_client import conditions as c
+from kvraft_client._operands.checks import is_above
 from kvraft_client._text.syntax import (
     TextError,
     format_action,
@@ -290,12 +291,12 @@ def clauses(operands):
         several = st.tuples(st.just(Operator.IN), st.lists(operand, min_size=1, max_size=3))
         two = st.tuples(
             st.just(Operator.BETWEEN),
-            st.tuples(operand, operand).map(lambda it: it[::-1] if c.is_above(*it) else it),
+            st.tuples(operand, operand).map(lambda it: it[::-1] if is_above(*it) else it),
         )
         compared = one | several | two
         return st.builds(
             lambda key, which, pair, place: Clause(key, which, pair[0], tuple(pair[1]), place),
-            keys,
+            keys.filter(lambda it: not it.endswith(b"*")),  # `count` refuses a wildcard.
             target,
             compared,
             pointer,
@@ -320,7 +321,6 @@ def joined(parts):
 
 
 @given(st.recursive(clauses(st.nothing()), joined, max_leaves=8), keys)
-@pytest.mark.filterwarnings("ignore::kvraft_client.MisleadingUse")
 def test_every_condition_equals_its_parsed_text(condition, key):
     assert parse_condition(format_condition(condition, key), key) == condition
 
@@ -415,6 +415,5 @@ def test_a_named_value_of_a_wrong_type_is_pointed_out(text, given, problem):
 
 
 @given(all_actions)
-@pytest.mark.filterwarnings("ignore::kvraft_client.MisleadingUse")
 def test_every_action_equals_its_parsed_text(action):
     assert parse_action(format_action(action)) == action

@@ -7,7 +7,9 @@ import pytest
 from kvraft_client import Client, InvalidRequest, recipes
 
 OPTIONS = {
+    "Accounts": {},
     "Bookings": {"capacity": 1},
+    "Outbox": {},
     "Partitions": {"partitions": 1},
     "Queue": {},
     "Quota": {"region": "eu", "chunk": 1},
@@ -15,6 +17,7 @@ OPTIONS = {
     "Reservations": {"capacity": 1},
     "Seats": {},
     "TokenPool": {},
+    "WorkQueue": {},
 }
 
 

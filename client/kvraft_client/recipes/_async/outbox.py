@@ -8,7 +8,7 @@ from kvraft_client import AsyncClient, Entry, operations
 from kvraft_client.conditions import mod_revision
 from kvraft_client.operations import Operation
 from kvraft_client.recipes._async.commits import commit_if
-from kvraft_client.recipes.toolkit import check_has_run, new_id
+from kvraft_client.recipes.toolkit import check_has_run, claim_prefix, new_id
 
 Deliver = Callable[[str, bytes], Awaitable[object]]
 """A function that delivers a message, given its ID and body. The receiver can use the ID to detect
@@ -30,6 +30,7 @@ class AsyncOutbox:
 
     def __init__(self, kv: AsyncClient, prefix: str) -> None:
         self._kv = kv
+        self._prefix_claim = claim_prefix(kv, "Outbox", prefix)
         self._messages = f"{prefix}/"
 
     def message(self, body: bytes, message_id: str | None = None) -> Operation:

@@ -9,7 +9,7 @@ from kvraft_client import Client, Entry, operations
 from kvraft_client.conditions import mod_revision
 from kvraft_client.operations import Operation
 from kvraft_client.recipes._sync.commits import commit_if
-from kvraft_client.recipes.toolkit import check_has_run, new_id
+from kvraft_client.recipes.toolkit import check_has_run, claim_prefix, new_id
 
 Deliver = Callable[[str, bytes], object]
 """A function that delivers a message, given its ID and body. The receiver can use the ID to detect
@@ -31,6 +31,7 @@ class Outbox:
 
     def __init__(self, kv: Client, prefix: str) -> None:
         self._kv = kv
+        self._prefix_claim = claim_prefix(kv, "Outbox", prefix)
         self._messages = f"{prefix}/"
 
     def message(self, body: bytes, message_id: str | None = None) -> Operation:

@@ -11,7 +11,7 @@ from kvraft_client.errors import InvalidRequest, KvraftError, LockLost
 from kvraft_client.operations import Operation
 from kvraft_client.recipes._sync.commits import commit_if
 from kvraft_client.recipes.effects import StopOn, operations_in, stop_classes
-from kvraft_client.recipes.toolkit import new_id, random
+from kvraft_client.recipes.toolkit import claim_prefix, new_id, random
 
 _LOG = logging.getLogger("kvraft_client")
 
@@ -37,6 +37,7 @@ class WorkQueue:
 
     def __init__(self, kv: Client, prefix: str, *, ttl: float = 10.0) -> None:
         self._kv, self._items, self._ttl = kv, f"{prefix}/", ttl
+        self._prefix_claim = claim_prefix(kv, "WorkQueue", prefix)
 
     def item(self, key: str, body: bytes, item_id: str | None = None) -> Operation:
         """Return the operation that adds an item, for use in your own transaction.
