@@ -14,7 +14,7 @@ from tests.compat.programs import LIMIT_S, endpoints_of
 from tests.compat.workloads import check_watches, check_writes, running
 from tests.harness import tools
 from tests.harness.cluster import Cluster
-from tests.harness.releases import LAST_RELEASE
+from tests.harness.releases import SUPPORTED
 from tests.harness.waiting import until
 from tests.support.processes.upgrades import VERSIONS, in_use
 
@@ -71,7 +71,7 @@ def test_clients_stay_correct_while_leaders_are_killed(name, duration_s, start_c
     check(cluster, *observe(cluster, disturb))
 
 
-@pytest.mark.parametrize("old_release", ["0.9", LAST_RELEASE])
+@pytest.mark.parametrize("old_release", SUPPORTED)
 def test_no_call_fails_in_a_mixed_cluster_or_at_the_switch_of_its_version(tmp_path, old_release):
     """Leaders of both releases are killed while followers of the other release forward writes."""
 

@@ -84,7 +84,7 @@ class Response:
 
 
 def stored_form(response: Response, *, accepts_gzip: bool) -> dict[str, object] | Unkept:
-    """Convert a response to JSON for the store, in a format that release 0.3.0 can read."""
+    """Convert a response to JSON for the store."""
     forms = [{"base64": b64encode(response.body).decode()}]
     with suppress(UnicodeDecodeError):
         forms.insert(0, {"text": response.body.decode()})

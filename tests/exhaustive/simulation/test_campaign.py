@@ -13,7 +13,7 @@ from kvraft_chaos.simulation.runs import (
     run_seeds,
     try_mutant,
 )
-from tests.harness.releases import LAST_RELEASE, folder_of
+from tests.harness.releases import LAST_RELEASE, SUPPORTED, folder_of
 from tests.harness.tiers import long_cases, sampled
 
 SEEDS_TO_DETECT = range(1, 13)
@@ -37,7 +37,7 @@ def test_five_nodes_keep_every_promise(played, seed):
 
 
 @pytest.mark.usefixtures("_whole_runs")
-@pytest.mark.parametrize("release", sampled(["0.9", LAST_RELEASE], LAST_RELEASE))
+@pytest.mark.parametrize("release", sampled(SUPPORTED, LAST_RELEASE))
 def test_replacing_the_nodes_of_a_release_keeps_every_promise(release):
     """Its nodes run the core that it had."""
     assert run_seed(1, released=folder_of(release)).violations == []

@@ -15,6 +15,8 @@ from uuid import UUID
 import pytest
 from pydantic import AnyUrl, BaseModel, PrivateAttr, SecretBytes, SecretStr
 from werkzeug.local import LocalProxy
+lazy from django.db import models
+lazy from django.utils.functional import SimpleLazyObject
 
 from kvraft_client import InvalidRequest, KeyReused
 from kvraft_client.idempotency import Runs, Unfinished, idempotent
@@ -86,7 +88,6 @@ class Colour(Enum):
 def customer_model():
     """A Django model whose text is the customer's name."""
     web_apps.django(None, caller=None)  # configures Django
-    from django.db import models  # noqa: PLC0415 - needs the configuration
 
     class Customer(models.Model):
         name = models.CharField(max_length=80, default="Kim Lee")
@@ -175,8 +176,6 @@ def test_a_plain_part_beside_an_object_may_be_given_as_text():
 
 
 def test_a_django_model_counts_by_its_primary_key(charge, customer_model):
-    from django.utils.functional import SimpleLazyObject  # noqa: PLC0415 - as in the fixture
-
     assert charge(customer_model(pk=1)) == 1
     assert charge(customer_model(pk="1", visits=5)) == 1
     assert charge(SimpleLazyObject(lambda: customer_model(pk=1))) == 1

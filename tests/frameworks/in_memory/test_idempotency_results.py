@@ -10,7 +10,7 @@ from decimal import Decimal
 from enum import Enum, Flag
 from http import HTTPStatus
 from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple, NewType, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, NewType, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -21,7 +21,6 @@ from kvraft_client import MisleadingUse
 from kvraft_client.idempotency import AnswerNotKept, Runs, idempotent
 from tests.harness.commands import captured
 
-T = TypeVar("T")
 OrderId = NewType("OrderId", UUID)
 
 

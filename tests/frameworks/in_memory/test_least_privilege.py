@@ -12,6 +12,8 @@ from hashlib import sha256
 from itertools import count
 
 import pytest
+lazy from apscheduler.schedulers.background import BackgroundScheduler
+lazy from celery import Celery
 
 from kvraft_client import NoSpace, PermissionDenied, operations, recipes, shared
 from kvraft_client.conditions import mod_revision
@@ -21,6 +23,8 @@ from tests.harness.waiting import until
 from tests.support.frameworks.web_apps import Asgi, Wsgi
 from tests.support.nodes.access_node import closed_node, open_node  # noqa: F401 - fixtures
 from tests.support.processes.command_line import kvraft
+lazy from kvraft_client.apscheduler import OnceExecutor
+lazy from kvraft_client.celery import Scheduler
 
 KEYS = count()
 
@@ -233,10 +237,6 @@ def test_options_repeat_and_combine_with_grants(node):
 
 
 def test_apscheduler_runs_once_it_has_the_grants_in_its_warning(node, caplog):
-    from apscheduler.schedulers.background import BackgroundScheduler  # noqa: PLC0415 - slow
-
-    from kvraft_client.apscheduler import OnceExecutor  # noqa: PLC0415
-
     ran = threading.Event()
     scheduler = BackgroundScheduler(executors={"default": OnceExecutor("shop")}, timezone=UTC)
     scheduler.add_job(ran.set, "interval", seconds=1, id="poll", misfire_grace_time=None)
@@ -252,10 +252,6 @@ def test_apscheduler_runs_once_it_has_the_grants_in_its_warning(node, caplog):
 
 
 def test_celery_beat_sends_once_it_has_the_grants_in_its_warning(node, caplog):
-    from celery import Celery  # noqa: PLC0415 - slow to import
-
-    from kvraft_client.celery import Scheduler  # noqa: PLC0415
-
     app, now = Celery("shop", broker="memory://", set_as_current=False), datetime.now(UTC)
     app.now = lambda: now
     app.conf.update(beat_schedule={"poll": {"task": "poll", "schedule": 60.0}}, result_expires=None)
