@@ -177,7 +177,7 @@ class Bank:
 
     def lowest_balance(self):
         """Check the outbox against the responses and balances, and return the lowest balance."""
-        messages = Outbox(self.admin, "bank/outbox").pending()
+        messages = Outbox(self.admin, "receipts").pending()
         sent = [Payment(**json.loads(each.value)) for each in messages]
         paid = {number: body for number, (status, body) in self.responses.items() if status == 201}
         assert sorted(sent) == sorted(map(payment_of, paid))

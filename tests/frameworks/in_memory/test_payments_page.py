@@ -54,4 +54,4 @@ def test_only_a_possible_payment_moves_money(load, kv, payments, refusals):
         ]
     assert statuses == [201, *refusals, 422]
     assert [accounts.balance(each) for each in ("ann", "shop", "typo")] == [20, 80, None]
-    assert len(Outbox(kv, "bank/outbox").pending()) == 1
+    assert len(Outbox(kv, "receipts").pending()) == 1
