@@ -62,7 +62,6 @@ def _requirement(source: dict[str, Any], extras: str) -> list[str] | None:
         if "vcs_info" not in source and not subdirectory:
             editable = ["-e"] if source.get("dir_info", {}).get("editable") else []
             return [*editable, f"{path}{extras}"]
-        host = host or "localhost"  # some versions of pip need a host
     # pip records a local repository's path without escapes, but a space would end the URL.
     address = f"{url.scheme}://{host}{url.path.replace(' ', '%20')}"
     if vcs := source.get("vcs_info"):

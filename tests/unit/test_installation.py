@@ -39,7 +39,7 @@ def test_a_local_source_is_named_while_it_exists(advised, tmp_path):
     assert advised(url | {"dir_info": {}}) == [*PIP, f"{source}[chaos]"]
     assert advised(url | {"archive_info": {}}) == [*PIP, f"{source}[chaos]"]
     assert advised(url | {"dir_info": {"editable": True}}) == [*PIP, "-e", f"{source}[chaos]"]
-    pinned = source.as_uri().replace("file://", "git+file://localhost") + "@abc123"
+    pinned = source.as_uri().replace("file://", "git+file://") + "@abc123"
     assert advised(url | GIT) == [*PIP, f"kvraft[chaos] @ {pinned}"]
     source.rmdir()
     assert advised(url | {"dir_info": {}}) == [*PIP, *UNKNOWN]
