@@ -50,6 +50,8 @@ class AsyncAnnouncement(ProcessLocal):
         self._entry: Entry | None = None
         self._revision: int | None = None
         """The revision at which the key had `_entry`, or None if the key must be read again."""
+        self._cluster_id = 0
+        """The ID of the cluster that `_revision` and `_own_ids` refer to."""
         self._block = BlockGuard()
         self._stopping = backend.Event()
         self._keeping: backend.Task | None = None
@@ -61,7 +63,7 @@ class AsyncAnnouncement(ProcessLocal):
         )
         try:
             self._entry = await self._write(await self._live_lease())
-            self._revision = self._entry.mod_revision
+            self._revision, self._cluster_id = self._entry.mod_revision, self._entry.cluster_id
             with self._caller.channels.strays.adding():
                 self._keeping = backend.Task(self._keep, "kvraft-announce")
         except BaseException:
@@ -151,9 +153,13 @@ class AsyncAnnouncement(ProcessLocal):
         """Repair the key now and after each change, until `_interrupt` is called."""
         if (revision := self._revision) is None:
             read = await self._caller.call(GET, kv_pb2.GetRequest(key=self.key), timeout=None)
-            revision = read.result.header.revision
+            revision, cluster_id = read.result.header.revision, read.result.header.cluster_id
+            if cluster_id != self._cluster_id:  # A recreated cluster reuses lease IDs.
+                await self._end_lease()
+                self._cluster_id, self._own_ids = cluster_id, {0}
             self._note(optional_entry(read.result), revision)
         with closing(self._client.watch(self.key, start_revision=revision + 1)) as watch:
+            watch._cluster_id = self._cluster_id  # noqa: SLF001 - same package
             self._watch = watch
             if self._stopping.is_set():
                 return

@@ -15,6 +15,7 @@ from kvraft_client import (
     Unavailable,
 )
 from kvraft_client._policy.endpoints import Endpoints
+from tests.harness.waiting import until
 
 
 @pytest.fixture
@@ -156,3 +157,16 @@ def test_a_lease_of_a_recreated_cluster_is_not_confused_with_a_new_one(start):
         with pytest.raises(ProtectionLost), kv.lease(ttl=60.0):
             recreate(node, kv)
     assert not node.named("Revoke")
+
+
+def test_an_announced_key_returns_in_a_recreated_cluster(start):
+    node = start()
+    with Client(node.endpoint) as kv:
+        for _ in range(9):
+            kv.put("other", "")
+        with kv.announce("k", "up", ttl=60):
+            until(lambda: node.watchers)
+            old = kv.get("k").lease_id
+            recreate(node, kv)
+            kv._keeper.entered[old].drop()
+            until(lambda: kv.get("k") == "up", 10)
