@@ -48,7 +48,8 @@ WRITES = {
     "txn-orelse": ("Txn", lambda kv, _, **o: kv.txn(when=FALSE, orelse=[*READS, OTHER], **o)),
     "txn-many": ("Txn", lambda kv, _, **o: kv.txn(when=FALSE, orelse=[*READS * 70, OTHER], **o)),
 }
-SIZES = [0, 5_000, pytest.param(1_000_000, marks=pytest.mark.tier("slow"))]
+SLOW = pytest.mark.tier("slow")
+SIZES = [pytest.param(0, marks=SLOW), 5_000, pytest.param(1_000_000, marks=SLOW)]
 
 
 def result_of(write, kv, value):
@@ -187,6 +188,7 @@ def test_every_use_of_an_omitted_value_says_how_to_read_it(store, connect):
                 use(entry)
 
 
+@SLOW
 def test_a_repeated_order_gets_its_tokens_after_a_lost_response(start):
     node = start()
     with Client(node.endpoint) as kv:
