@@ -13,7 +13,6 @@ from kvraft_client import (
     Conflict,
     Entry,
     KeyIdentity,
-    KeyReused,
     NeverApplied,
     OutcomeUnknown,
     Refused,
@@ -198,6 +197,3 @@ def test_a_repeated_order_gets_its_tokens_after_a_lost_response(start):
         node.script["Txn"] = [LOST]
 
         assert pool.take("order", 50) == first
-        for count in 1, 64:
-            with pytest.raises(KeyReused, match="already bought 50"):
-                pool.take("order", count)

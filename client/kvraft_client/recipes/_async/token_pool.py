@@ -5,9 +5,9 @@ import threading
 from collections import deque
 from zlib import crc32
 
-from kvraft_client import AsyncClient, Entry, ValueOmitted, operations
+from kvraft_client import AsyncClient, ValueOmitted, operations
 from kvraft_client.conditions import All, exists
-from kvraft_client.errors import Conflict, InvalidRequest, KeyReused
+from kvraft_client.errors import Conflict, InvalidRequest
 from kvraft_client.recipes.toolkit import claim_prefix, random
 
 SHARDS = 256
@@ -80,7 +80,6 @@ class AsyncTokenPool:
 
         Raises:
             InvalidRequest: `count` is out of range.
-            KeyReused: The order already has a different number of tokens.
             Conflict: Other orders took a chosen token in each of 100 attempts. Nothing was sold.
         """
         if not 1 <= count <= ORDER_MAX:
@@ -90,7 +89,7 @@ class AsyncTokenPool:
             tokens = await self._candidates(order, count)
             if not tokens:
                 entry = await self._kv.get(mine)
-                return () if entry is None else _sold(entry, order, count)
+                return () if entry is None else tuple(json.loads(entry.value))
             free = [self._free_key(token) for token in tokens]
             done = await self._kv.txn(
                 when=All((~exists(mine), *map(exists, free))),
@@ -105,10 +104,10 @@ class AsyncTokenPool:
             try:
                 before = None if done.unmet is None else done.unmet.entry(mine.encode())
                 if before is not None:
-                    return _sold(before, order, count)
+                    return tuple(json.loads(before.value))
             except ValueOmitted:
                 if (before := await self._kv.get(mine)) is not None:
-                    return _sold(before, order, count)
+                    return tuple(json.loads(before.value))
             with self._lock:
                 self._seen.clear()  # another process is ahead in the same list
         raise Conflict(
@@ -150,14 +149,3 @@ class AsyncTokenPool:
 
     def _free_key(self, token: str) -> str:
         return f"{self._free}{crc32(token.encode()) % SHARDS:02x}/{token}"
-
-
-def _sold(entry: Entry, order: str, count: int) -> tuple[str, ...]:
-    """Return the tokens of an earlier sale to an order, which must have asked for as many."""
-    tokens = tuple(json.loads(entry.value))
-    if len(tokens) != count:
-        raise KeyReused(
-            f"order {order!r} has already bought {len(tokens)} tokens, not {count}: repeat the "
-            "call with that count, or use a new order ID"
-        )
-    return tokens

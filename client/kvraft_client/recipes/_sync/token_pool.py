@@ -6,9 +6,9 @@ import threading
 from collections import deque
 from zlib import crc32
 
-from kvraft_client import Client, Entry, ValueOmitted, operations
+from kvraft_client import Client, ValueOmitted, operations
 from kvraft_client.conditions import All, exists
-from kvraft_client.errors import Conflict, InvalidRequest, KeyReused
+from kvraft_client.errors import Conflict, InvalidRequest
 from kvraft_client.recipes.toolkit import claim_prefix, random
 
 SHARDS = 256
@@ -81,7 +81,6 @@ class TokenPool:
 
         Raises:
             InvalidRequest: `count` is out of range.
-            KeyReused: The order already has a different number of tokens.
             Conflict: Other orders took a chosen token in each of 100 attempts. Nothing was sold.
         """
         if not 1 <= count <= ORDER_MAX:
@@ -91,7 +90,7 @@ class TokenPool:
             tokens = self._candidates(order, count)
             if not tokens:
                 entry = self._kv.get(mine)
-                return () if entry is None else _sold(entry, order, count)
+                return () if entry is None else tuple(json.loads(entry.value))
             free = [self._free_key(token) for token in tokens]
             done = self._kv.txn(
                 when=All((~exists(mine), *map(exists, free))),
@@ -106,10 +105,10 @@ class TokenPool:
             try:
                 before = None if done.unmet is None else done.unmet.entry(mine.encode())
                 if before is not None:
-                    return _sold(before, order, count)
+                    return tuple(json.loads(before.value))
             except ValueOmitted:
                 if (before := self._kv.get(mine)) is not None:
-                    return _sold(before, order, count)
+                    return tuple(json.loads(before.value))
             with self._lock:
                 self._seen.clear()  # another process is ahead in the same list
         raise Conflict(
@@ -151,14 +150,3 @@ class TokenPool:
 
     def _free_key(self, token: str) -> str:
         return f"{self._free}{crc32(token.encode()) % SHARDS:02x}/{token}"
-
-
-def _sold(entry: Entry, order: str, count: int) -> tuple[str, ...]:
-    """Return the tokens of an earlier sale to an order, which must have asked for as many."""
-    tokens = tuple(json.loads(entry.value))
-    if len(tokens) != count:
-        raise KeyReused(
-            f"order {order!r} has already bought {len(tokens)} tokens, not {count}: repeat the "
-            "call with that count, or use a new order ID"
-        )
-    return tokens
