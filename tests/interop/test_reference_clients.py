@@ -323,6 +323,58 @@ def test_a_value_that_cannot_be_read_again_is_an_error(client, relay, kv, key):
     assert call.error().is_unknown
 
 
+def long_keys(key):
+    """Return keys that are too long in total to be stored for a retry, even without values."""
+    return [b"%b/%d/%b" % (key, number, b"k" * 1_000) for number in range(5)]
+
+
+def all_absent(keys):
+    clause = {
+        "target": "TARGET_VERSION",
+        "operator": "OPERATOR_EQUAL",
+        "operands": [{"integer": 0}],
+    }
+    return {"all": {"parts": [{"clause": {"key": each, **clause}} for each in keys]}}
+
+
+def reads_of(keys):
+    return [{"get": {"key": each}} for each in keys]
+
+
+SHORTENED_RESPONSES = {
+    "then": lambda keys: TxnRequest(then=[*reads_of(keys), {"put": {"key": keys[0]}}]),
+    "otherwise": lambda keys: TxnRequest(
+        condition=all_absent(keys[:1]), otherwise=[*reads_of(keys), {"put": {"key": keys[0]}}]
+    ),
+    "unmet-txn": lambda keys: TxnRequest(condition=all_absent(keys), then=[{"put": {"key": b"k"}}]),
+    "unmet-put": lambda keys: PutRequest(key=keys[0], condition=all_absent(keys)),
+}
+
+
+@pytest.mark.tier("release")
+@pytest.mark.parametrize("kind", SHORTENED_RESPONSES)
+def test_dropped_results_and_entries_never_look_empty(client, kv, key, kind):
+    for each in long_keys(key):
+        kv.put(each, "1")
+    request = SHORTENED_RESPONSES[kind](long_keys(key))
+    request.identity.idempotency_key = key
+    client.call(request)
+    error = client.start(request).error()
+
+    assert (error.is_unknown, "too large" in str(error)) == (True, True), error
+
+
+@pytest.mark.tier("release")
+def test_a_replayed_transaction_with_an_empty_branch_lacks_nothing(client, kv, key):
+    kv.put(key, LARGE)
+    request = TxnRequest(
+        condition=all_absent([key]), then=[{"put": {"key": key}}], identity={"idempotency_key": key}
+    )
+    first, second = client.call(request), client.call(request)
+
+    assert (second.header.reply_omitted, second.unmet) == (True, first.unmet)
+
+
 def test_a_restarted_program_repeats_a_write_with_its_key(language, client, relay, kv, key):
     request = UpdateRequest(key=key, actions=[{"add": 1}], identity={"idempotency_key": key})
     await_loss = lose_the_next_response(relay, key)

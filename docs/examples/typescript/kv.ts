@@ -15,7 +15,7 @@ import * as grpc from "@grpc/grpc-js";
 import { ClusterService } from "./kvraft/v1/cluster_pb.js";
 import { type ErrorInfo, ErrorInfoSchema, ErrorStatusSchema } from "./kvraft/v1/error_pb.js";
 import { Consistency, EntrySchema, IdentitySchema } from "./kvraft/v1/kv_messages_pb.js";
-import type { Entry, Fence, Heartbeat, Identity, ResponseHeader } from "./kvraft/v1/kv_messages_pb.js";
+import type { Entry, Fence, Heartbeat, Identity, ResponseHeader, TxnRequest, TxnResponse } from "./kvraft/v1/kv_messages_pb.js";
 import { KVService } from "./kvraft/v1/kv_pb.js";
 import { LeaseService } from "./kvraft/v1/lease_pb.js";
 import { type AcquireResponse, LockService } from "./kvraft/v1/lock_pb.js";
@@ -89,7 +89,6 @@ type Session = { id: bigint; last: bigint; firstUnacked: bigint; window: Semapho
 
 /**
  * Share one client within a process. A failed comparison or a false condition is a response, not an error.
- * After a retry, a large response may lack a transaction's `results` or `unmet.entries`, and then has `header.replyOmitted`.
  *
  * To repeat a write safely after a restart of the program, set its `identity` to an idempotency key.
  * An error then describes only this call: an earlier call with the same key may have been applied.
@@ -259,6 +258,7 @@ export class Client {
       const response = await (given
         ? within([signal], KEY_TIMEOUT_MS, (signal) => this.#room.hold(signal, () => write(signal)))
         : this.#inSession(signal, request, write));
+      if (hasLostEntries(request, response)) throw incomplete("was too large to store for a retry; read its keys");
       await this.#restoreValues(request, response, signal);
       return response;
     });
@@ -311,10 +311,7 @@ export class Client {
         continue;
       }
       for (let revision = header.revision; entry.valueOmitted; revision--) { // the entry is from after the write, or from before it
-        if (revision < header.revision - 1n) {
-          const why = `its response lacks the value of "${Buffer.from(entry.key)}", which cannot be read again`;
-          throw new KvError(`the write may have been applied: ${why}`, grpc.status.UNKNOWN, "", {}, true);
-        }
+        if (revision < header.revision - 1n) throw incomplete(`lacks the value of "${Buffer.from(entry.key)}", which cannot be read again`);
         const found = (await this.get({ key: entry.key, revision }, { signal }).catch(() => undefined))?.entry;
         if (found?.modRevision === entry.modRevision) Object.assign(entry, { value: found.value, valueOmitted: false });
       }
@@ -596,6 +593,16 @@ function entriesOf(part: unknown): Entry[] {
   if (!part || typeof part !== "object" || ArrayBuffer.isView(part)) return [];
   return Object.entries(part).flatMap(([name, each]) => (name === "beforeRenewal" ? [] : entriesOf(each)));
 }
+
+/** Returns whether a replayed response lacks its `results` or `unmet.entries`, which would look empty. */
+function hasLostEntries(request: object, response: object): boolean {
+  const { header, results, unmet } = response as Partial<TxnResponse>;
+  if (!header?.replyOmitted || results?.length) return false;
+  const { then, otherwise } = request as Partial<TxnRequest>;
+  return Boolean((unmet ? otherwise : then)?.length) || unmet?.entries.length === 0;
+}
+
+const incomplete = (why: string) => new KvError(`the write may have been applied: its response ${why}`, grpc.status.UNKNOWN, "", {}, true);
 
 /** Returns the error of a call whose signal has aborted. */
 function aborted({ reason }: AbortSignal, last?: KvError): KvError {

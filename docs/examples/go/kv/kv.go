@@ -63,7 +63,6 @@ type Config struct {
 
 // Client is safe for concurrent use. Share one client within a process.
 // Its KVService calls return a failed comparison or a false condition as a response, not as an error.
-// After a retry, a large response may lack a transaction's Results or Unmet.Entries, and then has Header.ReplyOmitted.
 //
 // To repeat a write safely after a restart of the program, set its Identity to an idempotency key.
 // An error then describes only this call: an earlier call with the same key may have been applied.
@@ -307,6 +306,9 @@ func (c channel) Invoke(ctx context.Context, method string, request, response an
 	default:
 		err = errors.New("the request's Identity has no idempotency key; set one, or omit the Identity")
 	}
+	if err == nil && hasLostEntries(message, response) {
+		err = fmt.Errorf("%w: its response was too large to store for a retry; read its keys", ErrOutcomeUnknown)
+	}
 	return cmp.Or(err, c.restoreValues(ctx, message, response.(proto.Message)))
 }
 
@@ -350,6 +352,17 @@ func (c channel) writeInSession(ctx context.Context, request protoreflect.Messag
 			return err // otherwise no attempt was applied, and a new session can repeat the write
 		}
 	}
+}
+
+// hasLostEntries reports whether a replayed response lacks its Results or Unmet.Entries, which would look empty.
+func hasLostEntries(request, response any) bool {
+	txn, _ := request.(*pb.TxnRequest)
+	done, _ := response.(*pb.TxnResponse)
+	if !header(response).GetReplyOmitted() || len(done.GetResults()) > 0 {
+		return false
+	}
+	unmet := response.(interface{ GetUnmet() *pb.Unmet }).GetUnmet()
+	return done.GetSucceeded() || len(txn.GetOtherwise()) > 0 || unmet != nil && len(unmet.Entries) == 0
 }
 
 // restoreValues fills in the values that the store has omitted from a write's response, because they would look empty.
