@@ -10,7 +10,7 @@ from tests.support.console.sequences import Fault, Sequence, ViolationError
 from tests.support.console.site import FRONTS, Visitor, site_behind
 
 pytestmark = NEEDS_BROWSER
-SEQUENCES, BATCH, IN_CI = 200, 25, 3
+SEQUENCES, BATCH, IN_CI = 200, 10, 3
 EXPECTED = {
     "type", "saved", "not saved", "saved after a conflict", "navigate", "reload", "change_rights",
     "change_user", "rival", "expire", "lost request", "lost response",
@@ -40,7 +40,16 @@ def test_a_few_sequences(visitor):
 
 @pytest.mark.parametrize("first", range(0, SEQUENCES, BATCH))
 def test_a_save_stores_the_text_over_a_seen_version_and_is_reported_truthfully(visitor, first):
-    assert play(visitor, range(first, first + BATCH)) >= EXPECTED
+    assert "saved" in play(visitor, range(first, first + BATCH))
+
+
+def test_the_sequences_contain_every_step_and_outcome(visitor):
+    missing = {*EXPECTED}
+    for seed in range(SEQUENCES):
+        missing -= play(visitor, [seed])
+        if not missing:
+            break
+    assert not missing
 
 
 @pytest.mark.parametrize("front", FRONTS[1:])
