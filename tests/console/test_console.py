@@ -9,6 +9,7 @@ import pytest
 
 from kvraft.replica.stats.contention import TRACKED
 from kvraft_client import Client
+from kvraft_client.idempotency import idempotent
 from tests.harness.cluster import Cluster
 from tests.support.console.console_page import (  # noqa: F401 - fixtures
     NEEDS_BROWSER,
@@ -118,6 +119,25 @@ def test_a_request_for_several_locks_names_its_blocker_on_the_free_one(console, 
             console.open("locks?prefix=both/a")
             console.shows("bob", "behind alice, for another lock")
         waiter.result()
+
+
+def test_the_replays_of_idempotent_requests_are_no_conflicts(console, cluster, kv):
+    @idempotent("charge", key="order", endpoints=cluster.endpoints)
+    def charge(order):
+        return order
+
+    for number in range(9):
+        assert charge("17") == "17"
+        kv.try_cas(
+            "replayed/stock", "", expect_value="x", idempotency_key=f"replayed-{number // 3}"
+        )
+    for _ in range(2):
+        kv.try_cas("replayed/last", "", expect_value="x")
+    console.open("contention?own=1")
+    console.shows("replayed/last")  # the node has counted all earlier calls
+
+    assert console.text("table").partition("replayed/stock")[2].split()[0] == "3"
+    assert "kvraft/once/" not in console.text("table")
 
 
 def test_a_conflict_rate_leaves_out_the_estimated_conflicts(console, kv):
