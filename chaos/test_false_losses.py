@@ -8,7 +8,7 @@ import pytest
 from kvraft_client import OutcomeUnknown, Unavailable
 from tests.support.chaos.leader_faults import under_faults
 
-BLOCKS, ROUNDS, WORKERS = 10_000, 4, 12
+BLOCKS, ROUNDS, CLIENTS, TASKS = 10_000, 4, 4, 40
 TTL_S = 30.0
 """Each fault lasts for one election, which is far below this TTL even on a busy machine."""
 
@@ -19,7 +19,11 @@ def test_no_block_reports_a_false_loss(cluster, progress):
     ended = Counter()
 
     async def work(kv, number, stop):
-        name = f"lock-{number // 2}"  # Two workers contend for each lock.
+        # Two clients contend for each lock.
+        await asyncio.gather(*(hold(kv, f"{number // 2}/{each}", stop) for each in range(TASKS)))
+        assert kv.metrics().locks_lost == 0
+
+    async def hold(kv, name, stop):
         kinds = {
             "lock": lambda: kv.lock(name, ttl=TTL_S),
             "shared": lambda: kv.lock(name, ttl=TTL_S, shared=True),
@@ -34,9 +38,8 @@ def test_no_block_reports_a_false_loss(cluster, progress):
                 except OutcomeUnknown, Unavailable:
                     continue  # The block was not entered.
                 ended[kind] += 1
-        assert kv.metrics().locks_lost == 0
 
     rounds = 0
     while rounds < ROUNDS or ended.total() < BLOCKS:
-        progress(f"{asyncio.run(under_faults(cluster, work, WORKERS))}: {dict(ended)}")
+        progress(f"{asyncio.run(under_faults(cluster, work, CLIENTS))}: {dict(ended)}")
         rounds += 1
