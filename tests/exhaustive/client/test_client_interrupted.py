@@ -28,7 +28,9 @@ def interrupted(point, modules=STARTERS):
     """
     places, hit = count(), []
 
-    def profile(frame, event, _argument):
+    def profile(frame, event, function):
+        if event == "c_return" and function.__name__ == "__enter__":
+            return  # Python runs no handler between taking a lock and entering its `with` block.
         is_ours = Path(frame.f_code.co_filename).name in modules
         if event in ("call", "c_return") and is_ours and next(places) == point:
             hit.append(f"{frame.f_code.co_name}:{frame.f_lineno}")
