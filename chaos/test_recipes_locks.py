@@ -6,7 +6,15 @@ from random import Random
 
 import pytest
 
-from kvraft_client import LeaseLost, LockLost, OutcomeUnknown, Unavailable, actions, operations
+from kvraft_client import (
+    LeaseLost,
+    LockLost,
+    OutcomeUnknown,
+    ProtectionLost,
+    Unavailable,
+    actions,
+    operations,
+)
 from kvraft_client._process.clocks import boot_time
 from kvraft_client.conditions import exists
 from kvraft_client.recipes import AsyncDailyJob, AsyncPartitions, AsyncWorkQueue
@@ -174,7 +182,7 @@ class Shards:
                         for part, lock in (await until_answered(shards.rebalance)).items():
                             await self.write(kv, part, lock)
                         await asyncio.sleep(0.02)
-            except LeaseLost, LockLost, Unavailable, OutcomeUnknown:
+            except LeaseLost, LockLost, ProtectionLost, Unavailable, OutcomeUnknown:
                 self.refused += 1
 
     def is_done(self, stop):

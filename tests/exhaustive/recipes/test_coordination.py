@@ -7,7 +7,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvraft_client import Client, InvalidRequest, LeaseLost, TransactionConflict, operations
+from kvraft_client import (
+    Client,
+    InvalidRequest,
+    LeaseLost,
+    ProtectionLost,
+    TransactionConflict,
+    operations,
+)
 from kvraft_client.conditions import exists
 from kvraft_client.recipes import Abort, DailyJob, Effect, FencedRow, Partitions, Saga, Step
 from tests.support.client.recipe_races import (
@@ -138,9 +145,10 @@ def test_a_partition_has_one_owner_and_rejects_a_former_owner(explore, other):
 @pytest.mark.tier("release")
 def test_partitions_are_even_after_two_rounds(explore):
     def scenario(race):
-        with Partitions(race.kv, "r", 3, member="ann") as ann, Client.from_env() as kv:
+        join = partial(Partitions, prefix="r", partitions=3, raise_on_loss=False)
+        with join(race.kv, member="ann") as ann, Client.from_env() as kv:
             ann.rebalance()
-            with Partitions(kv, "r", 3, member="bob") as bob:
+            with join(kv, member="bob") as bob:
                 for _ in range(2):
                     race.run(ann=ann.rebalance, bob=bob.rebalance)
                 if race.fault not in (None, "stall", "crash"):
@@ -164,6 +172,13 @@ def test_partitions_are_even_after_two_rounds(explore):
                     assert shares == (2, 1)
 
     explore(scenario, "stall")
+
+
+def test_a_member_that_has_lost_its_partitions_unnoticed_gets_an_error(kvraft_store):
+    with Client(kvraft_store.endpoints) as kv:
+        member = Partitions(kv, "r", 1)
+        with pytest.raises(ProtectionLost), member:
+            kvraft_store.end_lease(member.rebalance()[0].lease)
 
 
 # -- FencedRow
