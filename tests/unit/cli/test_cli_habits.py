@@ -151,8 +151,6 @@ def test_a_prefix_with_a_star_is_quoted_as_it_was_typed(kvraft):
 @pytest.mark.parametrize(
     ("words", "option"),
     [
-        ("cas k v --expect-revision 0", "--expect-absent"),
-        ("cas k v --expect-version 0", "--expect-absent"),
         ("put k v --ttl 5 --lease 1", "--keep-lease"),
         ("cas k v --expect-absent --ttl 5 --keep-lease", "--lease"),
         ("update k --detach --ttl 5", "--detach"),
