@@ -94,6 +94,8 @@ class Task(Protocol):
         """Cancel a delayed start. A function that is already running is not interrupted."""
 
     def stop(self) -> None: ...
+    def replace_by_timer(self, after_s: float, on_time: Callable[[], object]) -> None:
+        """Leave no task behind for a function that only waits to do what `on_time` does."""
 
 
 class TimedLock(Protocol):

@@ -86,7 +86,8 @@ class Cleanup:
 
         number = self._opened()
         try:
-            task = backend.Task(run, "kvraft-release")
+            with self._caller.channels.strays.adding():
+                task = backend.Task(run, "kvraft-release")
         except BaseException:
             self._closed(number)
             raise

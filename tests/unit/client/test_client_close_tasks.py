@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from kvraft_client import AsyncClient
+from kvraft_client._backends.aio import StrayTasks
 from tests.harness.waiting import eventually
 
 
@@ -44,5 +45,64 @@ def test_close_ends_the_tasks_of_open_blocks(start, create, calls):
             for _ in range(calls):
                 await kv.get("other")
         assert others() == set()
+
+    asyncio.run(main())
+
+
+@pytest.mark.usefixtures("frequent_renewals")
+@pytest.mark.parametrize("is_running", [False, True], ids=["delayed", "running"])
+@pytest.mark.parametrize(
+    "create",
+    [
+        lambda kv: kv.lease(ttl=60),
+        lambda kv: kv.lock("k", ttl=60),
+        lambda kv: kv.election("k", ttl=60),
+    ],
+    ids=["lease", "lock", "election"],
+)
+def test_a_hold_needs_no_task_to_report_its_loss_after_close(
+    start, monkeypatch, create, is_running
+):
+    node = start()
+    if is_running:
+        for module in "leases", "lock_hold":
+            monkeypatch.setattr(f"kvraft_client._async.{module}.POLL_S", 0.001)
+
+    async def main():
+        async with AsyncClient(node.endpoint) as kv:
+            block = create(kv)
+            await block.__aenter__()
+            if is_running:
+                await eventually(lambda: "Renewals._run" in others())
+        assert others() == set()
+        async with asyncio.timeout(20):
+            await block.lost.wait()
+        assert others() == set()
+
+    asyncio.run(main())
+
+
+def test_a_lock_on_a_given_lease_reports_its_loss_after_close(start, monkeypatch):
+    monkeypatch.setattr("kvraft_client._async.lock_hold.POLL_S", 0.01)
+    node = start()
+
+    async def main():
+        async with AsyncClient(node.endpoint) as kv:
+            lock = await kv.lock("k", lease=(await kv.leases.grant(60)).lease_id).acquire()
+            await eventually(lambda: "LockHold._poll" in others())
+        assert others() == set()
+        async with asyncio.timeout(20):
+            await lock.lost.wait()
+
+    asyncio.run(main())
+
+
+def test_a_stray_task_that_is_still_pausing_is_cancelled():
+    async def main():
+        strays, foreign = StrayTasks(), asyncio.create_task(asyncio.Event().wait())
+        with strays.adding():
+            own = asyncio.create_task(asyncio.Event().wait())
+        await strays.wait(0.01)
+        assert (own.cancelled(), foreign.done()) == (True, False)
 
     asyncio.run(main())
