@@ -42,9 +42,24 @@ def claim_prefix(kv: object, kind: str, prefix: str) -> object:
         InvalidRequest: The prefix contains or is within another recipe's prefix, or belongs to a
             recipe of another kind.
     """
+    return _claim(kv, kind, f"{prefix}", f"{prefix}/")
+
+
+def claim_key(kv: object, kind: str, key: str) -> object:
+    """Like `claim_prefix`, for a recipe with a single key, which must be outside other prefixes.
+
+    Args:
+        kv: The client.
+        kind: The recipe's name.
+        key: The recipe's key.
+    """
+    return _claim(kv, kind, f"{key}", f"{key}")
+
+
+def _claim(kv: object, kind: str, whole: str, start_of_keys: str) -> _Level | None:
     levels, recent = _of_clients.setdefault(kv, (WeakValueDictionary(), deque(maxlen=RECENT_MAX)))
-    whole, parent = f"{prefix}", None
-    for end in (at for at, char in enumerate(f"{whole}/") if char == "/"):
+    parent = None
+    for end in (at for at, char in enumerate(start_of_keys) if char == "/"):
         path = whole[:end]
         level = parent = levels.setdefault(path, _Level(parent, kind, whole))
         if path in (whole, level.prefix) and (level.kind, level.prefix) != (kind, whole):
@@ -53,5 +68,6 @@ def claim_prefix(kv: object, kind: str, prefix: str) -> object:
                 "other's keys, because one prefix contains the other: give them separate "
                 "prefixes, such as 'mail' and 'mail-sms'"
             )
-    recent.append(level)
-    return level
+    if parent is not None:
+        recent.append(parent)
+    return parent

@@ -12,7 +12,7 @@ from kvraft_client._arguments.misuse import CheckedSeconds
 from kvraft_client._backends.runtime import new_id, random, random_id
 from kvraft_client._backends.threads import sleep
 from kvraft_client._config.connection import DEFAULT_TIMEOUT_S, check_timeout
-from kvraft_client._process.recipe_prefixes import claim_prefix
+from kvraft_client._process.recipe_prefixes import claim_key, claim_prefix
 from kvraft_client._wire.fences import OneFence, fences_of, tell_stale
 from kvraft_client._wire.requests import as_bytes, as_counter, clauses_of
 from kvraft_client.conditions import Condition
@@ -27,6 +27,7 @@ __all__ = [
     "as_switch",
     "check_has_run",
     "check_timeout",
+    "claim_key",
     "claim_prefix",
     "clause_count",
     "fences_of",

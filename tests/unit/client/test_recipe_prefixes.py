@@ -41,6 +41,17 @@ def test_recipes_of_different_kinds_do_not_share_a_prefix(kv):
         recipes.Reservations(kv, "show", 1)
 
 
+def test_a_saga_is_not_stored_among_the_keys_of_another_recipe(kv):
+    recipes.Outbox(kv, "shop")
+    for key in "shop", "trips/1", "trips/1/hotel", "trips":
+        recipes.Saga(kv, key, [])
+
+    with pytest.raises(InvalidRequest, match="the Saga 'shop/sagas/1' and the Outbox 'shop'"):
+        recipes.Saga(kv, "shop/sagas/1", [])
+    with pytest.raises(InvalidRequest, match="the WorkQueue 'trips' and the Saga 'trips/1'"):
+        recipes.WorkQueue(kv, "trips")
+
+
 def test_a_client_forgets_only_old_recipes_that_are_gone(kv, monkeypatch):
     monkeypatch.setattr("kvraft_client._process.recipe_prefixes.RECENT_MAX", 2)
     kept = recipes.Seats(kv, "kept/1")
