@@ -142,7 +142,7 @@ class OsDisk:
         missing: list[Path] = []
         existing = Path(path).absolute()
         with _explained("stat", str(existing)):
-            while not existing.is_dir():
+            while not (self.exists(str(existing)) and existing.is_dir()):
                 if existing.is_symlink():
                     to = (
                         f"it is a link to {existing.readlink()}, which is not a directory; check "

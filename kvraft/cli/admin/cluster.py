@@ -375,11 +375,13 @@ def _http(cluster: LocalCluster) -> str:
 
 
 def _existing(directory: Path) -> LocalCluster:
-    if not (directory / "cluster.json").exists():
+    try:
+        (directory / "cluster.json").stat()  # `exists` would hide a permission error
+    except FileNotFoundError, NotADirectoryError:
         raise ClusterError(
             f"there is no cluster in {directory}; name your cluster's directory with --dir, or "
             f"run kvraft cluster start{dir_option(directory)}"
-        )
+        ) from None
     return local_cluster.describe(directory, None, None)
 
 
