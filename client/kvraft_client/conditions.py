@@ -175,6 +175,12 @@ class Place[Operand]:
     ) -> None:
         self._key, self._target, self._convert, self._pointer = key, target, convert, pointer
 
+    def __bool__(self) -> bool:
+        raise TypeError(
+            "only the store knows this value: compare it and pass the condition as when=, or read "
+            "the key with kv.get"
+        )
+
     def _clause(self, operator: Operator, *operands: object) -> Clause:
         checked = tuple(self._convert(each) for each in operands)
         return Clause(self._key, self._target, operator, checked, self._pointer)

@@ -5,7 +5,7 @@ Each function builds an operation and sends nothing. The operation's result appe
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from string.templatelib import Template
 
 from kvraft.v1 import kv_pb2
@@ -41,6 +41,8 @@ class Operation:
     """
 
     message: kv_pb2.Operation
+    _ignores_lease: bool = field(default=False, compare=False, repr=False)
+    """Whether this is a put without any of `lease`, `ttl` and `keep_lease`."""
 
 
 class _RequiredOperation(Operation):
@@ -89,7 +91,7 @@ def put(
     *,
     lease: HeldLease | int | None = None,
     ttl: float | None = None,
-    keep_lease: bool = False,
+    keep_lease: bool | None = None,
     return_previous: bool = False,
 ) -> Operation:
     """Write a key. The result is a `PutResult`.
@@ -101,14 +103,16 @@ def put(
             expires or is revoked.
         ttl: Seconds after which the key is deleted, at least 1. The default limit is one day.
         keep_lease: Keep the key's current lease or TTL. By default, a write without `lease` or
-            `ttl` makes the key permanent. Pass at most one of these three options.
+            `ttl` makes the key permanent, but a transaction that has read the key's lease requires
+            an explicit False. Pass at most one of these three options.
         return_previous: Include the key's previous entry in the result.
     """
     wanted = kv_pb2.OperationPut(
         key=as_key(key), value=as_bytes("value", value), return_previous=return_previous
     )
-    attach(wanted, lease, ttl, keep_lease=keep_lease)
-    return Operation(kv_pb2.Operation(put=wanted))
+    attach(wanted, lease, ttl, keep_lease=keep_lease or False)
+    ignores_lease = lease is None and ttl is None and keep_lease is None
+    return Operation(kv_pb2.Operation(put=wanted), ignores_lease)
 
 
 def delete(key: Data, *, return_previous: bool = False) -> Operation:

@@ -3,7 +3,7 @@
 # ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
 
 from kvraft.v1 import cluster_pb2
-from kvraft_client._arguments.prefixes import without_wildcard
+from kvraft_client._arguments.prefixes import LiteralPrefix, without_wildcard
 from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.mutations import Mutations
 from kvraft_client._results.cluster import (
@@ -51,7 +51,7 @@ class InvariantMethods:
         `prefix`, and at least one of `minimum`, `maximum` and `immutable`.
 
         Args:
-            key: The key that the rule applies to.
+            key: The key that the rule applies to. A key that ends in `*` must be a `LiteralPrefix`.
             prefix: Apply the rule to every key with this prefix. An empty prefix matches all keys.
             minimum: Values must be integers of at least this size.
             maximum: Values must be integers of at most this size.
@@ -74,6 +74,13 @@ class InvariantMethods:
         wanted = _invariant(key, prefix)
         if prefix is not None:
             without_wildcard(prefix, wanted.key)
+        elif wanted.key.endswith(b"*") and not isinstance(key, LiteralPrefix):
+            text = wanted.key.decode(errors="replace")
+            raise InvalidRequest(
+                f"keys do not support wildcards, so the invariant would protect only the key "
+                f"{text!r}: write prefix={text.rstrip('*')!r}. For that one key, pass "
+                f"LiteralPrefix({text!r}) as the key"
+            )
         wanted.immutable = immutable
         if minimum is not None:
             wanted.min = as_int64("minimum", minimum)

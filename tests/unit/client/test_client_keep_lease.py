@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft_client import InvalidRequest, actions
+from kvraft_client import InvalidRequest, actions, operations
 
 
 @pytest.mark.parametrize("call", ["cas", "try_cas"])
@@ -56,3 +56,17 @@ def test_another_put_makes_the_key_permanent(kv, before):
     kv.run_transaction(lambda t: (before(t), t.put("k", "v")))
 
     assert (kv.get("k"), kv.get("k").lease_id) == ("v", 0)
+
+
+def test_a_put_operation_after_a_read_needs_a_lease_option(kv):
+    def write(**options):
+        kv.run_transaction(lambda t: (t.get("k"), t.write(operations.put("k", "v", **options))))
+
+    held = kv.put("k", "held", ttl=60)
+    with pytest.raises(InvalidRequest, match="keep_lease=True"):
+        write()
+    assert kv.get("k") == held
+    write(keep_lease=True)
+    assert kv.get("k").lease_id == held.lease_id
+    write(keep_lease=False)
+    assert kv.get("k").lease_id == 0
