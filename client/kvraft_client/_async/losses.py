@@ -4,14 +4,23 @@ from typing import Any
 
 from kvraft_client._arguments.conversions import as_switch
 from kvraft_client._backends import aio as backend
+from kvraft_client._backends.runtime import reports_losses
 from kvraft_client.errors import ProtectionLost
 
 
 class LossEvent(backend.Event):
     """The event `lost` of a lock or lease. Finding it set counts as having seen the loss."""
 
-    is_known = False
-    """Whether the program has seen the loss in any way, or has ended the hold on purpose."""
+    _is_known = False
+
+    @property
+    def is_known(self) -> bool:
+        """Whether the program has seen the loss in any way, or has ended the hold on purpose."""
+        return self._is_known or not reports_losses()
+
+    @is_known.setter
+    def is_known(self, is_known: bool) -> None:
+        self._is_known = is_known
 
     def is_set(self) -> bool:
         if is_set := super().is_set():

@@ -48,6 +48,7 @@ class Simulation(Protocol):
 
     random: Random
     id_clock: AscendingClock
+    reports_losses: bool
 
     def wait(self, is_ready: Callable[[], bool], timeout_s: float | None) -> bool:
         """Let other threads run until `is_ready()` is true. Return False on timeout."""
@@ -80,6 +81,11 @@ def notice_stall() -> None:
     """Mark a check that follows all of a lock's block, so that no stall in it goes unnoticed."""
     if (simulated := simulation.get()) is not None:
         simulated.notice_stall()
+
+
+def reports_losses() -> bool:
+    """Return whether a block raises `ProtectionLost`. Only the race finder switches that off."""
+    return (simulated := simulation.get()) is None or simulated.reports_losses
 
 
 @contextmanager

@@ -15,6 +15,7 @@ from kvraft_client import (
     Client,
     LockTimeout,
     OutcomeUnknown,
+    ProtectionLost,
     actions,
     operations,
 )
@@ -68,7 +69,7 @@ def assumed_success(race, *, is_fixed):
 
 def unfenced_write(race, *, is_fixed):
     def add():
-        with race.kv.lock("count", raise_on_loss=False) as lock:
+        with race.kv.lock("count") as lock:
             count = int(race.kv.get("count").value)
             race.kv.put("count", str(count + 1), fence=lock if is_fixed else NOT_GIVEN)
 
@@ -79,7 +80,7 @@ def unfenced_write(race, *, is_fixed):
 
 def async_unfenced_write(race, *, is_fixed):
     async def add():
-        async with AsyncClient.from_env() as kv, kv.lock("count", raise_on_loss=False) as lock:
+        async with AsyncClient.from_env() as kv, kv.lock("count") as lock:
             count = int((await kv.get("count")).value)
             await kv.put("count", str(count + 1), fence=lock if is_fixed else NOT_GIVEN)
 
@@ -272,6 +273,30 @@ def test_a_fenced_write_survives_every_fault_and_no_thread_is_left(program, swit
     for thread in set(threading.enumerate()) - before:
         thread.join(30)
         assert not thread.is_alive()
+
+
+@pytest.mark.parametrize("kind", ["lock", "election", "lease"])
+@pytest.mark.parametrize("is_caught", [False, True])
+def test_only_an_uncaught_protection_lost_is_also_suppressed(kind, is_caught):
+    def scenario(race):
+        def work():
+            held = race.kv.lease(ttl=10) if kind == "lease" else getattr(race.kv, kind)("job")
+            with suppress(*[ProtectionLost] * is_caught):
+                with held:
+                    faults.append(race.fault)
+                    race.kv.get("input")
+                    faults.append(race.fault)
+                return "sent"
+
+        faults = []
+        assert (race.run(ann=work).get("ann"), faults) != ("sent", [None, "stall"])
+
+    if is_caught:
+        assert find_races(scenario, faults=["stall"]).is_complete
+    else:
+        found = failure_of(scenario, faults=["stall"])
+        assert found.replay.startswith("!unreported:ann ")
+        assert "suppresses the ProtectionLost of ann" in str(found)
 
 
 def test_a_failure_lists_each_call_with_its_function_line_and_result():

@@ -65,6 +65,8 @@ _AT_CALL = {
 BORROWED = "!stall+client"
 ANY_EXPIRY = "!expire:"
 """The start of the words of the expiries that can fall before any call."""
+UNREPORTED = "!unreported:"
+"""The start of the word for a function that runs without `ProtectionLost`."""
 AFTER_CALL = ("!stall_after", "!crash_after")
 """The words of the injections that can also fall before the code that follows the call."""
 

@@ -208,6 +208,7 @@ class Actor:
         self.timers: dict[object, float] = {}
         """The ends of the function's sleeps and timeouts, without the client's periodic work."""
         self.has_crashed = False
+        self.reports_losses = True
         self.stopped_clocks: dict[object, float] = {}
         """The times that the function's clients show during a stall that it has not noticed."""
         self.postponed: list[Callable[[], object]] = []

@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from heapq import heappop, heappush
 from itertools import count, islice
 from typing import NamedTuple, get_args
@@ -12,7 +12,7 @@ from unittest import SkipTest
 from kvraft_client._backends import runtime
 from kvraft_client.testing.races.errors import EndlessRun, RaceFound, SearchError
 from kvraft_client.testing.races.expiries import RETENTION_S
-from kvraft_client.testing.races.faults import ANY_EXPIRY, FaultName
+from kvraft_client.testing.races.faults import ANY_EXPIRY, UNREPORTED, FaultName
 from kvraft_client.testing.races.orders import NOT_REPEATABLE, Choice, Kind, Loan, Order, Replay
 from kvraft_client.testing.races.reduction import Reduction
 from kvraft_client.testing.races.report import cause_text, listing
@@ -119,23 +119,52 @@ def find_races(
     if reduce and max_switches is not None:
         raise ValueError("reduce=True cannot be combined with max_switches: pass only one of them")
 
-    def search(*, polls_by_line: bool) -> Search:
+    def explore(rules: Rules, suppressed: frozenset[str]) -> Search:
         __tracebackhide__ = True
-        rules = Rules(faults if replay is None else _FAULTS, polls_by_line)
-        runner = _Runner(scenario, rules, timeout, dict.fromkeys(faults, 0))
+        runner = _Runner(scenario, rules, timeout, dict.fromkeys(faults, 0), suppressed)
         if replay is not None:
-            runner.check(Replay(replay))
-            return runner.result(needs_fault=False)
+            return _replay(runner, replay)
         if reduce:
             return runner.result(is_complete_for_store=_search_reduced(runner, max_runs))
         is_complete = _search_all(runner, max_switches, max_runs)
         return runner.result(is_complete=is_complete, is_complete_for_store=is_complete)
 
+    def search(rules: Rules) -> Search:
+        """Explore without the `ProtectionLost` that functions do not catch, and then with it."""
+        __tracebackhide__ = True
+        names: frozenset[str] = frozenset()
+        while True:
+            try:
+                result = explore(rules._replace(unreported=names), names)
+            except _UncaughtLoss as found:
+                names |= found.names
+            else:
+                return _combined(result, explore(rules, names)) if names else result
+
     # The wider definition of polling comes second, because it makes a finite loop yield too, and
     # so removes orders from a search with `max_switches`.
     with suppress(EndlessRun):
-        return search(polls_by_line=False)
-    return search(polls_by_line=True)
+        return search(Rules(faults, polls_by_line=False))
+    return search(Rules(faults, polls_by_line=True))
+
+
+def _replay(runner: _Runner, text: str) -> Search:
+    __tracebackhide__ = True
+    words = text.split()
+    names = {each.removeprefix(UNREPORTED) for each in words if each.startswith(UNREPORTED)}
+    runner.rules = runner.rules._replace(fault_names=_FAULTS, unreported=frozenset(names))
+    runner.check(Replay(" ".join(each for each in words if not each.startswith(UNREPORTED))))
+    return runner.result(needs_fault=False)
+
+
+def _combined(first: Search, second: Search) -> Search:
+    return replace(
+        first,
+        runs=first.runs + second.runs,
+        faults={name: runs + second.faults[name] for name, runs in first.faults.items()},
+        is_complete=first.is_complete and second.is_complete,
+        is_complete_for_store=first.is_complete_for_store and second.is_complete_for_store,
+    )
 
 
 def _check_arguments(
@@ -153,6 +182,13 @@ def _check_arguments(
         raise ValueError(f"timeout must be positive or None, not {timeout}")
 
 
+class _UncaughtLoss(Exception):  # noqa: N818 - it only restarts a search
+    """Functions have done their work but have no result, so assertions could miss that work."""
+
+    def __init__(self, names: set[str]) -> None:
+        self.names = names
+
+
 @dataclass(slots=True)
 class _Runner:
     """Runs the orders of one search, and counts them."""
@@ -161,6 +197,8 @@ class _Runner:
     rules: Rules
     timeout: float | None
     injected: dict[str, int]
+    suppressed: frozenset[str]
+    """The functions that are also explored without `ProtectionLost`."""
     runs: int = 0
     has_calls: bool = False
     awaits_threads: bool = True
@@ -180,6 +218,8 @@ class _Runner:
         self.runs += 1
         if (error := run.scheduler.error) is not None:
             raise _verdict(error, run, self.runs, self.execute)
+        if not isinstance(order, Replay) and not run.unprotected <= self.suppressed:
+            raise _UncaughtLoss(run.unprotected)
         self.has_calls |= run.has_calls
         self.used_ttls |= run.steps.store.used_ttls
         self.expired_ttls |= run.steps.store.expired_ttls
@@ -365,7 +405,7 @@ def _verdict(
     verdict: Exception
     if isinstance(run.order, Replay) or _is_repeatable(run, execute):
         verdict = RaceFound(_report(f"run {number} fails: {cause_text(error)}", run))
-        verdict.replay = str(run.order)
+        verdict.replay = run.replay
     else:
         text = f"the failure does not depend only on the order of calls. {NOT_REPEATABLE}"
         verdict = SearchError(_report(text, run))
@@ -399,7 +439,12 @@ def _too_many(runs: int, advice: str) -> SearchError:
 def _report(headline: str, run: Run) -> str:
     if not run.steps.listing:
         return headline
+    if names := " and ".join(sorted(run.steps.unreported)):
+        headline += (
+            f"\nThis run suppresses the ProtectionLost of {names}, which arrives only after the "
+            "block's work. Fence the block's writes, or catch that error if the program handles it."
+        )
     if isinstance(run.order, Replay):
         return f"{headline}\n\n{listing(run.steps.listing)}"
-    advice = f'To run only this order, pass replay="{run.order}" to find_races.'
+    advice = f'To run only this order, pass replay="{run.replay}" to find_races.'
     return f"{headline}\n\n{listing(run.steps.listing)}\n\n{advice}"

@@ -56,6 +56,8 @@ class Rules(NamedTuple):
     fault_names: Collection[str]
     polls_by_line: bool
     """Whether a function polls if one line keeps getting the same result for different requests."""
+    unreported: frozenset[str] = frozenset()
+    """The functions whose blocks end normally instead of raising `ProtectionLost`."""
 
 
 @dataclass(eq=False, slots=True)
@@ -83,6 +85,7 @@ class Racer(Actor):
         super().__init__(steps.scheduler, name, seed=steps.order.seed())
         self._steps, self.main, self.context = steps, main, copy_context()
         self.has_started = self.has_ended = False
+        self.reports_losses = name not in steps.unreported
         self.result: Any = None
         self.error: KvraftError | None = None
         self.calls: dict[Call, Link] = {}
@@ -133,7 +136,7 @@ class Steps:
 
     def __init__(self, scheduler: Scheduler, order: Order, rules: Rules) -> None:
         self.scheduler, self.order = scheduler, order
-        self._fault_names, self._polls_by_line = rules
+        self._fault_names, self._polls_by_line, self.unreported = rules
         self.store, self.footprints = Store(scheduler), Footprints()
         self.racers: list[Racer] = []
         self.races = 0
