@@ -14,6 +14,7 @@ import pytest
 import time_machine
 
 from kvraft.cli.locks import once
+from kvraft_client import Client
 from kvraft_client._records.run_records import new_record
 from kvraft_client.idempotency import idempotent
 from tests.harness.waiting import until
@@ -41,6 +42,17 @@ def test_one_machine_runs_the_command_and_all_have_status_0(node, tmp_path):
     assert [each.wait(60) for each in machines] == [0, 0]
     assert kvraft(*line) == (0, "", "")
     assert int((tmp_path / "r").read_text()) > 0
+
+
+def test_a_loss_that_only_the_run_record_reveals_has_status_76(node, monkeypatch):
+    def status(supervised, *_):
+        with Client.from_env() as operator, ThreadPoolExecutor(1) as thread:
+            thread.submit(operator.release_lock, *supervised._held.fence).result()
+        return 0
+
+    monkeypatch.setattr(once.SupervisedCommand, "status", status)
+    code, _, told = kvraft("once", "deploy", "--for", "v1", "--", "true")
+    assert (code, "the job's lock was lost" in told) == (76, True)
 
 
 def test_a_command_that_fails_is_listed_and_not_repeated_by_itself(node, tmp_path):
