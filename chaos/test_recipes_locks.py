@@ -37,7 +37,7 @@ class Nights:
             night = self.night()
             try:
                 ran = await until_answered(self.job(kv).run, f"{night}", self.work(kv))
-            except LookupError, LockLost:
+            except LookupError, LockLost, ProtectionLost:
                 continue
             self.ran[night] += ran  # only now: others count while this one waits
             await asyncio.sleep(0.01)

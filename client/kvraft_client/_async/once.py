@@ -13,6 +13,7 @@ from kvraft_client._async.caller import Caller
 from kvraft_client._async.keys import KeyMethods
 from kvraft_client._async.lock_wait import RETRY_S
 from kvraft_client._async.locks import LOCK_TTL_S, AsyncLock, LockMethods
+from kvraft_client._async.losses import protection_lost
 from kvraft_client._backends import aio as backend
 from kvraft_client._process import telemetry
 from kvraft_client._process.pickling import ProcessLocal
@@ -27,6 +28,7 @@ from kvraft_client.errors import (
     Conflict,
     InvalidRequest,
     KvraftError,
+    LockLost,
     NoSpace,
     OutcomeUnknown,
     PermissionDenied,
@@ -56,7 +58,8 @@ class AsyncOnce(ProcessLocal):
     block raises `InvalidRequest`.
 
     Pass `fence=job` to the job's writes. If the block raises an exception, the job is recorded as
-    failed.
+    failed. If the lock is lost, the job counts as crashed, and the end of the block raises
+    `ProtectionLost`, or `LockLost` if the program has already seen the loss.
 
     Entering and leaving the block each write the run record. In an outage, both keep trying while
     the lock is held, for up to four minutes, and then raise the outage's error.
@@ -263,7 +266,7 @@ class AsyncOnce(ProcessLocal):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Record the job as done or failed. Raises LockLost if the lock was lost first."""
+        """Record the job as done or failed, or report the loss of its lock."""
         was_asked = self._asked
         if self._due:
             with self._observing:
@@ -300,6 +303,10 @@ class AsyncOnce(ProcessLocal):
         if self._is_withdrawn:
             await self._persist(self._restore_record)
             return
+        hold = self.lock._current_hold
+        assert hold is not None, "the lock was acquired"
+        # Ask before the write, whose rejection would count as a loss that the program has seen.
+        is_known = self.lock._is_end_known(hold)  # noqa: SLF001 - same package
         try:
             mark = RunRecord("done", self.lock.token)
             if error is not None:
@@ -310,6 +317,9 @@ class AsyncOnce(ProcessLocal):
             self.ran, self.state = (True, "done") if error is None else (False, "failed")
         except KvraftError as failed:
             if error is None:
+                if isinstance(failed, LockLost) and not is_known:
+                    what, advice = f"lock {hold.options.label}", "The job counts as crashed"
+                    raise protection_lost(what, hold.why, advice) from failed
                 raise
             _LOG.warning("could not record job %r as failed: %s", self.marker, failed)
 

@@ -14,6 +14,7 @@ from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.keys import KeyMethods
 from kvraft_client._sync.lock_wait import RETRY_S
 from kvraft_client._sync.locks import LOCK_TTL_S, Lock, LockMethods
+from kvraft_client._sync.losses import protection_lost
 from kvraft_client._backends import threads as backend
 from kvraft_client._process import telemetry
 from kvraft_client._process.pickling import ProcessLocal
@@ -28,6 +29,7 @@ from kvraft_client.errors import (
     Conflict,
     InvalidRequest,
     KvraftError,
+    LockLost,
     NoSpace,
     OutcomeUnknown,
     PermissionDenied,
@@ -57,7 +59,8 @@ class Once(ProcessLocal):
     block raises `InvalidRequest`.
 
     Pass `fence=job` to the job's writes. If the block raises an exception, the job is recorded as
-    failed.
+    failed. If the lock is lost, the job counts as crashed, and the end of the block raises
+    `ProtectionLost`, or `LockLost` if the program has already seen the loss.
 
     Entering and leaving the block each write the run record. In an outage, both keep trying while
     the lock is held, for up to four minutes, and then raise the outage's error.
@@ -264,7 +267,7 @@ class Once(ProcessLocal):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Record the job as done or failed. Raises LockLost if the lock was lost first."""
+        """Record the job as done or failed, or report the loss of its lock."""
         was_asked = self._asked
         if self._due:
             with self._observing:
@@ -301,6 +304,10 @@ class Once(ProcessLocal):
         if self._is_withdrawn:
             self._persist(self._restore_record)
             return
+        hold = self.lock._current_hold
+        assert hold is not None, "the lock was acquired"
+        # Ask before the write, whose rejection would count as a loss that the program has seen.
+        is_known = self.lock._is_end_known(hold)  # noqa: SLF001 - same package
         try:
             mark = RunRecord("done", self.lock.token)
             if error is not None:
@@ -311,6 +318,9 @@ class Once(ProcessLocal):
             self.ran, self.state = (True, "done") if error is None else (False, "failed")
         except KvraftError as failed:
             if error is None:
+                if isinstance(failed, LockLost) and not is_known:
+                    what, advice = f"lock {hold.options.label}", "The job counts as crashed"
+                    raise protection_lost(what, hold.why, advice) from failed
                 raise
             _LOG.warning("could not record job %r as failed: %s", self.marker, failed)
 

@@ -123,7 +123,7 @@ def test_every_holder_learns_of_every_loss(world, kind, loss):
     with pytest.raises(KvraftError) as raised:
         world.run(program)
     assert finished == [kind]
-    if kind in WRITERS:
+    if kind == "lock=":  # Its only write was rejected.
         assert isinstance(raised.value, LockLost)
     else:
         assert type(raised.value) is ProtectionLost

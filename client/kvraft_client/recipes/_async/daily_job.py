@@ -45,7 +45,8 @@ class AsyncDailyJob:
             True if this call ran the job to completion, and recorded it as done.
 
         Raises:
-            LockLost: The lock was lost during the run.
+            LockLost: The lock was lost before `work` started, or `work` has seen the loss.
+            ProtectionLost: The lock was lost, but `work` has run to its end without noticing.
             Unavailable: An outage began before the lock was acquired, or lasted longer than the
                 lock or than four minutes.
             OutcomeUnknown: After such an outage, the run record may have been written.
