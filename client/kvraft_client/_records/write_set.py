@@ -32,12 +32,48 @@ class WriteSet:
         """The operations of the commit."""
         return [*self.by_key.values(), *self.opaque]
 
-    def plus(self, changes: Iterable[kv_pb2.Operation]) -> WriteSet:
+    def plus(self, changes: Iterable[Operation]) -> WriteSet:
         """Return a copy with more operations. Raises InvalidRequest if one cannot be buffered."""
         both = WriteSet([*self.required], {**self.by_key}, [*self.opaque])
         for each in changes:
-            both._add(each)
+            if isinstance(each, _RequiredOperation):
+                both._require(each)
+            else:
+                both._add(each.message)
         return both
+
+    def _require(self, given: _RequiredOperation) -> None:
+        """Add a recipe's conditional operation, which may follow others on the same counters."""
+        for part in _conjuncts(given.message.txn.condition):
+            if (rebased := self._before_additions(part)) is None:
+                _check_precedes(part, self.operations)
+            self.required.append(part if rebased is None else rebased)
+        for each in given.message.txn.then:
+            self._add(each)
+
+    def _before_additions(self, condition: kv_pb2.Condition) -> kv_pb2.Condition | None:
+        """Return the condition that holds before the buffered additions to a counter exactly if
+        `condition` holds after them, or None if there is no such condition.
+        """
+        key = condition.clause.key
+        written = self.by_key.get(key)
+        if written is None or not _implies_existence(condition):
+            return None
+        actions = written.update.actions
+        earlier = [it for each in self.required for it in _conjuncts(each) if it.clause.key == key]
+        if (
+            not (actions and all(each.HasField("add") for each in actions))
+            or not any(map(_implies_existence, earlier))
+            or any(_may_write(each, key, is_prefix=False) for each in self.opaque)
+        ):
+            return None
+        rebased = kv_pb2.Condition(clause=condition.clause)
+        if condition.clause.target == kv_pb2.TARGET_NUMBER:
+            minimum = condition.clause.operands[0].integer - sum(each.add for each in actions)
+            if not -(1 << 63) <= minimum < 1 << 63:
+                return None
+            rebased.clause.operands[0].integer = minimum
+        return rebased
 
     def _add(self, given: kv_pb2.Operation) -> None:
         if given.HasField("txn") and not given.txn.otherwise:
@@ -76,6 +112,21 @@ def replaces(written: kv_pb2.Operation) -> bool:
     """Return whether a key's operation is a put, or ends with a delete."""
     actions = written.update.actions
     return actions[-1].HasField("delete") if actions else not written.HasField("update")
+
+
+def _conjuncts(condition: kv_pb2.Condition) -> Sequence[kv_pb2.Condition]:
+    return condition.all.parts or [condition]
+
+
+def _implies_existence(condition: kv_pb2.Condition) -> bool:
+    """Return whether a condition is `exists(key)` or `number(key) >= n`."""
+    clause = condition.clause
+    match clause.target, clause.operator:
+        case kv_pb2.TARGET_EXISTS, kv_pb2.OPERATOR_EQUAL:
+            return clause.operands[0].flag
+        case kv_pb2.TARGET_NUMBER, kv_pb2.OPERATOR_GREATER_OR_EQUAL:
+            return clause.operands[0].HasField("integer")
+    return False
 
 
 def _key_of(operation: kv_pb2.Operation) -> bytes:
@@ -124,7 +175,8 @@ def _check_precedes(condition: kv_pb2.Condition, earlier: Sequence[kv_pb2.Operat
             raise InvalidRequest(
                 f"cannot require a condition on {clause.key!r} after an operation that may have "
                 "written it: put the conditional operation first, and let it cover all changes of "
-                "that key"
+                "that key. Several calls of Accounts.move can share an account in a Transaction, "
+                "but not in kv.txn"
             )
 
 

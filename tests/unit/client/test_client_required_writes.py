@@ -1,5 +1,8 @@
 """Operations of recipes in transactions, and conditional operations that must not be skipped."""
 
+from contextlib import nullcontext
+from functools import partial
+
 import pytest
 
 from kvraft_client import Client, ConditionFailed, InvalidRequest, TransactionConflict, actions
@@ -122,6 +125,43 @@ def test_recipes_join_a_transaction_and_fail_with_it(kv, has_block):
     assert (kv.count("out/"), kv.count("jobs/")) == (1, 1)
     with pytest.raises(InvalidRequest, match="cannot be in orelse"):
         kv.txn(when=exists("x"), orelse=[accounts.move(payer="ann", payee="bob", amount=1)])
+
+
+@pytest.mark.parametrize(
+    ("moves", "after"),
+    [
+        ([("ann", "bob", 97), ("ann", "fees", 3)], [0, 97, 3]),
+        ([("ann", "bob", 98), ("ann", "fees", 3)], None),
+        ([("ann", "bob", 50), ("bob", "fees", 50), ("ann", "fees", 50)], [0, 0, 100]),
+        ([("ann", "bob", 50), ("bob", "fees", 51)], None),
+        ([("bob", "fees", 3), ("ann", "bob", 50)], None),
+        ([("ann", "typo", 50), ("typo", "bob", 50)], None),
+    ],
+)
+def test_each_move_sees_the_earlier_moves(kv, moves, after):
+    accounts, opening = Accounts(kv, "bank"), {"ann": 100, "bob": 0, "fees": 0}
+    for name, balance in opening.items():
+        accounts.open(name, balance)
+    changes = [accounts.move(payer=a, payee=b, amount=amount) for a, b, amount in moves]
+    with nullcontext() if after else pytest.raises(ConditionFailed):
+        commit(kv, *changes)
+    assert [*map(accounts.balance, opening)] == (after or [*opening.values()])
+
+
+def test_a_move_cannot_follow_another_kind_of_write(kv):
+    move = partial(Accounts(kv, "bank").move, payer="ann", payee="bob")
+    small, huge, ann = move(amount=1), move(amount=2**63 - 1), "bank/balances/ann"
+    for earlier in (
+        [op.update(ann, actions.add(1))],
+        [small, op.put(ann, "0")],
+        [small, op.update(ann, actions.delete())],
+        [small, op.delete_prefix("bank/")],
+        [huge],
+    ):
+        with pytest.raises(InvalidRequest, match="conditional operation first"):
+            commit(kv, *earlier, small)
+    with pytest.raises(InvalidRequest, match=r"not in kv\.txn"):
+        kv.txn(then=[small, small])
 
 
 @pytest.mark.parametrize("result", [take(2), Effect([op.put("sold", "")], number("stock") >= 2)])
