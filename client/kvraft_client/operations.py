@@ -41,8 +41,8 @@ class Operation:
     """
 
     message: kv_pb2.Operation
-    _ignores_lease: bool = field(default=False, compare=False, repr=False)
-    """Whether this is a put without any of `lease`, `ttl` and `keep_lease`."""
+    _plain_puts: tuple[bytes, ...] = field(default=(), compare=False, repr=False)
+    """The keys that the operation puts without any of `lease`, `ttl` and `keep_lease`."""
 
 
 class _RequiredOperation(Operation):
@@ -111,8 +111,8 @@ def put(
         key=as_key(key), value=as_bytes("value", value), return_previous=return_previous
     )
     attach(wanted, lease, ttl, keep_lease=keep_lease or False)
-    ignores_lease = lease is None and ttl is None and keep_lease is None
-    return Operation(kv_pb2.Operation(put=wanted), ignores_lease)
+    is_plain = lease is None and ttl is None and keep_lease is None
+    return Operation(kv_pb2.Operation(put=wanted), (wanted.key,) if is_plain else ())
 
 
 def delete(key: Data, *, return_previous: bool = False) -> Operation:
@@ -199,6 +199,7 @@ def txn(
         then: Operations to apply if the condition is true.
         orelse: Operations to apply if the condition is false.
     """
+    then, orelse = _checked(then), _checked(orelse)
     wanted = kv_pb2.OperationTxn(
         condition=when_proto(when, None, values),
         then=_messages(then),
@@ -207,7 +208,12 @@ def txn(
     # The store enforces the exact limit. Far beyond it, protobuf could not copy the message.
     if _depth(wanted) > DEPTH_MAX:
         raise InvalidRequest("a transaction can be nested only one level deep")
-    return Operation(kv_pb2.Operation(txn=wanted))
+    return Operation(kv_pb2.Operation(txn=wanted), _plain_puts_of((*then, *orelse)))
+
+
+def _plain_puts_of(operations: Sequence[Operation]) -> tuple[bytes, ...]:
+    """Return the keys that operations put without a lease option."""
+    return tuple(key for each in operations for key in each._plain_puts)  # noqa: SLF001 - same module
 
 
 def _depth(nested: kv_pb2.OperationTxn) -> int:

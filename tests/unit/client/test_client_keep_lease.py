@@ -58,9 +58,12 @@ def test_another_put_makes_the_key_permanent(kv, before):
     assert (kv.get("k"), kv.get("k").lease_id) == ("v", 0)
 
 
-def test_a_put_operation_after_a_read_needs_a_lease_option(kv):
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_put_operation_after_a_read_needs_a_lease_option(kv, is_nested):
     def write(**options):
-        kv.run_transaction(lambda t: (t.get("k"), t.write(operations.put("k", "v", **options))))
+        put = operations.put("k", "v", **options)
+        change = operations.txn(then=iter([put])) if is_nested else put
+        kv.run_transaction(lambda t: (t.get("k"), t.write(change)))
 
     held = kv.put("k", "held", ttl=60)
     with pytest.raises(InvalidRequest, match="keep_lease=True"):
