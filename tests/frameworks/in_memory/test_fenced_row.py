@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from kvraft_client import InvalidRequest, LockLost, StaleFence
+from kvraft_client import FenceRequired, InvalidRequest, LockLost, StaleFence
 from kvraft_client.recipes import FencedRow
 from tests.support.client.fenced_rows import Database, FencedRowTests
 
@@ -110,6 +110,8 @@ class TestSqlite(FencedRowTests):
             database.row(kv, fence, key=1)
         with pytest.raises(TypeError, match="fence must be a lock"):
             database.row(kv, 1).claim()
+        with pytest.raises(FenceRequired):
+            database.row(kv, None).claim()
         for wrong, message in [
             (lambda: database.row(kv, fence, paramstyle="?"), "unknown paramstyle"),
             (lambda: database.row(kv, fence, key={"1 = 1 OR id": 1}), "not an SQL identifier"),
@@ -120,7 +122,6 @@ class TestSqlite(FencedRowTests):
             (row.update, "nothing to write"),
             (lambda: row.update(FENCE=0), "only claim"),
             (database.row(kv, [fence, ("other", 2)]).claim, "one fence, not 2"),
-            (database.row(kv, None).claim, "one fence, not 0"),
         ]:
             with pytest.raises(InvalidRequest, match=message):
                 wrong()

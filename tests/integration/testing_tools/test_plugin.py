@@ -205,8 +205,10 @@ def test_the_page_names_existing_options():
 
 WITHOUT = """
 import sys
-sys.modules["toxiproxy"] = None
-sys.modules["toxiproxy.api"] = None
+from importlib.machinery import PathFinder
+find = PathFinder.find_spec
+def hiding(_, name, *rest): return None if name == "toxiproxy" else find(name, *rest)
+PathFinder.find_spec = classmethod(hiding)
 import pytest
 sys.exit(pytest.main(sys.argv[1:]))
 """
@@ -218,7 +220,7 @@ def test_a_missing_extra_is_named_when_it_is_first_needed(run):
 
     assert status == 1
     assert "1 passed, 1 error" in said
-    assert f"kvraft_client.testing needs toxiproxy.api; {extra_advice('chaos')}" in said
+    assert f"kvraft_client.testing needs toxiproxy; {extra_advice('chaos')}" in said
 
 
 def test_the_plugin_does_not_slow_down_other_test_suites(run):

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from scripts.generate_protos import TOOLS_VERSION
 from tests.harness.commands import captured, run_python
 from tests.harness.paths import ROOT
 
@@ -57,13 +58,13 @@ def test_drift_is_found_in_each_of_its_forms(protos: Path) -> None:
 
 
 def test_another_generator_is_refused(tmp_path: Path) -> None:
-    """A newer one would emit code that the oldest supported runtime refuses to import."""
+    """Its code would need other versions of the runtime than pyproject.toml requires."""
     fake = tmp_path / "grpcio_tools-1.85.1.dist-info"
     fake.mkdir()
     (fake / "METADATA").write_text("Metadata-Version: 2.1\nName: grpcio-tools\nVersion: 1.85.1\n")
     done = run_python(str(SCRIPT), "--check", env={**os.environ, "PYTHONPATH": str(tmp_path)})
     assert done.returncode == 1
-    assert "needs grpcio-tools==1.71.2, found 1.85.1" in done.stderr
+    assert f"needs grpcio-tools=={TOOLS_VERSION}, found 1.85.1" in done.stderr
 
 
 def test_buf_finds_only_a_badly_named_enum_value(protos: Path) -> None:
