@@ -5,6 +5,7 @@
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <semaphore.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <sys/time.h>
@@ -18,6 +19,7 @@ typedef int (*clock_gettime_fn)(clockid_t, struct timespec *);
 static _Atomic(clock_gettime_fn) next_one;
 static atomic_long looked_ms = -LOOK_EVERY_MS;
 static atomic_long offset_s;
+static _Thread_local long last_offset_s;  // as of this thread's latest reading of the wall clock
 
 static clock_gettime_fn real(void) {
     clock_gettime_fn found = atomic_load(&next_one);
@@ -46,8 +48,16 @@ int clock_gettime(clockid_t id, struct timespec *out) {
     int failed = real()(id, out);
     if (failed || (id != CLOCK_REALTIME && id != CLOCK_REALTIME_COARSE)) return failed;
     look();
-    out->tv_sec += atomic_load(&offset_s);
+    last_offset_s = atomic_load(&offset_s);
+    out->tv_sec += last_offset_s;
     return 0;
+}
+
+// A Python that was built without sem_clockwait computes its deadlines from the shifted clock, but
+// the kernel compares them with the real one.
+int sem_timedwait(sem_t *restrict semaphore, const struct timespec *restrict deadline) {
+    struct timespec unshifted = {deadline->tv_sec - last_offset_s, deadline->tv_nsec};
+    return sem_clockwait(semaphore, CLOCK_REALTIME, &unshifted);
 }
 
 time_t time(time_t *out) {
