@@ -33,7 +33,8 @@ def test_survivors_are_frozen_whenever_the_heap_has_grown():
 def cycles():
     """Yield a counter that, after the block, names our objects that only a collection can free."""
     found = Counter()
-    gc.collect()
+    while gc.collect():  # the garbage of earlier tests has finalizers, which delay its collection
+        pass
     gc.disable()
     try:
         yield found
