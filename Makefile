@@ -31,12 +31,16 @@ partition: ## partition a temporary cluster, and check that there is no split br
 # takes half a minute in a new clone. The parts should take about equally long.
 NODES := tests/readme chaos
 CLIENT := tests/unit/client
+# The client's tests mostly wait, so they take two parts.
+CLIENT_1 := $(wildcard $(CLIENT)/test_client_[a-l]*.py)
+CLIENT_2 := $(CLIENT) $(addprefix --ignore ,$(CLIENT_1))
 SERVER := tests/unit/api tests/unit/frontends tests/unit/cli
 SIMULATOR := tests/simulation tests/property
 REST := tests $(addprefix --ignore ,$(NODES) $(CLIENT) $(SERVER) $(SIMULATOR))
-test: ## run the linters, the fast tests of every layer and the README's examples (2 to 3 minutes)
+test: ## run the linters, the fast tests of every layer and the README's examples (2 minutes)
 	@scripts/bootstrap.sh dev
-	@exec $(BIN)/python scripts/run_tests.py nodes="--tier test $(NODES)" client="--tier test $(CLIENT)" \
+	@exec $(BIN)/python scripts/run_tests.py nodes="--tier test $(NODES)" \
+		client-1="--tier test $(CLIENT_1)" client-2="--tier test $(CLIENT_2)" \
 		server="--tier test $(SERVER)" simulator="--tier test $(SIMULATOR)" rest="--tier test $(REST)"
 
 lint: ## run ruff, mypy and the import contracts
@@ -73,7 +77,7 @@ slow-tests:
 slow-exclusive:
 	@$(SLOW) -m exclusive $(EXCLUSIVE)
 
-frameworks: ## test the integrations against real web servers, PostgreSQL and workers of the last release
+frameworks: ## test the integrations against real web servers and PostgreSQL
 	@scripts/bootstrap.sh dev,frameworks
 	@$(BIN)/pytest -q -n 3 --dist loadfile tests/frameworks
 

@@ -17,6 +17,8 @@ DIRECTORIES = {
     "tests/frameworks": "slow",
     "tests/integration": "slow",
     "tests/recorded": "slow",
+    "tests/unit/api/access": "slow",
+    "tests/unit/api/etcd": "slow",
     "tests/unit/cli": "slow",
     "tests/unit/frontends/http": "slow",
     "tests/compat": "release",

@@ -40,6 +40,7 @@ def decodes_canonically_or_refuses(decode, raw):
     assert DECODERS[decode](decoded) == raw
 
 
+@pytest.mark.tier("slow")
 @given(any_command)
 def test_a_command_survives_encoding_and_decoding(command):
     returned = decode_command(encode_command(command))
@@ -47,6 +48,7 @@ def test_a_command_survives_encoding_and_decoding(command):
     assert repr(returned) == repr(command)  # 1 == 1.0 == True, but a literal has a type
 
 
+@pytest.mark.tier("slow")
 @given(any_command)
 def test_applying_the_original_command_equals_applying_the_decoded_one(command):
     encoded, known = encode_known(command)
@@ -56,6 +58,7 @@ def test_applying_the_original_command_equals_applying_the_decoded_one(command):
     assert getattr(returned, "digest", None) == getattr(known, "digest", None)
 
 
+@pytest.mark.tier("slow")
 @given(
     any_mutation,
     st.none() | any_condition,
@@ -68,17 +71,20 @@ def test_a_request_has_the_same_hash_on_every_node(mutation, condition, fences, 
     assert digests == {request_hash(mutation, condition, fences)}
 
 
+@pytest.mark.tier("slow")
 @given(*[st.tuples(any_mutation, st.none() | any_condition, any_fences)] * 2)
 def test_different_requests_have_different_hashes(one, other):
     same = repr(one) == repr(other)
     assert (request_hash(*one) == request_hash(*other)) == same
 
 
+@pytest.mark.tier("slow")
 @given(any_entry)
 def test_an_entry_survives_encoding_and_decoding(entry):
     assert decode_entry(encode_entry(entry)) == entry
 
 
+@pytest.mark.tier("slow")
 @given(any_result)
 def test_a_result_survives_encoding_and_decoding(result):
     returned = decode_result(encode_result(result))
@@ -93,6 +99,7 @@ def test_random_bytes_are_refused_or_canonical(decode, raw):
     decodes_canonically_or_refuses(decode, raw)
 
 
+@pytest.mark.tier("slow")
 @given(any_entry, st.data())
 def test_a_damaged_entry_is_refused_or_canonical(entry, draw):
     raw = bytearray(encode_entry(entry))
@@ -101,6 +108,7 @@ def test_a_damaged_entry_is_refused_or_canonical(entry, draw):
     decodes_canonically_or_refuses(decode_entry, bytes(raw))
 
 
+@pytest.mark.tier("slow")
 @given(any_result, st.data())
 def test_a_damaged_result_is_refused_or_canonical(result, draw):
     raw = bytearray(encode_result(result))
@@ -108,6 +116,7 @@ def test_a_damaged_result_is_refused_or_canonical(result, draw):
     decodes_canonically_or_refuses(decode_result, bytes(raw))
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize(
     ("strategy", "encode", "decode"),
     [

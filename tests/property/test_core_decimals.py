@@ -4,6 +4,7 @@ import json
 from fractions import Fraction
 from math import inf, nextafter, ulp
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -100,17 +101,20 @@ def check_operators(stored, pair, differences, version):
     assert [isinstance(each, PutResult) for each in results] == list(expected.values())
 
 
+@pytest.mark.tier("slow")
 @given(any_numbers, operands)
 def test_a_sum_equals_the_rounded_sum_of_fractions(stored, operand):
     assert Fraction(summed(stored, operand)) == rounded(Fraction(stored) + Fraction(repr(operand)))
 
 
+@pytest.mark.tier("slow")
 @given(ties | st.just("0"), offsets, operands)
 def test_sums_near_a_tie_or_near_zero(target, offset, operand):
     total = Fraction(target) + Fraction(offset)
     assert Fraction(summed(text_of(total - Fraction(repr(operand))), operand)) == rounded(total)
 
 
+@pytest.mark.tier("slow")
 @given(st.integers(-(10**14), 10**14), st.integers(-(10**14), 10**14), st.integers(0, 30))
 def test_a_short_sum_is_written_like_a_float(left, right, places):
     unit = 10**places
@@ -118,6 +122,7 @@ def test_a_short_sum_is_written_like_a_float(left, right, places):
         assert summed(repr(left / unit), right / unit, version) == repr((left + right) / unit)
 
 
+@pytest.mark.tier("slow")
 @given(st.integers(-99, 99), st.integers(1_000, 10**30), operands)
 @example(10, 99_999_999, 0)
 @example(10, 100_000_000, 0)
@@ -125,6 +130,7 @@ def test_a_negligible_number_does_not_change_the_operand(mantissa, places, opera
     assert float(summed(f"{mantissa}e-{places}", operand)) == float(operand)
 
 
+@pytest.mark.tier("slow")
 @given(offsets | any_numbers, operands, operands)
 def test_comparisons_equal_those_of_fractions(offset, first, second):
     one, other = Fraction(repr(first)), Fraction(repr(second))
@@ -132,6 +138,7 @@ def test_comparisons_equal_those_of_fractions(offset, first, second):
     check_operators(text_of(stored), (first, second), (stored - one, stored - other), 7)
 
 
+@pytest.mark.tier("slow")
 @given(stored_texts | int64s.map(str))
 def test_a_number_equals_what_a_program_reads(stored):
     read = json.loads(stored)
@@ -139,6 +146,7 @@ def test_a_number_equals_what_a_program_reads(stored):
     assert summed(stored, -read, NEWEST_VERSION) == ("0" if isinstance(read, int) else "0.0")
 
 
+@pytest.mark.tier("slow")
 @given(stored_texts, floats | st.floats(0, 1))
 @example("100", 1 / 3)
 def test_a_sum_of_the_store_equals_what_a_program_reads(stored, operand):
@@ -147,6 +155,7 @@ def test_a_sum_of_the_store_equals_what_a_program_reads(stored, operand):
     check_operators(total, (read, read), (0, 0), NEWEST_VERSION)
 
 
+@pytest.mark.tier("slow")
 @given(stored_texts | int64s.map(str), int64s | decimals)
 def test_an_exact_operand_is_compared_and_added_without_rounding(stored, operand):
     amount = Fraction(operand.text if isinstance(operand, Exact) else operand)
@@ -160,6 +169,7 @@ def test_an_exact_operand_is_compared_and_added_without_rounding(stored, operand
         assert result.reason is Reason.INVARIANT
 
 
+@pytest.mark.tier("slow")
 @given(stored_texts | int64s.map(str), st.data())
 def test_a_comparison_agrees_with_the_sign_of_the_difference(stored, data):
     version = 10  # the last in which every sum is rounded

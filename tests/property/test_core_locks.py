@@ -3,6 +3,7 @@
 import re
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -56,6 +57,7 @@ def check_order(machine, last_token, last_place):
     return last_token
 
 
+@pytest.mark.tier("slow")
 @given(steps)
 def test_queues_are_served_in_order_and_as_by_the_model(run):
     pair = Pair(ApplyLimits()).upgraded()
@@ -78,6 +80,7 @@ def test_queues_are_served_in_order_and_as_by_the_model(run):
         pair.check_locks()
 
 
+@pytest.mark.tier("slow")
 @given(st.lists(st.tuples(name_sets, st.integers(0, 99)), min_size=2, max_size=25), st.randoms())
 def test_acquiring_all_locks_at_once_never_deadlocks(sets, chance):
     machine = with_lease(bootstrapped())
@@ -101,6 +104,7 @@ def test_acquiring_all_locks_at_once_never_deadlocks(sets, chance):
     assert all(tokens(machine, name.decode()) == () for name in NAMES)
 
 
+@pytest.mark.tier("slow")
 @given(
     st.lists(
         st.tuples(wants, st.integers(0, 5), st.none() | st.integers(0, 9), st.integers(0, 4)),
@@ -158,6 +162,7 @@ def check_cycle(model, request, message):
     assert last == called(new), message
 
 
+@pytest.mark.tier("slow")
 def test_a_refused_deadlock_names_a_cycle_that_exists():
     chance, cycles = Random(1), 0
     for _ in range(150):

@@ -1,5 +1,6 @@
 """Arbitrary bytes as a snapshot: refused, or loaded as a canonical state."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -22,6 +23,7 @@ def test_random_bytes(raw, with_magic, piece):
     loads_canonically_or_is_refused(MAGIC * with_magic + raw, piece)
 
 
+@pytest.mark.tier("slow")
 @given(st.data(), st.integers(1, 400))
 def test_damaged_states(draw, piece):
     raw = bytearray(encoding(with_locks()))
@@ -30,6 +32,7 @@ def test_damaged_states(draw, piece):
     loads_canonically_or_is_refused(bytes(raw), piece)
 
 
+@pytest.mark.tier("slow")
 @given(st.randoms(use_true_random=False), st.data())
 def test_damaged_states_that_load_are_usable(random, draw):
     raw = bytearray(encoding(with_locks()))

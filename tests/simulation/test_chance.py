@@ -92,6 +92,7 @@ def test_a_mix_is_never_empty():
     assert all(RandomStream(seed, "mix").mix({"one": 1}) for seed in range(20))
 
 
+@pytest.mark.tier("slow")
 def test_the_simulator_draws_random_numbers_only_from_chance():
     assert {found for path in MODULES for found in sources_used(path)} == ALLOWED
 

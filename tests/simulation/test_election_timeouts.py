@@ -35,6 +35,7 @@ def test_the_ttls_in_the_manual_outlast_their_failovers():
     assert all(ttl_s * 2 / 3 - RENEWAL_DELAY_S >= failover_s for _, failover_s, ttl_s in MANUAL)
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("is_mixed", [False, True])
 @pytest.mark.parametrize(("timeout_ms", "failover_s", "_ttl_s"), MANUAL)
@@ -101,6 +102,7 @@ def test_the_cutoff_for_access_control_does_not_follow_the_timeout(name):
         assert not replica.has_recent_quorum()
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize(
     ("seed", "size"),
     [(1, 3), *(pytest.param(seed, 3 + seed % 2 * 2, marks=pytest.mark.long) for seed in (2, 3))],

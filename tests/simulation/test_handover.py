@@ -1,5 +1,7 @@
 """The cost of a change under a contended lock, with the real client on a simulated cluster."""
 
+import pytest
+
 from kvraft.core.format.commands import Acquire, CompareAndSet, Put, SessionOpen
 from kvraft.core.format.results import LockRequestState
 from kvraft.core.format.versions import NEWEST_VERSION
@@ -13,6 +15,7 @@ from tests.support.client.locked_changes import increment
 CLIENTS, CHANGES = 4, 5
 
 
+@pytest.mark.tier("slow")
 def test_a_change_takes_two_calls_and_a_handover_one_log_entry():
     async def work(process):
         kv = process.client(first="A")

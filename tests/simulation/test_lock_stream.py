@@ -58,6 +58,7 @@ def test_a_refusal_ends_the_stream(world):
     assert isinstance(told(world, "B", following(nobody)), RequestFailure)
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("hangs_up", [True, False])
 def test_the_place_of_a_disconnected_client_is_released(world, hangs_up):
     told(world, "B", acquiring(SECOND))

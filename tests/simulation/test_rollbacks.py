@@ -37,6 +37,7 @@ def test_no_node_waits_for_a_copy_that_cannot_lead(world):
     world.until(lambda: world["B"].term > term)
 
 
+@pytest.mark.tier("slow")
 def test_a_node_that_stops_names_the_way_back(world):
     world.restart(*"AB")
     assert serves(world)

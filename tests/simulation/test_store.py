@@ -63,6 +63,7 @@ def test_a_write_in_progress_is_unknown_when_its_leader_loses_leadership(world):
     assert outcome.failure is Failure.LEADERSHIP_LOST
 
 
+@pytest.mark.tier("slow")
 def test_state_survives_snapshots_and_a_restart_of_all():
     with World(settings=SNAPSHOTS) as world:
         world.boot("A")

@@ -36,6 +36,7 @@ def test_both_roles_notice_a_peer_that_stops_storing(cluster, fault):
     world.until(lambda: storing(world) == [{"B"}, {"A"}], 4.0)
 
 
+@pytest.mark.tier("slow")
 def test_no_member_is_removed_if_the_rest_would_need_a_full_disk(cluster):
     world = cluster.world
     FAULTS["full"](world["C"])

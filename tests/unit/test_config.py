@@ -181,6 +181,7 @@ def test_a_key_in_the_place_of_its_path_is_not_logged(between):
         assert "SECRET" not in str(refused.value)
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("option", SETTINGS)
 def test_a_key_in_the_place_of_any_other_value_is_not_logged(option, tmp_path, capsys):
     """An operator can paste a private key into the wrong flag, variable or TOML key."""

@@ -41,6 +41,7 @@ def uses():
                         yield code, {it.arg for it in node.keywords}
 
 
+@pytest.mark.tier("slow")
 def test_every_code_is_used_and_is_always_given_exactly_its_placeholders():
     """A type checker cannot see a missing one, which would stop the node as it reports a fault."""
     found = [*uses()]

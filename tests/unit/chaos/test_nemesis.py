@@ -220,6 +220,7 @@ def check_overlap(cluster, active, ticks):
     assert sum(map(len, cluster.proxies.links.values())) == len(theirs)
 
 
+@pytest.mark.tier("slow")
 @settings(max_examples=60)
 @given(seed=st.integers(0, 1 << 32), nodes=st.sampled_from([NODES, FIVE]))
 def test_overlapping_faults_never_heal_each_other_and_leave_nothing(seed, nodes):

@@ -26,6 +26,7 @@ ALL = tuple(FAULTS)
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 
 
+@pytest.mark.tier("slow")
 @given(
     seed=st.integers(0, 1 << 40),
     faults=st.lists(st.sampled_from(ALL), min_size=1, unique=True),
@@ -54,6 +55,7 @@ def cost(step):
     return FAULTS[step.fault].cost(step.arguments)
 
 
+@pytest.mark.tier("slow")
 @given(
     seed=st.integers(0, 1 << 40),
     faults=st.lists(st.sampled_from(ALL), min_size=1, unique=True),

@@ -150,6 +150,7 @@ def test_partition_is_refused_if_links_cannot_be_cut():
     assert "--on" in refused(faults=["partition"], possible={"kill": FAULTS["kill"]})
 
 
+@pytest.mark.tier("slow")
 def test_the_list_has_a_sentence_for_everything():
     listed = catalogue()
 

@@ -49,6 +49,7 @@ async def test_every_method_has_a_probe_or_an_exemption():
     assert {path_of(call.method) for call in CALLS.values()} == methods.difference(*exempt)
 
 
+@pytest.mark.tier("slow")
 async def test_every_request_succeeds_on_its_fixture():
     async with swept() as (_, sweep):
         await sweep.prepare()

@@ -283,6 +283,7 @@ def test_nothing_is_sent_without_a_session(start, connect):
     assert node.named("Put") == []
 
 
+@pytest.mark.tier("slow")
 def test_many_callers_open_one_session(start):
     node = start()
     with Client(node.endpoint) as kv, ThreadPoolExecutor(16) as pool:

@@ -31,6 +31,7 @@ def kv(store, connect):
     return connect(store.endpoints)
 
 
+@pytest.mark.tier("slow")
 def test_it_is_there_in_an_instant():
     """50 ms of processor time are plenty, once the modules are loaded."""
 

@@ -136,6 +136,7 @@ def test_a_refused_change_does_not_block_the_next_ones(start):
         assert kv.modify("n", increment, timeout=2).entry.value == b"1"
 
 
+@pytest.mark.tier("slow")
 def test_64_threads_on_one_key_all_make_progress(start):
     node = start()
     slowest = []
@@ -155,6 +156,7 @@ def test_64_threads_on_one_key_all_make_progress(start):
     assert sum(each.conflicts for each in made) == metrics.conflicts < 256
 
 
+@pytest.mark.tier("slow")
 def test_64_tasks_on_one_key_take_turns_in_their_order(start):
     node = start()
 
@@ -181,6 +183,7 @@ def test_64_tasks_on_one_key_take_turns_in_their_order(start):
     assert node.store.entries[b"n"].value == b"64"
 
 
+@pytest.mark.tier("slow")
 def test_64_tasks_build_on_each_other_and_nothing_is_lost(start):
     node = start()
 

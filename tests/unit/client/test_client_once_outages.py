@@ -56,6 +56,7 @@ def test_both_responses_are_lost(store, kv):
     assert (state(kv), kv.metrics().unknown) == ("done", 2)
 
 
+@pytest.mark.tier("slow")
 def test_both_responses_of_a_task_are_lost(store):
     async def main():
         async with AsyncClient(store.endpoints) as kv:

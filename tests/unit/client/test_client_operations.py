@@ -195,6 +195,7 @@ def test_list_goes_through_all_pages(store, connect):
     assert len(kv.list()) == 9
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("at_once", [True, False])
 @pytest.mark.parametrize(
     ("delete", "left"),

@@ -187,6 +187,7 @@ def test_a_reply_that_meets_a_cancellation_does_not_affect_others(start, event):
     assert node.streams == 1
 
 
+@pytest.mark.tier("slow")
 def test_threads_share_messages(start):
     node = start()
     with Client(node.endpoint) as kv:

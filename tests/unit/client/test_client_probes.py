@@ -19,6 +19,7 @@ STATE = SimpleNamespace(checks_in_background=True)
 pytestmark = pytest.mark.usefixtures("patient")
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.asyncio
 async def test_a_hundred_simultaneous_writes_cause_one_probe(start, monkeypatch):
     monkeypatch.setattr(aio, "QUIET_S", 0.0)  # any pause is one

@@ -44,6 +44,7 @@ def leave_idle_thread():
     Task(pytest.fail, "cancelled", HOUR_S).forget()
 
 
+@pytest.mark.tier("slow")
 def test_lock_cycles_share_two_threads_that_exit_with_the_client(start, started):
     with Client(start().endpoint) as kv:
         for _ in range(20):
@@ -110,6 +111,7 @@ def test_a_thread_limit_is_reported_before_the_delay(monkeypatch):
         Task(pytest.fail, "refused", HOUR_S)
 
 
+@pytest.mark.tier("slow")
 def test_each_function_runs_once_while_threads_wake_and_change_hands():
     ran = []
 

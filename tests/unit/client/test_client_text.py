@@ -133,6 +133,7 @@ def test_action_is_read_and_written(text):
     assert parse_action(format_action(parsed)) == parsed
 
 
+@pytest.mark.tier("slow")
 @given(st.text())
 @example("K\u00e4se \U0001f600 \b\f\0\x7f\u2028 \\u00e4 \\\u00e4")
 def test_a_string_from_json_dumps_means_the_text_it_was_made_from(text):
@@ -320,6 +321,7 @@ def joined(parts):
     return st.builds(All, several) | st.builds(AnyOf, several) | st.builds(Not, parts)
 
 
+@pytest.mark.tier("slow")
 @given(st.recursive(clauses(st.nothing()), joined, max_leaves=8), keys)
 def test_every_condition_equals_its_parsed_text(condition, key):
     assert parse_condition(format_condition(condition, key), key) == condition
@@ -344,6 +346,7 @@ all_actions = (
 )
 
 
+@pytest.mark.tier("slow")
 @given(st.text() | st.binary())
 def test_a_named_value_is_never_read_as_a_part_of_the_text(given):
     try:

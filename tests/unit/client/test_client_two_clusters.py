@@ -34,6 +34,7 @@ def recreate(node, kv=None):
         kv.get("k")
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.usefixtures("few_tries")
 def test_a_client_does_not_move_to_another_cluster(mixed, connect):
     first, second, staging = mixed

@@ -46,6 +46,7 @@ def test_changes_arrive_in_order_with_previous_values(store):
     assert {event.cause for event in events} == {"request"}
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.usefixtures("patient")
 def test_a_broken_stream_is_resumed_without_gap_or_repeat(start):
     node = start()
@@ -357,6 +358,7 @@ def test_where_nothing_is_there_a_watch_begins_with_the_first_change(store, of):
             assert (watch.next().entry.value, watch.next(timeout=0.1)) == (b"v", None)
 
 
+@pytest.mark.tier("slow")
 def test_what_is_there_comes_in_pages_and_across_failures(start):
     nodes = start(3)
     with Client([node.endpoint for node in nodes]) as kv:

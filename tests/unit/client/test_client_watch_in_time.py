@@ -73,6 +73,7 @@ def ctrl_c():
     signal.signal(signal.SIGINT, before)
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.usefixtures("ctrl_c")
 def test_ctrl_c_ends_the_wait(start):
     with Client(start().endpoint) as kv, kv.watch("k") as watch:

@@ -20,6 +20,7 @@ def default_ids(kv, number):
     return list(delivered.values())
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("step_ns", [0, 1, 255, 4_097, 99_999, 1_000_001])
 def test_default_ids_are_ascending_uuids_of_version_7(kv, monkeypatch, step_ns):
     clock = runtime.AscendingClock(count(NOW_MS * 1_000_000, step_ns).__next__)

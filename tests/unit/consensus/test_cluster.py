@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from kvraft.consensus.interface import Failure
 from kvraft.consensus.messages import Append
 from kvraft_chaos.simulation.cluster.node import Settings
@@ -10,6 +12,7 @@ from kvraft_chaos.simulation.schedules.scripting import process
 from tests.support.consensus.engines import ask, hear, status, write
 
 
+@pytest.mark.tier("slow")
 def test_first_leader_comes_quickly():
     for seed in range(10):
         with World(seed=seed) as world:

@@ -3,6 +3,8 @@
 import gc
 import weakref
 
+import pytest
+
 from kvraft.consensus.messages import PreVoteAnswer, VoteRequest
 from tests.support.consensus.engines import engine_of, tell, write
 
@@ -26,6 +28,7 @@ def test_who_votes_for_another_does_not_stand_itself(cluster):
     assert node.term == term + 1
 
 
+@pytest.mark.tier("slow")
 def test_leader_state_is_dropped_on_stepping_down_and_created_again_on_election(cluster):
     cluster.boot("A")
     leadership = engine_of(cluster, "A")._leadership

@@ -305,6 +305,7 @@ def test_entries_out_of_order_stop_the_start():
         reopened(journal)
 
 
+@pytest.mark.tier("slow")
 @given(
     st.lists(
         st.one_of(
@@ -361,6 +362,7 @@ def test_only_newest_commands_stay_in_memory():
     assert sizes[2] < sizes[0] + 8 * len(command("c100")), "one is kept for each term"
 
 
+@pytest.mark.tier("slow")
 def test_every_slice_is_whole_wherever_its_commands_are():
     journal, entries = grown(300)
     for start in range(len(entries)):

@@ -46,6 +46,7 @@ def test_message_survives_every_split():
 messages = st.lists(st.tuples(st.binary(min_size=1, max_size=100), st.booleans()), max_size=12)
 
 
+@pytest.mark.tier("slow")
 @given(messages, st.integers(1, 300), st.randoms(use_true_random=False))
 @settings(max_examples=150)
 def test_each_lane_arrives_complete_and_in_order(batch, limit, chance):

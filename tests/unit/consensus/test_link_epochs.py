@@ -39,6 +39,7 @@ def slowly(monkeypatch):
     return slow_down
 
 
+@pytest.mark.tier("slow")
 def test_nothing_is_sent_twice_over_a_slow_link(cluster, slowly):
     cluster.boot("A")
     sent = slowly(cluster)
@@ -49,6 +50,7 @@ def test_nothing_is_sent_twice_over_a_slow_link(cluster, slowly):
     assert sent == sorted(set(sent)) != []
 
 
+@pytest.mark.tier("slow")
 def test_an_empty_disk_behind_a_slow_link_gets_everything_once(slowly):
     flow = replace(Settings().flow, append_bytes=1_000, window_appends=4)
     with World(settings=Settings(flow=flow)) as world:

@@ -1,5 +1,6 @@
 """The indexes at which terms began tell diverged logs apart."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -58,6 +59,7 @@ def test_clusters_with_equal_elections_differ_after_the_first_entry():
 terms = st.lists(st.integers(0, 2), min_size=1, max_size=12)
 
 
+@pytest.mark.tier("slow")
 @given(common=terms, mine=terms, theirs=terms, trimmed=st.integers(0, 30))
 def test_diverged_logs_are_told_apart(common, mine, theirs, trimmed):
     """Two logs with a common beginning differ, even if they were trimmed."""

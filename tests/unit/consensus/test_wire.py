@@ -93,6 +93,7 @@ def test_noise_is_refused_and_nothing_else(data):
     assert messages.encode(message) == data
 
 
+@pytest.mark.tier("slow")
 @given(any_message, st.data())
 def test_damage_is_a_protocol_error_or_another_message(message, data):
     raw = bytearray(messages.encode(message))

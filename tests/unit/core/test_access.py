@@ -352,6 +352,7 @@ def test_a_frozen_state_ignores_later_changes_of_rights():
     frozen.release()
 
 
+@pytest.mark.tier("slow")
 def test_a_damaged_access_state_is_refused_or_loads_exactly():
     whole = encoding(replayed_log())
     refused = 0

@@ -187,6 +187,7 @@ def test_a_longer_queue_costs_no_more_where_nobody_waits_for_the_owner(
     assert len(looks) < 10
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize(("steps", "ownerless"), [(10, 0), (40, 0), (20_000, 0), (20_000, 1)])
 def test_the_result_equals_that_of_an_exhaustive_search(monkeypatch, steps, ownerless):
     """Random waits of a few owners for a few locks; the bound on steps is part of the answer."""

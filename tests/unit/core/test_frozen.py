@@ -256,6 +256,7 @@ def test_the_hash_is_taken_block_by_block():
     assert later != digest, "another index is another state"
 
 
+@pytest.mark.tier("slow")
 def test_the_collector_never_walks_a_table_again():
     table = Table()
     table.put(b"a", (bytes(1),))

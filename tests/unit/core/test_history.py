@@ -123,6 +123,7 @@ def _small_chunks(monkeypatch):
     monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_EVENTS", 3)
 
 
+@pytest.mark.tier("slow")
 @given(st.lists(revisions, max_size=25), tight, st.sampled_from([5, 6]))
 def test_every_retained_revision_reads_as_it_was(changes, limits, version):
     store = Store(version)
@@ -132,6 +133,7 @@ def test_every_retained_revision_reads_as_it_was(changes, limits, version):
         store.check()
 
 
+@pytest.mark.tier("slow")
 @given(st.lists(revisions, max_size=25), tight)
 def test_version_5_forgets_the_oldest_and_no_more_than_it_must(changes, limits):
     store = Store()

@@ -118,6 +118,7 @@ def test_an_invalid_command_is_refused(base, keys):
     assert refused.reason in (Reason.INVALID, Reason.TOO_LARGE)
 
 
+@pytest.mark.tier("slow")
 def test_random_imports_agree_with_the_model_and_survive_snapshots(pair):
     random, names = Random(1), [b"a", b"b", b"c", b"z"]
     for number in range(100):

@@ -232,6 +232,7 @@ def test_writing_back(data, written):
     assert encode(parse(data.encode())) == written.encode()
 
 
+@pytest.mark.tier("slow")
 @given(documents)
 def test_written_json_reads_back_and_writes_the_same(document):
     data = encode(document)

@@ -73,6 +73,7 @@ def test_previous_values_beyond_the_history_are_refused_before_any_change():
     assert "history_bytes" in refused.message
 
 
+@pytest.mark.tier("slow")
 def test_a_delete_beyond_the_history_needs_little_memory_of_its_own():
     count = 10_000
     machine = filled(count, touched_entries=100, history_bytes=10_000)
@@ -87,6 +88,7 @@ def test_a_delete_beyond_the_history_needs_little_memory_of_its_own():
     assert machine.store.history.compacted_revision == machine.store.revision
 
 
+@pytest.mark.tier("slow")
 def test_a_large_revision_is_written_and_read_in_bounded_steps():
     count = LARGE_EVENTS + 1_000
     machine = filled(count)

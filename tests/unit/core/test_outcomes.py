@@ -177,6 +177,7 @@ def test_an_invalidated_identity_is_refused_as_such():
     assert not unpack_outcome(0, pack_outcome(HASH, DONE, 64)).abandoned
 
 
+@pytest.mark.tier("slow")
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(1, 9), st.booleans()), max_size=40))
 def test_only_obsolete_outcomes_are_dropped(steps):
     """Sequences are added above a growing acknowledged bound, and pruned at any time."""

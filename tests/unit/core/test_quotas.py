@@ -71,6 +71,7 @@ def test_many_keys_are_measured_over_several_entries(monkeypatch):
     assert seen == [8, 16, 20]
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("seed", range(2))
 def test_counters_stay_exact_through_leases_ranges_snapshots_and_restores(monkeypatch, seed):
     monkeypatch.setattr("kvraft.core.tables.quotas.QUOTA_COUNTED_KEYS", 1)

@@ -171,6 +171,7 @@ def test_more_commands_pay_for_more_ageing():
     assert len(identities.sessions) == 1
 
 
+@pytest.mark.tier("slow")
 @given(st.lists(st.tuples(st.integers(1, 5), st.integers(0, 9)), max_size=40))
 def test_due_is_what_the_sessions_say(uses):
     sessions, now_ms = Sessions(), 0

@@ -212,6 +212,7 @@ def test_a_loader_that_refused_a_state_stays_refused():
         loader.finish()
 
 
+@pytest.mark.tier("slow")
 def test_every_truncated_state_is_refused():
     whole = encoding(full())
     for size in range(len(whole)):

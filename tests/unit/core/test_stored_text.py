@@ -35,6 +35,7 @@ def test_a_log_of_python_3_11_comes_to_the_same_states():
     assert first_difference(lines) is None
 
 
+@pytest.mark.tier("slow")
 def test_the_code_that_builds_results_does_not_consult_the_tables():
     found = [
         f"{path.name}:{node.lineno}"

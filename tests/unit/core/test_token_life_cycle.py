@@ -316,6 +316,7 @@ def test_a_frozen_state_ignores_later_changes(full):
     frozen.release()
 
 
+@pytest.mark.tier("slow")
 def test_a_damaged_state_is_refused_or_loads_exactly(full):
     whole = encoding(full)
     for at in range(whole.index(section(Section.TOKEN_DEADLINES, U32.pack(2))), len(whole)):

@@ -3,6 +3,8 @@
 import ast
 import weakref
 
+import pytest
+
 from kvraft.core.format.commands import Entry, Put
 from kvraft.core.format.etcd_commands import EtcdDelete
 from tests.harness.paths import ROOT
@@ -22,6 +24,7 @@ QUERIES = {
 """The members of the view's tables that change nothing, and that the server may therefore use."""
 
 
+@pytest.mark.tier("slow")
 def test_the_server_only_reads_the_tables_of_the_view():
     used = set()
     for package in ("api", "frontends", "node", "replica"):

@@ -105,6 +105,7 @@ def load(make_rig) -> Load:
     return Load(rig)
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("times", [2, 4, 10])
 def test_overload_costs_no_throughput_and_bounds_the_wait(load, times):
     load.run(CAPACITY * times, seconds=1.5)  # a burst came before it stood for long
@@ -119,6 +120,7 @@ def test_overload_costs_no_throughput_and_bounds_the_wait(load, times):
         assert 200 <= denied.retry_after_ms <= 400
 
 
+@pytest.mark.tier("slow")
 def test_a_slower_cluster_queues_fewer_commands(load):
     load.run(CAPACITY * 2, seconds=1.0)
     load.entry_s = 4 * ENTRY_S
@@ -249,6 +251,7 @@ def test_renewals_have_spare_bytes(make_rig):
     assert rig.submit(LeaseKeepAlive(1))[0].reason is Reason.OVERLOAD
 
 
+@pytest.mark.tier("slow")
 def test_leases_survive_an_overload(load):
     outcomes: list = []
     load.rig.replica.submit(LeaseGrant(1_000), load.rig.deadline, outcomes.append)
@@ -275,6 +278,7 @@ def test_a_full_queue_still_has_a_share_for_another_connection(load):
     assert [each.reason for each in load.refused] == [Reason.OVERLOAD] * 2
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("connections", [4, 100, 100_000])
 def test_the_shares_of_many_connections_do_not_lengthen_the_wait(load, connections):
     names, submit = cycle(map(str, range(connections))), load.submit

@@ -48,6 +48,7 @@ SPECS = (
 )
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("seed", range(40))
 @pytest.mark.parametrize("at_once", [0, 12, watch_buffers.MATCHES_AT_ONCE])
 def test_no_watch_misses_repeats_or_reorders_events(seed, at_once, monkeypatch) -> None:

@@ -19,6 +19,7 @@ def cursors(harness):
     return watchers
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("per_revision", [1, 20, len(KEYS)])
 def test_an_entry_and_the_next_one_leave_most_matching_to_later_steps(per_revision):
     harness = WatchHubHarness(ReplicaLimits())

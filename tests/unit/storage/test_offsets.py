@@ -52,11 +52,13 @@ def check(log, records):
         assert [each.sequence for each in found] == [record.sequence + i for i in range(len(found))]
 
 
+@pytest.mark.tier("slow")
 def test_every_record_is_found_as_it_was_written(path):
     log = opened(path)
     check(log, filled(log))
 
 
+@pytest.mark.tier("slow")
 def test_every_record_is_found_after_a_restart(path):
     log = opened(path)
     records = filled(log)

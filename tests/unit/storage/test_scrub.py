@@ -78,6 +78,7 @@ def test_whole_files_pass_with_marks_large_records_and_what_is_being_written(nod
     assert one_pass(node) is Progress.ALL_WHOLE
 
 
+@pytest.mark.tier("slow")
 def test_every_byte_of_log_and_snapshot_is_checked(node):
     write(node, b"one")
     node.wal.mark()

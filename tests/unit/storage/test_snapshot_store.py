@@ -142,6 +142,7 @@ def test_without_current_whole_snapshots_are_kept_for_inspection(path):
     assert len(files(path)) == 1
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("meta", [b"", b"m" * 50])
 def test_every_flipped_byte_and_every_truncation_is_detected(path, meta, monkeypatch):
     monkeypatch.setattr(snapshot_file, "BLOCK_BYTES", 64)

@@ -50,6 +50,7 @@ def only(directory):
     return path
 
 
+@pytest.mark.tier("slow")
 def test_any_truncation_leaves_complete_records(directory):
     _, records = build(directory)
     path = only(directory)
@@ -66,6 +67,7 @@ def test_any_truncation_leaves_complete_records(directory):
         path.write_bytes(whole)
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("bit", [0, 7])
 def test_any_flipped_byte_is_refused_or_cuts_the_last_batch(directory, bit):
     ends, records = build(directory)

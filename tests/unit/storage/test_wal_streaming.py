@@ -38,6 +38,7 @@ def test_records_may_cross_the_end_of_a_piece(file, monkeypatch):
         assert [record.payload for record in opened(file.parent).recovered] == PAYLOADS
 
 
+@pytest.mark.tier("slow")
 def test_the_proof_of_damage_may_cross_the_end_of_a_piece(file, monkeypatch):
     damage(file)
     for size in range(1, 60):

@@ -93,6 +93,7 @@ async def test_each_reason_is_in_the_table() -> None:
     assert {row[0] for row in REFUSALS} | {row[0] for row in DENIALS} | {ENDED} == set(Reason)
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize(("reason", "code"), REFUSALS)
 async def test_a_refusal_of_the_state_machine(wire: Wire, reason, code) -> None:
     wire.node.script = [Answer(Refused(reason, "because of it"), 1, 1)]

@@ -44,6 +44,7 @@ async def test_the_leader_warns_above_85_percent_of_a_limit_of_the_cluster(monke
         assert warnings(node) == []
 
 
+@pytest.mark.tier("slow")
 async def test_users_and_roles_are_limits_too():
     async with closed_node() as node:
         access = node.node.store.access

@@ -172,6 +172,7 @@ async def test_a_malformed_keepalive_message_ends_the_stream_at_once(wire: Wire)
     assert caught.value.code() is not grpc.StatusCode.DEADLINE_EXCEEDED
 
 
+@pytest.mark.tier("slow")
 async def test_no_stream_leaves_an_exception_that_nobody_retrieves(wire: Wire) -> None:
     """The node stops on those. Here the answer ends the stream after a later request broke it."""
     uncaught: list[str] = []

@@ -53,6 +53,7 @@ async def prepare(wire: Wire) -> None:
     assert (await wire.lock.Acquire(held).read()).HasField("granted")
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("kind", REQUESTS)
 async def test_a_call_has_the_same_answer_as_a_unary_one(
     frontend: Frontend, kind: str, wire: Wire, limits: ServiceLimits

@@ -116,6 +116,7 @@ async def test_a_node_that_stops_ends_each_waiting_acquire(pipe: Pipe, node: Scr
     assert (await pipe.receive(1))[2].HasField("put")
 
 
+@pytest.mark.tier("slow")
 async def test_a_place_that_is_refused(pipe: Pipe, node: ScriptedNode) -> None:
     node.script = [RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody")]
     await pipe.send(acquire(1))

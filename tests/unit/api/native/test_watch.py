@@ -153,6 +153,7 @@ async def test_a_start_in_the_future_waits(wire: Wire) -> None:
     assert shown(await watching.until(1)) == [(PUT, b"4", 4)]
 
 
+@pytest.mark.tier("slow")
 async def test_a_compacted_start_is_refused_with_the_oldest(wire: Wire) -> None:
     for _ in range(5):
         await put(wire, b"k")
@@ -280,6 +281,7 @@ async def test_watches_of_a_node_are_bounded(small: Wire) -> None:
     assert "watches are open on this node (limit 3)" in failed.message
 
 
+@pytest.mark.tier("slow")
 async def test_a_stalled_watch_slows_no_other_and_misses_nothing(small: Wire) -> None:
     """It does not read while 24 MiB are written, more than all buffers hold."""
     stalled = await Watching.begin(small, prefix=b"k")
@@ -293,6 +295,7 @@ async def test_a_stalled_watch_slows_no_other_and_misses_nothing(small: Wire) ->
     assert shown(events) == shown(reading.events())
 
 
+@pytest.mark.tier("slow")
 async def test_a_stalled_watch_behind_the_history_gets_the_revision_to_resume_from(
     small: Wire,
 ) -> None:
@@ -320,6 +323,7 @@ async def test_a_revision_larger_than_a_message_arrives_in_parts(wire: Wire) -> 
     assert all(response.ByteSize() < 1 << 20 for response in watching.responses)
 
 
+@pytest.mark.tier("slow")
 async def test_a_hundred_watches_get_the_same_bytes(wire: Wire) -> None:
     watches = [await Watching.begin(wire, prefix=b"k") for _ in range(100)]
     for number in range(50):

@@ -62,6 +62,7 @@ GIVEN = [
 ]
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("full", UNARY)
 async def test_http_and_grpc_give_the_same_answers(http, full):
     name, compared = full.removeprefix("/kvraft.v1."), 0
@@ -203,6 +204,7 @@ async def test_the_server_and_the_client_agree_on_which_methods_write(http):
     assert differing == {"SessionService/Open"}  # the client abandons an unused session
 
 
+@pytest.mark.tier("slow")
 @pytest.mark.parametrize("reason", STATUS)
 async def test_every_reason_has_a_status(http, reason):
     http.node.script = (HANDOVER_RETRIES + 1) * [

@@ -65,6 +65,7 @@ async def test_the_tests_run_on_the_loop_of_a_node():
     assert isinstance(asyncio.get_running_loop(), NodeLoop)
 
 
+@pytest.mark.tier("slow")
 async def test_evictions_close_only_their_own_descriptors_and_hold_few_of_them():
     """If the listener closed an evicted socket itself, libuv would close the descriptor again,
     which by then belongs to a newer connection.

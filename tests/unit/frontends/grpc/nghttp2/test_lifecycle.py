@@ -56,6 +56,7 @@ async def test_an_unread_response_is_dropped_at_its_deadline():
         await eventually(lambda: served.held().keys() == {"connections"})
 
 
+@pytest.mark.tier("slow")
 async def test_a_deadline_on_a_slow_connection_ends_no_other_call(tls):
     async with serving(tls) as served:
         served.put(b"k")
