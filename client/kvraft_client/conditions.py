@@ -19,9 +19,9 @@ from kvraft_client._arguments.conversions import (
     plain_number,
     shown,
 )
-from kvraft_client._arguments.prefixes import without_wildcard
 from kvraft_client._operands.checks import as_pointer, is_above
 from kvraft_client._operands.json_numbers import json_number
+from kvraft_client._prefixes import without_wildcard
 from kvraft_client.errors import InvalidRequest
 
 Scalar = bytes | int | float | Decimal | str | bool | None

@@ -2,9 +2,9 @@
 # ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
 
 from kvraft.v1 import cluster_pb2
-from kvraft_client._arguments.prefixes import LiteralPrefix, without_wildcard
 from kvraft_client._async.caller import Caller
 from kvraft_client._async.mutations import Mutations
+from kvraft_client._prefixes import LiteralPrefix, without_wildcard
 from kvraft_client._results.cluster import (
     Invariant,
 )
