@@ -1,6 +1,7 @@
 """Running nodes refuse a revoked certificate on every port that verifies certificates."""
 
 import ssl
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 
 import pytest
@@ -14,6 +15,14 @@ from tests.support.net.revocation_lists import crl
 
 
 def is_served(connection):
+    """Ask in a new thread. After a broken pipe, OpenSSL keeps the error in the thread's queue, and
+    Python would raise it again for the next connection.
+    """
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(responds, connection).result()
+
+
+def responds(connection):
     response = b""
     with suppress(ConnectionError, ssl.SSLError):
         connection.sendall(PROBE)

@@ -75,18 +75,15 @@ def test_a_client_that_gets_no_thread_can_be_closed(node, monkeypatch):
 )
 def test_a_client_under_a_limit_goes_on_or_ends(node, code, processes, printed):
     # The program limits itself: a process full of gRPC's threads should not fork without exec.
-    another_user = "import os; os.setgroups([]); os.setgid(54_321); os.setuid(54_321)\n"
+    # The user may read all files, because Python or the checkout can be in root's home.
+    another_user = ["setpriv", "--reuid=54321", "--regid=54321", "--clear-groups"]
+    another_user += [f"--{kind}-caps=+dac_read_search" for kind in ("inh", "ambient")]
     run = {"cwd": "/", "capture_output": True, "text": True, "timeout": 30}
-    readable = subprocess.run(
-        [sys.executable, "-c", another_user + "import kvraft_client"], check=False, **run
-    )
-    if "PermissionError" in readable.stderr or "ModuleNotFoundError" in readable.stderr:
-        pytest.skip("another user cannot import the client from here")
     limit = (
         f"import resource; resource.setrlimit(resource.RLIMIT_NPROC, ({processes}, {processes}))\n"
     )
     done = subprocess.run(
-        [sys.executable, "-c", another_user + limit + code, node.endpoint], check=False, **run
+        [*another_user, sys.executable, "-c", limit + code, node.endpoint], check=False, **run
     )
     assert done.stdout.startswith(printed), done.stderr
     assert done.returncode == 0

@@ -103,7 +103,8 @@ def test_the_methods_of_every_returned_object_have_a_section(module_name):
     module = import_module(module_name)
     text = "".join(map(page, PAGES))
     headings = set(re.findall(r"^#+ (.+)$", text, re.MULTILINE))
-    names = getattr(module, "__all__", headings & vars(module).keys())
+    own = {name for name, it in vars(module).items() if "._" not in getattr(it, "__module__", "")}
+    names = getattr(module, "__all__", headings & own)
     classes, left = set(), [getattr(module, name) for name in names]
     while left:
         found = set(returned_classes(left.pop())) - classes
