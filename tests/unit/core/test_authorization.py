@@ -649,6 +649,14 @@ def test_a_lock_from_before_the_switch_keeps_working():
     assert by(machine, ALICE, Release(b"alice", end_lease=True)).released
 
 
+def test_a_lock_from_before_the_switch_is_not_released_or_named_without_its_right():
+    machine = with_users(Mode.OFF)
+    apply(machine, Acquire(b"k", (b"hidden",), ttl_ms=5_000), As(ADA, SetAccess(Mode.ON)))
+    refused = by(machine, ALICE, Release(b"k"))
+    assert (reason(refused), "hidden" in repr(refused)) == (DENIED, False)
+    assert machine.store.acquisition(b"k").standing is LockRequestState.GRANTED
+
+
 @pytest.mark.parametrize("is_confirmed", [True, False])
 @pytest.mark.parametrize("revocation", [REVOKE_SHARED, DeleteUser("alice")])
 def test_a_revoked_holder_keeps_its_lock_until_its_lease_ends(revocation, is_confirmed):
