@@ -7,6 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from random import Random
 
+import pytest
+
 from kvraft_client import Client, OutcomeUnknown, TransactionConflict, Unavailable
 from tests.harness.dependencies import import_or_skip
 from tests.support.chaos.leader_faults import under_faults
@@ -84,6 +86,7 @@ class Sales:
         return [name for name, (found, told) in parts.items() if sorted(found) != sorted(told)]
 
 
+@pytest.mark.tier("release")
 def test_the_service_keeps_its_seats_and_money(cluster, progress):
     async def work(_client, worker, stop):
         await asyncio.wrap_future(pool.submit(sales.sell, worker, stop))

@@ -74,6 +74,7 @@ class Payments:
         return found
 
 
+@pytest.mark.tier("release")
 @pytest.mark.timeout(300 + CALLS // 20)
 def test_killed_workers_and_leaders_repeat_nothing(recipes, tmp_path, progress):
     for part in range(CALLS // PART):

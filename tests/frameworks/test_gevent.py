@@ -63,6 +63,7 @@ def test_a_timeout_of_gevent_ends_the_wait_for_a_lock(cluster):
     assert run(cluster, "time_out") == "free again\n"
 
 
+@pytest.mark.tier("release")
 def test_a_lock_is_held_beyond_its_ttl(cluster):
     assert run(cluster, "hold", "6") == "held: True\n"
 

@@ -70,6 +70,7 @@ def test_all_processes_have_ended_when_the_next_holder_starts(cluster, machine, 
             assert name == "unread-message" or holders[name].wait(60) == 76, name
 
 
+@pytest.mark.tier("release")
 def test_the_command_has_time_to_clean_up(machine, network, tmp_path):
     job = "trap 'sleep 3; touch cleaned; exit' TERM; touch started; sleep 60 & wait"
     first = machine("lock", "grace", "--", "bash", "-c", job, endpoints=network.endpoints)
@@ -96,6 +97,7 @@ def test_a_holder_that_was_paused_past_its_lease_kills_at_once(machine, tmp_path
     assert not (tmp_path / "late").exists()
 
 
+@pytest.mark.tier("release")
 def test_an_outage_of_three_tenths_of_the_ttl_stops_nothing(cluster, machine, tmp_path):
     """The defaults and an outage of 3 s, four times slower.
 
@@ -129,6 +131,7 @@ def test_the_default_renewals_leave_time_to_reconnect_after_three_seconds():
     assert stopped_at - retried_at >= 0.75
 
 
+@pytest.mark.tier("release")
 def test_a_silent_leader_stops_nothing(cluster, machine, tmp_path):
     """The leader is the first endpoint, which every new connection tries first."""
     leader = cluster.leader()

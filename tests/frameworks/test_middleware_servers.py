@@ -101,7 +101,7 @@ def test_a_request_is_handled_once_wherever_its_connection_is_cut(name, app, end
             assert (server.send(purchase).status, purchase.log()) == (411, [])
 
 
-@pytest.mark.tier("slow")
+@pytest.mark.tier("release")
 def test_retry_true_completes_a_request_whose_server_was_killed(endpoints, tmp_path):
     purchase = Purchase(tmp_path, "killed", "whole", b"cents=125000")
     with serving("gunicorn-gthread", "store_only_wsgi", tmp_path, endpoints) as server:

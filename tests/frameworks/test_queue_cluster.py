@@ -85,6 +85,7 @@ def until_two_workers_wait(caplog):
     until(lambda: len(waiting()) == 2)
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("run", [run_with_threads, run_with_asyncio])
 def test_busy_and_idle_workers_survive_the_loss_of_the_majority(cluster, kv, caplog, run):
     caplog.set_level(logging.DEBUG, "kvraft_client")

@@ -461,6 +461,7 @@ def test_a_lease_is_reported_lost_during_an_outage(client, relay):
     relay.cut(None)
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("renewals", [0, 1])
 def test_a_loss_is_reported_before_the_store_expires_the_lease(client, relay, kv, key, renewals):
     """Responses are slow, so a client that counts the TTL from a response reports too late.

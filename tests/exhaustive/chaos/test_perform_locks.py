@@ -284,6 +284,7 @@ async def test_an_applied_step_without_its_answer_is_unknown(performer, node):
 # -- whole workloads
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("workload", [Recipe, Watch, Lease])
 async def test_a_workload_on_a_correct_store_is_valid(passing, client, node, workload):
     run, recorder = workload(), Recorder(now_ns=lambda: node.time_ms * MS)

@@ -415,7 +415,8 @@ def test_the_tasks_of_one_function_race_with_each_other():
     assert failure_of(scenario, replay=found.replay)
 
 
-@pytest.mark.parametrize("kind", sampled([Client, AsyncClient], Client))
+@pytest.mark.tier("release")
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
 def test_a_cached_client_holds_locks_through_every_fault(kind):
     def add():
         with cached(kind).lock("count") as lock:

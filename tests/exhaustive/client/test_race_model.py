@@ -146,6 +146,7 @@ def test_a_program_has_the_outcomes_of_the_model(number, monkeypatch):
 SUBJECTS = "transaction", "group", "lease", "lock"
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize(
     "ops",
     [

@@ -100,6 +100,7 @@ def long(*values):
     return [pytest.param(each, marks=pytest.mark.long) for each in values]
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("scenario", [checkout, *long(shared_counter, sign_up, wallet, workers)])
 def test_a_realistic_scenario_passes_within_500_runs(scenario, record_property):
     found = find_races(scenario, reduce=True, max_runs=500)

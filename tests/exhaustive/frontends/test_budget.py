@@ -129,6 +129,7 @@ async def test_leaked_watches_of_the_health_or_the_members_lock_nobody_out(metho
         assert other.replies[1].status is None
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("ending", ["reset", "deadline", "disconnect"])
 async def test_thousands_of_streams_that_end_together_end_over_many_iterations(ending):
     async with serving() as served:

@@ -122,6 +122,7 @@ def test_a_daily_job_runs_at_most_once_or_with_retry_at_least_once(explore, retr
 # -- Partitions
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("other", ["ann", "bob"])
 def test_a_partition_has_one_owner_and_rejects_a_former_owner(explore, other):
     def scenario(race):
@@ -184,6 +185,7 @@ def test_a_member_that_has_lost_its_partitions_unnoticed_gets_an_error(kvraft_st
 # -- FencedRow
 
 
+@pytest.mark.tier("release")
 def test_a_fenced_row_loses_no_acknowledged_update(explore):
     def scenario(race):
         acknowledged = []

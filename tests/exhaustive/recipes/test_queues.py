@@ -114,6 +114,7 @@ def test_a_replacement_is_completed_in_its_position_and_a_repeated_add_only_once
     explore(scenario)
 
 
+@pytest.mark.tier("release")
 def test_a_worker_that_has_lost_the_lock_completes_no_item(explore):
     def scenario(race):
         handled = []
@@ -149,7 +150,8 @@ def finish(race, tries=9):
     raise AssertionError(f"the queue is stuck: {stored(race, 'r/')}")
 
 
-@pytest.mark.parametrize("is_full", sampled([False, True], False), ids=["with_space", "full"])
+@pytest.mark.tier("release")
+@pytest.mark.parametrize("is_full", [False, True], ids=["with_space", "full"])
 def test_each_item_has_its_effect_once_and_a_failing_item_blocks_nothing(explore, is_full):
     def scenario(race):
         handled = []

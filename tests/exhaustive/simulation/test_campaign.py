@@ -28,6 +28,7 @@ def test_three_nodes_keep_every_promise(played, seed):
     assert run.operations > 50
 
 
+@pytest.mark.tier("release")
 @pytest.mark.usefixtures("_whole_runs")
 @pytest.mark.parametrize("seed", [1, *long_cases([2])])
 def test_five_nodes_keep_every_promise(played, seed):

@@ -68,6 +68,7 @@ def test_a_replay_repeats_exactly_whatever_the_hash_seed(path):
     assert told["violations"]
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("option", ["liveness", "released"])
 def test_a_failure_file_repeats_its_run_with_all_options(option, tmp_path, monkeypatch):
     monkeypatch.setattr(campaign, "HORIZON", 1.0)

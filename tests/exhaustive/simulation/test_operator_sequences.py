@@ -20,6 +20,7 @@ CASES = [
 ]
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("actions", CASES)
 def test_a_sequence_violates_nothing_but_a_known_limit(actions):
     found = run_sequence(actions)

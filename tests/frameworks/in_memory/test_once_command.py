@@ -230,6 +230,7 @@ def test_a_zone_without_a_period_is_refused(node):
     assert (status, "--timezone applies only to --per" in told) == (1, True)
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize(
     "run", [("--for", "bob"), ("--per", "minute"), ("--for", "eve", "--retry")]
 )
@@ -267,6 +268,7 @@ def test_a_run_waits_for_its_predecessor(kv, tmp_path):
     assert (tmp_path / "ran").exists()
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("retry", [[], ["--retry"]])
 def test_the_wait_ends_when_the_holder_starts_the_same_run(kv, retry):
     with kv.lock("report", ttl=60, owner="another machine") as holder:

@@ -92,6 +92,7 @@ def test_each_event_is_recorded_once_by_the_node_that_received_it(machines, tmp_
     assert {it: events(logs[it], "node", "event", "user", "change") for it in everyone} == before
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("fault", ["full", "blocked", "absent"])
 def test_a_node_with_a_broken_audit_log_serves_warns_and_stops(machines, tmp_path, fault):
     node, path = machines["n1"], tmp_path / "audit/log"

@@ -171,6 +171,7 @@ def test_the_end_of_a_lease_passes_its_lock_on(module_cluster: Cluster) -> None:
     run_with_stubs(module_cluster, part)
 
 
+@pytest.mark.tier("release")
 def test_a_waiter_is_kept_for_longer_than_a_sign_of_life_lasts(
     module_cluster: Cluster,
 ) -> None:

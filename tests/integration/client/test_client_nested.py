@@ -51,6 +51,7 @@ OUTER = {
 }
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("outer", OUTER)
 def test_a_nested_write_is_possible_at_any_step_of_another_call(start, outer):
     """As from a finaliser that the garbage collector runs during a call."""

@@ -327,6 +327,7 @@ def rot(site, number, text):
     return segment
 
 
+@pytest.mark.tier("release")
 def test_damage_is_healed_while_a_node_runs_and_set_aside_at_its_start(site):
     site.start()
     site.begin()
@@ -491,6 +492,7 @@ def install_last_release(environment):
     command.chmod(0o755)
 
 
+@pytest.mark.tier("release")
 def test_the_last_release_is_upgraded_and_a_machine_switches_back(site):
     def local(text, number="1"):
         unit = f"{site.folder}/{number}/kvraft.service"

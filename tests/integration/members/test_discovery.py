@@ -36,6 +36,7 @@ def replace_all(machines):
     assert [each.exit_status() for each in old] == [4] * len(old)
 
 
+@pytest.mark.tier("release")
 def test_clients_do_not_depend_on_polling(machines, monkeypatch):
     monkeypatch.setattr(discovery, "REFRESH_S", 3_600.0)
     endpoint = machines["n1"].endpoint

@@ -249,6 +249,7 @@ def meaningless(path: str, chance: random.Random) -> Message:
     return request
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_meaningless_messages_are_refused_with_a_reason(wire: Wire, seed: int) -> None:
     """Whatever a typed client can send gets an answer, or an error with its outcome."""

@@ -36,6 +36,7 @@ def distant(tmp_path):
         yield cluster[0], list(links.values()), {**files, **LOGIN, "timeout": LIMIT_S}
 
 
+@pytest.mark.tier("release")
 def test_both_clients_connect_with_one_endpoint_and_with_several(distant):
     _, endpoints, options = distant
 
@@ -62,6 +63,7 @@ def test_both_clients_connect_with_one_endpoint_and_with_several(distant):
     assert errors.result() == {None}
 
 
+@pytest.mark.tier("release")
 @pytest.mark.asyncio
 async def test_a_task_with_a_short_timeout_does_not_prevent_the_login(distant):
     _, endpoints, options = distant

@@ -103,6 +103,7 @@ def test_a_client_leaves_a_cut_off_node(tmp_path, cut_from, role):
         both_clients_survive(cluster.endpoint(victim), others, cut)
 
 
+@pytest.mark.tier("release")
 def test_a_client_leaves_a_node_that_shuts_down(cluster):
     leader = cluster.leader()
     others = [each.endpoint for each in cluster if each is not leader]

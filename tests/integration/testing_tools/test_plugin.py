@@ -133,6 +133,7 @@ def test_faults(kvraft_cluster):
 """
 
 
+@pytest.mark.tier("release")
 def test_each_documented_method_has_its_effect(run):
     status, said = run(FAULTS, python=(sys.executable, "-m", "pytest"))
 

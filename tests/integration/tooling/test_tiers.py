@@ -71,6 +71,7 @@ def collect(tmp_path):
     return run
 
 
+@pytest.mark.tier("release")
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
@@ -169,6 +170,7 @@ def selector(arguments):
     )
 
 
+@pytest.mark.tier("release")
 def test_each_test_of_the_project_runs_in_exactly_one_tier():
     parts = [*release.parts_of("0.0.0").values()]
     parts += map(soak.parts_of(files := soak.long_test_files(), seed=1).get, files)
