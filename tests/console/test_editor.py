@@ -140,7 +140,7 @@ def test_a_cancelled_new_key_stays_in_its_folder(console):
 
 
 def test_a_draft_of_another_cluster_is_compared_before_it_is_saved(console, kv):
-    editing(console, "state/anew", "stored", "mine")
+    editing(console, "state/redo", "stored", "mine")
     console.page.tell(
         "drafts = JSON.parse(sessionStorage['kvraft-drafts']); drafts.records[0].cluster = 'ab';"
         "sessionStorage['kvraft-drafts'] = JSON.stringify(drafts)"
@@ -150,7 +150,7 @@ def test_a_draft_of_another_cluster_is_compared_before_it_is_saved(console, kv):
     console.shows("stored", selector=".theirs")
     console.click("Save mine")
     saved(console)
-    assert kv.get("state/anew").version == 2
+    assert kv.get("state/redo").version == 2
 
 
 # -- True reports
@@ -437,8 +437,8 @@ def test_values_are_not_damaged(console, kv):
 
 def test_a_page_of_another_cluster_changes_nothing(console, kv):
     """The revisions of a recreated cluster could match by coincidence."""
-    kv.put("anew/key", "old")
-    console.open("keys?prefix=anew/&key=anew/key")
+    kv.put("redo/key", "old")
+    console.open("keys?prefix=redo/&key=redo/key")
     console.click("Edit")
     console.edit("new")
     console.page.tell(
@@ -449,7 +449,7 @@ def test_a_page_of_another_cluster_changes_nothing(console, kv):
     )
     console.click("Save")
     console.shows("Not saved: the cluster was recreated. Reload this page")
-    assert kv.get("anew/key").value == b"old"
+    assert kv.get("redo/key").value == b"old"
     console.click("Cancel")
 
 
