@@ -11,6 +11,7 @@ import tomllib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from scripts import prerequisites
 from scripts.parts import (
     CONTAINERS,
     ROOT,
@@ -50,6 +51,15 @@ def parts_of(version: str) -> dict[str, Part]:
     }
 
 
+PREREQUISITES = {
+    "suites": prerequisites.OF_SUITES,
+    "suites-exclusive": prerequisites.OF_SUITES,
+    "suites-last-client": prerequisites.OF_LAST_CLIENT,
+    "versions": prerequisites.OF_VERSIONS,
+    "containers": prerequisites.OF_CONTAINERS,
+}
+
+
 def clean_commit(root: Path) -> str:
     """Return the checked-out commit, or exit if a file of the project differs from it.
 
@@ -76,6 +86,7 @@ def clean_commit(root: Path) -> str:
 def release(root: Path, parts: Mapping[str, Part], patterns: Sequence[str]) -> int:
     """Run the selected parts, even after a failure, and return the exit status."""
     names, commit = select(parts, patterns), clean_commit(root)
+    prerequisites.require(each for name in names for each in PREREQUISITES.get(name, ()))
     (root / SUMMARY).parent.mkdir(parents=True, exist_ok=True)
     results = []
     with (root / SUMMARY).open("a", buffering=1) as summary:

@@ -40,9 +40,13 @@ OLD_ETCD_CLIENTS = ("3.4", "3.5.0")
 OLD_PATRONIS = ("3.0.2", "4.1.1")
 
 
+def find(program: str) -> str | None:
+    return shutil.which(program) or shutil.which(program, path="/usr/sbin:/usr/local/sbin")
+
+
 def require(program: str) -> Path:
     """Return a program of the system; skip the test if the program is missing."""
-    if found := shutil.which(program) or shutil.which(program, path="/usr/sbin:/usr/local/sbin"):
+    if found := find(program):
         return Path(found).absolute()
     raise SkipTest(f"{program} is not installed")
 

@@ -1,5 +1,6 @@
 """`make release` checks one commit, and `make soak` rotates through its parts with new seeds."""
 
+import re
 import signal
 import subprocess
 import sys
@@ -9,6 +10,7 @@ import pytest
 
 from scripts import release, soak
 from scripts.parts import CAMPAIGNS, ROOT, Part, run
+from tests.harness import tools
 from tests.harness.commands import captured, run_python
 
 
@@ -91,6 +93,36 @@ def test_an_unknown_part_is_refused_before_anything_runs(checkout):
         release.release(checkout, {"a": PASSES}, ["a", "typo"])
 
     assert (raised.value.code, (checkout / release.SUMMARY).exists()) == (2, False)
+
+
+def test_all_missing_programs_are_named_before_anything_runs(
+    checkout, tmp_path_factory, monkeypatch
+):
+    only_git = tmp_path_factory.mktemp("bin")
+    (only_git / "git").symlink_to(tools.require("git"))
+    monkeypatch.setenv("PATH", str(only_git))
+    monkeypatch.delenv("KVRAFT_TEST_LAST_IMAGE", raising=False)
+    parts = {"a": PASSES, "suites": PASSES, "containers": PASSES}
+
+    with pytest.raises(SystemExit) as raised:
+        release.release(checkout, parts, [])
+
+    named = re.findall(r"^  (.+?):", raised.value.code, re.MULTILINE)
+    assert {"mvn", "helm", "a Docker engine", "an image in KVRAFT_TEST_LAST_IMAGE"} <= {*named}
+    assert len(named) == len({*named})
+    assert not (checkout / release.SUMMARY).exists()
+    assert release.release(checkout, parts, ["a"]) == 0
+
+
+def test_every_program_that_a_test_looks_for_is_a_prerequisite():
+    files = [*ROOT.glob("tests/**/*.py"), *ROOT.glob("chaos/*.py")]
+    texts = "".join(file.read_text() for file in files)
+    wanted = set(re.findall(r'\b(?:which|require)\("([\w-]+)"\)', texts))
+    listed = {each.name for needs in release.PREREQUISITES.values() for each in needs}
+    checked_otherwise, only_for_soak = {"git", "initdb"}, {"redis-server"}
+
+    assert wanted - listed == {*checked_otherwise, *only_for_soak, "no-such-program"}
+    assert release.PREREQUISITES.keys() <= release.parts_of("2.0.0").keys()
 
 
 def test_the_environment_cannot_deselect_the_tests_of_a_part(checkout, monkeypatch):

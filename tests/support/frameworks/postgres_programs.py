@@ -8,13 +8,17 @@ from pathlib import Path
 import pytest
 
 
-def programs():
-    """Return the directory with the server's programs. Debian keeps it off the PATH."""
+def find():
+    """Return the directory with the server's programs, or None. Debian keeps it off the PATH."""
     on_path = shutil.which("initdb")
     found = [Path(on_path)] if on_path else sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
-    if not found:
+    return found[-1].resolve().parent if found else None
+
+
+def programs():
+    if (found := find()) is None:
         pytest.skip("PostgreSQL is not installed: no initdb on the PATH or in /usr/lib/postgresql")
-    return found[-1].resolve().parent
+    return found
 
 
 def unprivileged(folder):
