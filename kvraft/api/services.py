@@ -118,7 +118,7 @@ class Services:
         self.limits = limits = limits or ServiceLimits()
         self.host_status = host_status or HostStatus()
         self.access_controller = AccessController(node, recovery, self.host_status.audit)
-        self.logins = Logins(limits, self.host_status.on_password)
+        self.logins = Logins(limits)
         self.gateway, self.traffic = Gateway(node, limits, self.access_controller), Traffic(node)
         self.health = Health(node, limits)
         self.strangers = strangers = Strangers(self.gateway, limits)

@@ -121,9 +121,7 @@ _GROUPS: Final[dict[tuple[Code | ClientWarningCode, ...], str]] = {
     (Code.TLS_UNUSABLE_FOR_GRPC,): (
         "Install a certificate with a [supported key type](../tls.md#certificates)."
     ),
-    (Code.SHARED_CA, Code.PEER_PORT_OPEN, Code.PEER_TLS_OPTIONAL): (
-        "Require [peer TLS](../tls.md#enabling-tls) with a separate CA."
-    ),
+    (Code.PEER_PORT_OPEN,): ("Require [peer TLS](../tls.md#enabling-tls) with a separate CA."),
     (Code.ACCESS_REQUIRED,): (
         "[Create an administrator, and switch access control "
         "on](../operations.md#a-closed-cluster)."

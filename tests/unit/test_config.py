@@ -7,7 +7,7 @@ import pytest
 import trustme
 
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.config import SETTINGS, ConfigError, load, misspelt, unused_tls
+from kvraft.config import SETTINGS, ConfigError, load, misspelt
 from kvraft.consensus.settings import Timing
 from kvraft.core.format.limits import RequestLimits
 
@@ -227,18 +227,6 @@ def test_what_only_resembles_a_key_is_repeated():
     ):
         with pytest.raises(ConfigError, match=text):
             load([*GOOD, "--listen", text], {})
-
-
-def test_variables_of_clients_are_reported_by_a_node_without_tls(tmp_path):
-    given = {"KVRAFT_TLS_CA": "ca.pem", "KVRAFT_TLS_KEY": "key.pem", "KVRAFT_TLS_CERT": ""}
-    (sentence,) = unused_tls(given, load(GOOD, given))
-    assert "only clients read KVRAFT_TLS_CA, KVRAFT_TLS_KEY;" in sentence
-    assert "KVRAFT_CLIENT_TLS_CA" in sentence
-    assert not [*unused_tls({}, load(GOOD, {}))]
-
-    (tmp_path / "pem").touch()
-    files = [f"--client-tls-{part}={tmp_path / 'pem'}" for part in ("ca", "cert", "key")]
-    assert not [*unused_tls(given, load([*GOOD, *files], given))]
 
 
 def test_a_relative_path_in_a_folder_that_is_gone_is_named(tmp_path, monkeypatch):

@@ -15,7 +15,7 @@ from kvraft import etcd_settings, platforms
 from kvraft.cli.imports import importing
 
 # `main` loads the settings only after it has installed its signal handlers.
-lazy from kvraft.config import ConfigError, are_piped, load, misspelt, unused_tls
+lazy from kvraft.config import ConfigError, are_piped, load, misspelt
 lazy from kvraft.installation import extra_advice
 
 
@@ -44,7 +44,7 @@ def main(arguments: Sequence[str]) -> int:
         text = f"kvraft serve: {error.name} is not installed; {extra_advice('server')}"
         print(text, file=sys.stderr)  # noqa: T201
         return 1
-    for sentence in (*misspelt(os.environ), *unused_tls(os.environ, config)):
+    for sentence in misspelt(os.environ):
         print(f"kvraft serve: {sentence}", file=sys.stderr)  # noqa: T201
     logging.getLogger("kvraft").addHandler(_DataDirectoryLogger(config.data_dir))
     is_once = are_piped(arguments)

@@ -7,6 +7,7 @@ changes. Peers resolve the name for each dial, and would find no listener at the
 import asyncio
 import socket
 from collections.abc import Callable
+from ipaddress import ip_address
 
 from kvraft.consensus.transport.framing import Address, EventLimiter, PeerListenError, cause, listen
 from kvraft.net.listener import Listener
@@ -30,6 +31,8 @@ class ListenerRebinder:
         self._listener = listener
         self._misses_peers = misses_peers
         self._events = events
+        self._is_local = all(ip_address(host).is_loopback for host in listener.hosts)
+        """Whether the listener started on loopback, where it may lack all protection."""
         self._task = asyncio.create_task(self._follow(), name=f"follow {at.host}")
 
     async def close(self) -> None:
@@ -51,6 +54,13 @@ class ListenerRebinder:
         infos = await asyncio.get_running_loop().getaddrinfo(*self._at, type=socket.SOCK_STREAM)
         present = {str(info[4][0]) for info in infos}
         for host in sorted(present - self._listener.hosts):
+            if self._is_local and not ip_address(host).is_loopback:
+                text = (
+                    f"{self._at.host} now resolves to {host}, but the peer listener does not leave "
+                    "loopback by itself; restart the node"
+                )
+                self._events.say("own address", text, warning=True)
+                continue
             here = Address(host, self._listener.port)
             try:
                 self._listener.move(present, await listen(here))

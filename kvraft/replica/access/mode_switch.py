@@ -12,7 +12,7 @@ from kvraft.core.format.access_commands import Mode, SetAccess
 from kvraft.core.format.commands import As, Command, Outcome, Reason, Request
 from kvraft.replica.outcomes import RequestFailure
 
-PEER_TLS_ADVICE: Final = (
+_PEER_TLS_ADVICE: Final = (
     "set --peer-tls-ca, --peer-tls-cert and --peer-tls-key on every node, with a CA that signs no "
     "client certificates, and remove --peer-tls-optional"
 )
@@ -38,7 +38,7 @@ def obstacles(members: Iterable[str], is_open: Mapping[str, bool]) -> list[Reque
             "node's certificate, which would bypass access control"
         )
         found.append(
-            RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=PEER_TLS_ADVICE)
+            RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=_PEER_TLS_ADVICE)
         )
     if silent := [name for name in names if name not in is_open]:
         text = f"{', '.join(silent)} has not reported whether its peer port bypasses access control"

@@ -203,8 +203,7 @@ def test_the_cluster_stays_closed_after_a_restart_a_rejoin_and_a_loss_of_quorum(
 def test_an_open_peer_port_prevents_switching_on_and_is_reported_later(cluster):
     admin_token, _ = add_users(cluster)
     node = cluster.nodes[2]
-    exposed = ["--peer-listen", node.peer.replace("127.0.0.1", "0.0.0.0")]
-    exposed += ["--listen", node.endpoint.replace("127.0.0.1", "0.0.0.0")]
+    exposed = ["--insecure", "--peer-listen", node.peer.replace("127.0.0.1", "0.0.0.0")]
 
     def restart(*options):
         node.stop()
@@ -234,4 +233,3 @@ def test_an_open_peer_port_prevents_switching_on_and_is_reported_later(cluster):
         restart(*exposed)
         until(lambda: "can bypass it" in node.log)
         until(lambda: any("can bypass it" in str(it.problems) for it in admin.status()))
-    assert node.log.count("can read and change everything") == 1

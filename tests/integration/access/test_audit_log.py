@@ -135,7 +135,7 @@ def test_no_secret_is_in_a_log_an_error_a_backup_a_file_or_the_process_list(mach
     backup = b"".join(b64decode(each["result"].get("blob", "")) for each in parts)
     process = Path(f"/proc/{node.pid}/cmdline").read_bytes()
     verbose = "INFO:kvraft:"  # the format of the configuration that logs every level
-    for sign in (verbose, '"event":"backup"', "has sent a password without TLS"):
+    for sign in (verbose, '"event":"backup"'):
         node.logged(sign)
     node.stop()
 

@@ -38,4 +38,3 @@ def test_a_cluster_serves_while_tls_between_its_nodes_is_switched_on(machines, s
             with machine.client() as kv:
                 written += 1
                 assert kv.put("restarts", str(written)).version == written
-    assert machines["n1"].log.count("remove the option once all nodes have certificates") == 1

@@ -248,7 +248,8 @@ def test_a_node_that_requires_access_control_refuses_an_open_peer_port(machines)
     n1 = machines["n1"]
     n1.peer, advertised = n1.peer.replace("127.0.0.1", "0.0.0.0"), n1.peer
 
-    n1.serve("--single", "--peer-advertise", advertised, "--require-access-control")
+    n1.serve("--single", "--peer-advertise", advertised, "--require-access-control", "--insecure")
 
     assert n1.exit_status() == 1
     n1.logged("cannot start", "peer port", "--peer-tls-ca")
+    assert not n1.data.exists()

@@ -21,7 +21,7 @@ from tests.harness.cluster import Cluster
 folder, wildcard, *hosts = sys.argv[1:]
 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
-with Cluster(Path(folder), http=True, metrics=True) as cluster:
+with Cluster(Path(folder), options=["--insecure"], http=True, metrics=True) as cluster:
     for n, node in enumerate(cluster, 1):
         node.peer, node.relay = f"[::]:40{n}0", f"{hosts[n % len(hosts)]}:40{n}0"
         node.endpoint = f"{wildcard}:40{n}1"

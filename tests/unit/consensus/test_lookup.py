@@ -188,14 +188,24 @@ async def test_a_node_listens_anew_where_its_name_leads(monkeypatch):
             await asyncio.open_connection("127.0.0.1", b.transport.address.port)
 
 
-async def test_a_name_that_leads_to_another_machine_is_told_and_not_followed(monkeypatch):
+@pytest.mark.parametrize(
+    ("host", "reason"),
+    [
+        ("192.0.2.1", "the peer listener does not leave loopback"),
+        ("127.0.0.2", "this node cannot listen for peers on"),
+    ],
+)
+async def test_a_name_is_not_followed_beyond_loopback_or_to_a_port_in_use(
+    monkeypatch, host, reason
+):
     a, b, names = listening_by_name(monkeypatch)
     async with running(b):
         names.hosts = []
         await b.saw.until(lambda: any("host name b.example:" in each for each in b.saw.lines))
-        names.hosts = ["192.0.2.1"]
-        told = "b.example now resolves to 192.0.2.1, but this node cannot listen for peers on"
-        await b.saw.until(lambda: any(told in each for each in b.saw.lines))
-        names.hosts = ["127.0.0.1"]
-        async with running(a):
-            await a.saw.until(lambda: a.saw.count("out up", "b"))
+        names.hosts = [host]
+        told = f"b.example now resolves to {host}, but {reason}"
+        with socket.create_server(("127.0.0.2", b.transport.address.port)):
+            await b.saw.until(lambda: any(told in each for each in b.saw.lines))
+            names.hosts = ["127.0.0.1"]
+            async with running(a):
+                await a.saw.until(lambda: a.saw.count("out up", "b"))

@@ -9,7 +9,8 @@ import pytest
 from kvraft.config import load
 from kvraft.consensus.transport.framing import Address
 from kvraft.net.listener import BindError
-from kvraft.node.server import is_loopback_by_name, owner_advice, serves_only_here, without_ipv6
+from kvraft.node.listen_addresses import is_loopback_by_name, serves_only_here, without_ipv6
+from kvraft.node.server import owner_advice
 from kvraft.storage.errors import DiskFailed
 
 
@@ -54,7 +55,7 @@ def caused_by(error: Exception, cause: Exception) -> Exception:
     [("localhost", "127.0.0.1"), ("::", "0.0.0.0"), ("::1", "::1"), ("n1", "n1")],
 )
 def test_a_listener_falls_back_on_ipv4_where_there_is_no_ipv6(host, expected):
-    with mock.patch("kvraft.node.server.socket.socket.bind", side_effect=OSError(99, "not here")):
+    with mock.patch("socket.socket.bind", side_effect=OSError(99, "not here")):
         assert without_ipv6(Address(host, 4379)) == (expected, 4379)
 
 

@@ -13,7 +13,6 @@ from kvraft.api.access.passwords import Passwords, source_of
 from kvraft.api.common.errors import CallError
 from kvraft.core.format.access_commands import token_digest
 from kvraft.core.format.commands import Reason
-from kvraft.node.plain_passwords import PlainPasswords
 from tests.harness.waiting import LIMIT_S, eventually
 from tests.support.nodes.cheap_passwords import CHEAP
 from tests.support.steady_calls import most_overtaken
@@ -369,16 +368,3 @@ async def test_the_connections_of_one_host_share_one_cached_source():
     sources = [source_of(f"192.0.2.1:{port}") for port in range(1, 100)]
 
     assert all(each is sources[0] for each in sources)
-
-
-@pytest.mark.parametrize("has_tls", [False, True])
-async def test_a_password_without_tls_is_logged_and_from_afar_raises_a_warning(has_tls, caplog):
-    plain = PlainPasswords(has_tls=has_tls)
-    for caller in ("127.0.0.1:1", "ipv6:%5B::1%5D:2", "::1:3"):
-        plain.on_password(caller)
-    assert list(plain.problems()) == []
-    for caller in (HOME, ELSEWHERE):
-        plain.on_password(caller)
-
-    assert [each.fields["address"] for each in plain.problems()] == ([] if has_tls else [HOME])
-    assert sum(each.name == "kvraft" for each in caplog.records) == (0 if has_tls else 2)

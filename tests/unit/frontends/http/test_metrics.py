@@ -113,10 +113,10 @@ async def test_warnings_are_counted_by_code_while_they_last(http, monkeypatch):
         monkeypatch.setattr(http.node, "status", lambda: replace(status, problems=problems))
         return {key: n for key, n in (await scraped(http)).items() if "warnings" in key[0]}
 
-    assert await counted(*absent, Code.SHARED_CA.of()) == {
+    assert await counted(*absent, Code.TLS_UNUSABLE_FOR_GRPC.of(detail="RSA")) == {
         ("warnings",): 3,
         ("warnings_by_code", "MEMBER_ABSENT"): 2,
-        ("warnings_by_code", "SHARED_CA"): 1,
+        ("warnings_by_code", "TLS_UNUSABLE_FOR_GRPC"): 1,
     }
     assert await counted() == {("warnings",): 0}
 

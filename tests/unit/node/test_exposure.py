@@ -1,0 +1,56 @@
+"""Which listeners a node refuses. `test_unprotected_listeners.py` tries them on a real network."""
+
+import pytest
+
+from kvraft.config import load
+from kvraft.node.exposure import UnprotectedError, require_protection
+from tests.support.net.listener_table import HOST, PORTS, Cell, cells, write_certificates
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory):
+    write_certificates(folder := tmp_path_factory.mktemp("certificates"))
+    return folder
+
+
+def refusal(*options, **environment):
+    try:
+        require_protection(load(["--single", "--data-dir=d", *options], environment))
+    except UnprotectedError as error:
+        return str(error)
+    return ""
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost", HOST, "0.0.0.0", "[::]"])
+@pytest.mark.parametrize("listener", PORTS)
+def test_an_unprotected_listener_needs_insecure(folder, listener, host):
+    for cell in cells(listener, [host]):
+        told = refusal(*cell.options(folder))
+        is_final = not cell.is_protected and listener == "peer-listen" and cell.requires_access
+
+        assert (f"{host}:{PORTS[listener]}" in told) == bool(told) != cell.is_protected, cell
+        assert ("KVRAFT_INSECURE=true" in told) == (bool(told) and not is_final), cell
+        assert bool(refusal(*cell.options(folder), KVRAFT_INSECURE="true")) == is_final, cell
+
+
+@pytest.mark.parametrize(
+    ("listener", "tls", "remedy"),
+    [
+        ("listen", "off", "--client-tls-cert"),
+        ("listen", "optional", "--require-access-control"),
+        ("http-listen", "none", "--client-tls-auth required"),
+        ("peer-listen", "off", "--peer-tls-cert"),
+        ("peer-listen", "optional", "--peer-tls-optional"),
+        ("peer-listen", "shared", "--peer-tls-ca"),
+    ],
+)
+def test_the_refusal_names_the_missing_setting(folder, listener, tls, remedy):
+    assert remedy in refusal(*Cell(listener, HOST, tls, requires_access=False).options(folder))
+
+
+def test_one_refusal_names_every_unprotected_listener_but_not_the_metrics():
+    metrics = f"--metrics-listen={HOST}:4382"
+    told = refusal(metrics, *(f"--{name}={HOST}:{port}" for name, port in PORTS.items()))
+
+    assert [port for port in range(4379, 4383) if f"{HOST}:{port}" in told] == [4379, 4380, 4381]
+    assert not refusal(metrics)
