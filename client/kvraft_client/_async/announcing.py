@@ -12,14 +12,14 @@ from kvraft_client._async.watching import AsyncWatch, WatchMethods
 from kvraft_client._backends import aio as backend
 from kvraft_client._process.pickling import ProcessLocal
 from kvraft_client._process.reentry import BlockGuard
-from kvraft_client._results.events import Event
 from kvraft_client._results.keys import Entry
 from kvraft_client._wire.interruptions import pass_identity
 from kvraft_client._wire.requests import Data, as_bytes, as_key, as_ttl_ms
 from kvraft_client._wire.responses import optional_entry
 from kvraft_client._wire.rpc import GET
-from kvraft_client.conditions import lease_id
 from kvraft_client.errors import ClientClosed, Compacted, KvraftError, LeaseLost, LeaseNotFound
+lazy from kvraft_client._results.events import Event
+lazy from kvraft_client.conditions import lease_id
 
 _LOG = logging.getLogger("kvraft_client")
 

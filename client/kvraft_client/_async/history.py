@@ -3,11 +3,11 @@
 
 from kvraft.v1 import watch_pb2
 from kvraft_client._async.caller import Caller
-from kvraft_client._results.events import History
 from kvraft_client._wire.access_messages import time_from
 from kvraft_client._wire.requests import Data, as_key, as_limit, as_range
 from kvraft_client._wire.responses import event_from
 from kvraft_client._wire.rpc import HISTORY
+lazy from kvraft_client._results.events import History
 
 
 class HistoryMethods:

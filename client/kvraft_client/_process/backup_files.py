@@ -10,8 +10,8 @@ from typing import BinaryIO
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client._process import platforms
-from kvraft_client._results.cluster import SnapshotInfo
 from kvraft_client.errors import InvalidRequest, Unavailable
+lazy from kvraft_client._results.cluster import SnapshotInfo
 
 
 class SnapshotFile:

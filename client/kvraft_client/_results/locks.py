@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Literal
 
+from kvraft_client._results.base import set_public_paths
+
 Mode = Literal["exclusive", "shared", "counted"]
 JobState = Literal["running", "done", "failed", "crashed"]
 """The state of a run-once job. "crashed" means that the job started and its process then lost the
@@ -189,3 +191,8 @@ class Leader:
     candidate: str
     token: int
     revision: int
+
+
+set_public_paths(
+    LockPlace, LockDescription, Guard, Histogram, KeyContention, LockContention, Contention, Leader
+)

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from kvraft_client._results.base import set_public_paths
 from kvraft_client._results.keys import (
     CasResult,
     Entry,
@@ -66,3 +67,6 @@ class NeverApplied:
 
 Fate = Applied | Refused | NeverApplied
 """The final outcome of a mutation."""
+
+
+set_public_paths(Applied, Refused, NeverApplied)

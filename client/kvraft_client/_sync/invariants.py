@@ -6,9 +6,6 @@ from kvraft.v1 import cluster_pb2
 from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.mutations import Mutations
 from kvraft_client._prefixes import LiteralPrefix, without_wildcard
-from kvraft_client._results.cluster import (
-    Invariant,
-)
 from kvraft_client._wire.fences import FenceLike
 from kvraft_client._wire.requests import (
     NOT_GIVEN,
@@ -24,6 +21,9 @@ from kvraft_client._wire.rpc import (
     SET_INVARIANT,
 )
 from kvraft_client.errors import InvalidRequest
+lazy from kvraft_client._results.cluster import (
+    Invariant,
+)
 
 
 class InvariantMethods:

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from kvraft_client._sync.client import Client
 from kvraft_client._backends import threads as backend
 from kvraft_client._backends.runtime import managed_grant
-from kvraft_client._results.leases import LeaseGrant
 from kvraft_client.errors import InvalidRequest, LeaseNotFound, PermissionDenied, Unavailable
+lazy from kvraft_client._results.leases import LeaseGrant
 
 SHARED_FROM_S = 3_600.0
 """Stored results that are kept for at least this many seconds share leases. Other results get an

@@ -21,7 +21,6 @@ from kvraft_client._process.pickling import ProcessLocal
 from kvraft_client._process.reentry import BlockGuard
 from kvraft_client._records.needed_grants import add_grants, of_marker
 from kvraft_client._results.keys import Entry
-from kvraft_client._results.locks import JobState
 from kvraft_client._wire.fences import Fence, as_lock_name
 from kvraft_client._wire.interruptions import pass_identity
 from kvraft_client._wire.requests import Data, as_key
@@ -44,6 +43,7 @@ lazy from kvraft_client._records.run_records import (
     new_record,
     record_from,
 )
+lazy from kvraft_client._results.locks import JobState
 lazy from kvraft_client.access import Grant
 
 _LOG = logging.getLogger("kvraft_client")

@@ -17,9 +17,9 @@ from kvraft.formats.printable import printable
 from kvraft_client._results.base import Replayable
 from kvraft_client._results.keys import Unmet
 from kvraft_client._text.named_values import Values
-from kvraft_client.conditions import All, AnyOf, Clause, Condition, Not, Target
 from kvraft_client.errors import EARLIER, ConditionFailed, Conflict, InvalidRequest
 lazy from kvraft_client._text.syntax import format_condition, parse_condition
+lazy from kvraft_client.conditions import All, AnyOf, Clause, Condition, Not, Target
 
 
 def condition_of(

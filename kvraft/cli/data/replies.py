@@ -16,9 +16,9 @@ from kvraft_client._results.keys import (
     TxnResult,
     UpdateResult,
 )
-from kvraft_client._results.leases import LeaseGrant
-from kvraft_client._results.outcomes import Reply
-from kvraft_client.conditions import Condition
+lazy from kvraft_client._results.leases import LeaseGrant
+lazy from kvraft_client._results.outcomes import Reply
+lazy from kvraft_client.conditions import Condition
 
 
 def update_json(result: UpdateResult) -> dict[str, Any]:

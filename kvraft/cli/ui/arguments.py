@@ -3,11 +3,11 @@
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from decimal import Decimal
 from itertools import product
 from pathlib import Path
 from shlex import quote
 from typing import Any
+lazy from decimal import Decimal
 
 import click
 
@@ -15,10 +15,10 @@ from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.options import INT64_MAX
 from kvraft.platforms import END_OF_INPUT
-from kvraft_client._operands.json_numbers import decimal_of
 from kvraft_client._text.named_values import NamedValues
 from kvraft_client.errors import InvalidRequest
 lazy from kvraft_client._config.connection import MESSAGE_MAX_BYTES
+lazy from kvraft_client._operands.json_numbers import decimal_of
 lazy from kvraft_client._wire.fences import Fence, fence_of
 lazy from kvraft_client._wire.requests import NOT_GIVEN, NotGiven
 

@@ -101,6 +101,8 @@ def test_a_client_command_loads_no_server_code(node):
         " 'kvraft.storage', 'kvraft.consensus', 'kvraft.replica',"
         " 'kvraft.api', 'kvraft.frontends', 'kvraft.node', 'pysyncobj',"
         " 'kvraft_client.access', 'kvraft_client._records.run_records',"
+        " 'kvraft_client.conditions', 'kvraft_client._results.cluster',"
+        " 'kvraft_client._results.locks',"
         " 'sortedcontainers', 'rich', 'lark', 'pydantic', 'cryptography')\n"
         "print([name for name in sys.modules if name.startswith(bad)])"
     )

@@ -12,6 +12,8 @@ from tests.harness.commands import run_python
 from tests.harness.paths import ROOT
 from tests.harness.releases import LAST_RELEASE, environment_of, folder_of
 
+LAZY_RESULTS = ("cluster", "events", "leases", "locks", "outcomes")
+
 
 def run(program, env=None):
     """Return what a new process prints whose warnings are errors."""
@@ -27,6 +29,36 @@ def test_a_program_loads_only_the_client_that_it_uses(used, unused):
     program = f"import sys; from kvraft_client import {used}; print(*sys.modules)"
 
     assert not [each for each in run(program).split() if each.startswith(f"kvraft_client.{unused}")]
+
+
+def test_reads_and_writes_load_no_classes_of_other_features():
+    """Each dataclass adds almost a millisecond to the start of a program."""
+    program = """
+import sys, kvraft_client
+with kvraft_client.Client("127.0.0.1:1", timeout=0.01) as kv:
+    for call in lambda: kv.get("k"), lambda: kv.put("k", "v"):
+        try: call()
+        except kvraft_client.Unavailable: pass
+print(*sys.modules)
+"""
+    loaded = {each.removeprefix("kvraft_client.") for each in run(program).split()}
+
+    assert "_results.keys" in loaded
+    assert not loaded & {"actions", "conditions", "operations", "fractions"}
+    assert not loaded & {f"_results.{each}" for each in LAZY_RESULTS}
+
+
+def test_a_result_class_has_its_public_path_although_it_is_loaded_late():
+    """Pickles store the path, so a private one would break them when a class moves."""
+    program = f"""
+import importlib, kvraft_client
+for name in {("keys", "metrics", "omitted", *LAZY_RESULTS)}:
+    for each in vars(importlib.import_module("kvraft_client._results." + name)).copy().values():
+        if isinstance(each, type) and each.__name__ in kvraft_client.__all__:
+            print(each.__module__)
+"""
+
+    assert {*run(program).split()} == {"kvraft_client"}
 
 
 def test_values_and_errors_need_no_grpc():
