@@ -34,6 +34,7 @@ x-node: &node
     KVRAFT_ENDPOINTS: n1:4379,n2:4389,n3:4399
     KVRAFT_CLUSTER: ${COMPOSE_PROJECT_NAME} # also makes the nodes reject peers from other Compose projects
     KVRAFT_REJOIN: "false" # bootstrap automatically on the first start
+    KVRAFT_INSECURE: "true" # no TLS or access control, so the ports are published only on loopback
 
 services:
   n1:

@@ -69,7 +69,7 @@ def http_port(node):
 @pytest.mark.parametrize("profiles", ["", "chaos", "dev"])
 def test_only_the_profile_chaos_puts_the_proxies_in_between(node, profiles):
     settings, chaos = loaded(node, profiles), profiles == "chaos"
-    assert settings.name == node
+    assert (settings.name, settings.insecure, settings.rejoin) == (node, True, False)
     assert settings.listen.port == compose_proxies.client_port(node)
     assert settings.peer_listen.port == compose_proxies.peer_port(node)
     assert settings.http_listen == ("0.0.0.0", http_port(node))
@@ -235,6 +235,17 @@ def test_a_node_is_alive_with_and_without_a_quorum_until_it_hangs(tmp_path):
         assert (hanging.returncode, "does not respond" in hanging.stdout) == (1, True)
 
 
+@pytest.mark.parametrize("server", ["nghttp2", "grpcio"])
+def test_a_node_without_http_is_alive_until_it_hangs(tmp_path, server):
+    with Cluster(tmp_path, fork=False) as (node, *_):
+        node.start(f"--grpc-server={server}")
+        node.logged("serving clients")
+        assert checked(node).returncode == 0
+        if server == "nghttp2":  # the check takes 3 s
+            node.pause()
+            assert checked(node).returncode == 1
+
+
 def test_a_node_with_tls_that_waits_for_the_others_is_alive(tmp_path):
     files = certificates(tmp_path)
     with Cluster(tmp_path, http=True, fork=False) as (node, *_):
@@ -296,7 +307,10 @@ NODE = ["kvraft", "serve", "--name=n1", "--data-dir=/none", "--peers=n1=a:1,n2=b
         ("--http-listen=127.0.0.1:DEAD --http-l=*:LIVE", {}, ""),
         ("--http-listen=[::ffff:127.0.0.1]:LIVE", {"KVRAFT_HTTP_LISTEN": "127.0.0.1:DEAD"}, ""),
         ("", {"KVRAFT_HTTP_LISTEN": '"localhost:LIVE"'}, ""),
-        ("--metrics-listen 0.0.0.0:LIVE", {}, ""),
+        ("--metrics-listen 0.0.0.0:LIVE --listen 0.0.0.0:DEAD", {}, ""),
+        ("--listen *:LIVE --peer-listen *:DEAD", {"KVRAFT_LISTEN": "127.0.0.1:DEAD"}, ""),
+        ("--config FILE", {"KVRAFT_LISTEN": "127.0.0.1:LIVE"}, 'listen = "127.0.0.1:DEAD"'),
+        ("--config FILE", {}, 'listen = "127.0.0.1:LIVE"\npeer_listen = "127.0.0.1:DEAD"'),
         ("", {"KVRAFT_METRICS_LISTEN": "localhost:LIVE"}, ""),
         ("--config FILE", {}, 'metrics_listen = "127.0.0.1:LIVE"'),
         ("--config FILE", {}, "# http_listen = ':DEAD'\nhttp_listen = '*:LIVE' # all\nname = 'n1'"),
@@ -322,15 +336,15 @@ def test_the_check_asks_where_the_server_would_listen(
     words = [*NODE, *filled(flags).split()]
     variables = {name: filled(value) for name, value in variables.items()}
     found = config.load(words[2:], variables)
-    assert (found.http_listen or found.metrics_listen).port == live.server_port
+    assert (found.http_listen or found.metrics_listen or found.listen).port == live.server_port
     live.asked.clear()
     assert checked(container(*words), **variables).returncode == 0
     assert live.asked == ["/livez"]
 
 
-def test_a_container_without_http_passes(container, dead_port):
-    assert checked(container(*NODE)).returncode == 0
-    elsewhere = {"KVRAFT_HTTP_LISTEN": f"127.0.0.1:{dead_port}"}
+@pytest.mark.parametrize("listener", ["KVRAFT_HTTP_LISTEN", "KVRAFT_LISTEN"])
+def test_only_a_container_without_a_node_passes_unasked(container, dead_port, listener):
+    elsewhere = {listener: f"127.0.0.1:{dead_port}"}
     refused = checked(container(*NODE), **elsewhere)
     assert (refused.returncode, "refused" in refused.stderr) == (1, True)
     assert checked(container("kvraft", "status", "--watch"), **elsewhere).returncode == 0
