@@ -438,12 +438,19 @@ groups:
           manual: 'docs/monitoring.md, section "Access control"'
 
   - name: kvraft-backups
-    interval: 5m  # the rule scans 14 days of samples, because a restart resets a node's last backup time
+    interval: 5m  # the first rule scans 14 days of samples
     rules:
-      - alert: KvraftNoBackup
+      # A restart resets a node's last backup time, so this rule carries the time forward while the job has nodes.
+      - record: job:kvraft_last_backup_timestamp_seconds:max
         expr: >-
-          time() - max by (job) (max_over_time(kvraft_last_backup_timestamp_seconds[14d]) > 0)
-          > 26 * 3600
+          max by (job) (
+            max_over_time(kvraft_last_backup_timestamp_seconds[14d])
+            or max_over_time(job:kvraft_last_backup_timestamp_seconds:max[14d])
+          )
+          and on (job) last_over_time(kvraft_last_backup_timestamp_seconds[14d])
+
+      - alert: KvraftNoBackup
+        expr: time() - (job:kvraft_last_backup_timestamp_seconds:max > 0) > 26 * 3600
         labels: {severity: warning}
         annotations:
           summary: "The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."

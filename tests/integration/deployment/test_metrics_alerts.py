@@ -316,7 +316,7 @@ QUIET: dict[str, dict[str, str]] = {
 
 def rules() -> dict[str, dict]:
     groups = yaml.safe_load(RULES.read_text())["groups"]
-    return {rule["alert"]: rule for group in groups for rule in group["rules"]}
+    return {rule["alert"]: rule for group in groups for rule in group["rules"] if "alert" in rule}
 
 
 def expected(names: set[str]) -> list[dict]:
@@ -372,6 +372,33 @@ def test_an_expired_certificate_has_a_negative_time_left(tmp_path: Path) -> None
     }
     file = tmp_path / "test.yml"
     file.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": [test]}))
+    run = promtool("test", "rules", str(file))
+
+    assert run.returncode == 0, run.stdout + run.stderr
+
+
+def test_a_missing_backup_is_reported_until_the_next_one_or_the_end_of_the_job(tmp_path) -> None:
+    """Each node makes a backup on the first day, and forgets it in a restart on the second."""
+    days = {"none": "0x40", "next": f"0x37 {40 * DAY}x2", "ended": "stale"}
+    metric = 'kvraft_last_backup_timestamp_seconds{{job="{}",instance="a"}}'
+    firing = 'count by (job) (last_over_time(ALERTS{alertname="KvraftNoBackup"}[1h]))'
+    test = {
+        "interval": "1d",
+        "input_series": [
+            {"series": metric.format(job), "values": f"0 {DAY} {later}"}
+            for job, later in days.items()
+        ],
+        "promql_expr_test": [
+            {
+                "expr": firing,
+                "eval_time": "41d",
+                "exp_samples": [{"labels": '{job="none"}', "value": 1}],
+            }
+        ],
+    }
+    file = tmp_path / "test.yml"
+    content = {"rule_files": [str(RULES)], "evaluation_interval": "1d", "tests": [test]}
+    file.write_text(yaml.safe_dump(content))
     run = promtool("test", "rules", str(file))
 
     assert run.returncode == 0, run.stdout + run.stderr

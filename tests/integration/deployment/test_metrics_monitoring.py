@@ -85,7 +85,7 @@ def test_alerts_use_the_metrics_that_name_them() -> None:
 
 
 def test_every_alert_says_what_to_do_and_names_a_section_of_the_manual() -> None:
-    for rule in RULES:
+    for rule in (each for each in RULES if "alert" in each):
         told = rule["annotations"]
         assert told.keys() == {"summary", "description", "manual"}, rule["alert"]
         page, section = re.fullmatch(r'(\S+), section "(.+)"', told["manual"]).groups()
