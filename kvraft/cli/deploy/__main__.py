@@ -42,7 +42,8 @@ def _parser() -> ArgumentParser:
 def _restore() -> None:
     if not (data_dir := os.environ.get("KVRAFT_DATA_DIR")):
         raise DeployError("KVRAFT_DATA_DIR is not set: run this command in a node's container")
-    keys = stage(sys.stdin.buffer, Path(data_dir))
+    has_peer_tls = bool(os.environ.get("KVRAFT_PEER_TLS_CA"))
+    keys = stage(sys.stdin.buffer, Path(data_dir), has_peer_tls=has_peer_tls)
     print_stderr(f"the node restores {count_of_keys(keys)} at its next start")
 
 
