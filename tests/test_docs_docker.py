@@ -33,11 +33,35 @@ def test_every_docker_command_of_the_manual_is_known_to_the_container_tests():
 @pytest.mark.parametrize("node", NODES)
 def test_the_server_accepts_the_settings_of_the_project(node):
     service = PROJECT["services"][node]
-    variables = service["environment"] | {"KVRAFT_CLUSTER": PROJECT["name"]}
+    variables = service["environment"] | {"KVRAFT_CLUSTER": "shop"}
 
     settings = config.load([], variables)
     assert (settings.name, settings.rejoin, tuple(settings.peers)) == (node, True, NODES)
+    assert settings.insecure
     assert service["volumes"] == [f"{node}:{settings.data_dir}"]
+
+
+def test_both_projects_require_a_name():
+    (name,) = {PROJECT["name"], yaml.safe_load(shown.CLOSED_PROJECT)["name"]}
+
+    assert re.fullmatch(r"\$\{KVRAFT_PROJECT:\?[^}]+\}", name)
+    assert "KVRAFT_PROJECT=shop >> .env" in shown.BUILD
+
+
+def test_the_manual_redirects_backups_and_credentials_only_into_private_files():
+    source = r"snapshot save|\.kvraft\b|\.tar\b|token create|openssl rand"
+    text = "\n".join(page.read_text() for page in ROOT.glob("docs/**/*.md"))
+    found = [
+        (line, "umask 077" in command or "> secrets/" in line)  # the directory has mode 700
+        for kind in ("sh", "console")
+        for block in re.findall(rf"```{kind}\n(.*?)```", text, re.DOTALL)
+        for command in re.split(r"(?<![&|\\])\n|(?<=\)) &&", block)
+        for line in command.splitlines()
+        if re.search(source, line) and re.search(r" > \w+[./]", line)
+    ]
+
+    assert len(found) > 15
+    assert [line for line, is_private in found if not is_private] == []
 
 
 def test_only_the_setup_containers_mount_the_keys_of_the_cas_and_the_token_of_the_administrator():

@@ -15,7 +15,7 @@ storage:
   className: "" # empty for the default class
 settings: {} # of the nodes, such as state_mib
 
-secure: true # TLS and access control; cannot change while the cluster runs
+secure: true # TLS and access control; with false, every pod can read and change all data; cannot change while the cluster runs
 tls: # existing Secrets with tls.crt, tls.key and ca.crt; if empty, the chart creates a CA and a certificate
   clientSecret: ""
   peerSecret: "" # needs a CA of its own

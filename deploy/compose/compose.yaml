@@ -1,8 +1,9 @@
 # Runs three nodes on this machine, with TLS and access control from the first second. See docs/compose.md.
 #
+#   echo KVRAFT_PROJECT=shop >> .env
 #   docker compose up --detach --wait
 #   docker compose exec admin kvraft status
-name: shop # prefixes the volume names, so it must be unique
+name: ${KVRAFT_PROJECT:?set it in .env to a unique name. An existing project must keep its name (shop, unless you changed it), or it starts without its data}
 
 x-container: &container
   image: kvraft:2.0

@@ -84,6 +84,14 @@ def test_nodes_prefer_separate_zones_and_take_their_settings(objects):
     assert {"name": "KVRAFT_LOGIN_TTL_S", "value": "31536000"} in spec["containers"][0]["env"]
 
 
+def test_only_the_open_chart_is_insecure_and_no_chart_lifts_a_network_policy(objects):
+    opened = render({"secure": False})
+
+    assert "KVRAFT_INSECURE" not in json.dumps(objects)
+    assert "KVRAFT_INSECURE" in json.dumps(pods(opened)["kvraft"])
+    assert "NetworkPolicy" not in {each["kind"] for each in (*objects, *opened)}
+
+
 def test_tls_ports_declare_their_protocol(objects):
     ports = [port for it in objects if it["kind"] == "Service" for port in it["spec"]["ports"]]
 
@@ -112,6 +120,7 @@ def test_permanent_roles_change_only_named_objects(objects):
     [
         ({"settings": {"rejoin": False}}, "settings.rejoin"),
         ({"settings": {"require_access_control": False}}, "settings.require_access_control"),
+        ({"settings": {"insecure": True}}, "settings.insecure"),
         ({"podLabels": {"app.kubernetes.io/name": "shop"}}, "podLabels"),
         ({"extraHosts": ["a\n- b"]}, "extraHosts"),
         ({"apiServer": "https://api.example:6443"}, "apiServer"),

@@ -18,7 +18,7 @@ from tests.harness.releases import text_of
 
 MANIFEST = "deploy/kubernetes.yaml"
 OBJECTS = list(yaml.safe_load_all((ROOT / MANIFEST).read_text()))
-BUDGET, PEERS, CLIENTS, SET = OBJECTS
+POLICY, BUDGET, PEERS, CLIENTS, SET = OBJECTS
 POD = SET["spec"]["template"]["spec"]
 (CONTAINER,) = POD["containers"]
 (OLDEST,) = re.findall(
@@ -49,11 +49,26 @@ def test_the_objects_fit_each_other_and_the_image():
     selectors += [each["spec"]["selector"]["matchLabels"] for each in (BUDGET, SET)]
     image = (ROOT / "Dockerfile").read_text()
 
-    assert selectors == 4 * [spec["template"]["metadata"]["labels"]]
+    assert selectors == 4 * [selectors[0]]
+    assert selectors[0].items() <= spec["template"]["metadata"]["labels"].items()
     assert spec["serviceName"] == PEERS["metadata"]["name"]
     assert {port["port"] for each in (PEERS, CLIENTS) for port in each["spec"]["ports"]} == {*PORTS}
     assert f"USER {user['runAsUser']}:{user['fsGroup']}\n" in image
     assert f"VOLUME {CONTAINER['volumeMounts'][0]['mountPath']}\n" in image
+
+
+def test_the_network_policy_restricts_only_the_peer_port_and_only_of_new_pods():
+    policy = POLICY["spec"]
+    peers, others = policy["ingress"]
+    *_, released = yaml.safe_load_all(text_of("1.0", MANIFEST))
+    ranges = (range(it["port"], it.get("endPort", it["port"]) + 1) for it in others["ports"])
+
+    assert (policy["policyTypes"], others.keys()) == (["Ingress"], {"ports"})
+    assert peers == {"ports": [{"port": 4380}], "from": [{"podSelector": SET["spec"]["selector"]}]}
+    assert {*range(1, 65_536)}.difference(*ranges) == {4380}
+    labels = policy["podSelector"]["matchLabels"]
+    assert labels == SET["spec"]["template"]["metadata"]["labels"]
+    assert labels.keys() - released["spec"]["template"]["metadata"]["labels"].keys()
 
 
 def test_pods_find_each_other_before_they_are_ready():
@@ -139,6 +154,7 @@ def test_a_pod_has_settings_that_a_node_accepts(ordinal, option, tmp_path):
 
     assert arguments[0].startswith(option)
     assert (config.name, config.cluster, config.rejoin) == (pod, "kvraft.shop", True)
+    assert config.insecure
     assert config.advertise == f"{pod}.kvraft-peers.shop.svc:4379"
     assert [config.listen.port, config.peer_listen.port, config.http_listen.port] == PORTS
     assert config.data_dir.parent == Path(CONTAINER["volumeMounts"][0]["mountPath"])
