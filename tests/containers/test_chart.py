@@ -30,6 +30,7 @@ from tests.support.containers.kubernetes_namespace import (
     LIMIT_S,
     MANIFEST,
     OPEN_CLIENT,
+    SELECTOR,
     Namespace,
     container_of,
     diagnosed,
@@ -46,6 +47,7 @@ pytestmark = [
     pytest.mark.skipif(not CONTEXT, reason="KVRAFT_TEST_KUBE_CONTEXT names no Kubernetes context"),
     pytest.mark.timeout(1_800),
 ]
+needs_last_image = pytest.mark.skipif(not OLD_IMAGE, reason="KVRAFT_TEST_LAST_IMAGE is not set")
 
 (
     INSTALL, STATUS, _, RECOVER, UPGRADE, ROLLBACK, RESTART, RESIZE, BACKUP, SCHEDULE,
@@ -359,8 +361,82 @@ def test_five_nodes_use_existing_secrets_and_a_shared_ca_is_refused(tmp_path):
         assert sorted(secrets_of(kube)) == ["kvraft-admin/token", "kvraft-backup/token"]
 
 
+def disks(kube, admin="deploy/kvraft-admin"):
+    return {name: (it["cluster_id"], it["disk_id"]) for name, it in kube.status(admin).items()}
+
+
+def assert_only_the_first_pod_has_exited(kube, before):
+    """Check the result of a new image without the upgrade step."""
+    log = "kubectl logs kvraft-0"
+    until(lambda: "KVRAFT_INSECURE=true" in kube.attempt(log).stdout, LIMIT_S, "the refusal")
+    assert {name for name, _ in before.items() - uids(kube.pods()).items()} == {"kvraft-0"}
+
+
+def assert_upgraded(kube):
+    for pod in kube.pods().values():
+        assert (pod["spec"]["containers"][0]["image"], is_ready(pod)) == (IMAGE, True)
+        assert pod["spec"]["securityContext"]["fsGroup"] == 10001
+
+
+@needs_last_image
+@pytest.mark.parametrize(
+    "upgrades",
+    [
+        pytest.param([UPGRADE], id="new-defaults"),
+        pytest.param(
+            [f"{SET} image={OLD_IMAGE}", f"{SET} image=kvraft:new"],
+            id="reused-values",
+            marks=pytest.mark.long,
+        ),
+    ],
+)
+def test_the_closed_chart_of_the_last_release_is_upgraded(tmp_path, show, upgrades):
+    with namespace(0, tmp_path) as kube, diagnosed(kube):
+        kube.run(f"helm install kvraft {kube.unpack_chart(LAST_RELEASE)} --set image={OLD_IMAGE}")
+        kube.run(ADD_APPLICATION)
+        writer = Writer(kube.start_writer(APPLICATION, "shop/"), show, http=True)
+        before = secrets_of(kube), disks(kube)
+
+        for commands in upgrades:
+            with writer.undisturbed("upgrade"):
+                kube.run(commands.replace("kvraft:new", IMAGE))
+            assert (secrets_of(kube), disks(kube)) == before
+        assert_upgraded(kube)
+
+
+@needs_last_image
+def test_the_open_chart_of_the_last_release_is_upgraded(tmp_path, show):
+    upgrade = UPGRADE.replace("kvraft:new", IMAGE)
+    with namespace(0, tmp_path) as kube, diagnosed(kube):
+        old_chart = kube.unpack_chart(LAST_RELEASE)
+        kube.run(f"helm install kvraft {old_chart} --set image={OLD_IMAGE},secure=false")
+        writer = Writer(kube.start_writer(OPEN_CLIENT, "shop/"), show, http=True)
+        before, pods = disks(kube), uids(kube.pods())
+
+        with writer.undisturbed("the new image in the old chart"):
+            assert kube.attempt(
+                upgrade.replace("deploy/chart", f"{old_chart} --timeout 60s")
+            ).returncode
+            assert_only_the_first_pod_has_exited(kube, pods)
+        with writer.undisturbed("upgrade"):
+            kube.run(upgrade)
+        assert disks(kube) == before
+        assert_upgraded(kube)
+
+
+def create_policy(kube, name, app):
+    """Admit only the namespace's pods to the pods of an application."""
+    selected = {"key": "app.kubernetes.io/name", "operator": "In", "values": [app, "other"]}
+    spec = {
+        "podSelector": {"matchExpressions": [selected]},
+        "ingress": [{"from": [{"podSelector": {}}]}],
+    }
+    kind = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy"}
+    kube.run("kubectl create -f -", json.dumps(kind | {"metadata": {"name": name}, "spec": spec}))
+
+
+@needs_last_image
 def test_the_manifest_of_the_last_release_is_upgraded_adopted_and_closed(tmp_path, show):
-    """If KVRAFT_TEST_LAST_IMAGE names an image of the last release, the test starts from it."""
     start, bootstrap, upgrade, *_ = blocks((ROOT / "docs/kubernetes-manifest.md").read_text(), "sh")
     with namespace(0, tmp_path) as kube, diagnosed(kube):
         kube.write_manifest(OLD_IMAGE, text_of(LAST_RELEASE, MANIFEST))
@@ -368,14 +444,29 @@ def test_the_manifest_of_the_last_release_is_upgraded_adopted_and_closed(tmp_pat
         kube.await_pods(3, lambda pod: container_of(pod).get("started"))
         kube.run(bootstrap)
         kube.await_pods(3)
-        claims = uids(kube.claims())
         writer = Writer(kube.start_writer(OPEN_CLIENT, "shop/"), show, http=True)
+        claims, pods, before = uids(kube.claims()), uids(kube.pods()), disks(kube, "kvraft-1")
+
+        with writer.undisturbed("the new image in the old manifest"):
+            kube.write_manifest(IMAGE, text_of(LAST_RELEASE, MANIFEST))
+            assert kube.attempt(f"export TIMEOUT=20\n{upgrade}").returncode
+            assert_only_the_first_pod_has_exited(kube, pods)
+
+        kube.write_manifest()
+        create_policy(kube, "for-another-application", "shop")
+        create_policy(kube, "for-the-nodes", "kvraft")
+        pods = uids(kube.pods())
+        assert "that for-the-nodes refuses" in kube.attempt(upgrade).stderr
+        assert uids(kube.pods()) == pods
+        kube.run("kubectl delete networkpolicy for-the-nodes")
 
         with writer.undisturbed("taking the new manifest"):
-            kube.write_manifest()
             kube.run(upgrade)
+        assert disks(kube, "kvraft-1") == before
+        assert_upgraded(kube)
         with writer.undisturbed("moving to the chart"):
             kube.run(ADOPT)
+        assert not kube.get(f"networkpolicy {SELECTOR}")["items"]
         written = re.findall(r'"key": "(\S+)"', writer.application.log())
         kube.run("kubectl delete pod writer")
 

@@ -1,4 +1,4 @@
-"""docs/kubernetes-platforms.md and the upgrade from a released chart, on a real Kubernetes."""
+"""docs/kubernetes-platforms.md on a real Kubernetes."""
 
 import json
 from contextlib import contextmanager
@@ -8,14 +8,12 @@ import trustme
 import yaml
 
 from tests.harness.paths import ROOT
-from tests.harness.releases import LAST_RELEASE
 from tests.harness.waiting import until
 from tests.support.containers import argo_cd
 from tests.support.containers.chart import (
     ADD_APPLICATION,
     APPLICATION,
     HOOK_LOG,
-    OLD_IMAGE,
     kvraft,
     secrets_of,
 )
@@ -31,7 +29,6 @@ from tests.support.containers.kubernetes_namespace import (
     namespace,
     uids,
 )
-from tests.support.containers.writer_checks import Writer
 from tests.support.manual.doc_examples import blocks
 from tests.support.net.revocation_lists import crl
 
@@ -207,27 +204,3 @@ def test_kubectl_apply_fails_and_names_the_plain_manifest(kube):
     assert MANIFEST in done.stderr
     until(lambda: MANIFEST in kube.attempt(HOOK_LOG).stdout, LIMIT_S, "the hook's refusal")
     assert not secrets_of(kube)
-
-
-@pytest.mark.parametrize(
-    "upgrades",
-    [
-        pytest.param([f"--reset-then-reuse-values --set image={IMAGE}"], id="new-defaults"),
-        pytest.param(["--reuse-values", f"--reuse-values --set image={IMAGE}"], id="reused-values"),
-    ],
-)
-def test_the_chart_of_the_last_release_is_upgraded_under_load(kube, show, upgrades):
-    """With reused values, the first upgrade even keeps the old image."""
-    kube.run(f"helm install kvraft {kube.unpack_chart(LAST_RELEASE)} --set image={OLD_IMAGE}")
-    kube.run(ADD_APPLICATION)
-    writer = Writer(kube.start_writer(APPLICATION, "shop/"), show, http=True)
-    before = secrets_of(kube), uids(kube.claims()), cluster_id(kube)
-
-    for options in upgrades:
-        with writer.undisturbed(f"upgrade {options}"):
-            kube.run(f"helm upgrade kvraft deploy/chart {options}")
-        assert (secrets_of(kube), uids(kube.claims()), cluster_id(kube)) == before
-
-    for pod in kube.pods().values():
-        assert pod["spec"]["containers"][0]["image"] == IMAGE
-        assert pod["spec"]["securityContext"]["fsGroup"] == 10001

@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 from functools import partial
+from importlib.metadata import version
 
 import pytest
 import yaml
@@ -12,7 +13,7 @@ import yaml
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft_client import Client
 from tests.harness.paths import ROOT
-from tests.harness.releases import LAST_RELEASE, RELEASES, text_of
+from tests.harness.releases import LAST_RELEASE, RELEASES
 from tests.harness.waiting import until
 from tests.support.containers.docker_sandbox import Sandbox, has_engine
 from tests.support.containers.writer_checks import Writer
@@ -24,6 +25,10 @@ NODES = ("n1", "n2", "n3")
 LIMIT_S = 120.0
 """For nodes on a busy machine."""
 (BASE_IMAGE,) = set(re.findall(r"^FROM (\S+)", shown.page("Dockerfile"), re.MULTILINE))
+IMAGE, NEXT_IMAGE = shown.BUILD.split()[3], shown.UPGRADE.split()[3]
+UPGRADE_LAST_RELEASE = shown.UPGRADE.replace(IMAGE, f"kvraft:{LAST_RELEASE}").replace(
+    NEXT_IMAGE, IMAGE
+)
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +40,7 @@ def image(tmp_path_factory):
     try:
         write_project(sandbox)
         sandbox.type(f"{shown.BUILD}docker compose build app")
-        yield sandbox.renamed(shown.BUILD.split()[3])
+        yield sandbox.renamed(IMAGE)
     finally:
         sandbox.close()
 
@@ -161,27 +166,70 @@ def test_a_lost_volume_is_replaced(shop):
     assert orders(shop) == ["orders/1", "orders/2"]
 
 
-def test_the_last_release_is_upgraded_on_its_volumes(sandbox, tmp_path_factory):
-    old_page = text_of(LAST_RELEASE, shown.COMPOSE)
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    """A checkout of the last release."""
     checkout = tmp_path_factory.mktemp("release")
     archive = ["git", "archive", "-o", checkout / "release.tar", RELEASES[LAST_RELEASE]]
     subprocess.run(archive, cwd=ROOT, check=True)
     subprocess.run(["tar", "-xf", "release.tar"], cwd=checkout, check=True)
-    write_project(sandbox)
-    sandbox.type(shown.BUILD, checkout)
-    sandbox.type(shown.only(shown.blocks(old_page, "sh"), "kvraft bootstrap"))
+    return checkout
+
+
+def start_last_release(sandbox, release, project, start):
+    """Start a project by the release's manual, store orders/1, and return the nodes' disk IDs."""
+    commands = shown.blocks((release / shown.COMPOSE).read_text(), "sh")
+    del sandbox.environment["COMPOSE_PROJECT_NAME"]  # the file's `name` must decide
+    sandbox.write("compose.yaml", project)
+    sandbox.type(commands[0] + next(each for each in commands if start in each), release)
     kvraft(sandbox, "put orders/1 paid")
-    old_version = kvraft(sandbox, "--version")
+    return of_nodes(sandbox, "disk_id")
 
-    assert "version in use" in sandbox.type(shown.UPGRADE)
 
-    assert old_version not in {kvraft(sandbox, "--version", node) for node in NODES}
+def of_nodes(sandbox, field):
+    kvraft(sandbox, f"status --wait {LIMIT_S}")
+    return {it["name"]: it[field] for it in json.loads(kvraft(sandbox, "status -o json"))["nodes"]}
+
+
+def finish_upgrade(sandbox, disks):
+    assert "version in use" in sandbox.type(UPGRADE_LAST_RELEASE)
+
+    assert of_nodes(sandbox, "version") == dict.fromkeys(NODES, version("kvraft"))
     until(lambda: f"version in use: {NEWEST_VERSION}\n" in kvraft(sandbox, "upgrade"), LIMIT_S)
     kvraft(sandbox, "put orders/2 paid")
-    wait_for_log(sandbox, "app", "seen orders/2")
     sandbox.run("docker compose down; docker compose up --detach --wait")
     wait_until_whole(sandbox)
-    assert orders(sandbox) == ["orders/1", "orders/2"]
+    assert (orders(sandbox), of_nodes(sandbox, "disk_id")) == (["orders/1", "orders/2"], disks)
+
+
+def test_the_open_project_of_the_last_release_is_upgraded(sandbox, release):
+    project = yaml.safe_load(shown.blocks((release / shown.COMPOSE).read_text(), "yaml")[-1])
+    del project["services"]["app"]
+    disks = start_last_release(sandbox, release, yaml.safe_dump(project), "kvraft bootstrap")
+    others = sandbox.run("docker compose ps --quiet n2 n3")
+
+    assert "version in use" not in sandbox.type(UPGRADE_LAST_RELEASE, check=False)
+    wait_for_log(sandbox, "n1", "KVRAFT_INSECURE=true")
+    assert sandbox.run("docker compose ps --quiet n2 n3") == others
+    assert orders(sandbox) == ["orders/1"]
+
+    sandbox.run(r"""sed -i 's/^\( *\)KVRAFT_REJOIN.*/&\n\1KVRAFT_INSECURE: "true"/' compose.yaml""")
+    sandbox.type(shown.RECREATE)
+    finish_upgrade(sandbox, disks)
+
+
+def test_the_closed_project_of_the_last_release_is_upgraded_with_the_new_file(sandbox, release):
+    project = (release / "deploy/compose/compose.yaml").read_text()
+    disks = start_last_release(sandbox, release, project, shown.CLOSED_START)
+
+    sandbox.write("compose.yaml", shown.CLOSED_PROJECT)
+    refusal = sandbox.type(UPGRADE_LAST_RELEASE, check=False)
+    assert "KVRAFT_PROJECT" in refusal
+    assert "must keep its name" in refusal
+
+    sandbox.write(".env", "KVRAFT_PROJECT=shop\n")
+    finish_upgrade(sandbox, disks)
+    assert "mode: on" in kvraft(sandbox, "access status")
 
 
 def test_an_open_cluster_grows_shrinks_and_is_closed(shop, show):
@@ -295,7 +343,7 @@ class TestClosedCluster:
         with writer.undisturbed("upgrade"):
             shop.type(shown.UPGRADE)
         images = shop.run("docker compose ps --format '{{.Image}}' n1 n2 n3").split()
-        assert images == len(NODES) * [shop.renamed("kvraft:1.1")]
+        assert images == len(NODES) * [shop.renamed(NEXT_IMAGE)]
 
         containers = shop.run("docker compose ps --quiet n1 n2 n3")
         shop.type(shown.CLOSED_START)
@@ -394,18 +442,30 @@ def test_a_container_runs_a_node_on_the_network_and_disk_of_its_machine(sandbox,
         assert kv.get("seat/14C").value == b"alice"
 
 
-def test_the_image_runs_a_trial_store_on_a_volume(sandbox):
-    sandbox.type(shown.ON_A_MACHINE.splitlines()[0])
-    for count in (b"1", b"2"):
-        sandbox.type(shown.TRIAL.replace("docker run", "docker run --detach --name kvraft"))
+def test_the_image_runs_a_trial_store_on_the_volume_of_the_last_release(sandbox, release):
+    def count_start(command):
+        sandbox.type(command.replace("docker run", "docker run --detach --name kvraft"))
         with Client(sandbox.renamed("127.0.0.1:4379"), timeout=LIMIT_S) as kv:
-            assert kv.update("starts", "value += 1").entry.value == count
+            count = kv.update("starts", "value += 1").entry.value
             assert kv.status()[0].problems == ()
         sandbox.run(f"docker rm --force {sandbox.name}")
+        return int(count)
+
+    build = shown.ON_A_MACHINE.splitlines()[0]
+    old_trial = shown.inline(release / shown.INSTALL)
+    sandbox.type(build, release)
+    assert count_start(old_trial) == 1
+
+    sandbox.type(build)
+    refusal = sandbox.type(old_trial.replace("docker run", "docker run --rm"), check=False)
+    assert refusal.splitlines()[-1] == shown.TRIAL
+
+    assert [count_start(shown.TRIAL) for _ in range(2)] == [2, 3]
 
 
 def test_a_node_and_a_command_of_the_image_compile_no_module(sandbox, image):
-    sandbox.type(f"docker run --detach --name kvraft --env PYTHONVERBOSE=1 {image}")
+    variables = "--env PYTHONVERBOSE=1 --env KVRAFT_INSECURE=true"
+    sandbox.type(f"docker run --detach --name kvraft {variables} {image}")
 
     command = sandbox.run(f"docker exec {sandbox.name} kvraft --timeout {LIMIT_S} put seat/14C bob")
 
@@ -415,23 +475,11 @@ def test_a_node_and_a_command_of_the_image_compile_no_module(sandbox, image):
         assert [file for file in loaded if not file.endswith(".pyc")] == []
 
 
-@pytest.mark.parametrize(
-    ("options", "code"),
-    [
-        ("--tmpfs /tmp", "DATA_IN_MEMORY"),
-        ("", "DATA_IN_CONTAINER"),
-        ("--init", "DATA_IN_CONTAINER"),
-    ],
-)
-def test_a_data_directory_without_a_volume_gets_a_warning(sandbox, image, options, code):
-    if code == "DATA_IN_CONTAINER" and "overlay" not in sandbox.run("docker info -f {{.Driver}}"):
+@pytest.mark.parametrize("options", ["--tmpfs /tmp", "", "--init"])
+def test_a_data_directory_without_a_volume_is_refused(sandbox, image, options):
+    if "tmpfs" not in options and "overlay" not in sandbox.run("docker info -f {{.Driver}}"):
         pytest.skip("only an overlay file system is recognized as a container's writable layer")
-    serve = "serve --single --rejoin false --data-dir /tmp/data --listen 0.0.0.0:4379"
-    sandbox.type(
-        f"docker run --detach --name kvraft -p 127.0.0.1:4379:4379 {options} {image} {serve}"
-    )
+    run = f"docker run --name kvraft {options} {image} serve --single --data-dir /tmp/data"
 
-    with Client(sandbox.renamed("127.0.0.1:4379"), timeout=LIMIT_S) as kv:
-        kv.put("seat/14C", "alice")
-        assert [each.code for each in kv.status()[0].warnings] == [code]
-    assert "WARNING the data directory /tmp/data" in sandbox.logs()
+    assert "disposable_data" in sandbox.type(run, check=False)
+    assert sandbox.run(f"docker wait {sandbox.name}") == "1\n"

@@ -139,7 +139,7 @@ class TestChart:
         kube.run(f"PATH=$PATH:{Path(sys.executable).parent}\n{first_block('Loss of a majority')}")
 
         with namespace(0, tmp_path) as new, diagnosed(new):
-            shutil.copy(kube.folder / "backup.kvraft", tmp_path)
+            shutil.copy(kube.folder / "survivor.kvraft", tmp_path / "backup.kvraft")
             new.run(first_block("Restoring a backup"))
             assert contents(new.run, ADMIN_POD) == before
             new.run(f"{ADMIN_POD} kvraft --timeout 60 put shop/next write")
@@ -212,7 +212,8 @@ class TestCompose:
         shop.type("docker volume rm shop_n1 shop_n2")
         until(lambda: "--data-dir" in rescue_refusal(attempt, ADMIN_CONTAINER, "n3:4379"))
 
-        for commands in (shown.RESCUE, shown.RESTORE, shown.RECOVER, shown.AWAIT):
+        restore = shown.RESTORE.replace("backup.kvraft", "survivor.kvraft")
+        for commands in (shown.RESCUE, restore, shown.RECOVER, shown.AWAIT):
             shop.type(commands)
 
         assert contents(shop.run, ADMIN_CONTAINER) == before

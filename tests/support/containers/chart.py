@@ -7,16 +7,13 @@ import re
 import yaml
 
 from tests.harness.paths import ROOT
-from tests.support.containers.kubernetes_namespace import (
-    IMAGE,
-)
 from tests.support.manual.doc_examples import blocks
 
 PAGE = (ROOT / "docs/kubernetes.md").read_text()
 ADD_APPLICATION = blocks(PAGE, "sh")[2]
 (APPLICATION,) = map(yaml.safe_load, blocks(PAGE, "yaml"))
 (HOOK_LOG,) = re.findall(r"`(kubectl logs [^`]+)`", PAGE)
-OLD_IMAGE = os.environ.get("KVRAFT_TEST_LAST_IMAGE") or IMAGE
+OLD_IMAGE = os.environ.get("KVRAFT_TEST_LAST_IMAGE")
 
 
 def kvraft(kube, words):
