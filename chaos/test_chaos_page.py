@@ -13,10 +13,11 @@ from pathlib import Path
 import pytest
 
 from tests.harness.paths import ROOT
+from tests.support.manual.reader import section
 
 pytestmark = pytest.mark.long
 
-PAGE = (ROOT / "docs/chaos.md").read_text()
+PAGE = (ROOT / "docs/chaos.md").read_text() + section("docs/reliability.md", "Campaigns")
 SHORT = {"--duration": "5", "--histories": "1", "--seconds": "5"}
 """The shortest runs with faults."""
 COMMAND_SECONDS = 100

@@ -13,7 +13,7 @@ from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.support.manual.reader import new_reader, section
 
-PAGE = "docs/other-languages.md"
+PAGE, REFERENCE = "docs/other-languages.md", "docs/reference/grpc-clients.md"
 
 
 @pytest.fixture(scope="module")
@@ -25,8 +25,8 @@ def reader(tmp_path_factory):
 
 @pytest.mark.tier("slow")
 def test_the_programs_with_plain_stubs(reader):
-    subjects = "Compare-and-set", "Conditional writes", "Leases"
-    outputs = [reader.follow(section(PAGE, f"{each} with plain stubs")) for each in subjects]
+    subjects = (PAGE, "Compare-and-set"), (PAGE, "Conditional writes"), (REFERENCE, "Leases")
+    outputs = [reader.follow(section(page, f"{each} with plain stubs")) for page, each in subjects]
 
     # -S hides the editable installation of kvraft, so that only the generated stubs remain.
     libraries = shlex.quote(sysconfig.get_path("platlib"))
@@ -36,7 +36,7 @@ def test_the_programs_with_plain_stubs(reader):
 
 @pytest.mark.tier("slow")
 def test_retries_in_a_session(reader):
-    reader.follow(section("docs/reference/grpc-clients.md", "Sessions"))
+    reader.follow(section(REFERENCE, "Sessions"))
 
 
 @pytest.mark.timeout(900)  # the first use compiles grpcurl
@@ -57,7 +57,7 @@ def test_the_reference_clients(reader):
 def test_the_names_of_the_java_classes(tmp_path):
     protos = [each.relative_to(ROOT) for each in ROOT.glob("protos/kvraft/v1/*.proto")]
     captured([tools.protoc(), "-Iprotos", f"--java_out={tmp_path}", *protos], cwd=ROOT, check=True)
-    row = section("docs/reference/grpc-clients.md", "Libraries").partition("| grpc-java |")[2]
+    row = section(REFERENCE, "Libraries").partition("| grpc-java |")[2]
     named = re.findall(r"`([A-Z]\w+)\.(\w+)`", row)
 
     assert named
@@ -66,7 +66,7 @@ def test_the_names_of_the_java_classes(tmp_path):
 
 
 def node_advice(pattern):
-    return re.search(pattern, section(PAGE, "Other stubs for Node.js"))[1]
+    return re.search(pattern, section(REFERENCE, "Other stubs for Node.js"))[1]
 
 
 @pytest.mark.tier("slow")

@@ -54,7 +54,8 @@ def test_a_failed_run_is_listed_and_repeated(kv, tmp_path):
 
 
 def test_the_documented_times_are_those_of_the_code():
-    section = PAGE.split("## Commands under a lock")[1]
+    reference = (ROOT / "docs/reference/integrations.md").read_text()
+    section = reference.split("### Failed renewals")[1].split("\n#")[0]
     prose = " ".join(PAGE.split())
     kill_s = LeaseClock(TTL_S, 0.0).deadline
 

@@ -11,11 +11,12 @@ from kvraft.installation import extra_advice
 from kvraft_chaos.history.events import decode_events, operations
 from tests.harness.paths import ROOT
 from tests.support.manual.doc_examples import blocks
-from tests.support.manual.reader import shows
+from tests.support.manual.reader import section, shows
 from tests.support.processes.command_line import kvraft
 
 PAGE = "".join(
-    (ROOT / f"docs/{it}.md").read_text() for it in ("race-finder", "testing-your-program")
+    (ROOT / f"docs/{it}.md").read_text()
+    for it in ("race-finder", "testing-your-program", "reference/race-search")
 )
 PLUGIN = "kvraft.pytest_plugin"
 OPTIONS = "-q", "-p", PLUGIN, "-p", "no:cacheprovider", "-p", "no:asyncio"
@@ -197,7 +198,8 @@ def test_the_page_names_existing_options():
 
     commands = ["chaos", "proxy"], ["verify"], ["serve"]
     helps = [kvraft(*words, "--help", COLUMNS="200").stdout for words in commands]
-    options = set(re.findall(r"--[a-z][a-z-]+", PAGE))
+    limits = section("docs/reference/chaos-checks.md", "The fault proxy")
+    options = set(re.findall(r"--[a-z][a-z-]+", PAGE + limits))
     assert len(options) > 2
     assert {each for each in options if not any(each in text for text in helps)} == set()
     for words in re.findall(r"^\$ kvraft (verify|chaos proxy) (.*)$", PAGE, flags=re.MULTILINE):
