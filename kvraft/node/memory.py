@@ -4,6 +4,7 @@ Linux kills a process without warning if it exceeds the memory of its cgroup or 
 """
 
 import ctypes
+import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -177,17 +178,22 @@ def _field(file: Path, name: str) -> int:
 def _of_groups(process: Path, root: Path) -> Iterator[int]:
     """Yield the memory limits of this process's cgroups (v1 and v2) and of their ancestors."""
     groups: dict[str, str] = {}
-    for line in (process / "cgroup").read_text().splitlines():
+    for line in _lines(process / "cgroup"):
         _, controllers, path = line.split(":", 2)
         if not controllers or "memory" in controllers.split(","):
             groups["cgroup" if controllers else "cgroup2"] = path
-    for line in (process / "mountinfo").read_text().splitlines():
+    for line in _lines(process / "mountinfo"):
         mount, _, rest = line.partition(" - ")
         kind, _, options = rest.split(" ", 2)
         if kind not in groups or (kind == "cgroup" and "memory" not in options.split(",")):
             continue
-        top, folder = mount.split()[3:5]
+        top, folder = mount.split(" ")[3:5]
         yield from _upwards(root / folder.lstrip("/"), top, groups[kind], _NAMES[kind])
+
+
+def _lines(file: Path) -> list[str]:
+    """Return the lines of a file that lists paths, which can contain any bytes."""
+    return [os.fsdecode(line) for line in file.read_bytes().split(b"\n") if line]
 
 
 def _upwards(folder: Path, top: str, path: str, names: tuple[str, ...]) -> Iterator[int]:
@@ -198,3 +204,8 @@ def _upwards(folder: Path, top: str, path: str, names: tuple[str, ...]) -> Itera
         for name in names:
             with suppress(OSError, ValueError):  # the file may be missing, or contain "max"
                 yield int((folder / each / name).read_text())
+        # Only this field of cgroup v1 shows the limits of ancestors outside the mounted hierarchy.
+        with suppress(OSError):
+            for line in _lines(folder / each / "memory.stat"):
+                if line.startswith("hierarchical_memory_limit "):
+                    yield int(line.split()[1])

@@ -87,6 +87,28 @@ def test_a_container_sees_its_own_group_as_the_top(system, told):
     assert memory.allowed_bytes(root) == 200 * MIB
 
 
+def test_a_container_finds_the_limit_of_a_parent_group_that_it_cannot_see(system):
+    root = system(
+        proc__meminfo=MEMINFO,
+        proc__self__cgroup="4:memory:/task/77\n",
+        proc__self__mountinfo=V1.format(top="/task/77"),
+    )
+    stat = f"cache 0\nhierarchical_memory_limit {200 * MIB}\nhierarchical_memsw_limit 1"
+    group(root, "sys/fs/cgroup/memory", limit_in_bytes=9223372036854771712, stat=stat)
+
+    assert memory.allowed_bytes(root) == 200 * MIB
+
+
+@pytest.mark.parametrize("name", [b"donn\xe9es", b"a\rb", "a\u2028b".encode()])
+def test_the_name_of_another_mount_point_does_not_hide_the_limit(system, name):
+    root = system(proc__meminfo=MEMINFO, proc__self__cgroup="0::/a\n")
+    other = b"31 20 8:17 / /mnt/" + name + b" rw - ext4 /dev/sdb1 rw\n"
+    (root / "proc/self/mountinfo").write_bytes(other + V2.encode())
+    group(root, "sys/fs/cgroup/a", max=200 * MIB)
+
+    assert memory.allowed_bytes(root) == 200 * MIB
+
+
 def test_a_limit_of_the_process_counts_too(system, monkeypatch):
     monkeypatch.setattr(memory, "LIMITS", {"RLIMIT_RSS": ""})
     soft, hard = resource.getrlimit(resource.RLIMIT_RSS)
