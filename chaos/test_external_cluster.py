@@ -42,7 +42,7 @@ class Operated:
             ProxySpec(peer_link(a, b), next(free), peers[b]) for a, b in peer_links()
         )
         for name in NODES:
-            options = ["--name", name, "--data-dir", str(folder / name)]
+            options = ["--name", name, "--data-dir", str(folder / name), "--rejoin=false"]
             options += ["--listen", self.listen[name], "--peer-listen", peers[name]]
             options += ["--peers", ",".join(f"{each}={where}" for each, where in peers.items())]
             options += [word for what, at in files.items() for word in (f"--client-tls-{what}", at)]

@@ -134,8 +134,11 @@ def _why_outdated(disk: Disk, path: str) -> str | None:
     if not disk.exists(path):
         return None
     with suppress(StorageError):  # damage is reported when the data is read
-        if read_metadata(disk, path).is_removed:
+        metadata = read_metadata(disk, path)
+        if metadata.is_removed:
             return "its node was removed from the cluster, and has received no writes since"
+        if metadata.has_lost_entries:
+            return "its node had lost entries that it acknowledged"
     with suppress(StorageError):
         identity = identity_of(disk, path)
         if identity.rejoining and identity.cluster_id and not folders_set_aside(disk, path):

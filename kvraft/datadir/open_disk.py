@@ -28,6 +28,7 @@ from kvraft.core.snapshot import StateLoader, restored
 from kvraft.formats import etcd_snapshot
 from kvraft.formats.text_file import COMPRESSED
 from kvraft.problems import COPY_ADVICE, INCOMPLETE_BACKUP
+from kvraft.replica.cluster.restores import clock_problem
 from kvraft.storage.directory import DataDirectory, identity_of
 from kvraft.storage.disk import Disk, OsDisk, Reader
 from kvraft.storage.errors import (
@@ -102,7 +103,7 @@ def open_disk(config: ServerConfig) -> OpenDisk:
         disk,
         path,
         config.name,
-        rejoin=bool(config.rejoin),
+        rejoin=config.rejoin,
         new_disk_id=secrets.randbits(63) | 1,
         restore=config.restore is not None,
     )
@@ -128,7 +129,7 @@ def open_disk(config: ServerConfig) -> OpenDisk:
                 "the disk of %s is full: deleted the reserve file so that the node can start", path
             )
             opened = open_contents(disk, directory)
-        directory.detect_copy()
+        directory.detect_copy(is_disposable=config.disposable_data)
         if config.restore is not None:
             restore(opened, str(config.restore))
         directory.end_restore()
@@ -292,8 +293,6 @@ def prepare_rejoin(disk: Disk, directory: DataDirectory) -> None:
         log = Journal(open_contents(disk, directory).wal)
         if log.last_index == FIRST_INDEX:
             directory.save_identity(dataclasses.replace(identity, rejoining=True))
-            return
-    logger.info("%s holds data, so --rejoin is not needed now; it can stay set", directory.path)
 
 
 def open_contents(disk: Disk, directory: DataDirectory) -> OpenDisk:
@@ -340,6 +339,11 @@ def restore(opened: OpenDisk, path: str) -> None:
         ) from error
     revision = state.store.revision
     machine = restored(state, index=RESTORED_INDEX)
+    if problem := clock_problem(identity.node_name, machine.store, int(time.time() * 1000)):
+        raise StorageError(
+            f"--restore: {problem.fact}",
+            f"{problem.advice}, and repeat the restore; nothing was restored",
+        )
     writer = opened.snapshots.create(RESTORED_INDEX, 0, b"")
     frozen = machine.freeze()
     for block in frozen.blocks():

@@ -5,7 +5,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvraft import platforms
-from kvraft.problems import Code, Problem
 
 IN_MEMORY = frozenset({"tmpfs", "ramfs"})
 CONTAINER_LAYERS = frozenset({"overlay", "fuse.fuse-overlayfs"})
@@ -28,13 +27,14 @@ def file_system(folder: Path, proc: Path = PROC) -> str:
     return "unknown"
 
 
-def volatile_storage(data_dir: Path, proc: Path = PROC) -> Problem | None:
-    """Return a warning if a reboot, or the recreation of a container, would delete the data."""
-    kind, path = file_system(data_dir, proc), data_dir.absolute()
+def volatile_storage(data_dir: Path, proc: Path = PROC) -> str | None:
+    """Return why a reboot or a new container would delete a directory, which need not exist yet."""
+    path = Path(os.path.realpath(data_dir))
+    kind = file_system(next(it for it in (path, *path.parents) if it.exists()), proc)
     if kind in IN_MEMORY:
-        return Code.DATA_IN_MEMORY.of(path=path, file_system=kind)
+        return f"is in memory ({kind}), so a reboot would delete it"
     if kind in CONTAINER_LAYERS and _container_runs_a_node(proc):
-        return Code.DATA_IN_CONTAINER.of(path=path)
+        return "is not on a volume, so recreating the container would delete it"
     return None
 
 

@@ -72,7 +72,7 @@ class Diagnostics:
         short += self._disk.problems(leads=leading is not None)
         listed, status = node.store.configuration, node.consensus.status()
         learners = leading.reconfiguration.problems(listed) if leading else ()
-        restore = leading.members.problems(node.now()) if leading else ()
+        restore = leading.members.problems() if leading else ()
         of_leader = (*self._throttle.problems(), *learners, *restore)
         of_host = (*self._host_problems(), *growth_warnings(status))
         of_access = self._enforcement.problems(leads=leading is not None)

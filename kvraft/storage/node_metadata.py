@@ -81,6 +81,10 @@ class NodeMetadata:
     """Whether `next_disk_id` was copied from the source directory, so that the move needs yet
     another ID. The copied ID cannot be discarded, because the log may already contain it.
     """
+    has_lost_entries: bool = False
+    """Whether a leader has found that the directory lacks acknowledged entries, so that nobody may
+    confirm its move. Releases before 2.0, which would accept that, refuse to open the file.
+    """
 
     def as_copy(self, move: Move) -> NodeMetadata:
         """Return the metadata of a directory that must register a disk ID of its own."""

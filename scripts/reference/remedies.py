@@ -56,8 +56,7 @@ _GROUPS: Final[dict[tuple[Code | ClientWarningCode, ...], str]] = {
         "If the rejected node duplicates a working member, stop it. Otherwise, [replace the "
         "disk](../recovery.md#replacing-a-disk) of the node that does not work with the majority. "
         "After `LOST_ENTRIES`, a restart lets the node catch up, but it votes only once the "
-        "other voters have recorded its new disk ID. Do not [confirm its "
-        "move](../members.md#moving-a-node)."
+        "other voters have recorded its new disk ID."
     ),
     (Code.DUPLICATE_PROCESS, Code.NAME_CONTESTED): (
         "Stop the duplicate, or correct its address. `NAME_CONTESTED` is briefly normal after a "
@@ -102,10 +101,6 @@ _GROUPS: Final[dict[tuple[Code | ClientWarningCode, ...], str]] = {
         Code.MEMORY_LIMIT,
         Code.STATE_LIMIT,
     ): "[Free space or add capacity](../troubleshooting.md#running-out-of-space).",
-    (Code.DATA_IN_MEMORY, Code.DATA_IN_CONTAINER): (
-        "Save a backup, then [replace each node's disk](../recovery.md#replacing-a-disk) with "
-        "permanent storage, one node at a time."
-    ),
     # Settings and certificates
     (Code.SETTINGS_INVALID, Code.TLS_FILES_INVALID): (
         "Correct the named file before the node restarts."

@@ -68,7 +68,7 @@ def test_the_guide_secures_a_store_for_patroni_and_restores_its_backup(node, etc
         if node.is_running:
             node.stop()
         (file := tmp_path / "kvraft.toml").write_text(shell.here(settings))
-        node.serve("--single", "--config", str(file), *options)
+        node.serve("--single", "--rejoin=false", "--config", str(file), *options)
         shell.run("kvraft list --keys-only")
 
     shell.variables["KVRAFT_ENDPOINTS"] = node.endpoint

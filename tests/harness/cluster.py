@@ -26,6 +26,7 @@ from typing import Any, ClassVar, NamedTuple, Self
 import grpc
 
 from kvraft.etcd import cluster_pb2, cluster_pb2_grpc
+from kvraft.node.file_system import volatile_storage
 from kvraft_chaos.cluster.local import HOST, KVRAFT, LAST_LINES
 from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS, NodeClient, NodeError
 from kvraft_chaos.machine import ProcessReaper, free_ports
@@ -38,6 +39,7 @@ PROBE_S = 2.0
 """Timeout of one poll. etcd can lose a read that arrives while it starts."""
 FOREIGN_VARIABLES = re.compile(r"(ETCD|KVRAFT_).*|.*_proxy", re.IGNORECASE)
 """The user's own settings, which nodes do not inherit."""
+MAY_SET_REJOIN = ("--rejoin", "--join", "--config")
 
 
 class Tls(NamedTuple):
@@ -85,11 +87,15 @@ class Node:
         self.serve("--join", member.peer, *options)
 
     def serve(self, *options: str) -> None:
-        """Start without any option that names the members."""
-        own = ["--name", self.name, "--data-dir", str(self.data), *self._listeners()]
-        self.run(*own, *self.options, *options)
+        """Start without any option that names the members.
 
-    def run(self, *options: str) -> None:
+        Empty nodes bootstrap by themselves, unless an option can set `rejoin`.
+        """
+        own = ["--name", self.name, "--data-dir", str(self.data), *self._listeners()]
+        words = [*own, *self.options, *options]
+        self.run(*words, bootstraps=not any(word.startswith(MAY_SET_REJOIN) for word in words))
+
+    def run(self, *options: str, bootstraps: bool = False) -> None:
         """Start with only these options, for a node that has its settings elsewhere."""
         assert not self.is_running, f"{self.name} is already running"
         command = [*self.command, *options]
@@ -99,6 +105,10 @@ class Node:
             python = str(python_of(self.release, old=self._cluster.old_python))
             command = [python if word == sys.executable else word for word in command]
         env = {name: inherited[name] for name in inherited if not FOREIGN_VARIABLES.fullmatch(name)}
+        if bootstraps:
+            env["KVRAFT_REJOIN"] = "false"  # releases before 0.3 have no flag for false
+        elif self.release is None and volatile_storage(self.data):
+            env["KVRAFT_DISPOSABLE_DATA"] = "true"
         env |= self.environment
         with self.log_file.open("ab") as log:
             if (

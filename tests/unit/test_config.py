@@ -21,7 +21,7 @@ def test_defaults():
     assert str(config.listen) == "127.0.0.1:4379"
     assert config.peer_listen == config.peers["n1"]
     assert config.advertise == "127.0.0.1:4379"
-    assert (config.rejoin, config.restore, config.client_tls) == (None, None, None)
+    assert (config.rejoin, config.restore, config.client_tls) == (True, None, None)
     assert config.state_mib << 20 == RequestLimits().state_bytes
     assert config.etcd_progress_ms == ServiceLimits().etcd_progress_ms
     assert Timing().with_election_timeout(config.election_timeout_ms) == Timing()
@@ -276,8 +276,29 @@ def test_a_restore_that_is_asked_for_goes_before_rejoin_in_the_settings(tmp_path
     for settings in (["--config", str(file)], []):
         environment = {} if settings else {"KVRAFT_REJOIN": "true"}
         config = load([*GOOD, *settings, "--restore", "backup"], environment)
-        assert (str(config.restore), config.rejoin) == ("backup", None)
+        assert (str(config.restore), config.rejoin) == ("backup", False)
         assert load([*GOOD, *settings], environment).rejoin
+
+
+@pytest.mark.parametrize(
+    ("words", "variables", "rejoin", "allows_volatile_storage"),
+    [
+        ([], {}, True, False),
+        ([], {"KVRAFT_REJOIN": ""}, True, False),
+        (["--rejoin", "false"], {}, False, True),
+        ([], {"KVRAFT_DISPOSABLE_DATA": "true"}, True, True),
+        (["--restore", "f"], {}, False, False),
+        ([], {"KVRAFT_RESTORE": "f"}, False, False),
+        (["--restore", "f"], {"KVRAFT_REJOIN": "true"}, False, False),
+        (["--restore", "f"], {"KVRAFT_REJOIN": "false"}, False, True),
+        (["--restore", "f", "--disposable-data"], {}, False, True),
+    ],
+)
+def test_a_bootstrap_and_volatile_storage_need_an_explicit_setting(
+    words, variables, rejoin, allows_volatile_storage
+):
+    config = load([*GOOD, *words], variables)
+    assert (config.rejoin, config.allows_volatile_storage) == (rejoin, allows_volatile_storage)
 
 
 def test_a_restore_and_a_rejoin_that_both_stay_are_refused():

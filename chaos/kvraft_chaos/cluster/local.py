@@ -307,7 +307,7 @@ class ChaosCluster(ObservedCluster):
         peers = ",".join(f"{each.name}={each.peer_listen}" for each in self.nodes.values())
         options = ["--name", name, "--data-dir", str(node.directory), "--listen", node.listen]
         options += ["--peer-listen", node.peer_listen, "--peers", peers]
-        options += ["--advertise", self.grpc_endpoint(name)]
+        options += ["--advertise", self.grpc_endpoint(name), "--disposable-data"]
         if node.http_listen is not None:
             options += ["--http-listen", node.http_listen]
         for peer in self.names:
@@ -316,8 +316,8 @@ class ChaosCluster(ObservedCluster):
         if name in self._without_disk and not (node.directory / "identity").exists():
             # `--rejoin` is needed only at the first start after a wipe. The node then records in
             # its data directory that it is rejoining.
-            options += ["--rejoin"]
-        return options
+            return [*options, "--rejoin"]
+        return [*options, "--rejoin=false"]
 
     def start(self, name: str) -> None:
         """Start a stopped node, without waiting until it is ready to serve requests."""

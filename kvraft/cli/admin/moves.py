@@ -19,16 +19,15 @@ def confirm_move(settings: Settings, names: tuple[str, ...]) -> None:
     """Let nodes vote that run on copies of their data directories.
 
     A node that starts on a copied directory waits until a quorum of the other voters has recorded
-    the move. Use this command if they have no quorum, for example because all nodes have moved.
+    the move. Use this command if they have no quorum, for example because all nodes have moved,
+    or for a single node.
 
     Each copy must have been made after its source stopped for the last time, because an older copy
     lacks acknowledged writes. Also make sure that the sources never run in this cluster's network
     again, for example by disabling their services. Otherwise they can form a second majority. Each
     moved node must be among the endpoints. The command can be repeated.
 
-    A node that has reported LOST_ENTRIES waits in the same way, also after a restart. Confirming
-    such a node can lose acknowledged writes, because it then helps to elect a leader that lacks
-    them. Start the other members instead.
+    The command refuses a node that has reported LOST_ENTRIES.
     """
     with settings.client() as kv:
         statuses = settings.statuses(kv)

@@ -1,6 +1,7 @@
 """Advice for operators: why a node does not participate in its cluster, and how to fix that."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from kvraft.consensus.interface import ANY_MEMBER, Hello
@@ -23,6 +24,24 @@ STOPPED_ADVICE: Final = (
     "pass every copy to `kvraft snapshot save --data-dir` before any node starts, and start all "
     "nodes on empty directories with --restore"
 )
+_SINGLE_COPY_ADVICE: Final = (
+    "if the source directory has not run since it was copied, and never runs again, run `kvraft "
+    "member confirm-move {node}`. An older copy would repeat revisions and fencing tokens: stop "
+    "the node, save the copy with `kvraft snapshot save --data-dir`, and start the node on an "
+    "empty directory with --restore. If nothing was copied, the file system lacks stable inode "
+    "numbers: confirm the move, and use another file system, or set disposable_data = true if the "
+    "data may be lost"
+)
+_LOST_ENTRIES_ADVICE: Final = (
+    "its vote could elect a leader that lacks these writes, so start the other members. If their "
+    "data is gone, see docs/recovery.md#loss-of-a-majority"
+)
+
+
+def lost_entries(node: str) -> Problem:
+    """Return why a node that has lost entries waits, and why its move cannot be confirmed."""
+    problem = Code.MOVE_UNCONFIRMED.of(node=node, detail="has lost entries that it acknowledged")
+    return replace(problem, advice=_LOST_ENTRIES_ADVICE)
 
 
 class Diagnostics:
@@ -68,7 +87,7 @@ class Diagnostics:
         if self._local.identity.metadata.move == Move.UNCONFIRMED:
             if self._links.refusals():
                 return []  # the refusals explain the problem, which a confirmation would not solve
-            return [Code.MOVE_UNCONFIRMED.of(node=self._shared.name), *self._one_way()]
+            return [self._unconfirmed(), *self._one_way()]
         if facts.must_join:
             mine = self._hello()
             unknown = self._cluster_unknown(mine) if leader is None else []
@@ -87,6 +106,15 @@ class Diagnostics:
             away, others = self.diskless_voters, sorted(self._disks.stored.disks)
             found.append(Code.CANNOT_VOTE.of(absent=", ".join(away), members=", ".join(others)))
         return found
+
+    def _unconfirmed(self) -> Problem:
+        name = self._shared.name
+        if self._local.identity.metadata.has_lost_entries:
+            return lost_entries(name)
+        problem = Code.MOVE_UNCONFIRMED.of(node=name, detail="runs on a copy of its data directory")
+        if self._shared.peers:
+            return problem
+        return replace(problem, advice=_SINGLE_COPY_ADVICE.format(node=name))
 
     def _one_way(self, for_ms: int = 0) -> list[Problem]:
         peers = ", ".join(self._links.one_way(self._shared.runtime.now() - for_ms / 1000))

@@ -145,7 +145,7 @@ class MemberProposer:
         self._submit = submit
         self._random = random
         self._unix_ms, self._warn = unix_ms, warn
-        self._restore_warning: Problem | None = None
+        self._clock_problem: Problem | None = None
         self._leading_since = now
         self._bootstrapping = False
         self._joined_at: dict[tuple[str, int], float] = {}
@@ -167,24 +167,26 @@ class MemberProposer:
         waited_ms = (now - self._leading_since) * 1000
         if len(known) < len(names) and waited_ms < self._limits.bootstrap_wait_ms:
             return
+        unix_ms, earlier = self._unix_ms(), self._clock_problem
+        self._clock_problem = restores.clock_problem(status.name, store, unix_ms)
+        if self._clock_problem:
+            if earlier is None:
+                self._warn(str(self._clock_problem))
+            return
         self._bootstrapping = True
         members = tuple(_member(name, known.get(name)) for name in names)
         cluster_id = 1 + int(self._random() * (1 << 53)) * 1021 % ((1 << 63) - 2)
         plain = Bootstrap(cluster_id, members, ApplyLimits())
-        command, self._restore_warning = restores.dated(plain, store, self._unix_ms())
-        if self._restore_warning:
-            self._warn(str(self._restore_warning))
-        self._submit(command, self._bootstrapped)
+        self._submit(restores.dated(plain, store, unix_ms), self._bootstrapped)
         if restores.is_restored(store):
             # A restored cluster can serve after this entry, so the same entry sets its version.
             absent = tuple(each.name for each in members if each.disk_id == EMPTY_SLOT)
             newest = min(each.command_version for each in members if each.name not in absent)
             self._submit(Upgrade(newest, absent), lambda _: None)
 
-    def problems(self, now: float) -> tuple[Problem, ...]:
-        """Return the warning about a restore that this leader has recently bootstrapped."""
-        is_recent = now - self._leading_since < restores.WARNING_S
-        return (self._restore_warning,) if self._restore_warning and is_recent else ()
+    def problems(self) -> tuple[Problem, ...]:
+        """Return why this leader does not bootstrap its restored cluster."""
+        return (self._clock_problem,) if self._clock_problem else ()
 
     def join(self, name: str, disk_id: int, command_version: int, now: float) -> None:
         """Propose the ID of a joining member's data directory. Repeated requests are throttled."""

@@ -67,7 +67,7 @@ def interrupted(start, disk, *flags):
 def check_next_starts(start, disk):
     if disk.exists("/data/identity"):
         with suppress(WrongDirectory):
-            assert start(disk.clone()) in (KEYS, WAITING)
+            assert start(disk.clone(), "--rejoin=false") in (KEYS, WAITING)
     assert start(disk.clone(), "--rejoin") in (KEYS, WAITING)
     assert (start(disk, *RESTORE), start(disk)) == (KEYS, KEYS)
     assert not disk.exists("/data/restoring")
@@ -89,12 +89,22 @@ def test_the_next_start_can_be_interrupted_too(start, disk, flags):
         check_next_starts(start, crashed)
 
 
+def test_a_restore_is_refused_until_the_clock_is_set(start, disk, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(open_disk.time, "time", lambda: 1_600_000_000.0)
+        with pytest.raises(StorageError, match="set the clock"):
+            start(disk, *RESTORE)
+    assert start(disk.clone()) == WAITING
+    assert start(disk, *RESTORE) == KEYS
+
+
 @pytest.mark.parametrize("file", ["/truncated", "/missing"])
 def test_a_failed_restore_does_not_become_an_empty_store(start, disk, file):
     with pytest.raises(StorageError):
         start(disk, "--restore", file)
     with pytest.raises(WrongDirectory, match="--restore again"):
-        start(disk)
+        start(disk, "--rejoin=false")
+    assert start(disk.clone()) == WAITING
     assert start(disk, *RESTORE) == KEYS
 
 

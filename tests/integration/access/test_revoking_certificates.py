@@ -38,7 +38,7 @@ def test_a_revoked_certificate_loses_its_connections_and_gets_no_new_ones(machin
     shell.run(create)
     (with_list,) = page.take("Revoking certificates", ["toml"])
     (settings := tmp_path / "n1.toml").write_text(shell.here(mutual_tls_settings() + with_list))
-    node.serve("--single", f"--config={settings}", f"--http-listen={node.http}")
+    node.serve("--single", "--rejoin=false", f"--config={settings}", f"--http-listen={node.http}")
     node.logged("serving clients")
     ca = {"ca": f"{tmp_path}/clients-ca.pem"}
     alice, other = (

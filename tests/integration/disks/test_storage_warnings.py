@@ -1,4 +1,4 @@
-"""Real nodes warn about a data directory in memory, and about a limit below the present use."""
+"""Real nodes refuse a data directory in memory, and warn about a limit below the present use."""
 
 import json
 import tempfile
@@ -6,10 +6,14 @@ from pathlib import Path
 
 import pytest
 
+from kvraft.cli.admin import local_cluster
+from kvraft.config import PORT_STEP
 from kvraft.node.file_system import file_system
+from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 from tests.harness.cluster import Cluster
 from tests.harness.waiting import until
+from tests.support.processes import dev_clusters
 from tests.support.processes.command_line import kvraft
 
 SHARED_MEMORY = Path("/dev/shm")
@@ -17,16 +21,36 @@ PATIENT = ("--timeout", "60")
 """By default, `kvraft status` leaves out a node that does not respond within a second."""
 
 
-@pytest.mark.skipif(file_system(SHARED_MEMORY) != "tmpfs", reason="there is no tmpfs")
-def test_a_data_directory_on_tmpfs_is_reported_in_the_status_and_the_log():
+@pytest.fixture
+def memory():
+    if file_system(SHARED_MEMORY) != "tmpfs":
+        pytest.skip("there is no tmpfs")
     with tempfile.TemporaryDirectory(dir=SHARED_MEMORY) as folder:
-        with Cluster(Path(folder), 1) as cluster:
-            status = kvraft("status", "--endpoints", cluster.start().endpoints, *PATIENT)
-        log = cluster["n1"].log
+        yield Path(folder)
 
-    assert status.exit_code == 0
-    assert "is in memory (tmpfs), so a reboot deletes it" in status.stderr
-    assert f"WARNING the data directory {folder}" in log
+
+def test_only_disposable_data_may_be_in_memory(memory):
+    with Cluster(memory, 1) as cluster:
+        node, backup = cluster["n1"], str(memory / "backup")
+        node.environment = {"KVRAFT_REJOIN": "", "KVRAFT_DISPOSABLE_DATA": "false"}
+        for count, options in enumerate(([], ["--restore", backup]), 1):
+            node.start(*options)
+            assert node.exit_status() == 1
+            assert node.log.count("disposable_data = true") == count
+            assert not node.data.exists()
+
+        node.start("--disposable-data")
+        node.logged("kvraft bootstrap")
+
+
+def test_a_local_cluster_runs_in_memory(memory):
+    cluster = local_cluster.describe(memory, 1, free_base_port(1, PORT_STEP))
+    try:
+        dev_clusters.start(cluster)
+        with Client(cluster.endpoints) as kv:
+            assert kv.put("k", "v").version == 1
+    finally:
+        local_cluster.stop(list(cluster.nodes))
 
 
 def test_a_limit_below_the_present_use_is_reported_until_the_use_falls(cluster):

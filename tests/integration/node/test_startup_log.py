@@ -8,7 +8,7 @@ def test_a_node_logs_its_data_directory_and_unknown_variables(machines, tmp_path
         "KVRAFT_DATADIR": "elsewhere",
         "KVRAFT_DATA_DIR": f'"{tmp_path}/data"',
         "KVRAFT_LISTEN": node.endpoint,
-        "KVRAFT_REJOIN": "false",  # a node without this setting warns first
+        "KVRAFT_REJOIN": "false",
         "KVRAFT_PEERS": ", ".join(f"{each.name}={each.peer}" for each in machines),
     }
     node.run()

@@ -60,7 +60,7 @@ def test_the_final_error_names_the_cache_and_does_not_offer_without(monkeypatch)
 
 @pytest.mark.parametrize(
     ("problem", "without"),
-    [(UNRESOLVED, ["n2"]), (ONE_WAY, ["n2", "n3"]), (Code.REJOIN_UNSET.of(), [])],
+    [(UNRESOLVED, ["n2"]), (ONE_WAY, ["n2", "n3"]), (Code.LISTENING_FOR_MEMBERS.of(), [])],
 )
 def test_any_other_refusal_is_reported_at_once(problem, without):
     node = WaitingNode(problem, refusals=9)

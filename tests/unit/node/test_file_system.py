@@ -1,11 +1,10 @@
-"""A node warns if its data directory would not survive a reboot or a new container."""
+"""A node finds out if its data directory would not survive a reboot or a new container."""
 
 import os
 
 import pytest
 
 from kvraft.node.file_system import file_system, volatile_storage
-from kvraft.problems import Code
 
 SERVE = b"/sbin/docker-init\0--\0bash\0/opt/kvraft/entrypoint.sh\0serve\0"
 
@@ -28,22 +27,22 @@ def proc_with(folder, kind, command):
 
 
 @pytest.mark.parametrize(
-    ("kind", "command", "code"),
+    ("kind", "command", "words"),
     [
-        ("tmpfs", b"init\0", Code.DATA_IN_MEMORY),
-        ("ramfs", SERVE, Code.DATA_IN_MEMORY),
-        ("overlay", SERVE, Code.DATA_IN_CONTAINER),
+        ("tmpfs", b"init\0", "in memory"),
+        ("ramfs", SERVE, "in memory"),
+        ("overlay", SERVE, "not on a volume"),
         ("overlay", b"sleep\0infinity\0", None),
         ("ext4", SERVE, None),
     ],
 )
-def test_only_volatile_storage_gets_a_warning(tmp_path, kind, command, code):
-    problem = volatile_storage(tmp_path, proc_with(tmp_path, kind, command))
+def test_volatile_storage_is_found_before_the_directory_exists(tmp_path, kind, command, words):
+    reason = volatile_storage(tmp_path / "new/data", proc_with(tmp_path, kind, command))
 
-    assert (problem and problem.code) is code
+    assert words in reason if words else reason is None
 
 
-def test_a_file_system_that_cannot_be_identified_gets_no_warning(tmp_path):
+def test_a_file_system_that_cannot_be_identified_is_accepted(tmp_path):
     assert file_system(tmp_path, proc=tmp_path) == "unknown"
     assert volatile_storage(tmp_path, proc=tmp_path) is None
 

@@ -7,4 +7,4 @@ from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 @mutant("a_second_restore_repeats_no_number", "repeated")
 def restore_ignores_the_clock() -> Patch:
     """Bug: every restore of a backup adds the same constant to its counters."""
-    return replaced(restores, "dated", lambda plain, *_: (plain, None))
+    return replaced(restores, "dated", lambda plain, *_: plain)

@@ -76,7 +76,7 @@ def a_member_is_down_during_a_move(world: World) -> Findings:
     world.crash("C", power=True)
     world.restart("C")
     too_early |= serves(world)
-    told = Code.MOVE_UNCONFIRMED.of(node="C") in world["C"].problems()
+    told = any(it.is_about("C", Code.MOVE_UNCONFIRMED) for it in world["C"].problems())
     world.restart("B")
     world.run(SETTLE_S)
     world.crash("A")
@@ -171,14 +171,18 @@ def roll_back(world: World) -> None:
 
 @schedule(settings=REAL)
 def a_node_that_lost_entries_restarts(world: World) -> Findings:
-    """C must wait for A, which has the writes, and must then become a voter without an operator."""
+    """C must wait for A, which has the writes, even if an operator confirms its move. C must then
+    become a voter without an operator.
+    """
     roll_back(world)
     world.crash("A", "C")
     world.restart("B", "C")
     world.run(SETTLE_S)
+    world["C"].post(world["C"].engine().confirm_move)
+    world.run(SETTLE_S)
     if world.leader():
         return findings(leads_without_the_writes=True)
-    told = Code.MOVE_UNCONFIRMED.of(node="C") in world["C"].problems()
+    told = any(it.is_about("C", Code.MOVE_UNCONFIRMED) for it in world["C"].problems())
     world.restart("A")
     world.until(world.converged)
     world.crash("A")
