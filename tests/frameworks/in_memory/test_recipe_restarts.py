@@ -52,6 +52,13 @@ def test_a_record_without_the_number_of_steps_is_resumed(kv, undoing):
     assert kv.get("count") == "2"
 
 
+def test_a_saga_reads_its_progress_from_the_responses_of_its_writes(kv):
+    kv.put("session", "is open")
+    before = kv.metrics().calls
+    assert saga(kv, 3).run()
+    assert kv.metrics().calls - before == 5  # the start, three steps, and the end
+
+
 def test_a_member_joins_again_after_a_failed_entry_and_after_losing_its_lease(kvraft_store, kv):
     group = Partitions(kv, "shards", 2, ttl=600.0)
     with kvraft_store.unreachable(), pytest.raises(Unavailable):

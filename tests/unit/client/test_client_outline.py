@@ -16,6 +16,7 @@ from kvraft_client import (
     operations,
 )
 from kvraft_client.conditions import value
+from kvraft_client.recipes import Saga, Step
 from tests.support.client.fake_node import bare, lost
 
 LOST = lost(bare(grpc.StatusCode.UNAVAILABLE))
@@ -96,6 +97,14 @@ def test_a_shortened_transaction_still_has_its_branch(node, kv):
     node.script["Txn"] = [LOST]
     missed = kv.txn(when=value("k") == b"x", orelse=[operations.get("k")])
     assert (bool(missed), missed.unmet.clause, missed.results_omitted) == (False, 0, True)
+
+
+def test_a_saga_reads_the_progress_that_a_shortened_response_lacks(node):
+    started = []
+    with Client(node.endpoint) as kv:
+        assert Saga(kv, "saga", [Step(started.append, print)] * 2).run()
+    assert started == ["saga/0/do", "saga/1/do"]
+    assert len(node.named("Get")) == 2  # after the replayed start, and the replayed first step
 
 
 def test_a_complete_answer_is_not_marked_as_shortened(store, connect):

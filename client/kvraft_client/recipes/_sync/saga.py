@@ -5,7 +5,7 @@ import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from kvraft_client import Client, actions, operations
+from kvraft_client import Client, Entry, TxnResult, UpdateResult, actions, operations
 from kvraft_client.conditions import create_revision, exists
 from kvraft_client.conditions import json as json_place
 from kvraft_client.errors import InvalidRequest
@@ -86,10 +86,11 @@ class Saga:
             LookupError: The saga's key was deleted during the run.
         """
         opening = {"next": 0, "undoing": False, "over": False, "steps": len(self._steps)}
-        opened = self._kv.update(self._key, actions.set_if_absent(json.dumps(opening)))
-        created = None if opened.entry is None else opened.entry.create_revision
+        entry = (self._kv.update(self._key, actions.set_if_absent(json.dumps(opening)))).entry
+        created = None if entry is None else entry.create_revision
         while True:
-            entry = self._kv.get(self._key)
+            if entry is None or entry.value_omitted:
+                entry = self._kv.get(self._key)
             if entry is None or created not in (None, entry.create_revision):
                 raise LookupError(f"saga {self._key} was deleted while it ran")
             created, state = entry.create_revision, json.loads(entry.value)
@@ -97,7 +98,7 @@ class Saga:
                 return not state["undoing"]
             self._check_steps(state.get("steps"), state["next"])
             here = _Position(created, state["next"], state["undoing"])
-            (self._undo if here.undoing else self._do)(here)
+            entry = (self._undo if here.undoing else self._do)(here)
 
     def _check_steps(self, stored: int | None, completed: int) -> None:
         given = len(self._steps)
@@ -108,31 +109,30 @@ class Saga:
                 f"{started}: finish it with its original steps"
             )
 
-    def _do(self, here: _Position) -> None:
+    def _do(self, here: _Position) -> Entry | None:
         number = here.number
         if number == len(self._steps):
-            self._advance(here, "/over", True, None)
-            return
+            return self._advance(here, "/over", True, None)
         try:
             effect = _call(self._steps[number].do, f"{self._key}/{number}/do")
         except Abort:
-            self._advance(here, "/undoing", True, None)
-        else:
-            self._advance(here, "/next", number + 1, effect)
+            return self._advance(here, "/undoing", True, None)
+        return self._advance(here, "/next", number + 1, effect)
 
-    def _undo(self, here: _Position) -> None:
+    def _undo(self, here: _Position) -> Entry | None:
         number = here.number
         if number == 0:
-            self._advance(here, "/over", True, None)
-            return
+            return self._advance(here, "/over", True, None)
         effect = _call(self._steps[number - 1].undo, f"{self._key}/{number - 1}/undo")
-        self._advance(here, "/next", number - 1, effect)
+        return self._advance(here, "/next", number - 1, effect)
 
     def _advance(
         self, here: _Position, place: str, new: object, effect: Effect | None
-    ) -> None:
+    ) -> Entry | None:
         """Commit a step's writes and the saga's progress in one transaction. Do nothing if another
         process has already committed the step, or if the key now belongs to another saga.
+
+        Return the saga's new entry, or None if the response does not contain it.
         """
         effect = effect or Effect()
         is_here = (
@@ -147,7 +147,14 @@ class Saga:
             then=[*effect.operations, progress],
             orelse=[progress if here.undoing else refused],
         )
-        self._kv.txn(when=is_here, then=[step])
+        return _last_update(self._kv.txn(when=is_here, then=[step]))
+
+
+def _last_update(result: object) -> Entry | None:
+    """Return the entry of the update with which a transaction or its nested transaction ends."""
+    while isinstance(result, TxnResult) and not result.results_omitted and result.results:
+        result = result.results[-1]
+    return result.entry if isinstance(result, UpdateResult) else None
 
 
 def _call(do: Do, key: str) -> Effect:
