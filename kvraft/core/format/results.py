@@ -639,6 +639,7 @@ def decode_result(data: bytes) -> Result:
 
 
 _MISMATCH_BYTES = 4  # encoded size of one clause index
+_BARE_PUT_BYTES = len(encode_result(PutResult(KeyValue(b"", b"", 0, 0, 0, 0)))) - _FRAME.size
 
 
 def truncate(result: Result, limit: int) -> Result:
@@ -647,6 +648,11 @@ def truncate(result: Result, limit: int) -> Result:
     Values are dropped first, then the keys of a failed condition and a transaction's per-operation
     results. The smallest form needs at most 400 bytes plus one key.
     """
+    if isinstance(result, TxnResult):
+        # Most large transactions are batches of puts, which are not worth encoding to measure them.
+        puts = sum([isinstance(each, PutResult) for each in result.results])
+        if puts * _BARE_PUT_BYTES > limit:
+            return _shortest(_with_values(TxnResult(result.unmet, ()), 0), limit)
     if value_bytes(result) <= limit and len(encode_result(result)) <= limit:
         return result
     bare = _with_values(result, 0)

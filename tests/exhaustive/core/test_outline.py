@@ -150,6 +150,14 @@ def test_the_shortened_result_equals_that_of_the_model_at_every_limit(result, li
     assert truncate(result, limit) == outlined(result, limit)
 
 
+@pytest.mark.parametrize("unmet", [None, Unmet(7, (1,), (WIDE, WIDE._replace(key=b"k")))])
+@pytest.mark.parametrize("puts", [9, 30])
+def test_a_batch_of_puts_is_shortened_like_that_of_the_model_around_its_least_size(puts, unmet):
+    result = TxnResult(unmet, (PutResult(KeyValue(b"k", b"value", 1, 2, 3, 0)),) * puts)
+    for limit in {max(260, size * puts + more) for size in range(38, 50) for more in (0, 9)}:
+        assert truncate(result, limit) == outlined(result, limit)
+
+
 def entry(value, key=b"k"):
     return KeyValue(key, value, 1, 2, 3, 0)
 
