@@ -5,6 +5,7 @@ completely. After a broken stream, the watch resumes at the next revision, witho
 duplicates.
 """
 
+from bisect import bisect_right
 from collections.abc import Sequence
 
 from kvraft_client._policy.retry import RetrySettings
@@ -69,8 +70,8 @@ class WatchPosition:
         if list(revisions) != sorted(revisions):
             raise ValueError("the events of a watch came out of order")
         known = self.through or 0
-        repeated = sum(revision <= known for revision in revisions)
-        sent = sum(revision == self._part for revision in revisions)
+        repeated = bisect_right(revisions, known)
+        sent = revisions.count(self._part)
         if self._part > known:
             repeated += min(sent, max(0, self._had - self._sent))
             self._sent += sent
@@ -79,5 +80,5 @@ class WatchPosition:
         last = revisions[-1] if revisions else 0
         if last > self.through and last != self._part:
             self._part = last
-            self._had = self._sent = sum(revision == last for revision in revisions)
+            self._had = self._sent = revisions.count(last)
         return repeated

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 
 from kvraft.v1 import access_pb2, kv_pb2
 lazy from kvraft_client.access import RANGED_VERBS, Grant, Mode, Quota, Refusal, Role, Token, User
@@ -54,6 +55,7 @@ def role_from(message: access_pb2.AccessRole) -> Role:
     return Role(message.name, grants_from(message), message.built_in)
 
 
+@lru_cache(maxsize=1)  # Consecutive events often have the same time.
 def time_from(unix_ms: int) -> datetime | None:
     """Convert a Unix time in milliseconds, where 0 means unknown."""
     return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=unix_ms) if unix_ms else None

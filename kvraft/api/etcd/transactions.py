@@ -147,7 +147,7 @@ class TxnReader:
 def needs_history(step: Step) -> bool:
     """Return whether the response to an operation contains keys."""
     operation = step.operation
-    if isinstance(operation, EtcdPut | EtcdDelete):
+    if isinstance(operation, (EtcdPut, EtcdDelete)):
         return operation.prev_kv and step.outcome > 0
     return isinstance(operation, EtcdRange)
 

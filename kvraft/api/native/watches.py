@@ -18,17 +18,17 @@ from kvraft.api.common.response_gate import ResponseGate
 from kvraft.api.execution.calls import Calls, Send
 from kvraft.api.native.heartbeats import Heartbeats
 from kvraft.api.native.key_sets import KeySet
-from kvraft.api.native.keys import fill_entry, span_of
+from kvraft.api.native.keys import span_of
 from kvraft.core.checks.field_checks import name_refusal
 from kvraft.core.format.limits import RequestLimits
-from kvraft.core.format.results import KeyValue
 from kvraft.core.tables.history import Cause
 from kvraft.core.tables.history_search import search
+from kvraft.core.tables.keyspace import Record
 from kvraft.core.view import StoreView
 from kvraft.replica.streams.topics import Change, Kind, WatchSpec
 from kvraft.replica.streams.watcher import Message
 from kvraft.scheduling.scheduler import Priority
-from kvraft.v1 import watch_pb2
+from kvraft.v1 import kv_pb2, watch_pb2
 
 HISTORY_PAGE_MAX: Final = 200
 """Maximum number of events in a page of the history. Encoding them takes about 2 ms."""
@@ -93,9 +93,21 @@ def _fill_event(
         event.entry.key, event.entry.mod_revision = key, change.revision
     else:
         event.type = watch_pb2.EVENT_TYPE_PUT
-        fill_entry(event.entry, KeyValue(key, *record), with_value=len(record[0]) <= value_bytes)
+        _fill_record(event.entry, key, record, value_bytes)
     if previous and before is not None:
-        fill_entry(event.previous, KeyValue(key, *before), with_value=len(before[0]) <= value_bytes)
+        _fill_record(event.previous, key, before, value_bytes)
+
+
+def _fill_record(entry: kv_pb2.Entry, key: bytes, record: Record, value_bytes: float) -> None:
+    """Like `fill_entry`, but without the cost of a `KeyValue`."""
+    entry.key = key
+    value, entry.create_revision, entry.mod_revision, entry.version, lease_id = record
+    if len(value) <= value_bytes:
+        entry.value = value
+    else:
+        entry.value_omitted = True
+    if lease_id:
+        entry.lease_id = lease_id
 
 
 class WatchService:

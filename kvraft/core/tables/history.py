@@ -41,6 +41,10 @@ class Cause(IntEnum):
     """The key was changed by a request that carried a lock's fencing token."""
 
 
+_CAUSES = {cause.value: cause for cause in Cause}
+"""The causes by their numbers. Calling the enum would be a tenth of the cost of a past event."""
+
+
 class Event(NamedTuple):
     """A change to one key, with its new and previous records (None if absent)."""
 
@@ -229,7 +233,7 @@ class Chunk:
             self.keys[offset],
             self.records[offset],
             self.befores[offset],
-            Cause(self.causes[offset]),
+            _CAUSES[self.causes[offset]],
         )
 
     def replacements(
