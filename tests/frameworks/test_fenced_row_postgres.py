@@ -1,5 +1,6 @@
 """FencedRow on a real PostgreSQL server, at each isolation level."""
 
+import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
@@ -10,6 +11,7 @@ from psycopg.rows import dict_row
 
 from kvraft_client import AsyncClient, StaleFence
 from kvraft_client.recipes import AsyncFencedRow
+from tests.harness.paths import ROOT
 from tests.harness.waiting import until
 from tests.support.client.fenced_rows import LIMIT_S, Database, FencedRowTests
 from tests.support.frameworks.postgres import postgres  # noqa: F401 - a fixture
@@ -118,3 +120,13 @@ class TestPostgres(FencedRowTests):
             with pytest.raises(StaleFence):
                 await rows[0].update(hits=9)
         assert database.hits() == [2, 0]
+
+    def test_the_example_for_users_of_other_stores(self, kv, database):
+        page = (ROOT / "docs/coming-from.md").read_text()
+        blocks = re.findall(r"^```python\n(.*?)^```", page, flags=re.MULTILINE | re.DOTALL)
+        (example,) = [each for each in blocks if "FencedRow" in each]
+        db = database.db
+        db.execute("CREATE TEMPORARY TABLE report AS SELECT '' AS body, NULL::BIGINT AS fence")
+        for _ in range(2):
+            exec(example, {"kv": kv, "db": db})
+        assert db.execute("SELECT body FROM report").fetchall() == [("one more line\n" * 2,)]

@@ -25,7 +25,7 @@ def reader(tmp_path_factory):
 
 @pytest.mark.tier("slow")
 def test_the_programs_with_plain_stubs(reader):
-    subjects = (PAGE, "Compare-and-set"), (PAGE, "Conditional writes"), (REFERENCE, "Leases")
+    subjects = (PAGE, "Compare-and-set"), (REFERENCE, "Conditional writes"), (REFERENCE, "Leases")
     outputs = [reader.follow(section(page, f"{each} with plain stubs")) for page, each in subjects]
 
     # -S hides the editable installation of kvraft, so that only the generated stubs remain.
@@ -66,7 +66,7 @@ def test_the_names_of_the_java_classes(tmp_path):
 
 
 def node_advice(pattern):
-    return re.search(pattern, section(REFERENCE, "Other stubs for Node.js"))[1]
+    return re.search(pattern, section(PAGE, "Other stubs for Node.js"))[1]
 
 
 @pytest.mark.tier("slow")

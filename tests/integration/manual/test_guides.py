@@ -80,10 +80,8 @@ def test_the_examples_of_locks(module_cluster, tmp_path):
     assert fenced == "rejected: STALE_FENCE\nrejected: FENCE_REQUIRED\n"
     assert elected == "True\nNone\n"
 
-    shown = commands(section("docs/cron.md", "Commands under a lock"), "kvraft")
-    assert [words[1] for words in shown] == ["lock", "guard", "locks", "contention"]
-    for words in shown:
-        run_shell(words, module_cluster, tmp_path)
+    (locked,) = commands(section("docs/cron.md", "Commands under a lock"), "kvraft")
+    run_shell(locked, module_cluster, tmp_path)
     with Client(module_cluster.endpoints) as kv:
         assert kv.get("report/today") == "done"
 

@@ -15,7 +15,7 @@ def inline(page: Page, opening: str) -> list[str]:
     return re.findall(r"`([^`]+)`", paragraph)
 
 
-(NGINX_HTTP,) = PROTOCOLS.take("HTTP proxies", LANGUAGES)
+(NGINX_HTTP,) = HTTP.take("Behind a proxy", LANGUAGES)
 NGINX_GRPC, CADDY = PROTOCOLS.take("gRPC proxies and paused clients", LANGUAGES)
 (HAPROXY,) = PROTOCOLS.take("TCP load balancers", LANGUAGES)
 BLOCKS = (NGINX_HTTP, NGINX_GRPC, CADDY, HAPROXY)

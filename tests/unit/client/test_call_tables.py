@@ -1,7 +1,9 @@
 """The calls in the tables of docs/client.md and docs/coming-from.md, run as they stand."""
 
 import re
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -23,7 +25,7 @@ from tests.harness.paths import ROOT
 DOCS = ROOT / "docs"
 COMING_FROM = (DOCS / "coming-from.md").read_text()
 PAGES = (DOCS / "client.md").read_text() + COMING_FROM
-(FIRST,) = re.findall(r"^```python\n(.*?)^```", COMING_FROM, flags=re.MULTILINE | re.DOTALL)
+FIRST, ELSEWHERE = re.findall(r"^```python\n(.*?)^```", COMING_FROM, flags=re.MULTILINE | re.DOTALL)
 
 
 @pytest.fixture
@@ -128,3 +130,17 @@ def test_what_a_lock_promises(kvraft_store):
             kv.put("report/today", "late", fence=fence)
         with pytest.raises(InvalidRequest):
             lock.acquire()
+
+
+def test_writes_to_another_database(names):
+    class Connection(sqlite3.Connection):
+        """Takes the placeholders of psycopg."""
+
+        def execute(self, statement, values=()):
+            return super().execute(statement.replace("%s", "?"), values)
+
+    with closing(sqlite3.connect(":memory:", factory=Connection)) as db:
+        db.execute("CREATE TABLE report AS SELECT '' AS body, NULL AS fence")
+        for _ in range(2):
+            exec(ELSEWHERE, names | {"db": db})
+        assert db.execute("SELECT body FROM report").fetchall() == [("one more line\n" * 2,)]
