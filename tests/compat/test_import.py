@@ -277,7 +277,10 @@ def test_tls_and_a_user(start_cluster, connect, control, after_write, tmp_path):
         after_write.append(lambda: (as_root("auth disable"), as_root("auth enable")))
         options = [word for name, path in files.items() for word in (f"--etcd-{name}", path)]
         options += ["--etcd-password-file", str(tmp_path / "password"), "--prefix", "app/"]
-        done = kvraft(*user, *options)
+        refused = kvraft(*user, *options)
+        assert (refused.exit_code, contents(connect(target))) == (2, {}), refused.output
+        words.append("--allow-open")
+        done = kvraft(*user, *options, "--allow-open")
         assert "roles and users were not copied" in done.stderr, done.output
         as_administrator = kvraft(*words, *PATIENT, "-o", "json", ETCDCTL_USER="root:r", **tls)
 

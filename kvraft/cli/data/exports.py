@@ -59,16 +59,14 @@ class Export:
     """The keys of an exported file, and details that the import must warn about."""
 
     values: dict[bytes, bytes] = field(default_factory=dict)
-    leased: int = 0
-    """Number of keys that had a lease."""
+    leased: set[bytes] = field(default_factory=set)
+    """The keys that had a lease. `values` lacks them, because they would never expire."""
     flagged: int = 0
     """Number of keys that had Consul flags."""
     is_partial: bool = False
     """Whether the export was truncated, for example by a limit on the number of keys."""
     valueless: set[bytes] = field(default_factory=set)
     """Keys that appear to have been exported without values, by `etcdctl get --keys-only`."""
-    skipped: list[bytes] | None = None
-    """The keys of a backup that are left out because they had a lease; None for a JSON file."""
     is_incomplete: bool = False
     """Whether the file is a backup of a node that had never caught up."""
 
@@ -100,6 +98,10 @@ def read(path: Path, prefix: bytes | None = None) -> Export:
     for listing in (whole_file, *(each for each in listings if len(each) > 1)):
         if all(entry.may_lack_value for entry in listing):
             export.valueless.update(entry.key for entry in listing)
+    if export.valueless <= export.leased:  # etcd's locks have no values, and are not loaded
+        export.valueless.clear()
+    for key in export.leased:
+        export.values.pop(key, None)
     return export
 
 
@@ -116,8 +118,8 @@ def _read_backup(file: BinaryIO, prefix: bytes | None) -> Export:
     values = {each.key: each.value for each in entries if not each.lease_id}
     for key, value in values.items():
         _check_size(key, value)
-    skipped = [each.key for each in entries if each.lease_id]
-    return Export(values, skipped=skipped, is_incomplete=is_incomplete)
+    leased = {each.key for each in entries if each.lease_id}
+    return Export(values, leased, is_incomplete=is_incomplete)
 
 
 def _documents(text: str) -> Iterator[Any]:
@@ -159,8 +161,6 @@ def _add(export: Export, entry: Any, within: str | None) -> _Entry:
     if isinstance(entry, str):
         raise ExportError(f"the file lists keys without values, like {_quoted(entry)}: {_ways()}")
     form = _form_of(entry, within)
-    if form is None:
-        raise ExportError(f"{_quoted(json.dumps(entry))} is not a key-value entry: {_ways()}")
     fields = {name.lower(): value for name, value in entry.items()}
     if form is _Form.KVRAFT:
         key, value = _part(fields, "key"), _part(fields, "value")
@@ -172,24 +172,36 @@ def _add(export: Export, entry: Any, within: str | None) -> _Entry:
         raise ExportError("the file has an entry whose key is empty or missing")
     if value is None or fields.get("value_omitted") or fields.get("valueomitted"):
         raise ExportError(f"{printable(key)} has no value in the file: export the keys with values")
-    _check_size(key, value)
-    if export.values.setdefault(key, value) != value:
-        raise ExportError(f"{printable(key)} appears twice, with different values")
-    export.leased += any(fields.get(name) not in _UNSET for name in _LEASES)
-    export.flagged += fields.get("flags") not in _UNSET
+    if any(fields.get(name) not in _UNSET for name in _LEASES):
+        export.leased.add(key)
+    else:
+        _check_size(key, value)
+        if export.values.setdefault(key, value) != value:
+            raise ExportError(f"{printable(key)} appears twice, with different values")
+        export.flagged += fields.get("flags") not in _UNSET
     return _Entry(key, may_lack_value=form is _Form.ETCD and not value)
 
 
-def _form_of(entry: Any, within: str | None) -> _Form | None:
-    if not isinstance(entry, dict):
-        return None
-    if {"flags", "Flags"} & entry.keys():
+def _form_of(entry: Any, within: str | None) -> _Form:
+    """Return an entry's encoding, if the name of its list or one of its fields proves it.
+
+    The key and value prove nothing, because text such as `seat/14C` is also valid base64.
+    """
+    names = entry.keys() if isinstance(entry, dict) else set()
+    if not {"key", "Key", "key_base64"} & names:
+        raise ExportError(f"{_quoted(json.dumps(entry))} is not a key-value entry: {_ways()}")
+    if {"flags", "Flags"} & names:
         return _Form.CONSUL
-    if within == "kvs" or "modRevision" in entry:
+    # Only protobuf's JSON has names in camel case, or revisions in quotes.
+    if within == "kvs" or "modRevision" in names or isinstance(entry.get("mod_revision"), str):
         return _Form.ETCD
-    if within is not None or {"lease_id", "key_base64"} & entry.keys():
+    if within is not None or {"lease_id", "key_base64", "value_base64"} & names:
         return _Form.KVRAFT
-    return _Form.ETCD if "mod_revision" in entry else None
+    raise ExportError(
+        f"the encoding of {_quoted(json.dumps(entry))} is unknown, because such entries can hold "
+        "text or base64: give the whole export of etcd or kvraft instead of its entries, or add "
+        '`"flags": 0` to each entry of Consul'
+    )
 
 
 def _part(fields: dict[str, Any], name: str) -> bytes | None:

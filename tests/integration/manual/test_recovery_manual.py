@@ -88,7 +88,6 @@ def test_volume_snapshots_of_different_ages_are_combined_and_restored(tmp_path):
             assert kv.put("new", "v").mod_revision > revision
 
 
-@pytest.mark.skipif(shutil.which("jq") is None, reason="needs jq")
 def test_a_mistaken_delete_is_undone_without_losing_newer_writes(cluster, shell):
     find, from_history = BACKUP.take("From the history")
     (from_backup,) = BACKUP.take("From a backup")
@@ -112,7 +111,7 @@ def test_a_mistaken_delete_is_undone_without_losing_newer_writes(cluster, shell)
             script = "set -o pipefail\n" + steps.replace("5677", str(int(deleted_at) - 1))
             status, output = shell.execute(script)
             assert (status, values_of(kv)) == (0, old | newer), output
-    assert "app/leader" in output
+            assert "app/leader" in output
 
 
 def test_a_lease_whose_expiry_crashes_the_node_is_left_out_of_the_backup(cluster, shell):

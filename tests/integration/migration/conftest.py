@@ -1,6 +1,7 @@
 """Two stores in memory, of which one plays etcd."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -32,7 +33,7 @@ def run(source, target):
 
 @pytest.fixture
 def run_as_root(run, source, monkeypatch):
-    """Close the source, and return a function like `run`."""
+    """Close the source, and return a function like `run` that may fill an open target."""
     source.put({b"app/a": b"1"})
     source.add_role("viewer", b"app/", Permission.READ)
     source.add_role("wide", b"a")
@@ -42,8 +43,8 @@ def run_as_root(run, source, monkeypatch):
     source.add_user("root", "root")
     token = source.close("boss")
 
-    def access(options):
-        return replace(etcd_access(options), token=token)
+    def access(*given):
+        return replace(etcd_access(*given), token=token)
 
     monkeypatch.setattr(from_etcd, "etcd_access", access)
-    return run
+    return partial(run, "--allow-open")

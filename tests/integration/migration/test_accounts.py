@@ -52,9 +52,8 @@ def test_an_imported_and_an_added_right_on_one_range_are_independent(run_as_root
 
 def test_the_rights_of_another_prefix_are_not_additional(run_as_root):
     for prefix in ("app/", "other/"):
-        assert (
-            json.loads(run_as_root("--prefix", prefix, "-o", "json").stdout)["extra_rights"] == []
-        )
+        done = run_as_root("--prefix", prefix, "--compact", "-o", "json")
+        assert (done.exit_code, json.loads(done.stdout)["extra_rights"]) == (0, [])
 
 
 @pytest.mark.parametrize("limit", ["ROLES", "USERS", "ROLES_PER_USER", "ROLE_BYTES"])

@@ -94,7 +94,7 @@ def test_a_closed_store_goes_into_an_open_etcd_only_on_request(source, target, t
 
     assert (export(source, target, *words).exit_code, target.values()) == (2, {})
     done = export(source, target, *words, "--allow-open")
-    assert (done.exit_code, target.values(), "WARNING" in done.stderr) == (0, ABC, True)
+    assert (done.exit_code, target.values()) == (0, ABC)
 
 
 def test_what_etcd_cannot_hold_is_named(source, target):

@@ -8,7 +8,7 @@ import pytest
 from kvraft.cli.data.migration import batching, copying, leases, revision_map, to_etcd
 from kvraft.cli.data.migration.connection import Connection
 from kvraft.etcd import kv_pb2
-from tests.support.nodes.migration_stores import PATIENT, ranks, visible
+from tests.support.nodes.migration_stores import PATIENT, ranks, refusal, visible
 from tests.support.processes.command_line import kvraft
 
 JOBS = dict.fromkeys((b"j/reserve", b"j/charge", b"j/ship", b"j/bill"), b"")
@@ -67,12 +67,14 @@ def test_a_store_in_use_keeps_its_history_and_gets_the_order(
     monkeypatch.setattr(Connection, "import_keys", after_another_write)
     monkeypatch.setattr(copying, "IMPORTED_AT_ONCE", 1)
     monkeypatch.setattr(revision_map, "SEGMENTS", segments)
-    loaded = [shown(run("--prefix", "j/", "-o", "json"))["loaded"] for _ in range(2)]
+    loaded = [
+        shown(run("--prefix", "j/", "--allow-loss", "-o", "json"))["loaded"] for _ in range(2)
+    ]
     assert loaded == [7, 5 if segments == 2 else 0]
     target.revoke(7)
     seen = target.node.store.revision
 
-    assert shown(run("--prefix", "j/", "-o", "json"))["not_kept"] == []
+    assert shown(run("--prefix", "j/", "--allow-loss", "-o", "json"))["not_kept"] == []
 
     copies = target.entries()[:-1]
     assert visible(copies) == visible(source.entries())
@@ -95,7 +97,7 @@ def test_a_lost_response_does_not_repeat_writes_in_a_store_in_use(run, source, t
     monkeypatch.setattr(copying, "IMPORTED_AT_ONCE", 1)
     monkeypatch.setattr(revision_map, "SEGMENTS", 2)
 
-    assert (run("--prefix", "j/").exit_code, len(written)) == (0, 7)
+    assert (run("--prefix", "j/", "--allow-loss").exit_code, len(written)) == (0, 7)
     assert visible(target.entries()[:-1]) == visible(source.entries())
 
 
@@ -119,14 +121,15 @@ def test_a_counter_that_advanced_in_kvraft_is_set_back_only_on_request(run, sour
     assert visible(target.entries()) == visible(source.entries())
 
 
-def test_an_equal_key_of_another_client_is_named(run, target):
+def test_an_equal_key_of_another_client_keeps_its_position_only_on_request(run, target):
     run()
     target.delete(b"j/ship")
     target.put({b"j/ship": b""})
 
-    done = run("-o", "json")
-
-    assert (shown(done)["not_kept"], done.stderr.count("(j/ship)")) == (ORDERS, 2)
+    assert "(j/ship)" in refusal(target, run)
+    for option in ("--allow-loss", "--skip-existing"):
+        assert shown(run("-o", "json", option))["not_kept"] == ORDERS
+    assert shown(run("-o", "json", "--overwrite"))["not_kept"] == []
 
 
 def test_a_revision_that_exceeds_a_request_loses_only_its_tie(run, source, target, monkeypatch):
@@ -152,9 +155,10 @@ def test_only_an_administrator_keeps_versions(run, source, target, tmp_path):
     target.client.access.add_user("mover", roles=["all", "operator"])
     (mover := tmp_path / "mover").write_text(target.client.access.create_token("mover").secret)
 
+    assert "--allow-loss" in refusal(target, run, "--token-file", str(mover))
     for _ in range(2):
-        done = run("-o", "json", "--token-file", str(mover))
-        assert (shown(done)["not_kept"], done.stderr.count("WARNING")) == (["versions", *ORDERS], 2)
+        done = run("-o", "json", "--token-file", str(mover), "--allow-loss")
+        assert shown(done)["not_kept"] == ["versions", *ORDERS]
         assert target.queue(b"lock") == [9, 6, 8]
         target.revoke(6)
 

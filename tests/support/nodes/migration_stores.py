@@ -170,3 +170,13 @@ def killed_after(monkeypatch, writes):
     with monkeypatch.context() as patch:
         patch.setattr(Connection, "_unary", counted)
         yield
+
+
+def refusal(target, run, *words) -> str:
+    """Check that an import and its dry run are refused and change nothing. Return the message."""
+    store = target.node.store
+    before = (store.revision, target.rights(), target.api.lease_ids())
+    planned, refused = run(*words, "--dry-run"), run(*words)
+    assert (planned.exit_code, refused.exit_code) == (2, 2), refused.output
+    assert (store.revision, target.rights(), target.api.lease_ids()) == before
+    return refused.stderr

@@ -131,7 +131,7 @@ def test_import_recognizes_a_leased_key_in_both_forms(open_node, tmp_path, lease
     listing.write_text(json.dumps({"entries": [{"key": "k", "value": "v", "lease_id": lease_id}]}))
 
     assert "lease" in run(f"import {listing}").stderr
-    assert open_node.admin.get("k").value == b"v"
+    assert open_node.admin.get("k") is None
 
 
 def test_contention_does_not_count_the_replays_of_an_idempotent_call(open_node):

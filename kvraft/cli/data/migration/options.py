@@ -15,6 +15,12 @@ allow_open_option = click.option(
     is_flag=True,
     help="Copy from a store that requires logins to a store that does not.",
 )
+allow_loss_option = click.option(
+    "--allow-loss",
+    is_flag=True,
+    help="Import even if versions or revisions fall, keys change their order, or resumed watches "
+    "can miss deletions.",
+)
 compact_option = click.option(
     "--compact",
     is_flag=True,
@@ -73,5 +79,6 @@ class Choices:
     delete_extra: bool = False
     dry_run: bool = False
     allow_open: bool = False
+    allow_loss: bool = False
     compact: bool = False
     keep_journal: bool = False

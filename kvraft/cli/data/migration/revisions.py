@@ -19,8 +19,8 @@ lazy from kvraft_client import Client
 
 
 class Separation(NamedTuple):
-    obstacle: str | None
-    """Why the revision was not raised, or None if it was."""
+    is_raised: bool
+    """Whether the revision was raised, which needs the right `operate`."""
     is_compacted: bool
     """Whether a watch that resumes from one of etcd's revisions gets an error."""
 
@@ -31,29 +31,35 @@ def separate(kv: Client, comparison: Comparison, plan: Plan) -> Separation:
     The new revision exceeds etcd's by `REVISION_LEAP`. That margin covers the revisions that etcd
     issues until the final import, so that a later import need not rewrite the unchanged keys.
     """
-    source, choices = comparison.source, comparison.choices
-    revision = source.revision + REVISION_LEAP
-    compacts = not source.prefix or choices.compact or not plan.is_target_in_use()
+    revision, compacts = comparison.source.revision + REVISION_LEAP, _may_compact(comparison, plan)
     try:
         kv.raise_revision(revision)
     except KvraftError as error:
         if error.reason != "PERMISSION_DENIED":
             raise
-        return Separation("this user lacks the right `operate`", is_compacted=False)
+        return Separation(is_raised=False, is_compacted=False)
     if compacts:
         comparison.target.compact(revision)
-    return Separation(None, compacts or _has_compacted(comparison))
+    return Separation(is_raised=True, is_compacted=compacts or _has_compacted(comparison))
 
 
-def versions_obstacle(target: Connection) -> str | None:
-    """Return why kvraft would refuse keys with versions and revisions, or None."""
+def hides_deletions(comparison: Comparison, plan: Plan) -> bool:
+    """Return whether a watch could resume from one of etcd's revisions after `separate`.
+
+    Such a watch would miss the deletions that etcd has made since that revision.
+    """
+    return not (_may_compact(comparison, plan) or _has_compacted(comparison))
+
+
+def takes_versions(target: Connection) -> bool:
+    """Return whether this user may write versions and revisions, as only administrators may."""
     try:
         target.import_keys(migration_pb2.ImportKeysRequest(), ())
     except Rejected as error:
         if error.text != PERMISSION_DENIED:
             raise
-        return "this user is not an administrator of kvraft"
-    return None
+        return False
+    return True
 
 
 def bump_for_etcd(comparison: Comparison) -> int | None:
@@ -63,6 +69,10 @@ def bump_for_etcd(comparison: Comparison) -> int | None:
     switched to etcd.
     """
     return None if _has_compacted(comparison) else comparison.source.revision + REVISION_LEAP
+
+
+def _may_compact(comparison: Comparison, plan: Plan) -> bool:
+    return not comparison.source.prefix or comparison.choices.compact or not plan.is_target_in_use()
 
 
 def _has_compacted(comparison: Comparison) -> bool:

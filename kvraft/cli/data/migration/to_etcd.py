@@ -44,7 +44,8 @@ class Result:
 
 def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
     """Run the export and print its result. Raises Exit if it is refused or fails."""
-    stores = connected(kvraft_access(settings), etcd_access(options), settings.timeout)
+    etcd = etcd_access(options, settings)
+    stores = connected(kvraft_access(settings), etcd, settings.timeout)
     with stores as (source, target, keeper), settings.client() as kv:
         try:
             comparison = begin(kv, source, target, options, choices)
@@ -86,11 +87,6 @@ def run(settings: Settings, options: EtcdOptions, choices: Choices) -> None:
     with printing_result(NOTHING_WRITTEN if result is None else "the keys were exported"):
         _print_report(
             comparison, plan, inventory, result, bump, accounts=accounts, as_json=settings.as_json
-        )
-    if is_exposed:
-        print_stderr(
-            "WARNING: etcd requires no logins, so ANYONE who can reach it can read and change the "
-            "exported keys. Run `etcdctl auth enable`"
         )
 
 
