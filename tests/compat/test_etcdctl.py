@@ -390,3 +390,16 @@ def test_each_command_of_etcdctl_exists_or_gets_advice(etcdctl):
     for words in typed:
         told = CliRunner().invoke(app, [*words, "--help"])
         assert told.exit_code == 0 or "'kvraft " in told.stderr.partition("(see")[0], words
+
+
+@pytest.mark.tier("release")
+def test_a_snapshot_of_a_node_without_a_quorum_fails(etcdctl, start_cluster, tmp_path):
+    survivor, *others = start_cluster("kvraft")
+    for node in others:
+        node.kill()
+    save = [etcdctl, "--endpoints", survivor.endpoint, "snapshot", "save", "backup"]
+
+    status, _, errors = execute(["timeout", str(LIMIT_S), *save], Command(""), tmp_path)
+
+    assert (status, (tmp_path / "backup").exists()) == (5, False)
+    assert "`kvraft snapshot save --serializable`" in errors

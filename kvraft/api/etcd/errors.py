@@ -107,6 +107,15 @@ _OF_STREAMS: Final = {
 """The statuses for errors on streams. Clients resume a watch after UNAVAILABLE, but close it after
 `NO_LEADER` or any other code.
 """
+_NO_SNAPSHOT: Final = Status(
+    _FAILED,
+    "kvraft: no snapshot was taken, because this node cannot reach a quorum and may lack "
+    "acknowledged writes; ask another node, or save a survivor's data with `kvraft snapshot save "
+    "--serializable`",
+    has_details=True,
+)
+"""Its code is not UNAVAILABLE, after which etcdctl would silently try again forever."""
+_OF_SNAPSHOTS: Final = {**_OF_STREAMS, Reason.NO_QUORUM: _NO_SNAPSHOT}
 
 
 def translate(error: CallError, table: Mapping[Reason, Status] = _BY_REASON) -> Status:
@@ -131,3 +140,7 @@ def translate_write(error: CallError) -> Status:
 
 def translate_stream(error: CallError) -> Status:
     return translate(error, _OF_STREAMS)
+
+
+def translate_snapshot(error: CallError) -> Status:
+    return translate(error, _OF_SNAPSHOTS)

@@ -27,7 +27,7 @@ from kvraft.etcd import maintenance_pb2
 from kvraft.formats import etcd_snapshot
 from kvraft.problems import Code
 from kvraft.replica.interface import Node, NodeStatus
-from kvraft.v1 import cluster_pb2, kv_pb2
+from kvraft.v1 import cluster_pb2
 
 ETCD_VERSION: Final = "3.6.0"
 """The version of etcd that kvraft reports. Clients parse it as three numbers to choose features."""
@@ -154,7 +154,7 @@ class MaintenanceService:
         return self._with_header(response)
 
     async def Snapshot(self, _request: object, context: RequestContext, send: Send[Any]) -> None:
-        """Stream a kvraft backup with etcd's trailer. As in etcd, this works without a quorum."""
+        """Stream a kvraft backup with etcd's trailer. Unlike in etcd, it is linearizable."""
         digest, padding, left = hashlib.sha256(), b"", 0
         hashing = ThreadedHash(digest.update)
 
@@ -172,9 +172,8 @@ class MaintenanceService:
                 left = part.total_bytes + len(padding)
             await send_blob(part.chunk)
 
-        request = cluster_pb2.SnapshotRequest(consistency=kv_pb2.CONSISTENCY_SERIALIZABLE)
         with closing(hashing):
-            await self._backups.send(request, context, forward)
+            await self._backups.send(cluster_pb2.SnapshotRequest(), context, forward)
             await send_blob(padding)
             await hashing.finish()
             await send_blob(digest.digest())

@@ -19,7 +19,7 @@ from kvraft.api.common.requirements import (
 from kvraft.api.etcd.auth import AuthService
 from kvraft.api.etcd.cluster import ClusterService
 from kvraft.api.etcd.elections import ElectionService
-from kvraft.api.etcd.errors import translate, translate_stream, translate_write
+from kvraft.api.etcd.errors import translate, translate_snapshot, translate_stream, translate_write
 from kvraft.api.etcd.gateway import HAS_LEADER_KEY
 from kvraft.api.etcd.keys import KeyValueService
 from kvraft.api.etcd.leases import LeaseService
@@ -144,7 +144,8 @@ def etcd_methods(
         row(admin["Defragment"], maintenance.Defragment, TASK, OPERATE, "maintenance/defragment"),
         row(admin["Hash"], maintenance.Hash, TASK, OPERATE, "maintenance/hash"),
         row(admin["HashKV"], maintenance.HashKV, TASK, OPERATE, "maintenance/hashkv"),
-        row(admin["Snapshot"], maintenance.Snapshot, STREAM, BACKUP, "maintenance/snapshot"),
+        row(admin["Snapshot"], maintenance.Snapshot, STREAM, BACKUP, "maintenance/snapshot",
+            translate=translate_snapshot),
         row(admin["MoveLeader"], maintenance.MoveLeader, TASK, OPERATE,
             "maintenance/transfer-leadership"),
         row(admin["Downgrade"], maintenance.Downgrade, TASK, OPERATE, "maintenance/downgrade"),

@@ -22,7 +22,6 @@ from kvraft.replica.access.credentials import ABSENT, Credential
 from kvraft.replica.outcomes import Done
 from kvraft_chaos.simulation.checks.serving_reads import (
     BACKUP,
-    ETCD_BACKUP,
     ETCD_RANGE,
     GET,
     SECRET,
@@ -220,18 +219,17 @@ class ServingChecks:
                 self._check_stranger(directory, f"{what} got {_in_one_line(message)[:200]}")
         if not read.is_data or (read is BACKUP and call.by == RECOVERY):
             return
-        is_present = read.is_etcd and read is not ETCD_BACKUP  # a backup is a means of recovery
         revision = application(node).store.revision
-        if is_present and not call.reply.messages and hasattr(message, "header"):
+        if read.is_etcd and not call.reply.messages and hasattr(message, "header"):
             revision = min(revision, message.header.revision or revision)
         if revision < directory.since:
             detail = f"{what} got revision {revision}; its disk was new at {directory.since}"
             self._report("served-before-catching-up", detail)
-        if is_present and revision < process.since:
+        if read.is_etcd and revision < process.since:
             detail = f"{what} got revision {revision}; its node started at {process.since}"
             self._report("etcd-served-old-state", detail)
         directory.has_served = True
-        process.has_served |= is_present
+        process.has_served |= read.is_etcd
         self._count("reads_served")
 
     def _check_error(self, call: _Call, error: CallError) -> None:

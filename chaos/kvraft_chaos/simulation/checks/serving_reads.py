@@ -41,7 +41,6 @@ def _oldest(state: StoreView) -> int:
 GET: Final = Read("kvraft.v1.KVService/Get", lambda _: {"key": KEY} | _LOCAL)
 BACKUP: Final = Read("kvraft.v1.ClusterService/Snapshot", lambda _: _LOCAL)
 STATUS: Final = Read("kvraft.v1.ClusterService/Status", is_data=False)
-ETCD_BACKUP: Final = Read("etcdserverpb.Maintenance/Snapshot")
 ETCD_RANGE: Final = Read("etcdserverpb.KV/Range", lambda _: _ALL_LOCAL)
 ETCD_WATCH: Final = Read("etcdserverpb.Watch/Watch", lambda _: {"create_request": _ALL})
 READS: Final = (
@@ -75,7 +74,7 @@ READS: Final = (
     Read("etcdserverpb.Lease/LeaseLeases"),
     Read("etcdserverpb.Lease/LeaseTimeToLive", lambda _: {"ID": LEASE_ID, "keys": True}),
     Read("etcdserverpb.Maintenance/HashKV"),
-    ETCD_BACKUP,
+    Read("etcdserverpb.Maintenance/Snapshot"),
     Read("etcdserverpb.Maintenance/Status", is_data=False),
     Read("v3electionpb.Election/Leader", lambda _: {"name": SECRET}),
     Read("v3electionpb.Election/Observe", lambda _: {"name": SECRET}),

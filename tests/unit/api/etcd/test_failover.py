@@ -12,6 +12,8 @@ from kvraft.api.etcd.gateway import EtcdGateway
 from kvraft.core.format.commands import LeaseKeepAlive
 from kvraft.core.format.results import LeaseResult
 from kvraft.etcd import auth_pb2, auth_pb2_grpc, kv_pb2, kv_pb2_grpc, lease_pb2, lease_pb2_grpc
+from kvraft.etcd.maintenance_pb2 import SnapshotRequest
+from kvraft.etcd.maintenance_pb2_grpc import MaintenanceStub
 from kvraft.replica.outcomes import Answer
 from tests.harness.waiting import eventually
 from tests.support.nodes.grpc_wire import FRONTENDS
@@ -88,6 +90,19 @@ async def test_without_a_leader_each_kind_of_call_fails_in_its_own_words(etcd):
     assert await unavailable(keep_alive(etcd)) == "etcdserver: server stopped"
     assert await unavailable(keep_alive(etcd, metadata=HAS_LEADER)) == "etcdserver: no leader"
     await kv.Range(kv_pb2.RangeRequest(key=b"k", serializable=True))
+
+
+@pytest.mark.parametrize("limits", [ServiceLimits(deadline_ms=50)])
+async def test_a_snapshot_needs_a_quorum(etcd):
+    await kv_pb2_grpc.KVStub(etcd.channel).Put(PUT, timeout=30)
+    set_quorum(etcd, is_reachable=False)
+
+    call = MaintenanceStub(etcd.channel).Snapshot(SnapshotRequest())
+
+    with pytest.raises(grpc.aio.AioRpcError) as raised:
+        await call.read()
+    assert raised.value.code() is grpc.StatusCode.FAILED_PRECONDITION
+    assert "`kvraft snapshot save --serializable`" in raised.value.details()
 
 
 async def test_hasleader_fails_at_once_after_a_long_time_without_a_leader(etcd):
