@@ -254,7 +254,8 @@ class AccessServiceServicer:
 
     def SetAccessMode(self, request, context):
         """Switches access control off, to a dry run, or on. Switching on is refused if the caller would not be an
-        administrator afterwards, or if a peer port would bypass access control.
+        administrator afterwards, or if a peer port would bypass access control. A dry run is refused while access
+        control is on.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

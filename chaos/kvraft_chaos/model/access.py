@@ -258,6 +258,8 @@ class Directory:
             case a.SetAccess(mode, for_root):
                 if mode == Mode.ON:
                     self._check_switch(now, for_root=for_root)
+                elif mode == Mode.DRY_RUN and now.version >= 11:
+                    _require(self.mode != Mode.ON, Reason.INVALID)
                 return replace(self, mode=mode)
             case _:
                 return self._change_role(command)

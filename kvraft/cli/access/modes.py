@@ -95,7 +95,7 @@ def check(settings: Settings, name: str, right: tuple[str, ...]) -> None:
 def dry_run(settings: Settings) -> None:
     """Allow every request, but record those that access control would refuse.
 
-    `kvraft access refused` lists them. If access control is on, this command stops enforcing it.
+    `kvraft access refused` lists them. The command is refused while access control is on.
     """
     _switch(settings, "dry-run", "dry run: every request is allowed; see `kvraft access refused`")
 

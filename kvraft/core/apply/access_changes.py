@@ -7,6 +7,7 @@ from typing import assert_never
 
 from kvraft.core.apply.context import ApplyContext
 from kvraft.core.format.access_commands import (
+    DRY_RUN_WOULD_OPEN,
     ROOT,
     AddEtcdUser,
     AddToken,
@@ -42,7 +43,7 @@ from kvraft.core.format.limits import (
     USERS,
 )
 from kvraft.core.format.results import AccessResult, Refused, TokenResult
-from kvraft.core.format.versions import LIFE_CYCLES_SINCE
+from kvraft.core.format.versions import LIFE_CYCLES_SINCE, SAFE_DRY_RUNS_SINCE
 from kvraft.core.tables.access import (
     BUILT_IN_ROLES,
     Access,
@@ -402,6 +403,9 @@ class _Draft:
     # -- the mode
 
     def _set_mode(self, command: SetAccess) -> None:
+        would_open = self._mode is Mode.ON and command.mode is Mode.DRY_RUN
+        if would_open and self._context.version >= SAFE_DRY_RUNS_SINCE:
+            raise _RefusedError(Reason.INVALID, DRY_RUN_WOULD_OPEN)
         self._mode = command.mode
         if command.mode is not Mode.ON:
             return

@@ -49,6 +49,13 @@ class Mode(IntEnum):
     ON = 3
 
 
+DRY_RUN_WOULD_OPEN = (
+    "cannot start a dry run, because access control is on and a dry run allows every request; test "
+    "rights with `kvraft access check` and `kvraft access refused`, or open the store with `kvraft "
+    "access off` first"
+)
+
+
 class Verb(IntEnum):
     """The kind of operation that a `Grant` allows. Only ADMIN implies other verbs."""
 

@@ -2,7 +2,9 @@
 
 from typing import Final
 
-from kvraft.core.format.access_commands import Mode
+from kvraft.core.format.access_commands import DRY_RUN_WOULD_OPEN, Mode
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.versions import SAFE_DRY_RUNS_SINCE
 from kvraft.problems import Code, Problem
 from kvraft.replica.access.confirmations import Confirmations
 from kvraft.replica.access.mode_switch import (
@@ -59,10 +61,15 @@ class Enforcement:
 
     def switch_refusal(self, mode: Mode) -> RequestFailure | None:
         """Return why the access mode must not change to `mode`, or None if it may."""
-        if mode is not Mode.ON:
-            return opening_refusal(self.confirmations.requiring())
-        is_on = self._node.store.access.mode is Mode.ON
-        return None if is_on else closing_refusal(self.obstacles())
+        store = self._node.store
+        is_on = store.access.mode is Mode.ON
+        if mode is Mode.ON:
+            return None if is_on else closing_refusal(self.obstacles())
+        if refusal := opening_refusal(self.confirmations.requiring()):
+            return refusal
+        if mode is Mode.DRY_RUN and is_on and store.version < SAFE_DRY_RUNS_SINCE:
+            return RequestFailure(Reason.INVALID, Outcome.NOT_APPLIED, DRY_RUN_WOULD_OPEN)
+        return None
 
     def obstacles(self) -> list[RequestFailure]:
         """Return why the members' peer ports prevent switching access control on.

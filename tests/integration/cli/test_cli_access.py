@@ -133,6 +133,7 @@ def test_a_secret_on_the_command_line_is_refused_and_not_repeated(node, line):
 
 def test_from_dry_run_to_on_and_off(node):
     shop = node.user("shop", "write shop/")
+    run("access off")
     run("access dry-run")
     assert " dry-run" in run("status").stdout
     assert run("access refused").stdout == "no refusals\n"
@@ -146,6 +147,7 @@ def test_from_dry_run_to_on_and_off(node):
     run("access on", 1, KVRAFT_TOKEN=shop)
 
     run("access on")
+    assert "`kvraft access off`" in run("access dry-run", 1).stderr
     assert run("access status").stdout == "mode: on\nusers: 2\nadmins: root\n"
     assert as_json("status", KVRAFT_TOKEN=shop)["nodes"][0]["access_mode"] == "on"
     refused = run("status", 1, KVRAFT_TOKEN="")

@@ -272,6 +272,19 @@ def test_switching_on_is_refused_if_the_caller_would_lock_itself_out():
     assert machine.store.access.mode is Mode.ON
 
 
+@pytest.mark.parametrize(
+    ("version", "mode"), [(5, Mode.DRY_RUN), (10, Mode.DRY_RUN), (11, Mode.ON)]
+)
+def test_a_dry_run_opens_a_closed_store_only_in_older_versions(version, mode):
+    machine, dry_run = with_users(version=version), SetAccess(Mode.DRY_RUN)
+
+    result = by(machine, ADA, dry_run)
+
+    assert (machine.store.access.mode, isinstance(result, AccessResult)) == (mode, mode != Mode.ON)
+    by(machine, ADA, SetAccess(Mode.OFF), dry_run)
+    assert machine.store.access.mode is Mode.DRY_RUN
+
+
 def test_etcd_switches_on_anonymously_for_root():
     machine, on = upgraded(5), SetAccess(Mode.ON, for_root=True)
     assert machine.store.access.as_node(SessionOpen()) == SessionOpen()
