@@ -90,6 +90,10 @@ def read(path: Path, prefix: bytes | None = None) -> Export:
             raise ExportError("the file is not UTF-8: convert it to UTF-8") from error
     if _BLANKS.fullmatch(text):
         raise ExportError("the file is empty: check whether the export failed")
+    return _read_json(text)
+
+
+def _read_json(text: str) -> Export:
     export = Export()
     listings = [_add_all(export, document) for document in _documents(text)]
     whole_file = [entry for listing in listings for entry in listing]
