@@ -22,6 +22,7 @@ Each line of a log has an entry, and the hash of the state after that entry. A s
 | `*_10_digests` | conditions on whole prefixes | `digest_log()` |
 | `*_10_conditions` | results that change in 11 | `condition_log.py 10` of release 1.0.0 |
 | `*_11_conditions` | the same requests, and exact operands | `condition_log.py 11` |
+| `*_11_turns` | turns on a key | `turn_log()` |
 """
 
 from base64 import b64decode
@@ -153,6 +154,10 @@ def test_conditions_of_version_10_keep_the_results_that_version_11_corrects():
 def test_conditions_and_exact_sums_of_version_11_stay_the_same():
     lines = LOG.with_stem("stored_log_11_conditions").read_text().splitlines()
     assert first_difference(lines) is None
+
+
+def test_turns_stay_the_same():
+    assert first_difference(LOG.with_stem("stored_log_11_turns").read_text().splitlines()) is None
 
 
 def test_restores_expiries_and_waits_of_version_10_stay_the_same():

@@ -211,7 +211,7 @@ class Services:
             amounts=store.amounts(),
             limits=store.limits,
             sessions=len(store.sessions),
-            lock_requests=len(store.locks),
+            lock_requests=len(store.locks) - store.locks.turn_count,
             contention=node.contention,
             timings=node.timings,
             watches=len(node.watches),

@@ -43,6 +43,7 @@ from kvraft.core.format.limits import (
     ApplyLimits,
 )
 from kvraft.core.format.results import Ending
+from kvraft.core.format.turns import is_turn_name
 from kvraft.core.format.versions import FIRST_VERSION, LIFE_CYCLES_SINCE, NEWEST_VERSION
 from kvraft.core.frozen import (
     ABSENT,
@@ -438,7 +439,8 @@ class LoadedLockRequests:
             raise CodecError(
                 f"corrupt snapshot: lock request {request_id} is invalid or duplicated"
             )
-        self._check_lease(request_id, record)
+        if not record.is_turn:
+            self._check_lease(request_id, record)
         for number, name in enumerate(record.names):
             lock = self.lock_requests.locks.get(name)
             twice = self.lock_requests.request_of(record.owner, name) is not None
@@ -490,7 +492,12 @@ def _is_asked_well(record: LockRequest) -> bool:
     single = len(names) == 1 or record.mode == LockMode.EXCLUSIVE
     sized = record.capacity == 1 if record.mode != LockMode.COUNTED else record.capacity > 0
     held = record.max_hold_ms is None or record.max_hold_ms > 0
-    return bool(names) and ordered and single and sized and held
+    if record.is_turn:
+        is_bare = not (record.lease_id or record.own_lease or record.owner)
+        fits = is_bare and record.attach_deadline_ms is not None and all(map(is_turn_name, names))
+    else:
+        fits = not any(map(is_turn_name, names))
+    return bool(names) and ordered and single and sized and held and fits
 
 
 def _follows(lock: Lock, record: LockRequest, number: int) -> bool:

@@ -280,7 +280,7 @@ class StoreView:
         if isinstance(command, LeaseRevoke):
             return self._lease_extent(command.lease_id) if command.lease_id in self.leases else 0
         request_id = self.locks.released_by(command)
-        if request_id is None:
+        if request_id is None or self.locks.live(request_id).is_turn:
             return 0
         return self._lease_extent(self.locks.live(request_id).lease_id)
 

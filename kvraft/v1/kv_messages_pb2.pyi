@@ -366,7 +366,7 @@ class Expect(_message.Message):
     def __init__(self, absent: _Optional[bool] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., mod_revision: _Optional[int] = ..., create_revision: _Optional[int] = ...) -> None: ...
 
 class CompareAndSetRequest(_message.Message):
-    __slots__ = ("key", "value", "expect", "lease_id", "ttl_ms", "keep_lease", "omit_value", "release", "condition", "must_understand", "fences", "identity")
+    __slots__ = ("key", "value", "expect", "lease_id", "ttl_ms", "keep_lease", "omit_value", "turn", "release", "condition", "must_understand", "fences", "identity")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     EXPECT_FIELD_NUMBER: _ClassVar[int]
@@ -374,6 +374,7 @@ class CompareAndSetRequest(_message.Message):
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     KEEP_LEASE_FIELD_NUMBER: _ClassVar[int]
     OMIT_VALUE_FIELD_NUMBER: _ClassVar[int]
+    TURN_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     MUST_UNDERSTAND_FIELD_NUMBER: _ClassVar[int]
@@ -386,26 +387,29 @@ class CompareAndSetRequest(_message.Message):
     ttl_ms: int
     keep_lease: bool
     omit_value: bool
+    turn: bytes
     release: ReleaseAfter
     condition: Condition
     must_understand: _containers.RepeatedScalarFieldContainer[str]
     fences: _containers.RepeatedCompositeFieldContainer[Fence]
     identity: Identity
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: _Optional[bool] = ..., omit_value: _Optional[bool] = ..., release: _Optional[_Union[ReleaseAfter, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expect: _Optional[_Union[Expect, _Mapping]] = ..., lease_id: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., keep_lease: _Optional[bool] = ..., omit_value: _Optional[bool] = ..., turn: _Optional[bytes] = ..., release: _Optional[_Union[ReleaseAfter, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
 
 class CompareAndSetResponse(_message.Message):
-    __slots__ = ("header", "succeeded", "entry", "released", "unmet")
+    __slots__ = ("header", "succeeded", "entry", "released", "turn_taken", "unmet")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     ENTRY_FIELD_NUMBER: _ClassVar[int]
     RELEASED_FIELD_NUMBER: _ClassVar[int]
+    TURN_TAKEN_FIELD_NUMBER: _ClassVar[int]
     UNMET_FIELD_NUMBER: _ClassVar[int]
     header: ResponseHeader
     succeeded: bool
     entry: Entry
     released: bool
+    turn_taken: bool
     unmet: Unmet
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: _Optional[bool] = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., released: _Optional[bool] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: _Optional[bool] = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., released: _Optional[bool] = ..., turn_taken: _Optional[bool] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
 
 class UpdateRequest(_message.Message):
     __slots__ = ("key", "actions", "lease_id", "ttl_ms", "detach", "condition", "must_understand", "fences", "identity")

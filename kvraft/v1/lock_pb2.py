@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from kvraft.v1 import kv_messages_pb2 as kvraft_dot_v1_dot_kv__messages__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14kvraft/v1/lock.proto\x12\tkvraft.v1\x1a\x1bkvraft/v1/kv_messages.proto\"\xab\x02\n\x0e\x41\x63quireRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x05names\x18\x02 \x03(\x0c\x12!\n\x04mode\x18\x03 \x01(\x0e\x32\x13.kvraft.v1.LockMode\x12\x10\n\x08\x63\x61pacity\x18\x04 \x01(\x05\x12\x12\n\x08lease_id\x18\x05 \x01(\x03H\x00\x12\x10\n\x06ttl_ms\x18\x06 \x01(\x03H\x00\x12\r\n\x05owner\x18\x07 \x01(\x0c\x12\x14\n\x07wait_ms\x18\x08 \x01(\x03H\x01\x88\x01\x01\x12\x18\n\x0bmax_hold_ms\x18\t \x01(\x03H\x02\x88\x01\x01\x12\r\n\x05reads\x18\n \x03(\x0c\x12\x14\n\x0cwill_confirm\x18\x0b \x01(\x08\x12\x17\n\x0fmust_understand\x18\x0c \x03(\tB\t\n\x07\x63\x61rrierB\n\n\x08_wait_msB\x0e\n\x0c_max_hold_ms\"\xe9\x01\n\x0f\x41\x63quireResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12#\n\x06queued\x18\x02 \x01(\x0b\x32\x11.kvraft.v1.QueuedH\x00\x12%\n\x07granted\x18\x03 \x01(\x0b\x32\x12.kvraft.v1.GrantedH\x00\x12*\n\x05\x65nded\x18\x04 \x01(\x0e\x32\x19.kvraft.v1.AcquisitionEndH\x00\x12\'\n\theartbeat\x18\x05 \x01(\x0b\x32\x14.kvraft.v1.HeartbeatB\n\n\x08standing\"L\n\x06Queued\x12\r\n\x05place\x18\x01 \x01(\x03\x12\x10\n\x08position\x18\x02 \x01(\x03\x12\x0f\n\x07holders\x18\x03 \x03(\x03\x12\x10\n\x08lease_id\x18\x04 \x01(\x03\"\x99\x01\n\x07Granted\x12\r\n\x05place\x18\x01 \x01(\x03\x12 \n\x06\x66\x65nces\x18\x02 \x03(\x0b\x32\x10.kvraft.v1.Fence\x12\x10\n\x08lease_id\x18\x03 \x01(\x03\x12\x11\n\tattach_ms\x18\x04 \x01(\x03\x12%\n\x07results\x18\x05 \x03(\x0b\x32\x14.kvraft.v1.GetResult\x12\x11\n\tconfirmed\x18\x06 \x01(\x08\"\x1d\n\x0e\x43onfirmRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\"J\n\x0f\x43onfirmResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12\x0c\n\x04held\x18\x02 \x01(\x08\"\xd8\x01\n\x0eReleaseRequest\x12\r\n\x03key\x18\x01 \x01(\x0cH\x00\x12!\n\x05\x66\x65nce\x18\x02 \x01(\x0b\x32\x10.kvraft.v1.FenceH\x00\x12\x11\n\tend_lease\x18\x03 \x01(\x08\x12\x17\n\x0fmust_understand\x18\x0c \x03(\t\x12 \n\x06\x66\x65nces\x18\r \x03(\x0b\x32\x10.kvraft.v1.Fence\x12*\n\x08identity\x18\x0f \x01(\x0b\x32\x13.kvraft.v1.IdentityH\x01\x88\x01\x01\x42\r\n\x0b\x61\x63quisitionB\x0b\n\t_identity\"N\n\x0fReleaseResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12\x10\n\x08released\x18\x02 \x01(\x08\"4\n\x11\x43heckFenceRequest\x12\x1f\n\x05\x66\x65nce\x18\x01 \x01(\x0b\x32\x10.kvraft.v1.Fence\"M\n\x12\x43heckFenceResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12\x0c\n\x04held\x18\x02 \x01(\x08\"*\n\x1aLockServiceDescribeRequest\x12\x0c\n\x04name\x18\x01 \x01(\x0c\"\x80\x01\n\x1bLockServiceDescribeResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12-\n\x04lock\x18\x02 \x01(\x0b\x32\x1a.kvraft.v1.LockDescriptionH\x00\x88\x01\x01\x42\x07\n\x05_lock\"U\n\x16LockServiceListRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\x12\n\x05\x61\x66ter\x18\x02 \x01(\x0cH\x00\x88\x01\x01\x12\r\n\x05limit\x18\x03 \x01(\x05\x42\x08\n\x06_after\"}\n\x17LockServiceListResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12)\n\x05locks\x18\x02 \x03(\x0b\x32\x1a.kvraft.v1.LockDescription\x12\x0c\n\x04more\x18\x03 \x01(\x08\"\xa3\x01\n\x0fLockDescription\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\x10\n\x08\x63\x61pacity\x18\x02 \x01(\x05\x12!\n\x07holders\x18\x03 \x03(\x0b\x32\x10.kvraft.v1.Place\x12!\n\x07waiters\x18\x04 \x03(\x0b\x32\x10.kvraft.v1.Place\x12\x14\n\x0cholder_count\x18\x05 \x01(\x03\x12\x14\n\x0cwaiter_count\x18\x06 \x01(\x03\"\xa3\x01\n\x05Place\x12\r\n\x05place\x18\x01 \x01(\x03\x12\r\n\x05owner\x18\x02 \x01(\x0c\x12\x10\n\x08lease_id\x18\x03 \x01(\x03\x12!\n\x04mode\x18\x04 \x01(\x0e\x32\x13.kvraft.v1.LockMode\x12\r\n\x05token\x18\x05 \x01(\x03\x12\x0e\n\x06\x61ge_ms\x18\x06 \x01(\x03\x12\x18\n\x0bmax_hold_ms\x18\x07 \x01(\x03H\x00\x88\x01\x01\x42\x0e\n\x0c_max_hold_ms*k\n\x08LockMode\x12\x19\n\x15LOCK_MODE_UNSPECIFIED\x10\x00\x12\x17\n\x13LOCK_MODE_EXCLUSIVE\x10\x01\x12\x14\n\x10LOCK_MODE_SHARED\x10\x02\x12\x15\n\x11LOCK_MODE_COUNTED\x10\x03*\xd4\x01\n\x0e\x41\x63quisitionEnd\x12\x1f\n\x1b\x41\x43QUISITION_END_UNSPECIFIED\x10\x00\x12\x1c\n\x18\x41\x43QUISITION_END_RELEASED\x10\x01\x12\x1d\n\x19\x41\x43QUISITION_END_TIMED_OUT\x10\x02\x12\x1e\n\x1a\x41\x43QUISITION_END_UNATTENDED\x10\x03\x12!\n\x1d\x41\x43QUISITION_END_LEASE_EXPIRED\x10\x04\x12!\n\x1d\x41\x43QUISITION_END_LEASE_REVOKED\x10\x05\x32\xca\x03\n\x0bLockService\x12\x42\n\x07\x41\x63quire\x12\x19.kvraft.v1.AcquireRequest\x1a\x1a.kvraft.v1.AcquireResponse0\x01\x12@\n\x07\x43onfirm\x12\x19.kvraft.v1.ConfirmRequest\x1a\x1a.kvraft.v1.ConfirmResponse\x12@\n\x07Release\x12\x19.kvraft.v1.ReleaseRequest\x1a\x1a.kvraft.v1.ReleaseResponse\x12I\n\nCheckFence\x12\x1c.kvraft.v1.CheckFenceRequest\x1a\x1d.kvraft.v1.CheckFenceResponse\x12Y\n\x08\x44\x65scribe\x12%.kvraft.v1.LockServiceDescribeRequest\x1a&.kvraft.v1.LockServiceDescribeResponse\x12M\n\x04List\x12!.kvraft.v1.LockServiceListRequest\x1a\".kvraft.v1.LockServiceListResponseB\x14Z\x12kvraft/v1;kvraftv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14kvraft/v1/lock.proto\x12\tkvraft.v1\x1a\x1bkvraft/v1/kv_messages.proto\"\xab\x02\n\x0e\x41\x63quireRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x05names\x18\x02 \x03(\x0c\x12!\n\x04mode\x18\x03 \x01(\x0e\x32\x13.kvraft.v1.LockMode\x12\x10\n\x08\x63\x61pacity\x18\x04 \x01(\x05\x12\x12\n\x08lease_id\x18\x05 \x01(\x03H\x00\x12\x10\n\x06ttl_ms\x18\x06 \x01(\x03H\x00\x12\r\n\x05owner\x18\x07 \x01(\x0c\x12\x14\n\x07wait_ms\x18\x08 \x01(\x03H\x01\x88\x01\x01\x12\x18\n\x0bmax_hold_ms\x18\t \x01(\x03H\x02\x88\x01\x01\x12\r\n\x05reads\x18\n \x03(\x0c\x12\x14\n\x0cwill_confirm\x18\x0b \x01(\x08\x12\x17\n\x0fmust_understand\x18\x0c \x03(\tB\t\n\x07\x63\x61rrierB\n\n\x08_wait_msB\x0e\n\x0c_max_hold_ms\"\xe9\x01\n\x0f\x41\x63quireResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12#\n\x06queued\x18\x02 \x01(\x0b\x32\x11.kvraft.v1.QueuedH\x00\x12%\n\x07granted\x18\x03 \x01(\x0b\x32\x12.kvraft.v1.GrantedH\x00\x12*\n\x05\x65nded\x18\x04 \x01(\x0e\x32\x19.kvraft.v1.AcquisitionEndH\x00\x12\'\n\theartbeat\x18\x05 \x01(\x0b\x32\x14.kvraft.v1.HeartbeatB\n\n\x08standing\"L\n\x06Queued\x12\r\n\x05place\x18\x01 \x01(\x03\x12\x10\n\x08position\x18\x02 \x01(\x03\x12\x0f\n\x07holders\x18\x03 \x03(\x03\x12\x10\n\x08lease_id\x18\x04 \x01(\x03\"\xac\x01\n\x07Granted\x12\r\n\x05place\x18\x01 \x01(\x03\x12 \n\x06\x66\x65nces\x18\x02 \x03(\x0b\x32\x10.kvraft.v1.Fence\x12\x10\n\x08lease_id\x18\x03 \x01(\x03\x12\x11\n\tattach_ms\x18\x04 \x01(\x03\x12%\n\x07results\x18\x05 \x03(\x0b\x32\x14.kvraft.v1.GetResult\x12\x11\n\tconfirmed\x18\x06 \x01(\x08\x12\x11\n\thas_rival\x18\x07 \x01(\x08\"\x1d\n\x0e\x43onfirmRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\"J\n\x0f\x43onfirmResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12\x0c\n\x04held\x18\x02 \x01(\x08\"\xe9\x01\n\x0eReleaseRequest\x12\r\n\x03key\x18\x01 \x01(\x0cH\x00\x12!\n\x05\x66\x65nce\x18\x02 \x01(\x0b\x32\x10.kvraft.v1.FenceH\x00\x12\x11\n\tend_lease\x18\x03 \x01(\x08\x12\x0f\n\x07of_turn\x18\x04 \x01(\x08\x12\x17\n\x0fmust_understand\x18\x0c \x03(\t\x12 \n\x06\x66\x65nces\x18\r \x03(\x0b\x32\x10.kvraft.v1.Fence\x12*\n\x08identity\x18\x0f \x01(\x0b\x32\x13.kvraft.v1.IdentityH\x01\x88\x01\x01\x42\r\n\x0b\x61\x63quisitionB\x0b\n\t_identity\"N\n\x0fReleaseResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12\x10\n\x08released\x18\x02 \x01(\x08\"4\n\x11\x43heckFenceRequest\x12\x1f\n\x05\x66\x65nce\x18\x01 \x01(\x0b\x32\x10.kvraft.v1.Fence\"M\n\x12\x43heckFenceResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12\x0c\n\x04held\x18\x02 \x01(\x08\"*\n\x1aLockServiceDescribeRequest\x12\x0c\n\x04name\x18\x01 \x01(\x0c\"\x80\x01\n\x1bLockServiceDescribeResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12-\n\x04lock\x18\x02 \x01(\x0b\x32\x1a.kvraft.v1.LockDescriptionH\x00\x88\x01\x01\x42\x07\n\x05_lock\"d\n\x16LockServiceListRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\x12\n\x05\x61\x66ter\x18\x02 \x01(\x0cH\x00\x88\x01\x01\x12\r\n\x05limit\x18\x03 \x01(\x05\x12\r\n\x05turns\x18\x04 \x01(\x08\x42\x08\n\x06_after\"}\n\x17LockServiceListResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12)\n\x05locks\x18\x02 \x03(\x0b\x32\x1a.kvraft.v1.LockDescription\x12\x0c\n\x04more\x18\x03 \x01(\x08\"\xa3\x01\n\x0fLockDescription\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\x10\n\x08\x63\x61pacity\x18\x02 \x01(\x05\x12!\n\x07holders\x18\x03 \x03(\x0b\x32\x10.kvraft.v1.Place\x12!\n\x07waiters\x18\x04 \x03(\x0b\x32\x10.kvraft.v1.Place\x12\x14\n\x0cholder_count\x18\x05 \x01(\x03\x12\x14\n\x0cwaiter_count\x18\x06 \x01(\x03\"\xa3\x01\n\x05Place\x12\r\n\x05place\x18\x01 \x01(\x03\x12\r\n\x05owner\x18\x02 \x01(\x0c\x12\x10\n\x08lease_id\x18\x03 \x01(\x03\x12!\n\x04mode\x18\x04 \x01(\x0e\x32\x13.kvraft.v1.LockMode\x12\r\n\x05token\x18\x05 \x01(\x03\x12\x0e\n\x06\x61ge_ms\x18\x06 \x01(\x03\x12\x18\n\x0bmax_hold_ms\x18\x07 \x01(\x03H\x00\x88\x01\x01\x42\x0e\n\x0c_max_hold_ms*\x7f\n\x08LockMode\x12\x19\n\x15LOCK_MODE_UNSPECIFIED\x10\x00\x12\x17\n\x13LOCK_MODE_EXCLUSIVE\x10\x01\x12\x14\n\x10LOCK_MODE_SHARED\x10\x02\x12\x15\n\x11LOCK_MODE_COUNTED\x10\x03\x12\x12\n\x0eLOCK_MODE_TURN\x10\x04*\xd4\x01\n\x0e\x41\x63quisitionEnd\x12\x1f\n\x1b\x41\x43QUISITION_END_UNSPECIFIED\x10\x00\x12\x1c\n\x18\x41\x43QUISITION_END_RELEASED\x10\x01\x12\x1d\n\x19\x41\x43QUISITION_END_TIMED_OUT\x10\x02\x12\x1e\n\x1a\x41\x43QUISITION_END_UNATTENDED\x10\x03\x12!\n\x1d\x41\x43QUISITION_END_LEASE_EXPIRED\x10\x04\x12!\n\x1d\x41\x43QUISITION_END_LEASE_REVOKED\x10\x05\x32\xca\x03\n\x0bLockService\x12\x42\n\x07\x41\x63quire\x12\x19.kvraft.v1.AcquireRequest\x1a\x1a.kvraft.v1.AcquireResponse0\x01\x12@\n\x07\x43onfirm\x12\x19.kvraft.v1.ConfirmRequest\x1a\x1a.kvraft.v1.ConfirmResponse\x12@\n\x07Release\x12\x19.kvraft.v1.ReleaseRequest\x1a\x1a.kvraft.v1.ReleaseResponse\x12I\n\nCheckFence\x12\x1c.kvraft.v1.CheckFenceRequest\x1a\x1d.kvraft.v1.CheckFenceResponse\x12Y\n\x08\x44\x65scribe\x12%.kvraft.v1.LockServiceDescribeRequest\x1a&.kvraft.v1.LockServiceDescribeResponse\x12M\n\x04List\x12!.kvraft.v1.LockServiceListRequest\x1a\".kvraft.v1.LockServiceListResponseB\x14Z\x12kvraft/v1;kvraftv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,10 +33,10 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'kvraft.v1.lock_pb2', _globa
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'Z\022kvraft/v1;kvraftv1'
-  _globals['_LOCKMODE']._serialized_start=2096
-  _globals['_LOCKMODE']._serialized_end=2203
-  _globals['_ACQUISITIONEND']._serialized_start=2206
-  _globals['_ACQUISITIONEND']._serialized_end=2418
+  _globals['_LOCKMODE']._serialized_start=2147
+  _globals['_LOCKMODE']._serialized_end=2274
+  _globals['_ACQUISITIONEND']._serialized_start=2277
+  _globals['_ACQUISITIONEND']._serialized_end=2489
   _globals['_ACQUIREREQUEST']._serialized_start=65
   _globals['_ACQUIREREQUEST']._serialized_end=364
   _globals['_ACQUIRERESPONSE']._serialized_start=367
@@ -44,31 +44,31 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_QUEUED']._serialized_start=602
   _globals['_QUEUED']._serialized_end=678
   _globals['_GRANTED']._serialized_start=681
-  _globals['_GRANTED']._serialized_end=834
-  _globals['_CONFIRMREQUEST']._serialized_start=836
-  _globals['_CONFIRMREQUEST']._serialized_end=865
-  _globals['_CONFIRMRESPONSE']._serialized_start=867
-  _globals['_CONFIRMRESPONSE']._serialized_end=941
-  _globals['_RELEASEREQUEST']._serialized_start=944
-  _globals['_RELEASEREQUEST']._serialized_end=1160
-  _globals['_RELEASERESPONSE']._serialized_start=1162
-  _globals['_RELEASERESPONSE']._serialized_end=1240
-  _globals['_CHECKFENCEREQUEST']._serialized_start=1242
-  _globals['_CHECKFENCEREQUEST']._serialized_end=1294
-  _globals['_CHECKFENCERESPONSE']._serialized_start=1296
-  _globals['_CHECKFENCERESPONSE']._serialized_end=1373
-  _globals['_LOCKSERVICEDESCRIBEREQUEST']._serialized_start=1375
-  _globals['_LOCKSERVICEDESCRIBEREQUEST']._serialized_end=1417
-  _globals['_LOCKSERVICEDESCRIBERESPONSE']._serialized_start=1420
-  _globals['_LOCKSERVICEDESCRIBERESPONSE']._serialized_end=1548
-  _globals['_LOCKSERVICELISTREQUEST']._serialized_start=1550
-  _globals['_LOCKSERVICELISTREQUEST']._serialized_end=1635
-  _globals['_LOCKSERVICELISTRESPONSE']._serialized_start=1637
-  _globals['_LOCKSERVICELISTRESPONSE']._serialized_end=1762
-  _globals['_LOCKDESCRIPTION']._serialized_start=1765
-  _globals['_LOCKDESCRIPTION']._serialized_end=1928
-  _globals['_PLACE']._serialized_start=1931
-  _globals['_PLACE']._serialized_end=2094
-  _globals['_LOCKSERVICE']._serialized_start=2421
-  _globals['_LOCKSERVICE']._serialized_end=2879
+  _globals['_GRANTED']._serialized_end=853
+  _globals['_CONFIRMREQUEST']._serialized_start=855
+  _globals['_CONFIRMREQUEST']._serialized_end=884
+  _globals['_CONFIRMRESPONSE']._serialized_start=886
+  _globals['_CONFIRMRESPONSE']._serialized_end=960
+  _globals['_RELEASEREQUEST']._serialized_start=963
+  _globals['_RELEASEREQUEST']._serialized_end=1196
+  _globals['_RELEASERESPONSE']._serialized_start=1198
+  _globals['_RELEASERESPONSE']._serialized_end=1276
+  _globals['_CHECKFENCEREQUEST']._serialized_start=1278
+  _globals['_CHECKFENCEREQUEST']._serialized_end=1330
+  _globals['_CHECKFENCERESPONSE']._serialized_start=1332
+  _globals['_CHECKFENCERESPONSE']._serialized_end=1409
+  _globals['_LOCKSERVICEDESCRIBEREQUEST']._serialized_start=1411
+  _globals['_LOCKSERVICEDESCRIBEREQUEST']._serialized_end=1453
+  _globals['_LOCKSERVICEDESCRIBERESPONSE']._serialized_start=1456
+  _globals['_LOCKSERVICEDESCRIBERESPONSE']._serialized_end=1584
+  _globals['_LOCKSERVICELISTREQUEST']._serialized_start=1586
+  _globals['_LOCKSERVICELISTREQUEST']._serialized_end=1686
+  _globals['_LOCKSERVICELISTRESPONSE']._serialized_start=1688
+  _globals['_LOCKSERVICELISTRESPONSE']._serialized_end=1813
+  _globals['_LOCKDESCRIPTION']._serialized_start=1816
+  _globals['_LOCKDESCRIPTION']._serialized_end=1979
+  _globals['_PLACE']._serialized_start=1982
+  _globals['_PLACE']._serialized_end=2145
+  _globals['_LOCKSERVICE']._serialized_start=2492
+  _globals['_LOCKSERVICE']._serialized_end=2950
 # @@protoc_insertion_point(module_scope)

@@ -14,6 +14,7 @@ class LockMode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     LOCK_MODE_EXCLUSIVE: _ClassVar[LockMode]
     LOCK_MODE_SHARED: _ClassVar[LockMode]
     LOCK_MODE_COUNTED: _ClassVar[LockMode]
+    LOCK_MODE_TURN: _ClassVar[LockMode]
 
 class AcquisitionEnd(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -27,6 +28,7 @@ LOCK_MODE_UNSPECIFIED: LockMode
 LOCK_MODE_EXCLUSIVE: LockMode
 LOCK_MODE_SHARED: LockMode
 LOCK_MODE_COUNTED: LockMode
+LOCK_MODE_TURN: LockMode
 ACQUISITION_END_UNSPECIFIED: AcquisitionEnd
 ACQUISITION_END_RELEASED: AcquisitionEnd
 ACQUISITION_END_TIMED_OUT: AcquisitionEnd
@@ -89,20 +91,22 @@ class Queued(_message.Message):
     def __init__(self, place: _Optional[int] = ..., position: _Optional[int] = ..., holders: _Optional[_Iterable[int]] = ..., lease_id: _Optional[int] = ...) -> None: ...
 
 class Granted(_message.Message):
-    __slots__ = ("place", "fences", "lease_id", "attach_ms", "results", "confirmed")
+    __slots__ = ("place", "fences", "lease_id", "attach_ms", "results", "confirmed", "has_rival")
     PLACE_FIELD_NUMBER: _ClassVar[int]
     FENCES_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     ATTACH_MS_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    HAS_RIVAL_FIELD_NUMBER: _ClassVar[int]
     place: int
     fences: _containers.RepeatedCompositeFieldContainer[_kv_messages_pb2.Fence]
     lease_id: int
     attach_ms: int
     results: _containers.RepeatedCompositeFieldContainer[_kv_messages_pb2.GetResult]
     confirmed: bool
-    def __init__(self, place: _Optional[int] = ..., fences: _Optional[_Iterable[_Union[_kv_messages_pb2.Fence, _Mapping]]] = ..., lease_id: _Optional[int] = ..., attach_ms: _Optional[int] = ..., results: _Optional[_Iterable[_Union[_kv_messages_pb2.GetResult, _Mapping]]] = ..., confirmed: _Optional[bool] = ...) -> None: ...
+    has_rival: bool
+    def __init__(self, place: _Optional[int] = ..., fences: _Optional[_Iterable[_Union[_kv_messages_pb2.Fence, _Mapping]]] = ..., lease_id: _Optional[int] = ..., attach_ms: _Optional[int] = ..., results: _Optional[_Iterable[_Union[_kv_messages_pb2.GetResult, _Mapping]]] = ..., confirmed: _Optional[bool] = ..., has_rival: _Optional[bool] = ...) -> None: ...
 
 class ConfirmRequest(_message.Message):
     __slots__ = ("key",)
@@ -119,20 +123,22 @@ class ConfirmResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., held: _Optional[bool] = ...) -> None: ...
 
 class ReleaseRequest(_message.Message):
-    __slots__ = ("key", "fence", "end_lease", "must_understand", "fences", "identity")
+    __slots__ = ("key", "fence", "end_lease", "of_turn", "must_understand", "fences", "identity")
     KEY_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
     END_LEASE_FIELD_NUMBER: _ClassVar[int]
+    OF_TURN_FIELD_NUMBER: _ClassVar[int]
     MUST_UNDERSTAND_FIELD_NUMBER: _ClassVar[int]
     FENCES_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     fence: _kv_messages_pb2.Fence
     end_lease: bool
+    of_turn: bool
     must_understand: _containers.RepeatedScalarFieldContainer[str]
     fences: _containers.RepeatedCompositeFieldContainer[_kv_messages_pb2.Fence]
     identity: _kv_messages_pb2.Identity
-    def __init__(self, key: _Optional[bytes] = ..., fence: _Optional[_Union[_kv_messages_pb2.Fence, _Mapping]] = ..., end_lease: _Optional[bool] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[_kv_messages_pb2.Fence, _Mapping]]] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., fence: _Optional[_Union[_kv_messages_pb2.Fence, _Mapping]] = ..., end_lease: _Optional[bool] = ..., of_turn: _Optional[bool] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[_kv_messages_pb2.Fence, _Mapping]]] = ..., identity: _Optional[_Union[_kv_messages_pb2.Identity, _Mapping]] = ...) -> None: ...
 
 class ReleaseResponse(_message.Message):
     __slots__ = ("header", "released")
@@ -171,14 +177,16 @@ class LockServiceDescribeResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., lock: _Optional[_Union[LockDescription, _Mapping]] = ...) -> None: ...
 
 class LockServiceListRequest(_message.Message):
-    __slots__ = ("prefix", "after", "limit")
+    __slots__ = ("prefix", "after", "limit", "turns")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    TURNS_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     after: bytes
     limit: int
-    def __init__(self, prefix: _Optional[bytes] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ...) -> None: ...
+    turns: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., turns: _Optional[bool] = ...) -> None: ...
 
 class LockServiceListResponse(_message.Message):
     __slots__ = ("header", "locks", "more")

@@ -91,7 +91,8 @@ class Callers(Etcd):
             case c.Acquire() | c.Confirm():
                 claims += self._use_place(caller, self.place_of(part.key), ends_lease=False)
             case c.Release():
-                _permit(any(grant.verb in (Verb.LOCK, Verb.ADMIN) for grant in caller.grants))
+                verbs = {grant.verb for grant in caller.grants}
+                _permit(part.of_turn or verbs & {Verb.LOCK, Verb.ADMIN})
                 claims += self._use_place(caller, self.released(part), ends_lease=part.end_lease)
         return claims
 
@@ -149,7 +150,7 @@ class Callers(Etcd):
         if caller.is_admin and not is_own:
             return []
         _permit(is_own or place.user is None)
-        _permit(caller.may_each(Verb.LOCK, place.names))
+        _permit(all(map(caller.may, grants_for(place.request))))
         lease_id = place.lease_id if ends_lease or place.own_lease else None
         claims = self._use_lease(caller, lease_id, attaches=not ends_lease)
         return [*claims, partial(setattr, place, "user", caller)]

@@ -31,6 +31,7 @@ from kvraft.core.format.results import (
     ReleaseResult,
     RevokeResult,
 )
+from kvraft.core.format.turns import TURN_MS, TURNS
 from kvraft.core.format.versions import JOINT_EXPIRY_SINCE, LIFE_CYCLES_SINCE
 from kvraft.core.tables.history import Cause
 from kvraft.core.tables.locks import LockChange
@@ -184,6 +185,9 @@ class Locks(State):
             self.end(lease_id, Cause.EXPIRED)
         for place in places:
             if place in self.places:
+                if place.is_turn and place.tokens:
+                    for waiter in self.queue(place.names[0]):
+                        self.leave(waiter, Ending.UNATTENDED)
                 timed_out = place.wait_until_ms <= place.attached_until_ms
                 ending = Ending.TIMED_OUT if timed_out else Ending.UNATTENDED
                 self.end_place(place, ending, Cause.EXPIRED)
@@ -196,11 +200,12 @@ class Locks(State):
         if the lock was requested anonymously, or if the client has since lost its permission.
         """
         is_anonymous = place.user is None and self.access.mode == Mode.ON
-        return bool(place.tokens) and (is_anonymous or self.has_lost_right(place))
+        is_lock = bool(place.tokens) and not place.is_turn
+        return is_lock and (is_anonymous or self.has_lost_right(place))
 
     def has_lost_right(self, place: Place) -> bool:
         """Whether the client that made a lock request has lost its permission for those locks."""
-        if place.user is None or self.access.mode != Mode.ON:
+        if place.user is None or place.is_turn or self.access.mode != Mode.ON:
             return False
         now = self.access.principal(place.user.caller)
         return now is None or not now.may_each(Verb.LOCK, place.names)
@@ -280,8 +285,8 @@ class Locks(State):
         return None
 
     def lock_names(self) -> list[bytes]:
-        """Return the names of all locks that have a holder or a waiter."""
-        return sorted({name for place in self.places for name in place.names})
+        """Return the names of all locks that have a holder or a waiter. Turns are no locks."""
+        return sorted({name for it in self.places if not it.is_turn for name in it.names})
 
     # -- Granting, first in, first out
 
@@ -290,7 +295,7 @@ class Locks(State):
         holders = self.holders(name)
         if not holders:
             return True
-        if LockMode.EXCLUSIVE in (request.mode, holders[0].request.mode):
+        if {LockMode.EXCLUSIVE, LockMode.TURN} & {request.mode, holders[0].request.mode}:
             return False
         room = self.limits.holders_per_lock
         if request.mode == LockMode.COUNTED:
@@ -350,7 +355,8 @@ class Locks(State):
         place.tokens = tuple(self.next_token + number for number in range(len(place.names)))
         self.next_token += len(place.names)
         place.since_ms, place.wait_until_ms = self.now_ms, NEVER
-        place.attached_until_ms = self.now_ms + self.limits.attach_ms
+        lasts_ms = TURN_MS if place.is_turn else self.limits.attach_ms
+        place.attached_until_ms = self.now_ms + lasts_ms
         self.note(LockRequestState.GRANTED, place, waiting_since)
 
     def note(
@@ -365,7 +371,7 @@ class Locks(State):
             kind=kind,
             key=request.key,
             place_id=place.number,
-            names=request.names,
+            names=place.names,
             tokens=place.tokens,
             ending=ending,
             lease_id=place.lease_id,
@@ -388,7 +394,7 @@ class Locks(State):
         """
         used = place.tokens and ending != Ending.UNATTENDED
         self.leave(place, ending)
-        if with_lease or (place.own_lease and not used):
+        if (with_lease and place.lease_id) or (place.own_lease and not used):
             self.end(place.lease_id, cause)
         else:
             self.grant_free_locks()
@@ -400,7 +406,9 @@ class Locks(State):
         self.grantable.update(place.names)
         released = ending == Ending.RELEASED and place.tokens
         kept_ms = self.limits.released_ms if released else self.limits.ended_ms
-        self.remember(place.number, place.request.key, ending, kept_ms)
+        self.remember(
+            place.number, place.request.key, ending, TURN_MS if place.is_turn else kept_ms
+        )
         self.note(LockRequestState.ENDED, place, place.since_ms, ending)
 
     def remember(self, number: int, key: bytes, ending: Ending, kept_ms: int) -> None:
@@ -425,14 +433,19 @@ class Locks(State):
         if ended is not None:
             return ended
         self.check_memory()
-        self.check_lease_of_request(command)
-        self.check_locks(command)
-        free = all(not self.queue(name) and self.admits(name, command) for name in command.names)
+        names, is_turn = command.table_names, command.mode == LockMode.TURN
+        if is_turn:
+            self.check_turn(names[0])
+        else:
+            self.check_lease_of_request(command)
+            self.check_locks(command)
+        free = all(not self.queue(name) and self.admits(name, command) for name in names)
         if not free and command.wait_ms == 0:
             number = self.next_number()
-            self.remember(number, command.key, Ending.TIMED_OUT, self.limits.released_ms)
+            kept_ms = TURN_MS if is_turn else self.limits.released_ms
+            self.remember(number, command.key, Ending.TIMED_OUT, kept_ms)
             return AcquireResult(number, LockRequestState.ENDED, ending=Ending.TIMED_OUT)
-        if not free:
+        if not (free or is_turn):
             self.check_queue(command)
         return self.enter(command, free=free)
 
@@ -445,7 +458,8 @@ class Locks(State):
         # A retry must use the same lease as the original request. If the store created that lease,
         # the retry may either give the lease's ID or omit it.
         lease_id = command.lease_id
-        same_lease = place.own_lease if lease_id is None else lease_id == place.lease_id
+        has_no_given_lease = place.own_lease or place.is_turn
+        same_lease = has_no_given_lease if lease_id is None else lease_id == place.lease_id
         if wanted(command) != wanted(place.request) or not same_lease:
             raise Refusal(Reason.KEY_REUSED)
         self.attach_place(place)
@@ -453,9 +467,8 @@ class Locks(State):
 
     def enter(self, command: Acquire, *, free: bool) -> AcquireResult:
         """Add a lock request: as a holder if its locks are free, otherwise as a waiter."""
-        lease_id = command.lease_id
-        if lease_id is None:
-            assert command.ttl_ms is not None
+        lease_id = command.lease_id or 0
+        if command.ttl_ms is not None:
             lease_id = self.choose_id()
             self.begin_lease(lease_id, command.ttl_ms)
         now_ms = self.now_ms
@@ -484,6 +497,12 @@ class Locks(State):
         """
         if len(self.places) + len(self.ended) >= self.limits.ended_places:
             raise Refusal(Reason.OVERLOAD)
+
+    def check_turn(self, name: bytes) -> None:
+        """Reject a turn if the store, or the key's queue, has too many."""
+        is_full = len(self.queue(name)) >= self.limits.waiters_per_lock
+        if is_full or sum(place.is_turn for place in self.places) >= TURNS:
+            raise Refusal(Reason.TOO_MANY_WAITERS)
 
     def check_lease_of_request(self, command: Acquire) -> None:
         """Reject a lock request if its lease does not exist, cannot be created, or has too many
@@ -585,7 +604,7 @@ class Locks(State):
         If the request is still waiting, extend its keepalive deadline instead.
         """
         self.attach_place(place)
-        if place.tokens:
+        if place.tokens and not place.is_turn:
             place.attached_until_ms = NEVER
 
     def release(self, command: Release) -> ReleaseResult:
@@ -595,6 +614,8 @@ class Locks(State):
         later.
         """
         place = self.released(command)
+        if place is None and command.of_turn:
+            return ReleaseResult(False)
         if place is None and command.key is not None and self.ending_of(command.key) is None:
             self.check_memory()
             self.remember(self.next_number(), command.key, Ending.RELEASED, self.limits.ended_ms)
@@ -606,7 +627,8 @@ class Locks(State):
     def released(self, command: Release) -> Place | None:
         """Return the active lock request that a release command refers to, or None."""
         if command.key is not None:
-            return self.place_of(command.key)
+            place = self.place_of(command.key)
+            return None if place and command.of_turn and not place.is_turn else place
         assert command.fence is not None
         return self.holder(command.fence)
 
@@ -631,7 +653,9 @@ class Locks(State):
     def standing(self, place: Place) -> AcquireResult:
         """Return the state of an active lock request: granted or queued."""
         if place.tokens:
-            fences = tuple(map(Fence, place.names, place.tokens, strict=False))
+            fences = (
+                () if place.is_turn else tuple(map(Fence, place.names, place.tokens, strict=False))
+            )
             return AcquireResult(place.number, LockRequestState.GRANTED, place.lease_id, fences)
         tokens = [token for name in place.names for token, _ in self.tokens_of(name)]
         return AcquireResult(

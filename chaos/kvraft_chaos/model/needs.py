@@ -43,7 +43,7 @@ def _clauses(condition: Condition | None) -> Iterator[Clause]:
             yield from _clauses(each)
 
 
-def grants_for(part: object) -> list[Grant]:  # noqa: C901, PLR0911 - one case for each command
+def grants_for(part: object) -> list[Grant]:  # noqa: C901, PLR0911, PLR0912 - one case for each command
     """Return the permissions that a command, or one operation or condition within it, requires.
 
     The permissions that nested operations and conditions require are not included.
@@ -69,6 +69,8 @@ def grants_for(part: object) -> list[Grant]:  # noqa: C901, PLR0911 - one case f
             return [on_range(LOCK, name)]
         case Clause(key) | c.Get(key):
             return [on_range(READ, key)]
+        case c.Acquire(mode=c.LockMode.TURN):
+            return _writing(part.names[0], b"", reads=True)
         case c.Acquire():
             return [on_range(LOCK, name) for name in part.names]
     if isinstance(part, etcd.Compact | c.Configure | c.HashMarker | c.RaiseRevision | c.Upgrade):

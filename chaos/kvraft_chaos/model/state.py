@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from kvraft.core.format.access_commands import Caller
-from kvraft.core.format.commands import Acquire, GuardPrefix, Member, Reason, SetInvariant
+from kvraft.core.format.commands import Acquire, GuardPrefix, LockMode, Member, Reason, SetInvariant
 from kvraft.core.format.etcd_commands import EtcdOperation
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import Ending, KeyValue
@@ -76,7 +76,12 @@ class Place:
     @property
     def names(self) -> tuple[bytes, ...]:
         """The names of the requested locks."""
-        return self.request.names
+        return self.request.table_names
+
+    @property
+    def is_turn(self) -> bool:
+        """Whether the request is for a turn on a key."""
+        return self.request.mode == LockMode.TURN
 
     @property
     def own_lease(self) -> bool:

@@ -44,6 +44,7 @@ from kvraft.core.format.results import (
     LockRequestState,
     ReleaseResult,
 )
+from kvraft.core.format.turns import TURN_MS
 from kvraft.core.view import StoreView
 from kvraft.replica.access.credentials import all_of
 from kvraft.replica.outcomes import Answer, RequestFailure
@@ -94,6 +95,7 @@ def release_command(request: lock_pb2.ReleaseRequest) -> Release:
         request.key if by == "key" else None,
         Fence(request.fence.lock, request.fence.token) if by == "fence" else None,
         request.end_lease,
+        of_turn=request.of_turn,
     )
 
 
@@ -240,7 +242,18 @@ class LockService:
 
         def write(response: lock_pb2.LockServiceListResponse, store: StoreView) -> None:
             self._gateway.fill_header(response.header, store.revision)
-            if visible.rights is not None and visible.hides(Verb.LOCK):
+            if request.turns:
+                keys = [
+                    *islice(
+                        filter(visible.sees_key, store.locks.turn_keys(after, prefix)), limit + 1
+                    )
+                ]
+                response.more, response.header.filtered = (
+                    len(keys) > limit,
+                    visible.hides(Verb.READ),
+                )
+                found = [*map(store.locks.describe_turns, keys[:limit])]
+            elif visible.rights is not None and visible.hides(Verb.LOCK):
                 found = [*islice(_visible_locks(store, visible.rights, after, prefix), limit + 1)]
                 response.more, response.header.filtered = len(found) > limit, True
                 del found[limit:]
@@ -261,6 +274,9 @@ class LockService:
         gateway = self._gateway
         gateway.fill_header(response.header, max(waiter.revision, gateway.revision))
         fill_acquisition(response, standing, gateway.apply_limits.attach_ms)
+        if waiter.command.mode is LockMode.TURN and response.HasField("granted"):
+            response.granted.attach_ms = TURN_MS
+            response.granted.has_rival = gateway.has_rival(waiter.command.names[0])
         is_last = standing.standing is not LockRequestState.QUEUED
         if is_last:
             # Mark the result as delivered now: the client may get it even if the send fails.
@@ -321,6 +337,7 @@ class LockService:
         """Stream the state of a lock request until it is granted, times out or is cancelled."""
         work, news = self.acquire(request), asyncio.Event()
         grant, has_waited = None, False
+        is_confirmed_here = not request.will_confirm and work.command.mode is not LockMode.TURN
         with (
             closing(self.calls.start(context, work, lambda _: news.set())) as execution,
             self._heartbeats.of_stream(context, news.set, awaits_lock=True) as beats,
@@ -331,7 +348,7 @@ class LockService:
                 elif (response := execution.respond(lock_pb2.AcquireResponse())) is None:
                     await news.wait()
                     news.clear()
-                elif request.will_confirm or not response.HasField("granted"):
+                elif not (is_confirmed_here and response.HasField("granted")):
                     has_waited = True
                     await send(response)
                 else:

@@ -10,6 +10,7 @@ Both branches of a transaction are checked at every depth, so a denial never dep
 | conditions, comparisons, reads | READ on each key or whole range; LOCK to test a fencing token |
 | fencing tokens, `Acquire` | LOCK on each name |
 | `Confirm`, `Release`, a repeated `Acquire` | LOCK on the request's names, and to be its owner |
+| a turn | WRITE and READ on its key in place of LOCK, as for the compare-and-set that follows |
 | attaching a key or lock to a lease | to be its owner, or else the rights to revoke it |
 | renewing or revoking a lease | WRITE on all its keys, LOCK on all its locks, and to be its owner |
 | `RenewLeases` | any valid caller; each lease is checked by itself, and skipped if that fails |
@@ -60,6 +61,7 @@ from kvraft.core.format.commands import (
     HashMarker,
     LeaseKeepAlive,
     LeaseRevoke,
+    LockMode,
     Put,
     Reason,
     Release,
@@ -79,6 +81,7 @@ from kvraft.core.format.etcd_commands import EtcdDelete, EtcdPut, EtcdRange, Etc
 from kvraft.core.format.limits import AUTHORIZED_LEASE_KEYS, RENEWAL_CHECKED_KEYS
 from kvraft.core.format.prefixes import prefix_end
 from kvraft.core.format.results import Refused
+from kvraft.core.format.turns import turn_key
 from kvraft.core.format.versions import LIFE_CYCLES_SINCE
 from kvraft.core.tables.deduplication import no_session
 from kvraft.core.tables.keyspace import Owners
@@ -178,7 +181,7 @@ class Authorizer:
             return None
         put: Any = request.mutation
         identity = request.identity
-        if put.__class__ not in _SINGLE_KEY_WRITES or put.lease_id:
+        if put.__class__ not in _SINGLE_KEY_WRITES or put.lease_id or request.release:
             return None
         rights = self._access.rights(wrapper.caller)
         if rights is None:
@@ -313,7 +316,11 @@ class Authorizer:
             return
         if owner and not is_own:
             raise _forbidden("the lock request belongs to another user")
-        if is_own:
+        if record.is_turn:
+            key = turn_key(record.names[0])
+            if not (rights.allows_key(READ, key) and rights.allows_key(WRITE, key)):
+                raise _forbidden(f"user {rights.user!r} lacks the right to the key of the turn")
+        elif is_own:
             for name in record.names:
                 self.key(LOCK, name)
         elif not rights.allows_keys(LOCK, record.names):  # The caller may not see the names.
@@ -323,8 +330,11 @@ class Authorizer:
         self.claims += ((locks.owners, request_id, (rights.user_id, rights.credential)),)
 
     def acquire(self, command: Acquire) -> None:
-        for name in command.names:
-            self.key(LOCK, name)
+        if command.mode is LockMode.TURN:
+            self.write(command.names[0], None, reads=True)
+        else:
+            for name in command.names:
+                self.key(LOCK, name)
         if command.lease_id is not None:
             self.lease(command.lease_id, attaches=True)
         self.lock_request(self._locks.id_of(command.key))
@@ -336,7 +346,7 @@ class Authorizer:
         if command.fence is not None:
             self.key(LOCK, command.fence.lock)
         self.lock_request(self._locks.released_by(command), with_lease=command.end_lease)
-        if not self.rights.allows_any(LOCK):
+        if not (command.of_turn or self.rights.allows_any(LOCK)):
             # The store would remember the unknown key. Any one lock suffices, so none is named.
             raise _forbidden(f"user {self.rights.user!r} has no right to any lock")
 

@@ -70,7 +70,7 @@ class Lifetimes:
         if request_id is None:
             return (
                 ReleaseResult(False)
-                if command.key is None
+                if command.key is None or command.of_turn
                 else self._locks.release_absent(command.key)
             )
         if command.unless_confirmed and self._requests.live(request_id).attach_deadline_ms is None:
@@ -129,6 +129,8 @@ class Lifetimes:
                 ending = Ending.TIMED_OUT if waited else Ending.UNATTENDED
                 note = f"in the end of lock request {request_id}"
                 try:
+                    if record.is_turn and record.tokens:
+                        self._locks.dismiss_waiters(record)
                     if large := self._end_request(request_id, ending, Cause.EXPIRED):
                         return large.within(note)
                 except Exception as error:
@@ -258,7 +260,7 @@ class Lifetimes:
         """
         record = self._requests.live(request_id)
         unused = record.own_lease and (not record.tokens or ending is Ending.UNATTENDED)
-        if with_lease or unused:
+        if (with_lease and not record.is_turn) or unused:
             ended = self._revoke(record.lease_id, cause, (request_id, ending))
             return ended if isinstance(ended, Unfinished) else None
         self._locks.leave(request_id, ending)

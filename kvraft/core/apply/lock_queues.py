@@ -14,6 +14,7 @@ from kvraft.core.format.results import (
     Refused,
     ReleaseResult,
 )
+from kvraft.core.format.turns import TURN_MS, TURNS
 from kvraft.core.tables.leases import lease_is_implicit, lease_not_found
 from kvraft.core.tables.locks import (
     LockChange,
@@ -68,8 +69,11 @@ class LockQueues:
         ended = self.acquisition(command.key)
         if ended is not None:
             return ended
-        refused = (
-            self._refuse_memory() or self._refuse_lease(command) or self._refuse_locks(command)
+        is_turn = command.mode is LockMode.TURN
+        refused = self._refuse_memory() or (
+            self._refuse_turn(command)
+            if is_turn
+            else self._refuse_lease(command) or self._refuse_locks(command)
         )
         if refused is not None:
             return refused
@@ -80,7 +84,8 @@ class LockQueues:
             return self._enter(record, LockRequestState.GRANTED)
         if command.wait_ms == 0:
             request_id = self._requests.choose_id()
-            self._remember(request_id, command.key, Ending.TIMED_OUT, short=True)
+            kept_ms = TURN_MS if is_turn else self._context.limits.released_ms
+            self._remember(request_id, command.key, Ending.TIMED_OUT, kept_ms)
             return AcquireResult(request_id, LockRequestState.ENDED, ending=Ending.TIMED_OUT)
         refused = self._refuse_queue(record) or refuse_deadlock(
             self._requests, record, self._context.limits, self._context.version
@@ -89,10 +94,10 @@ class LockQueues:
 
     def _acquire_again(self, request_id: int, command: Acquire) -> AcquireResult | Refused:
         record = self._requests.live(request_id)
-        asked = (command.names, command.mode, command.capacity, command.owner)
+        asked = (command.table_names, command.mode, command.capacity, command.owner)
         same = asked == (record.names, record.mode, record.capacity, record.owner)
         if command.lease_id is None:
-            same = same and record.own_lease
+            same = same and (record.own_lease or record.is_turn)
         else:
             same = same and command.lease_id == record.lease_id
         if not same:
@@ -105,11 +110,11 @@ class LockQueues:
         now_ms = self._context.cluster_time_ms
         return LockRequest(
             command.key,
-            command.names,
+            command.table_names,
             int(command.mode),
             command.capacity,
             command.lease_id or 0,
-            command.lease_id is None,
+            command.ttl_ms is not None,
             command.owner,
             None if command.wait_ms is None else now_ms + command.wait_ms,
             now_ms + self._context.limits.attach_ms,
@@ -156,6 +161,17 @@ class LockQueues:
             return None
         message = f"{count} acquisitions are remembered, the limit ended_places is {limit}"
         return Refused(Reason.OVERLOAD, message)
+
+    def _refuse_turn(self, command: Acquire) -> Refused | None:
+        lock = self._requests.locks.get(command.table_names[0])
+        if self._requests.turn_count >= TURNS:
+            why = f"the store has {TURNS} turns, which is the limit"
+        elif lock is not None and len(lock.queue) >= self._context.limits.waiters_per_lock:
+            why = "its queue has reached the limit waiters_per_lock"
+        else:
+            return None
+        message = f"no turn on key {shown(command.names[0])}: {why}; write without a turn"
+        return Refused(Reason.TOO_MANY_WAITERS, message)
 
     def _refuse_lease(self, command: Acquire) -> Refused | None:
         lease_id = command.lease_id
@@ -218,7 +234,7 @@ class LockQueues:
 
     def confirm_request(self, request_id: int) -> None:
         record = self._requests.live(request_id)
-        if record.tokens:
+        if record.tokens and not record.is_turn:
             self._requests.replace(request_id, record._replace(attach_deadline_ms=None))
         else:
             self._attach_request(request_id)
@@ -236,7 +252,8 @@ class LockQueues:
         for request_id in overdue:
             record = requests.live(request_id)
             has_no_user = not requests.owners.user_of(request_id)
-            if record.tokens and (has_no_user or self._is_revoked(request_id, record)):
+            is_held = record.tokens and not record.is_turn
+            if is_held and (has_no_user or self._is_revoked(request_id, record)):
                 self.confirm_request(request_id)
             else:
                 others.append(request_id)
@@ -271,9 +288,23 @@ class LockQueues:
     def leave(self, request_id: int, ending: Ending) -> None:
         record = self._requests.remove(request_id)
         self.unsettled.update(record.names)
-        released = bool(record.tokens) and ending is Ending.RELEASED
-        self._remember(request_id, record.key, ending, short=released)
+        if record.is_turn:
+            kept_ms = TURN_MS
+        elif record.tokens and ending is Ending.RELEASED:
+            kept_ms = self._context.limits.released_ms
+        else:
+            kept_ms = self._context.limits.ended_ms
+        self._remember(request_id, record.key, ending, kept_ms)
         self._note(LockRequestState.ENDED, request_id, record, record.since_ms, ending)
+
+    def dismiss_waiters(self, lapsed: LockRequest) -> None:
+        """End the requests behind a turn that has lapsed.
+
+        Their clients may have stopped together with its holder, and would each block the key for
+        another turn. The clients that still run ask again.
+        """
+        for request_id in self._requests.locks[lapsed.names[0]].queue.copy():
+            self.leave(request_id, Ending.UNATTENDED)
 
     def release_absent(self, key: bytes) -> ReleaseResult | Refused:
         """Record the release of an unknown lock request, whose Acquire may still be in flight.
@@ -284,14 +315,11 @@ class LockQueues:
             refused = self._refuse_memory()
             if refused is not None:
                 return refused
-            self._remember(self._requests.choose_id(), key, Ending.RELEASED)
+            kept_ms = self._context.limits.ended_ms
+            self._remember(self._requests.choose_id(), key, Ending.RELEASED, kept_ms)
         return ReleaseResult(False)
 
-    def _remember(
-        self, request_id: int, key: bytes, ending: Ending, *, short: bool = False
-    ) -> None:
-        """Remember how a lock request finished. `short` selects the shorter retention time."""
-        kept_ms = self._context.limits.released_ms if short else self._context.limits.ended_ms
+    def _remember(self, request_id: int, key: bytes, ending: Ending, kept_ms: int) -> None:
         self.ended.add(self._context.cluster_time_ms + kept_ms, request_id, key, ending)
 
     def _note(
@@ -381,18 +409,21 @@ class LockQueues:
         first = self.next_token
         self.next_token = first + len(record.names)
         now_ms = self._context.cluster_time_ms
+        lasts_ms = TURN_MS if record.is_turn else self._context.limits.attach_ms
         return record._replace(
             wait_deadline_ms=None,
-            attach_deadline_ms=now_ms + self._context.limits.attach_ms,
+            attach_deadline_ms=now_ms + lasts_ms,
             since_ms=now_ms,
             tokens=tuple(range(first, self.next_token)),
         )
 
     def _is_revoked(self, request_id: int, record: LockRequest) -> bool:
         """Return whether access control is on, and a request's credential is no longer valid or
-        lacks the LOCK permission on the requested locks.
+        lacks the LOCK permission on the requested locks. A turn protects nothing, so it is exempt.
         """
         if self._access.mode is not Mode.ON or not (owner := self._requests.owners.get(request_id)):
+            return False
+        if record.is_turn:
             return False
         _, credential = owner
         rights = self._access.rights(Caller("", credential))

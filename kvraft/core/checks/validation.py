@@ -94,6 +94,7 @@ from kvraft.core.format.limits import (
     RequestLimits,
 )
 from kvraft.core.format.results import Refused
+from kvraft.core.format.turns import TURN_WAIT_MS
 from kvraft.core.format.versions import NEWEST_VERSION
 
 # -- Conditions
@@ -338,6 +339,8 @@ def fences_bytes(fences: tuple[Fence, ...]) -> int:
 
 
 def _acquire(command: Acquire, limits: RequestLimits) -> Refused | None:
+    if command.mode is LockMode.TURN:
+        return _turn(command, limits)
     return (
         _acquisition_key(command.key, limits)
         or _names(command, limits)
@@ -347,6 +350,18 @@ def _acquire(command: Acquire, limits: RequestLimits) -> Refused | None:
         or below(0, "wait_ms", command.wait_ms)
         or below(1, "max_hold_ms", command.max_hold_ms)
     )
+
+
+def _turn(command: Acquire, limits: RequestLimits) -> Refused | None:
+    names, wait_ms = command.names, command.wait_ms
+    if len(names) != 1:
+        return invalid(f"names: a turn needs exactly one key, got {len(names)}")
+    if command != Acquire(command.key, names, LockMode.TURN, wait_ms=wait_ms):
+        return invalid("a turn cannot set capacity, lease_id, ttl_ms, owner or max_hold_ms")
+    if wait_ms is None or not 0 <= wait_ms <= TURN_WAIT_MS:
+        return invalid(f"wait_ms: must be 0 to {TURN_WAIT_MS} for a turn, got {wait_ms}")
+    refused = _acquisition_key(command.key, limits)
+    return refused or name_refusal("names", names[0], limits.key_bytes)
 
 
 def _acquisition_key(key: bytes, limits: RequestLimits) -> Refused | None:
@@ -395,6 +410,8 @@ def _lock_request_ids(places: tuple[int, ...], limits: RequestLimits) -> Refused
 
 def _release(command: Release, limits: RequestLimits) -> Refused | None:
     key, fence = command.key, command.fence
+    if command.of_turn and (key is None or command.end_lease):
+        return invalid("the release of a turn must set key, and cannot set end_lease")
     if key is not None and fence is None:
         return _acquisition_key(key, limits)
     if fence is not None and key is None:
@@ -803,7 +820,7 @@ def _mutation(command: Mutation, limits: RequestLimits, extra: int) -> Refused |
 def _request(request: Request, limits: RequestLimits) -> Refused | None:
     mutation, condition, identity = request.mutation, request.condition, request.identity
     fences = request.fences
-    if condition is None and identity is None and not fences:
+    if condition is None and identity is None and not fences and request.release is None:
         return invalid("a Request command must have a condition, a request ID or fencing tokens")
     if condition is not None and isinstance(mutation, _UNCONDITIONAL):
         return invalid(f"{type(mutation).__name__} cannot be combined with a request condition")
@@ -819,15 +836,19 @@ def _request(request: Request, limits: RequestLimits) -> Refused | None:
         if refused is not None:
             return refused
         others += fences_bytes(fences)
-    if request.release is not None and (refused := _release_after(request, request.release)):
+    if request.release is not None and (
+        refused := _release_after(request, request.release, limits)
+    ):
         return refused
     refused = None if identity is None else _identity(identity, limits)
     return refused or _mutation(mutation, limits, others)
 
 
-def _release_after(request: Request, release: Release) -> Refused | None:
+def _release_after(request: Request, release: Release, limits: RequestLimits) -> Refused | None:
     if not isinstance(request.mutation, Txn | CompareAndSet):
         return invalid(f"{type(request.mutation).__name__} cannot be combined with a release")
+    if release.of_turn:
+        return _release(release, limits)
     if release.fence not in request.fences or release.key is not None or release.unless_confirmed:
         return invalid("release: must name a lock whose fencing token is in `fences`")
     return None

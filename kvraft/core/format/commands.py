@@ -78,6 +78,7 @@ from kvraft.core.format.layouts import (
 from kvraft.core.format.limits import LIMITS_SINCE, OF_ALL_VERSIONS, ApplyLimits
 from kvraft.core.format.reasons import Outcome as Outcome  # noqa: PLC0414 - exported
 from kvraft.core.format.reasons import Reason as Reason  # noqa: PLC0414 - exported
+from kvraft.core.format.turns import turn_name
 from kvraft.core.format.versions import (
     DATED_RESTORES_SINCE,
     FIRST_VERSION,
@@ -86,6 +87,7 @@ from kvraft.core.format.versions import (
     PREFIX_DIGESTS_SINCE,
     RELEASING_WRITES_SINCE,
     STRICT_CONDITIONS_SINCE,
+    TURNS_SINCE,
 )
 
 # -- The actions of an `Update`, applied atomically and in order
@@ -376,6 +378,8 @@ class LockMode(IntEnum):
     """A read lock: it can have several holders, but never overtakes a waiting exclusive request."""
     COUNTED = 3
     """A semaphore with up to `capacity` holders; all requests must specify the same capacity."""
+    TURN = 4
+    """A turn on the key that the request names: see `turns`. Needs cluster version 11."""
 
 
 NAMES = many(U16, BYTES_16)
@@ -415,6 +419,11 @@ class Acquire:
         owner=BYTES_8,
         names=NAMES,
     )
+
+    @property
+    def table_names(self) -> tuple[bytes, ...]:
+        """The request's names in the lock table, where turns have a namespace of their own."""
+        return (turn_name(self.names[0]),) if self.mode is LockMode.TURN else self.names
 
 
 @declare(21, since=2, right=Right.NODE_ONLY, audited=False)
@@ -459,8 +468,12 @@ class Release:
     fence: Fence | None = None
     end_lease: bool = False
     unless_confirmed: bool = False
+    of_turn: bool = False
+    """Whether the command can only end a turn, and so needs no right to a lock. Needs cluster
+    version 11.
+    """
 
-    LAYOUT = fields("key fence end_lease unless_confirmed", key=BYTES_8, fence=_FENCE)
+    LAYOUT = fields("key fence end_lease unless_confirmed of_turn", key=BYTES_8, fence=_FENCE)
 
 
 @declare(24, since=2, right=Right.ADMIN, audited=True)
@@ -793,6 +806,8 @@ class Request:
     The mutation is a transaction or a compare-and-set. The release takes the next revision, and is
     not part of the stored result or of the hash. A retry therefore finds its result with or without
     this field, also across an upgrade, and releases nothing.
+
+    The release of a turn needs no fence, so the write succeeds even if the turn has lapsed.
     """
 
 
@@ -975,14 +990,21 @@ _READERS: dict[int, tuple[Callable[[Reader], Command], str]] = {
 _READERS |= {_AS: (_read_as, "caller"), _RELEASING_REQUEST: (_read_releasing, "request")}
 
 
+def is_about_turn(command: object) -> bool:
+    """Return whether a command requests or ends a turn."""
+    if isinstance(command, Acquire):
+        return command.mode is LockMode.TURN
+    return isinstance(command, Release) and command.of_turn
+
+
 def version_of(command: Command | Operation) -> int:
     """Return the minimum cluster version needed by a command and its nested operations."""
     if isinstance(command, Request):
         since = max(version_of(command.mutation), _version_of_condition(command.condition))
-        return since if command.release is None else max(since, RELEASING_WRITES_SINCE)
+        return max(since, _version_of_release(command.release))
     if isinstance(command, As):
         return max(_SINCE[_AS], version_of(command.command))
-    since = DECLARATIONS[command.__class__].since
+    since = TURNS_SINCE if is_about_turn(command) else DECLARATIONS[command.__class__].since
     if isinstance(command, SetLimits):
         return max([since, *(LIMITS_SINCE.get(each.name, 0) for each in command.limits)])
     if isinstance(command, Configure) and (command.replacements or command.removals):
@@ -997,6 +1019,10 @@ def version_of(command: Command | Operation) -> int:
         inner = map(version_of, (*command.then, *command.orelse))
         since = max(since, _version_of_condition(command.condition), *inner)
     return since
+
+
+def _version_of_release(release: Release | None) -> int:
+    return FIRST_VERSION if release is None else max(RELEASING_WRITES_SINCE, version_of(release))
 
 
 def _version_of_condition(condition: Condition | None) -> int:

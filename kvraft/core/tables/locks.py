@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import filterfalse, islice, takewhile
 from math import inf
 from struct import Struct
 from typing import NamedTuple
@@ -19,6 +19,7 @@ from kvraft.core.format.results import (
     LockRequestDescription,
     LockRequestState,
 )
+from kvraft.core.format.turns import is_turn_name, turn_key, turn_name
 from kvraft.core.tables.keyspace import Owners, Table
 
 # -- Lock requests
@@ -29,6 +30,8 @@ from kvraft.core.tables.keyspace import Owners, Table
 # The requests for one lock are granted in ID order, so holders are also ordered by fencing token.
 
 
+_NO_LEASE = 0
+"""The lease ID of a turn. Every other lock request has a lease."""
 _ID_BITS = 63
 _ID_MASK = (1 << _ID_BITS) - 1
 
@@ -51,12 +54,18 @@ class LockRequest(NamedTuple):
     wait_deadline_ms: int | None
     """Time at which the wait times out; None if it is unlimited or the lock was granted."""
     attach_deadline_ms: int | None
-    """Deadline for the client's next keepalive; None once the client has confirmed the grant."""
+    """Deadline for the client's next keepalive; None once the client has confirmed the grant. A
+    granted turn lapses at this time.
+    """
     max_hold_ms: int | None
     since_ms: int
     """Cluster time at which the request was granted or, if still waiting, was queued."""
     tokens: tuple[int, ...]
     """One fencing token per lock name; empty while the request is queued."""
+
+    @property
+    def is_turn(self) -> bool:
+        return self.mode == LockMode.TURN
 
     @property
     def deadline_ms(self) -> int | None:
@@ -94,6 +103,10 @@ class LockChange(NamedTuple):
     now_ms: int
     max_hold_ms: int | None = None
     """Hold time after which the lock should be reported as held too long, if any."""
+
+    @property
+    def is_turn(self) -> bool:
+        return self.lease_id == _NO_LEASE
 
 
 class Lock:
@@ -167,6 +180,15 @@ class LockRequests:
 
     # -- reading
 
+    @property
+    def turn_count(self) -> int:
+        """The number of granted and queued turns, which `len` includes."""
+        return self.lock_count(_NO_LEASE)
+
+    def has_turn(self, key: bytes) -> bool:
+        """Return whether a client has or awaits the turn on a key."""
+        return _NO_LEASE in self._of_lease and turn_name(key) in self.locks
+
     def live(self, request_id: int) -> LockRequest:
         record = self.table.get(request_id)
         assert record is not None, request_id
@@ -188,7 +210,9 @@ class LockRequests:
     def released_by(self, command: Release) -> int | None:
         """Return the ID of the active lock request that a release names, or None."""
         if command.key is not None:
-            return self._by_key.get(command.key)
+            found = self._by_key.get(command.key)
+            is_lock = command.of_turn and found not in self._of_lease.get(_NO_LEASE, ())
+            return None if is_lock else found
         return None if command.fence is None else self.holder(command.fence)
 
     def tokens_of(self, name: bytes, limit: int) -> tuple[int, ...]:
@@ -253,11 +277,21 @@ class LockRequests:
         """Return a page of the locks named after `after`, and whether more locks follow."""
         start = prefix if after is None else max(prefix, after + b"\0")
         names = list(islice(self.names_from(start), limit + 1))
-        names = [name for name in names if name.startswith(prefix)]
+        names = [name for name in filterfalse(is_turn_name, names) if name.startswith(prefix)]
         found = [
             _described(self, name, self.locks[name], _REQUESTS_LISTED) for name in names[:limit]
         ]
         return found, len(names) > limit
+
+    def turn_keys(self, after: bytes | None, prefix: bytes) -> Iterator[bytes]:
+        """Iterate in order over the keys below a prefix, and after `after`, that have turns."""
+        start = prefix if after is None else max(prefix, after + b"\0")
+        keys = map(turn_key, self.names_from(turn_name(start)))
+        return takewhile(lambda key: key.startswith(prefix), keys)
+
+    def describe_turns(self, key: bytes) -> LockDescription:
+        """Return the first turns on a key that has some, as a lock with the key's name."""
+        return _described(self, key, self.locks[turn_name(key)], _REQUESTS_LISTED)
 
     def wait_chain(self, name: bytes) -> list[str]:
         """Return a lock's wait chain: a list of owners, each blocked by the next."""
@@ -386,7 +420,7 @@ def admits(lock: Lock, record: LockRequest, limits: ApplyLimits) -> bool:
     count = len(lock.holders)
     if not count:
         return True
-    if LockMode.EXCLUSIVE in {record.mode, lock.held}:
+    if LockMode.EXCLUSIVE in {record.mode, lock.held} or record.is_turn:
         return False
     most = limits.holders_per_lock
     return count < (min(most, lock.capacity) if record.mode == LockMode.COUNTED else most)
@@ -466,7 +500,8 @@ _BLOCKERS_SHOWN = 16  # maximum length of a reported chain of owners that wait f
 def request_state(requests: LockRequests, request_id: int) -> AcquireResult:
     record = requests.live(request_id)
     if record.tokens:
-        fences = tuple(map(Fence, record.names, record.tokens, strict=False))
+        names = () if record.is_turn else record.names
+        fences = tuple(map(Fence, names, record.tokens, strict=False))
         return AcquireResult(request_id, LockRequestState.GRANTED, record.lease_id, fences)
     locks = [requests.locks[name] for name in record.names]
     tokens = (token for lock in locks for token in lock.holders)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice
 
-from kvraft.core.format.commands import Acquire, Command, CompareAndSet, Request, Txn
+from kvraft.core.format.commands import Acquire, Command, CompareAndSet, LockMode, Request, Txn
 from kvraft.core.format.conditions import Condition, Target, clauses_of
 from kvraft.core.format.etcd_commands import EtcdTxn
 from kvraft.core.format.results import (
@@ -83,7 +83,7 @@ class SpaceSaving[R: "KeyRow | LockRow"]:
 #
 # Keys are ranked by their number of failed conditional writes, and locks by total waiting time.
 # Keys and locks without contention use no memory and almost no CPU time. All times are measured
-# with the timestamps of log entries.
+# with the timestamps of log entries. Turns are no locks of an application, and are not counted.
 
 
 TRACKED = 1_000
@@ -96,6 +96,8 @@ REFUSALS_KEPT = 2_000
 """Number of the latest refused try-locks that are remembered, to show which locks are busy now."""
 RECENT_MS = 60_000
 """Age up to which a refused try-lock counts as recent."""
+RIVAL_MS = 250
+"""Time after a failed condition for which a key counts as having a writer that takes no turns."""
 
 
 class Histogram:
@@ -120,6 +122,8 @@ class KeyRow:
     weight: int = 0
     error: int = 0
     attempts: int = 0
+    failed_at_ms: int = 0
+    """Cluster time of the latest failed condition."""
 
 
 @dataclass(slots=True)
@@ -167,6 +171,8 @@ class Contention:
             elif type(asked) in _DECIDING and type(result) not in _UNDECIDED:
                 self._observe(asked, result)
         for change in changes:
+            if change.is_turn:
+                continue
             match change.kind:
                 case LockRequestState.QUEUED:
                     self._observe_queued(change)
@@ -180,6 +186,8 @@ class Contention:
         self._queued.clear()
         self._holds.clear()
         for place_id, place in places:
+            if place.is_turn:
+                continue
             if not place.tokens:
                 self._queued[place_id] = place.names
             elif place.max_hold_ms is not None:
@@ -189,6 +197,11 @@ class Contention:
     def waiting(self) -> int:
         """Number of queued lock requests."""
         return len(self._queued)
+
+    def has_rival(self, key: bytes) -> bool:
+        """Return whether a condition on a key has just failed."""
+        row = self.keys.get(key)
+        return row is not None and self._cluster_time_ms() - row.failed_at_ms < RIVAL_MS
 
     def waiters(self) -> Counter[bytes]:
         """Return the number of waiters of each lock, among the oldest 10,000 waiters."""
@@ -234,7 +247,7 @@ class Contention:
         self.decided += 1
         self.conflicts += has_failed
         for key in {compare.key for compare in command.compares}:
-            row = self.keys.add(key, 1) if has_failed else self.keys.get(key)
+            row = self._observe_failure(key) if has_failed else self.keys.get(key)
             if row is not None:
                 row.attempts += 1
 
@@ -259,9 +272,15 @@ class Contention:
         if own is not None:
             looked_at.add(own)
         for key in looked_at:
-            row = self.keys.add(key, 1) if key == culprit else self.keys.get(key)
+            row = self._observe_failure(key) if key == culprit else self.keys.get(key)
             if row is not None:
                 row.attempts += 1
+
+    def _observe_failure(self, key: bytes) -> KeyRow:
+        row = self.keys.add(key, 1)
+        assert row is not None, "a key with weight always gets a row"
+        row.failed_at_ms = self._cluster_time_ms()
+        return row
 
     # -- locks
 
@@ -269,7 +288,7 @@ class Contention:
         """Count a failed try-lock. It is never queued, so the wait statistics would miss it."""
         if command.wait_ms != 0 or not isinstance(result, AcquireResult):
             return
-        if result.ending is Ending.TIMED_OUT:
+        if result.ending is Ending.TIMED_OUT and command.mode is not LockMode.TURN:
             self.abandoned += 1
             for name in command.names:
                 self._refusals.append((self._cluster_time_ms(), name))

@@ -7,7 +7,15 @@ from itertools import islice, takewhile
 from math import inf
 
 from kvraft.core.format.access_commands import Grant, Verb
-from kvraft.core.format.commands import Acquire, Attach, Command, Outcome, Reason, Release
+from kvraft.core.format.commands import (
+    Acquire,
+    Attach,
+    Command,
+    Outcome,
+    Reason,
+    Release,
+    is_about_turn,
+)
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import AcquireResult, LockRequestState, Refused
 from kvraft.core.machine import EntryResult
@@ -207,8 +215,8 @@ class PendingReleases:
 
         If a lease was created just for this request, the release also revokes that lease.
         """
-        end_lease = waiter.command.ttl_ms is not None
-        command = Release(key=waiter.key, end_lease=end_lease, unless_confirmed=True)
+        end_lease, of_turn = waiter.command.ttl_ms is not None, is_about_turn(waiter.command)
+        command = Release(waiter.key, end_lease=end_lease, unless_confirmed=True, of_turn=of_turn)
         give_up_at = now + self._store.limits.attach_ms / 1000
         release_at = self._probes.applied + self._grace_probes
         unauthorized = waiter.permit if waiter.standing is None else None
@@ -500,9 +508,9 @@ class LockHub:
 
         This node must already have applied the client's lock request.
         """
-        requirement = all_of(
-            [Grant(Verb.LOCK, name, name + b"\0") for name in waiter.command.names]
-        )
+        command = waiter.command
+        verbs = (Verb.READ, Verb.WRITE) if is_about_turn(command) else (Verb.LOCK,)
+        requirement = all_of([Grant.of_key(verb, name) for name in command.names for verb in verbs])
         waiter.is_tracked = True
         self._permits.add(waiter, waiter.permit, requirement, self._store)
 

@@ -135,7 +135,8 @@ def _is_surplus_lock(command: Command, store: StoreView) -> bool:
     """
     if not isinstance(command, Acquire) or command.ttl_ms is None:
         return False
-    return len(store.locks) >= RESERVED_LOCKS and store.acquisition(command.key) is None
+    count = len(store.locks) - store.locks.turn_count
+    return count >= RESERVED_LOCKS and store.acquisition(command.key) is None
 
 
 def too_low(command: SetLimits, store: StoreView) -> str | None:

@@ -59,6 +59,7 @@ from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import AccessResult
 from kvraft.core.machine import StateMachine
+from tests.support.core.locks import turn
 from tests.support.core.states import MEMBERS, apply, apply_entry, digest, knowing, upgraded
 
 ADA, ALICE, BOB = Caller("ada", 2), Caller("alice", 4), Caller("bob", 6)
@@ -153,6 +154,23 @@ def release_log():
         (releasing(ALICE, create, 1, b"created"), releasing(ALICE, write, 1, b"stale")),
         (releasing(BOB, create, 2, b"conflict"),),
         (releasing(BOB, write, 2, b"written", end_lease=False),),
+    )
+
+
+def turn_log():
+    """Yield a log in which turns end by a write, by a release, by a timeout, and by lapsing."""
+    create, end = CompareAndSet(b"s/k", b"1", ABSENT), Release(b"1", of_turn=True)
+    turns = [As(ALICE, turn(key, "s/k")) for key in "1235"]
+    yield from _lines(
+        (Bootstrap(7, MEMBERS, ApplyLimits()), *knowing(11), Upgrade(11)),
+        (*SETUP, As(ADA, SetAccess(Mode.ON))),
+        (
+            *(*turns, As(BOB, turn("4", "s/k", 0)), As(BOB, turn("6", "a/k"))),
+            As(ALICE, Request(create, None, KeyRequestId(b"i"), release=end)),
+            As(ALICE, Release(b"2", of_turn=True)),
+        ),
+        (As(BOB, turn("7", "s/k")),),
+        (),
     )
 
 

@@ -23,6 +23,11 @@ def acquire(key, *names, **how):
     return Acquire(key.encode(), tuple(name.encode() for name in names), **how)
 
 
+def turn(key, on="k", wait_ms=5_000):
+    """Return a request for the turn on a key."""
+    return Acquire(key.encode(), (on.encode(),), LockMode.TURN, wait_ms=wait_ms)
+
+
 def free(key, **how):
     return Release(key=key.encode(), **how)
 

@@ -129,6 +129,8 @@ class Pair:
                 assert machine.store.locks.holds(name, token)
                 assert not machine.store.locks.holds(name, token + 1_000)
         names = model.lock_names()
+        turns = sorted({place.request.names[0] for place in model.places if place.is_turn})
+        assert list(machine.store.locks.turn_keys(None, b"")) == turns
         listed, more = machine.store.locks.page(None, b"", 2)
         assert ([lock.name for lock in listed], more) == (names[:2], len(names) > 2)
         listed, more = machine.store.locks.page(b"a", b"", 9)

@@ -184,7 +184,9 @@ any_mutation = st.one_of(
     st.builds(LeaseGrant, int64, maybe_int64),
     st.builds(LeaseRevoke, int64),
     st.builds(SetInvariant, data, st.booleans(), maybe_int64, maybe_int64, st.booleans()),
-    st.builds(Release, st.none() | data, st.none() | any_fence, st.booleans()),
+    st.builds(
+        Release, st.none() | data, st.none() | any_fence, st.booleans(), of_turn=st.booleans()
+    ),
     st.builds(GuardPrefix, data, st.none() | data, st.booleans()),
 )
 any_command = st.one_of(

@@ -1,7 +1,7 @@
 """Random commands about locks, fences and guards, for the core's runs against its model."""
 
 from kvraft.core.format import commands as c
-from kvraft.core.format.versions import RELEASING_WRITES_SINCE
+from kvraft.core.format.versions import RELEASING_WRITES_SINCE, TURNS_SINCE
 
 LOCKS = [b"a", b"ba", b"x", b"y", b"z"]
 """Some are also keys, for guards with a lock per key."""
@@ -10,6 +10,7 @@ OWNERS = [b"", b"", b"o1", b"o2", b"o3"]
 MODES = [c.LockMode.EXCLUSIVE] * 4 + [c.LockMode.SHARED] * 4 + [c.LockMode.COUNTED]
 CAPACITIES = [1, 2, 2, 3]
 WAITS_MS = [*[None] * 8, 0, 5, 400, 2_000]
+TURN_WAITS_MS = [0, 400, 2_000, 2_000]
 TTLS_MS = [1_500, 3_000, *[5_000] * 8, 999]
 GUARDED = [b"", b"b", b"bb", b"bb", b"d", b"d"]
 
@@ -17,7 +18,20 @@ GUARDED = [b"", b"b", b"bb", b"bb", b"d", b"d"]
 class LockTraffic:
     """Part of `Traffic`: needs its `random`, `model` and `lease_id`."""
 
+    def is_turn(self, share):
+        """Choose whether a command is about a turn, which older versions never are."""
+        has_turns = self.model is not None and self.model.version >= TURNS_SINCE
+        return has_turns and self.random.random() < share
+
     def lock_command(self):
+        if self.is_turn(0.2):
+            names, wait_ms = (
+                (self.random.choice([b"a", b"a", b"ba"]),),
+                self.random.choice(TURN_WAITS_MS),
+            )
+            return c.Acquire(
+                self.acquisition_key(known=0.1), names, c.LockMode.TURN, wait_ms=wait_ms
+            )
         roll = self.random.random()
         if roll < 0.65:
             return self.acquire()
@@ -58,7 +72,7 @@ class LockTraffic:
         places = self.model.places
         owner = self.random.choice(places).request.owner
         mine = {name for place in places if place.request.owner == owner for name in place.names}
-        held = {name for place in places if place.tokens for name in place.names}
+        held = {name for place in places if place.tokens for name in place.request.names}
         others = sorted(held - mine)
         return owner, [self.random.choice(others)] if others else names
 
@@ -77,11 +91,13 @@ class LockTraffic:
 
     def place_lease(self):
         places = self.model.places if self.model else []
-        return self.random.choice(places).lease_id if places else None
+        return (self.random.choice(places).lease_id or None) if places else None
 
     def lock_mutation(self):
         if self.random.random() < 0.2:
             return self.guard_prefix()
+        if self.is_turn(0.1):
+            return c.Release(self.acquisition_key(), of_turn=True)
         end_lease = self.random.random() < 0.2
         if self.random.random() < 0.7:
             of_a_node = self.random.random() < 0.2
@@ -92,6 +108,8 @@ class LockTraffic:
 
     def release_after(self, mutation, fences):
         """Return a release for a write that can carry one, or None."""
+        if isinstance(mutation, c.CompareAndSet) and self.is_turn(0.3):
+            return c.Release(self.acquisition_key(), of_turn=True)
         is_new = self.model is None or self.model.version >= RELEASING_WRITES_SINCE
         if not (is_new and fences and isinstance(mutation, c.Txn | c.CompareAndSet)):
             return None
@@ -108,7 +126,8 @@ class LockTraffic:
 
     def fence(self):
         """Return a fence, often a valid one."""
-        held = [place for place in self.model.places if place.tokens] if self.model else []
+        places = self.model.places if self.model else []
+        held = [place for place in places if place.tokens and not place.is_turn]
         if held and self.random.random() < 0.95:
             place = self.random.choice(held)
             return c.Fence(*self.random.choice(list(zip(place.names, place.tokens, strict=True))))

@@ -11,6 +11,7 @@ from kvraft.core.format.commands import Acquire, Fence, GuardPrefix, LockMode, R
 from kvraft.core.format.layouts import CodecError
 from kvraft.core.format.limits import REVISION_LEAP
 from kvraft.core.format.results import AcquireResult, Ending, LockRequestState
+from kvraft.core.format.turns import turn_name
 from kvraft.core.frozen import Section
 from kvraft.core.snapshot import restored
 from tests.support.core.sections import (
@@ -276,7 +277,7 @@ def test_an_impossible_guard_is_refused(rows, words):
 @pytest.mark.parametrize(
     ("parts", "words"),
     [
-        ({"places": places((1, place(1)[1]._replace(mode=4)))}, "place: 4 is not a valid LockMode"),
+        ({"places": places((1, place(1)[1]._replace(mode=5)))}, "place: 5 is not a valid LockMode"),
         ({"places": section(Section.PLACES, b"\xff" * 8)}, "PLACES claims to have -1 items"),
         ({"places": places(place(1)) + b"!"}, "section 33"),
         ({"counters": counters(next_place=0)}, "counters are out of range"),
@@ -285,6 +286,28 @@ def test_an_impossible_guard_is_refused(rows, words):
 def test_a_malformed_section_is_refused(parts, words):
     with pytest.raises(CodecError, match=words):
         loaded(locked(**parts))
+
+
+TURN = {"names": (turn_name(b"k"),), "mode": int(LockMode.TURN), "lease_id": 0}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"names": (b"k",)},
+        {"mode": int(LockMode.EXCLUSIVE), "lease_id": 5},
+        {"lease_id": 5},
+        {"own_lease": True},
+        {"owner": b"task"},
+        {"attach_deadline_ms": None},
+    ],
+    ids=str,
+)
+def test_an_impossible_turn_is_refused(fields):
+    turn = held(1, 1)[1]._replace(**TURN, attach_deadline_ms=900, owner=b"", own_lease=False)
+    assert loaded(locked(places=places((1, turn)))).store.locks.has_turn(b"k")
+    with pytest.raises(CodecError, match="lock request 1 is invalid"):
+        loaded(locked(places=places((1, turn._replace(**fields)))))
 
 
 def test_unknown_options_of_a_place_are_refused():

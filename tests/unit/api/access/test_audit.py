@@ -167,6 +167,21 @@ async def test_a_write_that_releases_another_users_lock_is_recorded():
         assert lines == [line("Release", lock="app/l", fencing_token=fence.token, owner="locker")]
 
 
+async def test_turns_and_their_writes_are_not_recorded():
+    async with closed_node() as closed:
+        lines = Lines(closed)
+        for key in (b"a", b"b"):
+            asked = {"key": key, "names": [b"app/k"], "mode": "LOCK_MODE_TURN", "wait_ms": 5_000}
+            await closed.call("pipeline", ACQUIRE, asked, "editor")
+            if key == b"a":
+                path = "/kvraft.v1.KVService/CompareAndSet"
+                last = {"key": b"app/k", "expect": {"absent": True}, "turn": key}
+            else:
+                path, last = RELEASE, {"key": key, "of_turn": True}
+            assert (await closed.call("http", path, last, "editor")).response.released
+        assert (lines, closed.refusals, len(closed.node.store.locks)) == ([], [], 0)
+
+
 async def test_a_change_whose_client_goes_away_is_recorded_as_unknown():
     async with closed_node() as closed:
         lines, started = Lines(closed), asyncio.Event()

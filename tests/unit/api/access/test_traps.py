@@ -29,6 +29,7 @@ from kvraft.core.format.commands import (
 )
 from kvraft.etcd import watch_pb2 as etcd_watch_pb2
 from kvraft.v1 import cluster_pb2, kv_pb2, lock_pb2, watch_pb2
+from tests.support.core.locks import turn
 from tests.support.nodes.closed_node import PIPELINE, bearer, closed_node, grants, next_of, token
 
 pytestmark = pytest.mark.asyncio
@@ -245,6 +246,15 @@ async def test_a_user_lists_only_its_own_leases_in_full_pages():
             ([], False, True),
             ([1, 2], True, False),
         ]
+
+
+async def test_a_user_sees_only_the_turns_on_keys_that_it_may_see():
+    async with closed_node() as closed:
+        await closed.apply(turn("a", "app/k"), turn("b", "other/k"))
+        for user, keys in (("reader", [b"app/k"]), ("locker", [])):
+            reply = await closed.call("http", "/kvraft.v1.LockService/List", {"turns": True}, user)
+            assert [each.name for each in reply.response.locks] == keys
+            assert reply.response.header.filtered
 
 
 async def test_the_list_of_locks_skips_hidden_ranges_and_fills_its_pages():
