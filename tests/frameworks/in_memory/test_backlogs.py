@@ -60,6 +60,19 @@ def requests(kv, call):
     return kv.metrics().calls - before
 
 
+def count_listed(kv, monkeypatch):
+    """Return a list that receives every entry that the client lists from now on."""
+    listed, real = [], kv.list
+
+    def listing(*arguments, **options):
+        for entry in real(*arguments, **options):
+            listed.append(entry)
+            yield entry
+
+    monkeypatch.setattr(kv, "list", listing)
+    return listed
+
+
 # -- Full quotas and stores
 
 
@@ -291,13 +304,67 @@ def test_messages_that_are_replaced_together_during_a_drain_keep_their_order(kv)
 def test_a_drainer_that_keeps_losing_races_lists_the_outbox_once(kv, monkeypatch):
     outbox, delivered = Outbox(kv, "q"), []
     kv.txn(then=[outbox.message(b"", f"{number}") for number in range(10)])
-    monkeypatch.setattr(outbox, "pending", iter([outbox.pending()]).__next__)
+    listed = count_listed(kv, monkeypatch)
 
     def deliver(message_id, _):
         delivered.append(number := int(message_id))
         kv.txn(then=[operations.delete(f"q/{each}") for each in (number, number + 1)])
 
     assert (outbox.drain(deliver), delivered) == (0, [0, 2, 4, 6, 8])
+    assert len(listed) == 10
+
+
+def test_a_poll_for_a_receiver_that_is_down_reads_only_the_oldest_message(kv, monkeypatch):
+    delivered = []
+    for each in "cab":
+        kv.txn(then=[Outbox(kv, "q").message(b"old", each)])
+    with pytest.raises(ConnectionError):
+        Outbox(kv, "q").drain(fail)
+    listed = count_listed(kv, monkeypatch)
+    for _ in range(2):
+        with pytest.raises(ConnectionError):
+            Outbox(kv, "q").drain(fail)
+    assert listed == []
+    kv.put("q/c", "new")
+    assert Outbox(kv, "q").drain(lambda *message: delivered.append(message)) == 3
+    assert delivered == [("c", b"new"), ("a", b"old"), ("b", b"old")]
+
+
+@pytest.mark.parametrize("is_rewritten", [False, True])
+def test_a_failed_message_that_is_no_longer_the_oldest_does_not_come_first(kv, is_rewritten):
+    outbox, delivered = Outbox(kv, "q"), []
+    kv.txn(then=[outbox.message(b"", each) for each in "ab"])
+    with pytest.raises(ConnectionError):
+        outbox.drain(fail)
+    kv.delete("q/a")
+    if is_rewritten:
+        kv.put("q/a", "")
+    outbox.drain(lambda message_id, _: delivered.append(message_id))
+    assert delivered == ["b", "a"][: 1 + is_rewritten]
+
+
+@pytest.mark.parametrize("replaced", "ab")
+def test_a_replaced_message_stays_ahead_of_a_later_one_that_has_failed(kv, replaced):
+    outbox, delivered = Outbox(kv, "q"), []
+    kv.txn(then=[outbox.message(b"", each) for each in "abc"])
+    with pytest.raises(ConnectionError):
+        outbox.drain(lambda name, _: fail() if name == "c" else kv.put(f"q/{replaced}", "new"))
+    outbox.drain(lambda message_id, _: delivered.append(message_id))
+    assert delivered == [replaced, "c"]
+
+
+def test_an_idle_worker_does_not_list_the_backlog_of_locked_keys(kv, other, monkeypatch):
+    queue, served = WorkQueue(kv, "q"), []
+    for key in "b", "d":
+        kv.txn(then=[queue.item(key, b"") for _ in range(200)])
+    listed = count_listed(kv, monkeypatch)
+    with other.lock("q/b", ttl=HOUR_S), other.lock("q/d", ttl=HOUR_S):
+        assert queue.work(fail) == 0
+        assert len(listed) <= 64
+        for key in (free := ["e", "b0", "b.", "a", "c"]):
+            queue.add(key, b"")
+        queue.work(lambda key, _: served.append(key))
+    assert sorted(served) == sorted(free)
 
 
 def test_the_log_escapes_the_id_of_a_failed_item(kv, caplog):

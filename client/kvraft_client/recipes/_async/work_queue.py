@@ -20,6 +20,8 @@ store.
 """
 LISTINGS_MAX = 3
 """Maximum number of times that one call lists a key's items, if producers keep replacing them."""
+FIRST_PAGE, PAGE_GROWTH = 32, 8
+"""Number of items that a worker lists at first, and the factor for the next page of free items."""
 
 
 class AsyncWorkQueue:
@@ -79,7 +81,7 @@ class AsyncWorkQueue:
             key: Return only the items of this ordering key. Defaults to all items.
         """
         prefix = self._items if key is None else f"{self._items}{key}/"
-        return await self._oldest_first(prefix, keys_only=False)
+        return _oldest_first([entry async for entry in self._kv.list(prefix)])
 
     async def work(self, handle: Handle, *, stop_on: StopOn = ()) -> int:
         """Process the items of every key that no other worker has locked.
@@ -143,12 +145,21 @@ class AsyncWorkQueue:
 
     async def _free_keys(self) -> tuple[list[str], bool]:
         """Return the unlocked keys that have items, oldest first, and whether any key is locked."""
-        items = await self._oldest_first(self._items, keys_only=True)
-        if not items:
-            return [], False
-        locked = {lock.name async for lock in self._kv.list_locks(self._items)}
-        keys = dict.fromkeys(map(self._key_of, items))
-        return [key for key in keys if (self._items + key).encode() not in locked], bool(locked)
+        items: list[Entry] = []
+        locked: set[bytes] | None = None
+        start, end, size = self._items.encode(), _after(self._items.encode()), FIRST_PAGE
+        while True:
+            listing = self._kv.list(start=start, end=end, keys_only=True, limit=size)
+            page = [entry async for entry in listing]
+            if page and locked is None:
+                locked = {lock.name async for lock in self._kv.list_locks(self._items)}
+            items += [each for each in page if self._lock_of(each) not in (locked or ())]
+            if len(page) < size:
+                return list(dict.fromkeys(map(self._key_of, _oldest_first(items)))), bool(locked)
+            if items and items[-1] is page[-1]:
+                start, size = page[-1].key + b"\0", size * PAGE_GROWTH
+            else:  # Skip the backlog of a locked key, so that an idle poll does not depend on it.
+                start, size = _after(self._lock_of(page[-1]) + b"/"), FIRST_PAGE
 
     async def _has_items(self, key: str) -> bool:
         async for _ in self._kv.list(f"{self._items}{key}/", keys_only=True, page_size=1):
@@ -184,9 +195,17 @@ class AsyncWorkQueue:
                 break
         return done
 
-    async def _oldest_first(self, prefix: str, *, keys_only: bool) -> list[Entry]:
-        found = [entry async for entry in self._kv.list(prefix, keys_only=keys_only)]
-        return sorted(found, key=lambda entry: (entry.create_revision, entry.key))
+    def _lock_of(self, entry: Entry) -> bytes:
+        return (self._items + self._key_of(entry)).encode()
 
     def _key_of(self, entry: Entry) -> str:
         return entry.key.decode().removeprefix(self._items).split("/")[0]
+
+
+def _oldest_first(items: list[Entry]) -> list[Entry]:
+    return sorted(items, key=lambda entry: (entry.create_revision, entry.key))
+
+
+def _after(prefix: bytes) -> bytes:
+    """Return the first key after all keys with a prefix that ends with a slash."""
+    return prefix.removesuffix(b"/") + b"0"

@@ -3,7 +3,7 @@
 
 from collections import deque
 from collections.abc import Callable
-from itertools import islice
+from weakref import WeakKeyDictionary
 
 from kvraft_client import Client, Entry, operations
 from kvraft_client.conditions import mod_revision
@@ -14,6 +14,13 @@ from kvraft_client.recipes.toolkit import check_has_run, claim_prefix, new_id
 Deliver = Callable[[str, bytes], object]
 """A function that delivers a message, given its ID and body. The receiver can use the ID to detect
 duplicates.
+"""
+PAGE_MAX = 256
+"""Maximum number of bodies that `drain` reads ahead."""
+
+_oldest: WeakKeyDictionary[Client, dict[str, tuple[bytes, int, int]]] = WeakKeyDictionary()
+"""For each client, the `_identity` of each outbox's oldest message, if its delivery has failed. New
+messages are younger, so the next `drain` needs no listing while that message exists.
 """
 
 
@@ -33,6 +40,7 @@ class Outbox:
         self._kv = kv
         self._prefix_claim = claim_prefix(kv, "Outbox", prefix)
         self._messages = f"{prefix}/"
+        self._oldest = _oldest.setdefault(kv, {})
 
     def message(self, body: bytes, message_id: str | None = None) -> Operation:
         """Return the operation that adds a message, for use in your own transaction.
@@ -47,14 +55,20 @@ class Outbox:
 
     def pending(self) -> list[Entry]:
         """Return the undelivered messages, oldest first."""
-        found = [entry for entry in self._kv.list(self._messages)]
+        return self._oldest_first(keys_only=False)
+
+    def _oldest_first(self, *, keys_only: bool) -> list[Entry]:
+        found = [entry for entry in self._kv.list(self._messages, keys_only=keys_only)]
         return sorted(found, key=lambda entry: (entry.create_revision, entry.key))
 
     def drain(self, deliver: Deliver) -> int:
         """Deliver all pending messages in order, and remove each message after its delivery.
 
         If the process dies between delivery and removal, the next `drain` delivers the message
-        again. A message that replaces another message during this call waits for the next call.
+        again. A message that replaces another message during this call may wait for the next call.
+
+        After a failed delivery, the next `drain` of the same client reads only that message, until
+        its delivery succeeds. Polling a receiver that is down is thus cheap with any backlog.
 
         Args:
             deliver: A function that is called with the ID and body of each message. If it raises an
@@ -64,29 +78,41 @@ class Outbox:
         Returns:
             The number of messages that this call removed.
         """
-        removed, messages = 0, deque(self.pending())
-        while messages:
-            entry = messages.popleft()
-            message_id = entry.key.decode().removeprefix(self._messages)
-            check_has_run(deliver, deliver(message_id, entry.value))
-            if self.settle(entry):
-                removed += 1
-            else:
-                self._skip_outdated(messages)
+        removed = self._retry_oldest(deliver)
+        listed, size, is_oldest = deque(self._oldest_first(keys_only=True)), 1, True
+        while listed:
+            keys = [listed[index].key for index in range(min(size, len(listed)))]
+            size = min(2 * size, PAGE_MAX)
+            for message in self._kv.get_many(keys):
+                revision = listed.popleft().mod_revision
+                if message is None or message.mod_revision != revision:
+                    is_oldest &= message is None
+                elif self._deliver(message, deliver, is_oldest=is_oldest):
+                    removed += 1
+                else:  # Another process is at work, so the rest of the page may be outdated.
+                    size, is_oldest = 1, False
+                    break
         return removed
 
-    def _skip_outdated(self, messages: deque[Entry]) -> None:
-        """Drop the leading messages that another process has removed or replaced.
+    def _retry_oldest(self, deliver: Deliver) -> int:
+        """Deliver the message on which the last call has failed, and return the number removed."""
+        if (known := self._oldest.pop(self._messages, None)) is None:
+            return 0
+        message = self._kv.get(known[0])
+        if message is None or _identity(message) != known:
+            return 0
+        return int(self._deliver(message, deliver, is_oldest=True))
 
-        Each read covers twice as many messages as the one before, so a long run takes few requests.
-        """
-        count = 1
-        while messages:
-            for current in self._kv.get_many([it.key for it in islice(messages, count)]):
-                if current is not None and current.mod_revision == messages[0].mod_revision:
-                    return
-                messages.popleft()
-            count *= 2
+    def _deliver(self, message: Entry, deliver: Deliver, *, is_oldest: bool) -> bool:
+        """Deliver a message, and return whether this call has removed it."""
+        message_id = message.key.decode().removeprefix(self._messages)
+        try:
+            check_has_run(deliver, deliver(message_id, message.value))
+        except BaseException:
+            if is_oldest:
+                self._oldest[self._messages] = _identity(message)
+            raise
+        return self.settle(message)
 
     def settle(self, message: Entry, *effects: Operation) -> bool:
         """Remove a message and apply operations in one transaction, so they apply exactly once.
@@ -107,6 +133,10 @@ class Outbox:
         return commit_if(
             self._kv.transaction(), is_same, [operations.delete(message.key), *effects]
         )
+
+
+def _identity(message: Entry) -> tuple[bytes, int, int]:
+    return message.key, message.cluster_id, message.create_revision
 
 
 def _new_uuid() -> str:
