@@ -153,10 +153,14 @@ class Failure:
     """The oldest revision that the store still keeps. Set only if the reason is COMPACTED."""
     replayed: bool = False
     """Whether this is the stored error of an earlier request with the same request ID."""
+    is_excused: bool = False
+    """Whether the client itself has used up the attempt's time. The failure then says nothing about
+    the node.
+    """
 
     def has(self, trait: Trait) -> bool:
         """Return whether the failure's reason has a trait."""
-        return trait in _TRAITS.get(self.reason, Trait.NONE)
+        return trait in _TRAITS.get("DEADLINE" if self.is_excused else self.reason, Trait.NONE)
 
     @property
     def is_node_unavailable(self) -> bool:

@@ -123,6 +123,8 @@ _ROUNDS: dict[str | None, int] = {
     "MEMBER_SILENT": _ROUNDS_SILENT,
     "NO_SPACE": _ROUNDS_NO_SPACE,
 }
+STALL_S = 0.1
+"""A client that notices a timeout this late has stalled, and may have missed the response."""
 
 
 class Attempts:
@@ -155,6 +157,10 @@ class Attempts:
         """The time as of which this call's access token is known to be current. If the client has
         logged in since then, a retry will carry a newer token.
         """
+        self.has_queued = self._has_stalled = False
+        """`has_queued` says whether the call has waited for its admission."""
+        self.due_at = inf
+        """The time at which the request in flight times out, which may be a probe or a login."""
         self._unreached: dict[str, Failure] = {}
         """The latest connection failure of each unreachable endpoint."""
         self._maybe_applied = False
@@ -252,7 +258,22 @@ class Attempts:
                 return 0.0
         least_s = self._settings.attempt_limit(self.effect, left)
         self._limit_s = min(left, max(least_s, self._patience_s))
+        self.due_at = now + self._limit_s
         return self._limit_s
+
+    def excuses(self, failure: Failure, now: float) -> bool:
+        """Return whether the client has caused the timeout of an attempt: either the wait for
+        admission has left too little time, or the client has stalled.
+
+        Only one stall of a call counts, so that a client that is always late leaves a dead node.
+        """
+        late_s, self.due_at = now - self.due_at, inf
+        if failure.code != "DEADLINE_EXCEEDED" or failure.reason is not None:
+            return False
+        if late_s > STALL_S and not self._has_stalled:
+            self._has_stalled = True
+            return True
+        return self.has_queued and 0 < self._limit_s < self._settings.attempt_s
 
     def _is_too_late(self, now: float) -> bool:
         """Return whether the store might have forgotten the request ID by the time that a retry
@@ -267,7 +288,7 @@ class Attempts:
         """Handle a failed attempt. Return the seconds to wait before the next attempt, or None to
         give up.
         """
-        if failure.code == "DEADLINE_EXCEEDED":
+        if failure.code == "DEADLINE_EXCEEDED" and not failure.is_excused:
             self._patience_s = 2 * self._limit_s
         before = self._maybe_applied
         if failure.outcome_of(self.effect) is Outcome.UNKNOWN:

@@ -19,6 +19,7 @@ import grpc
 from google.protobuf.message import Message
 
 from kvraft.v1 import kv_pb2
+from kvraft_client._sync.admission import Admission
 from kvraft_client._sync.attempts import (
     AttemptError,
     attempt_failed,
@@ -42,10 +43,10 @@ from kvraft_client._process.forks import detect_fork, notify_of_forks
 from kvraft_client._process.thread_checks import check_not_finalizing
 from kvraft_client._wire.requests import check_size
 from kvraft_client._wire.rpc import Method
-from kvraft_client.errors import KvraftError, error_for
+from kvraft_client.errors import DeadlineExceeded, KvraftError, error_for
 
 _LOG = logging.getLogger("kvraft_client")
-_UNREPEATABLE = Effect.MUTATION
+_UNREPEATABLE, _READ = Effect.MUTATION, Effect.READ
 
 
 def _final_error(failure: Failure, attempts: Attempts) -> KvraftError:
@@ -80,6 +81,9 @@ class Caller(ClientState):
         self._spare: Caller | None = None
         self._served_by = ""  # The endpoint that answered the last call.
         self._budget = RetryBudget()
+        self._reads = Admission()
+        self.sessionless = Admission()
+        """Limits the writes without a session. Opening sessions paces the other writes."""
         self.before_close: Callable[[], None] | None = None
         """Cleanup to run if the client is garbage-collected, before its connections are closed."""
         self._discovery = Discovery(self.monitor) if self.config.discover else None
@@ -107,7 +111,11 @@ class Caller(ClientState):
             exchange = caller.exchange
             if telemetry.API in modules:
                 exchange = self.observed(method, exchange)
-            return exchange(method, request, method.effect, limit_s, attempt_s=attempt_s)
+            effect = method.effect
+            reads = caller._reads if effect is _READ else None  # noqa: SLF001 - same class
+            return exchange(
+                method, request, effect, limit_s, attempt_s=attempt_s, admission=reads
+            )
         finally:
             caller.channels.end_call(before)
 
@@ -165,6 +173,7 @@ class Caller(ClientState):
         *,
         attempt_s: float | None = None,
         of_cluster: int = 0,
+        admission: Admission | None = None,
     ) -> Answered[Response]:
         """Send a request with retries. The request's size is not checked.
 
@@ -172,6 +181,8 @@ class Caller(ClientState):
 
         A nonzero `of_cluster` is the ID of the only cluster for which the request is valid. If the
         client's cluster has a different ID, the method raises SessionExpired and sends nothing.
+
+        The wait for the `admission` counts towards `limit_s`, but not towards any attempt.
         """
 
         def send(channel: backend.Channel, left_s: float) -> Response:
@@ -181,37 +192,55 @@ class Caller(ClientState):
 
         settings = self.config.retry if attempt_s is None else self._settings(attempt_s)
         begun = self.now()
+        try:
+            if admission is not None and not (admission.enter(send) or self.is_closed):
+                attempts = self._attempts_since(effect, begun, limit_s, settings)
+                self._await_admission(admission, send, attempts)
+                return self._until_answered(send, attempts)
+            with self.lock:
+                self.metrics.calls += 1
+                is_known = limit_s > 0 and of_cluster in (0, self.cluster_id)
+                ready = self._ready_channel(effect, begun) if is_known else None
+                self.metrics.attempts += ready is not None
+            if ready is None:
+                return self._until_answered(
+                    send, self._attempts_since(effect, begun, limit_s, settings)
+                )
+            address, channel = ready
+            # Fast path: the first attempt almost always succeeds, so the retry state is created
+            # only after a failure.
+            try:
+                limit = settings.attempt_limit(effect, limit_s)
+                result = channel.unary(method, request, limit)
+                self.monitor.learn(address, result.header)  # type: ignore[attr-defined]  # always has a header
+            except grpc.RpcError as error:
+                failed = attempt_failed(error, address)
+            except AttemptError as error:
+                failed = error
+            else:
+                if address != self._served_by:
+                    self._note_failover(address)
+                return Answered(result, begun)
+            attempts = self._attempts_since(effect, begun, limit_s, settings)
+            attempts.limit(begun)
+            wait_s = self._attempt_failed(failed, attempts)
+            return self._until_answered(send, attempts, wait_s)
+        finally:
+            if admission is not None:
+                admission.leave(send)
+
+    def _await_admission(
+        self, admission: Admission, call: object, attempts: Attempts
+    ) -> None:
         with self.lock:
             self.metrics.calls += 1
-            is_known = limit_s > 0 and of_cluster in (0, self.cluster_id)
-            ready = self._ready_channel(effect, begun) if is_known else None
-            self.metrics.attempts += ready is not None
-        if ready is None:
-            return self._until_answered(
-                send, self._attempts_since(effect, begun, limit_s, settings)
+        attempts.has_queued = True
+        is_admitted = admission.wait(call, attempts.retry_deadline - self.now())
+        if not is_admitted or self.now() >= attempts.retry_deadline:
+            raise DeadlineExceeded(
+                "the request was not sent, because its timeout expired while it waited for the "
+                "client's earlier calls: start fewer calls at once, or use a longer timeout"
             )
-        address, channel = ready
-        # Fast path: the first attempt almost always succeeds, so the retry state is created only
-        # after a failure.
-        try:
-            limit = settings.attempt_limit(effect, limit_s)
-            result = channel.unary(method, request, limit)
-            self.monitor.learn(address, result.header)  # type: ignore[attr-defined]  # always has a header
-        except grpc.RpcError as error:
-            failed = attempt_failed(error, address)
-        except AttemptError as error:
-            failed = error
-        else:
-            if address != self._served_by:
-                self._note_failover(address)
-            return Answered(result, begun)
-        attempts = self._attempts_since(effect, begun, limit_s, settings)
-        attempts.limit(begun)
-        self.liveness.call_failed(failed.failure)
-        wait_s = self.retry_delay(failed, attempts)
-        if wait_s > 0:
-            backend.sleep(wait_s)
-        return self._until_answered(send, attempts)
 
     def run[Result](
         self,
@@ -240,15 +269,22 @@ class Caller(ClientState):
         self,
         send: Callable[[backend.Channel, float], Result],
         attempts: Attempts,
+        wait_s: float = 0.0,
     ) -> Answered[Result]:
         while True:
+            if wait_s > 0:
+                backend.sleep(wait_s)
             try:
                 return self._send(send, self.choose_endpoint(attempts), attempts)
             except AttemptError as failed:
-                self.liveness.call_failed(failed.failure)
-                wait_s = self.retry_delay(failed, attempts)
-            if wait_s > 0:
-                backend.sleep(wait_s)
+                wait_s = self._attempt_failed(failed, attempts)
+
+    def _attempt_failed(self, failed: AttemptError, attempts: Attempts) -> float:
+        """Like `retry_delay`, but first decide whether the node or the client is at fault."""
+        if attempts.excuses(failed.failure, self.now()):
+            failed.failure = replace(failed.failure, is_excused=True)
+        self.liveness.call_failed(failed.failure)
+        return self.retry_delay(failed, attempts)
 
     def _settings(self, attempt_s: float | None) -> RetrySettings:
         settings = self.config.retry
@@ -298,7 +334,8 @@ class Caller(ClientState):
         if self._discovery is not None:
             self._discovery.note(failed.failure)
         with self.lock:
-            self.monitor.failed(failed.failure, Source.CALL)
+            if not failed.failure.is_excused:
+                self.monitor.failed(failed.failure, Source.CALL)
             wait_s = attempts.failed(failed.failure, self.endpoints, self.now(), self.uniform)
             if wait_s is not None and not self.is_closed:
                 unknown = failed.failure.outcome_of(attempts.effect) is Outcome.UNKNOWN
@@ -371,6 +408,7 @@ class Caller(ClientState):
             if self._login.is_needed:
                 attempts.has_fresh_token = True
                 limit_s = attempts.request_limit(now, self._login.limit_s(address))
+                attempts.due_at = now + limit_s
                 with self._connector.cancellable(address):
                     self._login.attempts.ask(address, limit_s)
                 continue
@@ -385,6 +423,7 @@ class Caller(ClientState):
                 limit_s = attempts.probe_limit(now, self.endpoints.patience(self.uniform()))
                 if len(self.addresses) == 1 and self.endpoints.links.is_distant:
                     limit_s = max(limit_s, attempts.request_limit(now, SLOW_REQUEST_S))
+            attempts.due_at = now + limit_s
             with nullcontext() if ready else self._connector.cancellable(address):
                 if ready or len(self.addresses) == 1 or not self.checks_in_background:
                     reached = address if self.monitor.probes.ask(address, limit_s) else None

@@ -1,0 +1,60 @@
+# Generated from _async/admission.py by scripts/generate_sync_client.py: do not edit.
+"""Limits the number of calls that a client works on at once. The others wait in order of arrival.
+
+Without a limit, starting a burst of calls could take longer than the timeout of their attempts. All
+attempts would then expire, and so would their retries.
+"""
+
+from collections import OrderedDict
+
+from kvraft_client._backends import threads as backend
+from kvraft_client._wire.pipeline import CALLS_MAX
+
+ADMITTED_MAX = CALLS_MAX
+"""Maximum number of admitted calls. They fill a pipeline without forming a queue in it, which would
+delay keepalives.
+"""
+
+
+class Admission:
+    """The admitted and the waiting calls of one kind. Any hashable object can stand for a call.
+
+    No lock is taken unless a call waits, so racing threads can slightly exceed the limit.
+    """
+
+    def __init__(self) -> None:
+        self._admitted: set[object] = set()
+        self._waiting: OrderedDict[object, backend.Event] = OrderedDict()
+        self._lock = backend.Lock()
+
+    def enter(self, call: object) -> bool:
+        """Admit a call if it need not wait, and return whether it was admitted."""
+        if self._waiting or len(self._admitted) >= ADMITTED_MAX:
+            return False
+        self._admitted.add(call)
+        return True
+
+    def wait(self, call: object, limit_s: float) -> bool:
+        """Wait until a call is admitted. Return False on timeout."""
+        admitted = backend.Event()
+        try:
+            with self._lock:
+                self._waiting[call] = admitted
+                self._admit_waiting()
+            return backend.wait(admitted, limit_s)
+        finally:
+            with self._lock:
+                self._waiting.pop(call, None)
+
+    def leave(self, call: object) -> None:
+        """Record that a call has ended, whether it was admitted or not."""
+        self._admitted.discard(call)
+        if self._waiting:
+            with self._lock:
+                self._admit_waiting()
+
+    def _admit_waiting(self) -> None:
+        while self._waiting and len(self._admitted) < ADMITTED_MAX:
+            call, admitted = self._waiting.popitem(last=False)
+            self._admitted.add(call)
+            admitted.set()

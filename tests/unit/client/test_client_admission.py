@@ -1,0 +1,97 @@
+"""Bursts of calls wait inside the client, and time spent there is not blamed on a node."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import grpc
+import pytest
+
+from kvraft_client import AsyncClient, Client, DeadlineExceeded
+from kvraft_client._policy.failures import Effect, Failure
+from kvraft_client._policy.retry import Attempts, RetrySettings
+from tests.harness.waiting import LIMIT_S, eventually, until
+from tests.support.client.fake_node import bare
+from tests.support.client.moved_clock import Clock
+
+TIMEOUT = Failure("DEADLINE_EXCEEDED", "no response in time", "a:1", sent=True)
+
+
+@pytest.fixture
+def node(start, monkeypatch, patient):
+    """A node that holds its first two reads and writes, which are all that a client admits."""
+    for kind in ("_sync", "_async"):
+        monkeypatch.setattr(f"kvraft_client.{kind}.admission.ADMITTED_MAX", 2)
+    node = start()
+    node.answers = threading.Event()
+    for method in ("Get", "Put"):
+        node.script[method] += 2 * [lambda *_: node.answers.wait(LIMIT_S) and None]
+    yield node
+    node.answers.set()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("method", ["Get", "Put"])
+async def test_a_burst_waits_in_the_client_but_keepalives_do_not(node, method):
+    async with AsyncClient(node.endpoint, timeout=LIMIT_S, sessions=False) as kv:
+        lease = await kv.leases.grant(60)
+        call = kv.get if method == "Get" else partial(kv.put, value="v")
+        burst = [asyncio.create_task(call(f"{number}")) for number in range(8)]
+        await eventually(lambda: len(node.named(method)) >= 2)
+        with pytest.raises(DeadlineExceeded, match="earlier calls"):
+            await call("late", timeout=0.01)
+        await kv.leases.keep_alive(lease.lease_id)
+        assert len(node.named(method)) == 2
+
+        for each in burst[1], burst[3]:
+            each.cancel()
+        node.answers.set()
+        await asyncio.gather(burst[0], burst[2], *burst[4:])
+        assert {each.key for each in node.named(method)} == {b"%d" % it for it in range(8)} - {b"3"}
+        for admission in kv._caller._reads, kv._caller.sessionless:
+            assert not admission._admitted
+            assert not admission._waiting
+
+
+def test_threads_wait_for_admission_too(node):
+    with Client(node.endpoint, timeout=LIMIT_S) as kv, ThreadPoolExecutor(8) as pool:
+        first = [pool.submit(kv.get, "k") for _ in range(2)]
+        until(lambda: len(node.named("Get")) == 2)
+        later = [pool.submit(kv.get, "k") for _ in range(30)]
+        until(lambda: len(kv._caller._reads._waiting) == 6)
+        assert len(node.named("Get")) == 2
+        node.answers.set()
+        assert [each.result() for each in first + later] == 32 * [None]
+
+
+@pytest.mark.parametrize(("stall_s", "failovers"), [(0, 1), (100, 0)])
+def test_a_timeout_during_a_stall_of_the_client_causes_no_failover(
+    start, connect, patient, monkeypatch, stall_s, failovers
+):
+    monkeypatch.setattr(RetrySettings, "attempt_limit", lambda *_: LIMIT_S)
+    nodes, clock = start(2), Clock()
+    kv = connect(*nodes, clock=clock, timeout=200)
+    kv.get("k")
+    used, other = sorted(nodes, key=lambda each: not each.named("Get"))
+
+    def time_out(request, context):
+        clock.ahead_s += stall_s
+        bare(grpc.StatusCode.DEADLINE_EXCEEDED)(request, context)
+
+    used.script["Get"].append(time_out)
+    kv.get("k")
+    assert len(other.named("Get")) == failovers
+
+
+def test_a_client_that_is_always_late_still_leaves_a_dead_node():
+    attempts = Attempts(Effect.READ, 0.0, 60.0, RetrySettings())
+    excused = [attempts.excuses(TIMEOUT, now + attempts.limit(now) + 1) for now in (0.0, 3.0)]
+    assert excused == [True, False]
+
+
+@pytest.mark.parametrize(("admitted_at", "is_excused"), [(5.0, False), (9.9, True)])
+def test_a_timeout_is_excused_if_the_wait_has_shortened_the_attempt(admitted_at, is_excused):
+    attempts = Attempts(Effect.READ, 0.0, 10.0, RetrySettings())
+    attempts.has_queued = True
+    assert attempts.excuses(TIMEOUT, admitted_at + attempts.limit(admitted_at)) == is_excused
