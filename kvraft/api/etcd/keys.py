@@ -72,13 +72,16 @@ def _built(response: kv_pb2.CompactionResponse) -> Building:
 
 
 def _restarting(build: Callable[[Workspace], Building], space: Workspace) -> Building:
-    """Build the response to a read, and start again if the history no longer covers the read."""
-    while True:
-        try:
-            return (yield from build(space))
-        except HistoryLostError:
-            space.response_bytes = space.other_bytes = 0
-        yield
+    """Build the response to a read, and start again if the history no longer covers the read.
+
+    There is only one restart, because steady writes would make every further attempt fail too.
+    """
+    try:
+        return (yield from build(space))
+    except HistoryLostError:
+        space.response_bytes = space.other_bytes = space.deferred_bytes = 0
+    yield
+    return (yield from build(space))
 
 
 class KeyValueService:

@@ -29,6 +29,11 @@ SORTED_ROW_BYTES: Final = 64
 """Memory for sorting a key, which is also an upper bound for the encoding of its metadata."""
 EMPTY_KEY: Final = etcd_status(StatusCode.INVALID_ARGUMENT, "key is not provided")
 INVALID_SORT: Final = etcd_status(StatusCode.INVALID_ARGUMENT, "invalid sort option")
+OUTRUN: Final = Status(
+    StatusCode.UNAVAILABLE,
+    "kvraft: the read could not finish, because concurrent writes have pushed its revision out of "
+    "the history; try again, read fewer keys in one request, or raise the limit history_bytes",
+)
 
 _Range = kv_pb2.RangeRequest
 _SORT_ORDERS: Final = frozenset(_Range.SortOrder.values())
@@ -44,9 +49,11 @@ _SORT_KEYS: Final[dict[int, Callable[[Row], Any]]] = {
 class HistoryLostError(CallError):
     """The node has trimmed the history that a response still needs."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_of_present: bool = False) -> None:
+        """A read of the present can succeed when it is repeated, so its error is retryable."""
         text = "the history no longer holds the revision that is being read"
-        super().__init__(Reason.COMPACTED, Outcome.NOT_APPLIED, text)
+        status = OUTRUN if is_of_present else None
+        super().__init__(Reason.COMPACTED, Outcome.NOT_APPLIED, text, status=status)
 
 
 def too_large(max_bytes: int) -> CallError:
@@ -138,7 +145,7 @@ class Selection:
         while not read.is_done if size else read.count is None:
             rows = self._space.store.read_range(read, size)
             if rows is None:
-                raise HistoryLostError
+                raise HistoryLostError(is_of_present=request.revision <= 0)
             if is_filtered:
                 rows = self._filtered(rows)
             yield from (

@@ -66,6 +66,10 @@ def between_slices(etcd, monkeypatch, action):
     monkeypatch.setattr(LongResponse, "take", after_action)
 
 
+async def read_all(stream):
+    return [each async for each in stream]
+
+
 def forget_history(etcd):
     machine = etcd.node.machine
     alter(machine, limits=replace(machine.store.limits, history_bytes=0))
@@ -132,21 +136,20 @@ async def test_a_read_starts_again_if_its_history_is_trimmed(etcd, kv, monkeypat
     assert (len(read.kvs), read.header.revision) == (601, etcd.node.store.revision)
 
 
-async def test_a_read_that_always_loses_its_history_ends_with_its_call(etcd, kv, monkeypatch):
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda kv: kv.Range(RangeRequest(**ALL)),
+        lambda kv: kv.Txn(then(RangeRequest(**ALL, sort_target="MOD"), RangeRequest(**ALL))),
+        lambda kv: read_all(kv.RangeStream(RangeRequest(**ALL))),
+    ],
+    ids=["Range", "Txn", "RangeStream"],
+)
+async def test_a_read_that_always_loses_its_history_can_be_retried(etcd, kv, monkeypatch, read):
     fill(etcd, 600, 10)
-    revision = etcd.node.store.revision
     between_slices(etcd, monkeypatch, lambda _: forget_history(etcd))
-    call = kv.Range(RangeRequest(**ALL))
-    await eventually(lambda: etcd.node.store.revision > revision + 20)
-    assert (await kv.Range(RangeRequest(key=b"newer"))).count == 1
-    assert call.cancel()
 
-    async def has_stopped():
-        before = etcd.node.store.revision  # each slice adds a revision
-        await kv.Range(RangeRequest(key=b"newer"))
-        return etcd.node.store.revision == before
-
-    await eventually(has_stopped)
+    assert await failure(read(kv)) == ("UNAVAILABLE", ranges.OUTRUN.message)
 
 
 async def test_a_read_of_the_past_fails_if_its_history_is_trimmed(etcd, kv, monkeypatch):
