@@ -379,6 +379,13 @@ class StateMachine:
             return self._control.change_logins(command)
         return self._control.change(command)
 
+    def free_discarded(self) -> bool:
+        """Free a batch of the records that trimming or a released view has left, as each entry
+        does. Return whether more remain. The state does not change.
+        """
+        self._discard(DISCARDED_PER_APPLY)
+        return any(each.discarded for each in self._tables)
+
     def _discard(self, budget: int) -> None:
         for each in self._tables:
             if each.discarded:

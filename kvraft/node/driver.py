@@ -26,7 +26,7 @@ from kvraft.node.memory import ALLOCATOR, allowed_bytes, resident_bytes, return_
 from kvraft.problems import Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.replica import Replica
-from kvraft.scheduling.scheduler import TIMER_STEP_S, Priority, Scheduler
+from kvraft.scheduling.scheduler import TIMER_STEP_S, Job, Priority, Scheduler
 from kvraft.storage.errors import StorageError
 from kvraft.storage.writer import LogWriter
 
@@ -38,8 +38,8 @@ GOES_ON = "KVRAFT_GOES_ON"
 """A node sets this environment variable when it restarts itself, to skip a second --restore."""
 EXIT_WAIT_S = 3.0
 """Longest wait for the disk after a fatal error."""
-SETTLED_S = 60.0
-"""Delay after startup before the memory used for loading (about 30 MiB) is returned to the OS."""
+RETURN_GAPS_S = 10.0
+"""Interval at which freed memory is returned to the OS, such as that of deleted large values."""
 
 
 def start_again(*, has_data: bool) -> NoReturn:
@@ -147,10 +147,11 @@ class Driver:
         self.measured_engine = MeasuredEngine(self.engine, self.scheduler, transport)
         self._housekeeping = Housekeeping(self.replica, self, memory_limit)
         self._work = LoopIteration(self.replica, self.engine, self.now, self._housekeep)
+        self._freeing = Job(self.scheduler, Priority.BACKGROUND, self._free_discarded)
 
     def start(self) -> None:
         self._tick()
-        self._loop.call_later(SETTLED_S, return_gaps)
+        self._loop.call_later(RETURN_GAPS_S, self._return_gaps)
 
     def stop(self) -> None:
         self._stopped = True
@@ -242,13 +243,24 @@ class Driver:
         self._load.sample(self.now())
         self._watch_snapshot()
         self._housekeeping.check()
-        amounts = self.replica.store.amounts()
-        ALLOCATOR.stored_bytes = amounts.state_bytes + amounts.history_bytes
+        self._freeing.wake()
         ALLOCATOR.adapt(self.memory_used(), self._housekeeping.memory_limit)
         self._freeze_state()
         slowest = self._writer.take_slowest_ms()
         if slowest >= SLOW_FSYNC_MS:
             logger.warning("slow disk: an fsync of the log took %.0f ms", slowest)
+
+    def _free_discarded(self) -> bool:
+        """Free old records, which would otherwise stay until enough further entries are applied."""
+        while self.replica.machine.free_discarded():
+            if self.scheduler.should_yield():
+                return True
+        return False
+
+    def _return_gaps(self) -> None:
+        if not self._stopped:
+            self.scheduler.soon(Priority.BACKGROUND, return_gaps)
+            self._loop.call_later(RETURN_GAPS_S, self._return_gaps)
 
     def _watch_snapshot(self) -> None:
         index = self.engine.status().snapshot_index

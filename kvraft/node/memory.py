@@ -42,7 +42,7 @@ AMPLE_FACTOR = 8
 entry or response costs a page fault for every 4 KiB.
 """
 GROWTH_SHARE, LIMIT_SHARE = 8, 32
-"""The heap's gaps are returned when memory use has changed by 1/8, or by 1/32 of the limit."""
+"""The heap's gaps are returned when memory use has grown by 1/8, or by 1/32 of the limit."""
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # parameter numbers of mallopt(3)
 
 
@@ -71,14 +71,13 @@ class Allocator:
     """Lets the allocator reuse large buffers while memory is ample.
 
     Large values then live in the heap, and leave gaps when they are deleted. Python's small objects
-    cannot fill these gaps, so the gaps are returned whenever the node grows or the store shrinks.
+    cannot fill these gaps, so the gaps are returned as soon as the node grows. The driver also
+    returns them regularly.
     """
 
     def __init__(self) -> None:
-        self.stored_bytes = 0
-        """The size of the store's keys and history, which the node keeps up to date."""
         self._is_ample = self._has_been_ample = False
-        self._least_used = self._most_stored = 0  # since the gaps were last returned
+        self._least_used = 0  # since the gaps were last returned
 
     def adapt(self, used: int, limit: int) -> None:
         """Follow the use and the limit of memory. Call this at least once a second."""
@@ -89,12 +88,11 @@ class Allocator:
             self._has_been_ample, self._least_used = self._is_ample, used
             return
         self._least_used = min(self._least_used, used)
-        self._most_stored = max(self._most_stored, self.stored_bytes)
         # A step below the size of the kept buffers would return them again and again.
         step = min(max(used // GROWTH_SHARE, TRIM_BYTES * AMPLE_FACTOR), limit // LIMIT_SHARE)
-        if limit and max(used - self._least_used, self._most_stored - self.stored_bytes) > step:
+        if limit and used - self._least_used > step:
             return_gaps()
-            self._least_used, self._most_stored = resident_bytes(), self.stored_bytes
+            self._least_used = resident_bytes()
 
 
 ALLOCATOR = Allocator()

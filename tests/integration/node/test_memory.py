@@ -191,8 +191,7 @@ from kvraft.node import memory
 MIB = 1 << 20
 memory.return_what_is_free()
 
-def adapt(limit, stored):
-    memory.ALLOCATOR.stored_bytes = stored
+def adapt(limit):
     memory.ALLOCATOR.adapt(memory.resident_bytes(), limit)
 """
     run = subprocess.run([sys.executable, "-c", start + program], check=True, capture_output=True)
@@ -203,7 +202,7 @@ def adapt(limit, stored):
 def test_large_buffers_cause_page_faults_only_while_memory_is_short():
     short, ample, short_again = printed_with_allocator("""
 for limit in (200 * MIB, 1024 * MIB, 200 * MIB):
-    adapt(limit, 0)
+    adapt(limit)
     memory.return_gaps()
     before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
     for _ in range(20):
@@ -216,21 +215,18 @@ for limit in (200 * MIB, 1024 * MIB, 200 * MIB):
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only that allocator is set")
-@pytest.mark.parametrize(
-    "change", ["stored = 0", "small = [b'%0300d' % each for each in range(150_000)]"]
-)
-def test_the_memory_of_deleted_large_values_is_returned(change):
-    kept, returned = printed_with_allocator(f"""
-adapt(1024 * MIB, 0)
-values, stored = [b"v" * MIB for _ in range(100)], 100 * MIB
-adapt(1024 * MIB, stored)
+def test_the_memory_of_deleted_large_values_is_returned_when_the_node_grows():
+    kept, returned = printed_with_allocator("""
+adapt(1024 * MIB)
+values = [b"v" * MIB for _ in range(100)]
+adapt(1024 * MIB)
 full = memory.resident_bytes()
 values = values[9::10]
-adapt(1024 * MIB, stored)
+adapt(1024 * MIB)
 print(full - memory.resident_bytes() >> 20)
-{change}
+small = [b'%0300d' % each for each in range(150_000)]
 full = memory.resident_bytes()
-adapt(1024 * MIB, stored)
+adapt(1024 * MIB)
 print(full - memory.resident_bytes() >> 20)
 """)
 

@@ -117,6 +117,18 @@ def test_a_view_of_the_history_does_not_retain_the_new_values():
     assert remaining == unshared
 
 
+def test_an_idle_machine_frees_its_trimmed_history_in_batches():
+    machine = full()
+    for number in range(12):
+        apply(machine, Put(b"large", bytes([number]) * (1 << 20)))
+    alter(machine, limits=replace(machine.store.limits, history_bytes=1))
+    apply(machine)
+    assert machine.free_discarded()
+    while machine.free_discarded():
+        pass
+    assert not machine._history.discarded
+
+
 def test_apply_frees_the_history_that_only_a_view_kept():
     machine = full()
     alter(machine, limits=replace(machine.store.limits, history_bytes=1))

@@ -54,6 +54,27 @@ def test_a_pause_ends_with_a_turn_and_never_early():
     loop.call_soon.assert_not_called()
 
 
+def test_an_idle_node_frees_old_records_and_returns_their_memory_regularly(monkeypatch):
+    loop, return_gaps = Mock(), Mock()
+    monkeypatch.setattr("kvraft.node.driver.return_gaps", return_gaps)
+    monkeypatch.setattr("kvraft.node.driver.ALLOCATOR", Mock())
+    driver = driver_on(loop)
+    driver._tick = driver._freeze_state = driver._load = driver._housekeeping = Mock()
+    driver._writer.take_slowest_ms.return_value = 0
+    driver.scheduler.should_yield = lambda: False
+    driver.replica.machine.free_discarded.side_effect = [True, True, False]
+
+    driver.start()
+    driver._housekeep()
+    for _ in range(2):
+        seconds, then = loop.call_later.call_args.args
+        then()
+    loop.call_soon.call_args.args[0]()
+
+    assert driver.replica.machine.free_discarded.call_count == 3
+    assert (seconds, len(driver.scheduler._background.steps) + return_gaps.call_count) == (10, 2)
+
+
 def test_a_stopped_node_does_no_more_background_work():
     loop, work = Mock(), Mock()
     driver = driver_on(loop)
