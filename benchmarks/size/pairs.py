@@ -33,6 +33,10 @@ SLOW_BYTES_PER_S = 400_000
 BYSTANDER = {"ttl": 10, "rate": 10, "timeout": 10}
 ANSWER_S = 2.0
 """A write is late unless it succeeds or is refused within this time."""
+FLOODED_FOLLOWER, FLOODED_ANSWER_S = ("write flood", SLOW_FOLLOWER), 3.0
+"""The limit for one pair. A write through the slow follower can wait up to 1 s for a retry, and
+then more than 1 s for its forwarded attempt.
+"""
 EVENTS_S = 60.0
 """An event that has not arrived this long after the loads counts as missed."""
 FAULTS = {
@@ -69,7 +73,8 @@ def _pair(name: str, trial: Trial) -> list[Figure]:
         first, second = heavy.ask("disturb", seconds=trial.sizes["seconds"])["succeeded"]
         if relay:
             relay.send(cluster[follower].relay, 0)
-        seen = calm.ask("stop_bystanders", node=leader, seconds=ANSWER_S, timeout=EVENTS_S)
+        answer_s = FLOODED_ANSWER_S if loads == FLOODED_FOLLOWER else ANSWER_S
+        seen = calm.ask("stop_bystanders", node=leader, seconds=answer_s, timeout=EVENTS_S)
         faults = {column: seen[key] for column, key in FAULTS.items()}
         faults["elections"] = calm.unprovoked_elections()
         peak_mib = max(memory_mib(node.pid, "VmHWM") for node in cluster)
