@@ -21,7 +21,7 @@ ALLOWED = {
     # These call a library that cannot pause.
     ("api/access/passwords.py", "run_in_executor"),
     ("frontends/grpc/grpcio_server.py", "to_thread"),
-    ("frontends/http/calls.py", "to_thread"),
+    ("frontends/http/json_bodies.py", "run_in_executor"),
     ("frontends/http/metrics.py", "run_in_executor"),
 }
 

@@ -6,7 +6,7 @@ from decimal import Decimal
 UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1_000, "ms": 1}
 EXAMPLES = "500ms, 30s, 5m, 1h30m or 7d"
 _PART = re.compile(r"([0-9]{1,20}(?:\.[0-9]{1,20})?|\.[0-9]{1,20}) ?(ms|s|m|h|d) ?")
-_DURATION = re.compile(f"(?:{_PART.pattern})+")
+_DURATION = re.compile(f"(?:{_PART.pattern}){{1,100}}")
 
 
 def milliseconds_in(text: str) -> Decimal | None:

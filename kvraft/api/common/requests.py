@@ -227,6 +227,7 @@ def identity_of(given: kv_pb2.Identity) -> RequestId:
 def fences_in(text: str, header: str) -> tuple[Fence, ...]:
     """Parse a header's comma-separated LOCK=TOKEN pairs, whose lock names are percent-encoded."""
     fences = []
+    require(too_many("fences", text.count(",") + 1, RequestLimits().fences))
     for fence in text.split(","):
         lock, _, token = fence.strip().rpartition("=")
         if not lock or not (token.isascii() and token.isdigit()) or len(token) > 18:
@@ -269,10 +270,13 @@ UNDERSTOOD = frozenset({"detach", "decimal"})
 """The optional features that this server supports. A client lists the features that a request needs
 in `must_understand`, so that an older server rejects the request instead of ignoring fields.
 """
+FEATURES_MAX: Final = 1_000
+"""Maximum number of features that a request may list, including repetitions."""
 
 
 def require_understood(features: Sequence[str]) -> None:
     """Raise CallError if a request needs a feature that this version lacks."""
+    require(too_many("features in must_understand", len(features), FEATURES_MAX))
     unknown = list(islice(filterfalse(UNDERSTOOD.__contains__, features), 4))
     if unknown:
         named = ", ".join(feature[:64] for feature in unknown)

@@ -18,6 +18,8 @@ _FIRST_ENCODING: Final = 2
 """Index of the etcd API's two slots in the cache `Change.encoded`: the event without the previous
 value, then the event with it.
 """
+FILTERS_MAX: Final = 1_000
+"""Maximum number of filters of a watch, including repetitions."""
 
 
 class Creation(NamedTuple):
@@ -43,6 +45,8 @@ def creation_of(
         return "mvcc: watcher range is empty"
     if max(len(start), len(request.range_end)) > key_bytes + 1:
         return f"kvraft: the watched key is longer than the limit of {key_bytes} bytes"
+    if len(request.filters) > FILTERS_MAX:
+        return f"kvraft: a watch may have at most {FILTERS_MAX} filters"
     filters = set(request.filters)
     spec = WatchSpec(
         *_keys(start, end),

@@ -5,7 +5,7 @@ import difflib
 import json
 import re
 from base64 import b64encode
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from http import HTTPStatus
 from math import ceil
@@ -24,6 +24,7 @@ from kvraft.core.format.commands import Outcome, Reason
 from kvraft.formats.duration import EXAMPLES, milliseconds_in
 from kvraft.formats.protobuf_json import filled, parse_float
 from kvraft.frontends.http.connection import Headers, Request, Response
+from kvraft.frontends.http.json_bodies import TooManyValuesError, check_values, is_large, parsed
 from kvraft.frontends.http.json_steps import blocks_of, protobuf_pieces
 from kvraft.frontends.metadata import TOKEN_KEYS, token_credential
 from kvraft.v1 import kv_pb2, session_pb2
@@ -311,7 +312,9 @@ class Rpcs:
             raise invalid("the body is empty: send the transaction as a JSON object")
         try:
             body = request.body or b"{}"
-            given = await parsed(len(body), lambda: _parsed(method.request(), body))
+            given = await parsed(lambda: _parsed(method.request(), body), in_thread=is_large(body))
+        except TooManyValuesError as error:
+            raise HttpError(413, Reason.TOO_LARGE.value, str(error)) from None
         except (
             json_format.ParseError,
             ValueError,
@@ -349,20 +352,11 @@ async def _last_response(method: Method, request: Message, context: RequestConte
     return last
 
 
-LARGE_BYTES: Final = 64 << 10
-"""A JSON body or response above this size is converted in a thread or at a low priority, so that it
-does not delay small requests.
-"""
-
-
-async def parsed[T](size: int, parse: Callable[[], T]) -> T:
-    """Parse a request body. A large one needs a thread, because JSON parsers cannot pause."""
-    return await asyncio.to_thread(parse) if size > LARGE_BYTES else parse()
-
-
 def _parsed(request: Message, body: bytes) -> Message:
     """Fill a protobuf request from a JSON body in UTF-8, UTF-16 or UTF-32."""
-    content = json.loads(body, object_pairs_hook=_object, parse_float=parse_float)
+    text = body.decode(json.detect_encoding(body), "surrogatepass")
+    check_values(text)
+    content = json.loads(text, object_pairs_hook=_object, parse_float=parse_float)
     if not isinstance(content, dict):
         raise TypeError(f"expected a JSON object, got {type(content).__name__}")
     _encode(content).encode()  # rejects lone surrogates, on which protobuf's name lookups fail

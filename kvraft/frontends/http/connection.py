@@ -38,6 +38,8 @@ class HttpLimits:
     """Maximum size of an HTTP request line and headers together. A 2 KiB key needs up to 6 KiB when
     percent-encoded, and proxies add cookies.
     """
+    head_fields: int = 1_000
+    """Maximum number of headers and query parameters in an HTTP request."""
     body_bytes: int = 3 << 20
     """Maximum size of an HTTP request body. The largest allowed request fits, even as base64."""
     handshake_s: float = 10.0
@@ -107,6 +109,10 @@ HEAVY_BYTES = 8 << 10
 """A connection with at least this much unparsed input stops reading. On a busy node, it is also
 scheduled as a heavy client, separately from small requests.
 """
+STEP_BYTES = 2 << 10
+"""Input is parsed in steps of this size, because each header or chunk takes several microseconds. A
+body with a Content-Length has no such elements, and is parsed as it arrives.
+"""
 _TOKEN_HEADERS = frozenset(
     f"{prefix}{key}".encode() for prefix in ("", "grpc-metadata-") for key in TOKEN_KEYS
 )
@@ -138,6 +144,10 @@ class Connection(asyncio.Protocol):
         """Size of the input that has arrived since the connection was last idle."""
         self._unparsed = bytearray()
         """The input that waits for a turn, or for the response to the previous request."""
+        self._plain_bytes = 0
+        """Size of the body that is being parsed, unless that body is chunked."""
+        self._lines = 0
+        """A lower bound for the lines of the head or the trailer that is being parsed."""
         self._served_bytes = 0
         """Size of the current request's body."""
         self._held_bytes = 0
@@ -290,14 +300,20 @@ class Connection(asyncio.Protocol):
         """Parse the input now or when the scheduler has time. Unauthenticated clients have separate
         priority classes, so they never use the time of authenticated users.
         """
-        reservation, priority = self._reservation, Priority.LIGHT
-        if reservation.is_stranger:
-            priority = Priority.STRANGER if reservation.is_over_share() else Priority.HANDSHAKE
+        priority = self._priority(Priority.LIGHT)
         if priority is Priority.LIGHT and self._scheduler.has_time():
             self._scheduler.run(priority, self._read)
             return
         if priority is Priority.LIGHT and len(self._unparsed) >= HEAVY_BYTES:
             priority = Priority.HEAVY
+        self._wait_for_turn(priority)
+
+    def _priority(self, of_user: Priority) -> Priority:
+        if not self._reservation.is_stranger:
+            return of_user
+        return Priority.STRANGER if self._reservation.is_over_share() else Priority.HANDSHAKE
+
+    def _wait_for_turn(self, priority: Priority) -> None:
         self._is_turn_due = True
         self._end_after(None)  # the wait for the node does not count against the client
         left_s = self._timer_at - self._loop.time()
@@ -311,50 +327,73 @@ class Connection(asyncio.Protocol):
             self._settle()
 
     def _read(self) -> None:
-        """Pass the waiting input to the parser."""
-        data = bytes(self._unparsed)
-        self._unparsed.clear()
+        """Parse the waiting input, up to the end of a request or of the time slice."""
+        while self._parse(self._next_input()) and (self._unparsed or self._is_at_eof):
+            if self._scheduler.should_yield():
+                self._wait_for_turn(self._priority(Priority.HEAVY))
+                return
+
+    def _next_input(self) -> bytes:
+        """Pass a part of the waiting input to the parser, or else its end. Return the part."""
+        if not self._unparsed and self._is_at_eof:
+            self._http.receive_data(b"")
+        size = max(STEP_BYTES, self._plain_bytes - len(self._body))
+        data = bytes(self._unparsed[:size])
+        del self._unparsed[:size]
         if not self._is_parsing:
             data = data.lstrip(b"\r\n")  # empty lines may precede a request (RFC 9112, 2.2)
-            self._is_parsing, self._input_bytes = bool(data), len(data)
+            self._is_parsing, self._input_bytes = bool(data), len(data) + len(self._unparsed)
         if data:
             self._http.receive_data(data)
             if self._is_idle:
                 self._is_idle = False
                 self._end_after(self._limits.head_s)
-        if self._is_at_eof:
-            self._http.receive_data(b"")
-        self._parse()
+        return data
 
-    def _parse(self) -> None:
+    def _parse(self, data: bytes) -> bool:
+        """Handle the events that `data` has completed. Return whether the request needs more."""
         while True:
             try:
                 event = self._http.next_event()
             except h11.RemoteProtocolError as error:
                 self._refuse(error.error_status_hint, str(error))
-                return
+                return False
             match event:
                 case h11.Request():
-                    self._head = event
-                    self._reservation.present(credential := self._credential(event))
-                    self._call = self._strangers.call(self.peer, credential, self.abort)
-                    self._end_after(self._limits.body_s)
-                    if not self._takes(_declared(event)):
-                        return
-                    if self._http.they_are_waiting_for_100_continue:
-                        self.send(h11.InformationalResponse(status_code=100, headers=[]))
+                    if not self._accepts(event):
+                        return False
                 case h11.Data():
                     self._body += event.data
                     if not self._takes(len(self._body)):
-                        return
+                        return False
                 case h11.EndOfMessage():
                     self._begin()
-                    return
+                    return False
                 case h11.ConnectionClosed():
                     self._close()
-                    return
+                    return False
                 case _:  # more data is needed
-                    return
+                    self._lines += data.count(b"\n")
+                    return self._takes_fields(self._lines - 1)  # without the request line
+            data, self._lines = b"", 0
+
+    def _accepts(self, head: h11.Request) -> bool:
+        """Check a request's head, and prepare for its body."""
+        self._head, fields = head, dict(head.headers)
+        self._reservation.present(credential := self._credential(head))
+        self._call = self._strangers.call(self.peer, credential, self.abort)
+        self._end_after(self._limits.body_s)
+        self._plain_bytes = int(fields.get(b"content-length", 0))
+        count = len(head.headers) + head.target.count(b"&")
+        if not (self._takes_fields(count) and self._takes(self._plain_bytes)):
+            return False
+        if b"transfer-encoding" in fields:
+            # A proxy may have gone by the length, and so see other requests (RFC 9112, 6.1).
+            self._is_last |= b"content-length" in fields
+            self._plain_bytes = 0
+        if self._http.they_are_waiting_for_100_continue:
+            self.send(h11.InformationalResponse(status_code=100, headers=[]))
+        return True
 
     def _credential(self, head: h11.Request) -> Credential:
         tokens = (value.decode("latin-1") for name, value in head.headers if name in _TOKEN_HEADERS)
@@ -374,11 +413,17 @@ class Connection(asyncio.Protocol):
             self._refuse(413, f"body too large: at least {body_bytes} bytes; the limit is {limit}")
         return body_bytes <= limit
 
+    def _takes_fields(self, count: int) -> bool:
+        if count > (limit := self._limits.head_fields):
+            self._refuse(431, f"too many headers and query parameters: the limit is {limit}")
+        return count <= limit
+
     def _begin(self) -> None:
         head, body = self._head, bytes(self._body)
         assert head is not None, "a request begins with its head"
         self._head, self._body, self._served_bytes = None, bytearray(), len(body)
-        self._unparsed += self._http.trailing_data[0]
+        self._plain_bytes = self._lines = 0
+        self._unparsed[:0] = self._http.trailing_data[0]
         headers: dict[str, str] = {}
         for raw, value in head.headers:
             name, text = raw.decode("ascii"), value.decode("latin-1")
@@ -522,10 +567,6 @@ class Connection(asyncio.Protocol):
             self._end_after(self._limits.gone_s, self._close_when_received)
         else:
             transport.close()
-
-
-def _declared(head: h11.Request) -> int:
-    return next((int(value) for name, value in head.headers if name == b"content-length"), 0)
 
 
 @cache

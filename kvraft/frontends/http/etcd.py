@@ -22,17 +22,16 @@ from kvraft.core.format.commands import Reason
 from kvraft.frontends.http.calls import (
     FOR_DATA,
     JSON_TYPE,
-    LARGE_BYTES,
     SAFE,
     HttpError,
     Query,
     of_cluster,
-    parsed,
     require_method,
     to_json,
 )
 from kvraft.frontends.http.connection import Headers, Request, Response
 from kvraft.frontends.http.etcd_json import JsonError, Requests, pieces
+from kvraft.frontends.http.json_bodies import LARGE_BYTES, parsed
 from kvraft.frontends.http.json_steps import BLOCK_BYTES, blocks_of
 from kvraft.frontends.metadata import context_of
 from kvraft.scheduling.scheduler import Priority, Scheduler
@@ -123,7 +122,7 @@ def _timeout(request: Request) -> float | None:
 
 async def _next(requests: Requests) -> Message:
     try:
-        return await parsed(requests.left, requests.read)
+        return await parsed(requests.read, in_thread=requests.is_large)
     except JsonError as error:
         raise _invalid(str(error)) from None
 
@@ -136,8 +135,8 @@ async def _all(
         yield first
     with suppress(JsonError):
         while requests.left:
-            await scheduler.pause()  # a body can hold a million requests
-            yield await parsed(requests.left, requests.read)
+            await scheduler.pause()  # a body can hold 100,000 requests
+            yield await parsed(requests.read, in_thread=requests.is_large)
 
 
 # -- The gateway

@@ -16,6 +16,8 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
+from kvraft.frontends.http.json_bodies import TooManyValuesError, check_values, is_large
+
 
 class JsonError(ValueError):
     """A request body is not valid JSON for its method."""
@@ -48,8 +50,6 @@ def _fields(kind: Any) -> Mapping[str | int, _Field]:
 
 DEPTH_MAX: Final = 64
 """Maximum nesting of messages in a request. protobuf itself cannot encode more than 100 levels."""
-VALUES_MAX: Final = 100_000
-"""Maximum number of JSON values in a body. Parsing a million takes 0.7 s and holds the GIL."""
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*+)(\.[0-9]++)?([eE][+-]?[0-9]++)?")
 _TO_STANDARD: Final = bytes.maketrans(b"-_", b"+/")
@@ -78,7 +78,7 @@ class Requests:
         self._kind = kind
         self._text = body.decode(errors="surrogateescape")  # string fields refuse invalid UTF-8
         self._at = 0
-        self._values = body.count(b",") + body.count(b"[")  # neither occurs in base64
+        self.is_large, self._is_checked = is_large(body), False
         self._skip_space()
 
     @property
@@ -89,8 +89,12 @@ class Requests:
     def read(self) -> Message:
         """Return the next request, which is empty at the end of the body. Raises JsonError."""
         request = self._kind()
-        if self._values > VALUES_MAX:
-            raise JsonError(f"the request body has more than {VALUES_MAX} JSON values")
+        if not self._is_checked:
+            try:
+                check_values(self._text)
+            except TooManyValuesError as error:
+                raise JsonError(str(error)) from None
+            self._is_checked = True
         if self.left:
             try:
                 content, self._at = _DECODER.raw_decode(self._text, self._at)

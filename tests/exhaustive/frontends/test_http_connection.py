@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from kvraft.core.format.commands import Put
 from kvraft.frontends.http.connection import HttpLimits
+from kvraft.scheduling.scheduler import Priority
 from tests.harness.waiting import eventually
 from tests.support.nodes.http_node import answer, close, serving
 
@@ -21,6 +22,7 @@ pytestmark = pytest.mark.asyncio
 
 QUICK = HttpLimits(body_s=0.3, idle_s=0.4, stall_s=0.3, gone_s=0.3, body_bytes=10_000)
 GET = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
+CHUNKED = b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
 @pytest_asyncio.fixture
@@ -68,6 +70,33 @@ async def test_http_1_0_and_close_end_the_connection():
         assert b"connection: close" in (await said(http, closing)).lower()
 
 
+async def test_a_request_with_a_length_and_chunks_ends_the_connection():
+    async with serving() as http:
+        head = CHUNKED[:-2] + b"Content-Length: 3\r\n\r\n"
+        told = await said(http, head + b"1\r\nv\r\n0\r\n\r\n" + GET, half_close=True)
+        assert (told.count(b"HTTP/1.1"), told.count(b"Connection: close")) == (1, 1)
+        assert http.node.store.keys.entry(b"a").value == b"v"
+
+
+@pytest.mark.parametrize("length", [b"", b"Content-Length: 1000000\r\n"])
+async def test_many_chunks_are_parsed_in_slices(monkeypatch, length):
+    events, longest, next_event = [], [], h11.Connection.next_event
+    monkeypatch.setattr(h11.Connection, "next_event", lambda it: events.append(1) or next_event(it))
+
+    def end_slice():
+        longest.append(len(events))
+        events.clear()
+        return True
+
+    async with serving() as http:
+        monkeypatch.setattr(http.node.scheduler, "should_yield", end_slice)
+        request = CHUNKED[:-2] + length + b"\r\n" + b"1\r\n\n\r\n" * 5_000 + b"0\r\n\r\n"
+        assert (await said(http, request, half_close=True)).startswith(b"HTTP/1.1 201 ")
+        assert http.node.store.keys.entry(b"a").value == b"\n" * 5_000
+        assert max(*longest, len(events)) < 500
+        assert http.node.scheduler.usage()[Priority.HEAVY].waits >= 10
+
+
 async def test_a_client_that_closes_its_side_first_is_answered():
     async with serving() as http:
         assert (await said(http, GET, half_close=True)).endswith(b"alive\n")
@@ -83,6 +112,10 @@ async def test_a_client_that_closes_its_side_first_is_answered():
         (b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 10001\r\n\r\n", 413),
         (b"PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
           b"1000\r\n" + b"x" * 4096 + b"\r\n" + b"1800\r\n" + b"x" * 6144 + b"\r\n", 413),
+        pytest.param(GET[:-2] + b"a:\r\n" * 1_000 + b"\r\n", 431, id="headers"),
+        pytest.param(GET[:-2] + b"a:\r\n" * 2_000, 431, id="unfinished headers"),
+        pytest.param(GET.replace(b"z", b"z?" + b"a&" * 1_000), 431, id="parameters"),
+        pytest.param(CHUNKED + b"0\r\n" + b"a:\r\n" * 2_000 + b"\r\n", 431, id="trailers"),
         (b"PUT /a HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n", 400),
         (b"\x16\x03\x01\x02\x00\x01\x00", 400),  # TLS, where there is none
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 404),

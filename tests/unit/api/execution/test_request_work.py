@@ -15,7 +15,7 @@ ITEMS = 50_000
 CLAUSE = {"key": b"k", "target": "TARGET_VERSION", "operator": "OPERATOR_EQUAL"}
 LEAF = {"clause": CLAUSE | {"operands": [{"integer": 1}]}}
 VALID_ITEMS = {"must_understand": "detach", "peerURLs": "http://127.0.0.1:1"}
-"""Items that a request may repeat any number of times."""
+"""Items that a request may repeat."""
 
 
 def child(message, field):
