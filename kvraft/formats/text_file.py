@@ -1,9 +1,9 @@
 """Turns users' files into text, and recognizes files that are not text."""
 
-import json
 from io import BufferedReader, BytesIO, TextIOWrapper
 from pathlib import Path
 from typing import BinaryIO, TextIO
+lazy import json
 
 from kvraft.formats.etcd_snapshot import HEAD_BYTES, is_etcd_database
 

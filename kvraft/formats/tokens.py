@@ -1,7 +1,7 @@
 """The text of bearer tokens, which nodes and clients generate and read alike."""
 
-import secrets
 from typing import Final
+lazy import secrets
 
 PREFIX: Final = "kvr_"
 """Lets secret scanners recognize a token."""

@@ -1,12 +1,12 @@
 """Backup files: written under another name until complete and synced."""
 
 import os
-import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO
+lazy import secrets
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client._process import platforms

@@ -5,7 +5,6 @@ for another task of the same process is not reported as a deadlock.
 """
 
 import os
-import secrets
 import socket
 from contextvars import ContextVar
 from typing import Any
@@ -40,7 +39,7 @@ def _new_owner(name: str) -> bytes:
     """Return a unique owner ID of the form host/pid/name/random, within the store's size limit."""
     host = _ascii(socket.gethostname(), _HOST_CHARACTERS)
     label = _ascii(name, _NAME_CHARACTERS)
-    return f"{host}/{os.getpid()}/{label}/{secrets.token_hex(5)}".encode()[-OWNER_BYTES:]
+    return f"{host}/{os.getpid()}/{label}/{os.urandom(5).hex()}".encode()[-OWNER_BYTES:]
 
 
 def _ascii(text: str, characters: int) -> str:

@@ -44,7 +44,7 @@ print(*sys.modules)
     loaded = {each.removeprefix("kvraft_client.") for each in run(program).split()}
 
     assert "_results.keys" in loaded
-    assert not loaded & {"actions", "conditions", "operations", "fractions"}
+    assert not loaded & {"actions", "conditions", "operations", "fractions", "hashlib", "json"}
     assert not loaded & {f"_results.{each}" for each in LAZY_RESULTS}
 
 
