@@ -48,8 +48,6 @@ DIFFERENCES: Final = {
 }
 """Advice for the etcd flags whose counterpart in kvraft behaves differently."""
 
-_PLAIN_CLIENTS: Final = "without client TLS, anybody on the network can connect and read traffic"
-_PLAIN_PEERS: Final = "without peer TLS, anybody who reaches the peer port can act as a node"
 _REVOKED: Final = "without it, revoked certificates are accepted again"
 _ANY_PEER: Final = (
     "kvraft checks no names or addresses in peer certificates, so every certificate of "
@@ -57,18 +55,16 @@ _ANY_PEER: Final = (
 )
 _MORE_HTTP: Final = "which also opens the JSON gateway, kvraft's HTTP API and the console"
 RESTRICTIONS: Final = {
-    "listen-client-urls": f"use --listen{_ADDRESS}; for https, also set --client-tls-cert: "
-    + _PLAIN_CLIENTS,
-    "listen-peer-urls": f"use --peer-listen{_ADDRESS}; for https, also set --peer-tls-cert: "
-    + _PLAIN_PEERS,
+    "listen-client-urls": f"use --listen{_ADDRESS}; for https, also set --client-tls-cert",
+    "listen-peer-urls": f"use --peer-listen{_ADDRESS}; for https, also set --peer-tls-cert",
     "listen-client-http-urls": f"use --http-listen{_ADDRESS}, {_MORE_HTTP} on --listen",
     "enable-grpc-gateway": f"for true, use --http-listen, {_MORE_HTTP} on --listen; for false, "
     "omit --http-listen",
     "listen-metrics-urls": f"use --metrics-listen{_ADDRESS}; it never has TLS, so anybody who "
     "reaches it can read the metrics",
-    "cert-file": f"use --client-tls-cert; {_PLAIN_CLIENTS}",
-    "key-file": f"use --client-tls-key; {_PLAIN_CLIENTS}",
-    "auto-tls": f"a node generates no certificate, so set --client-tls-cert; {_PLAIN_CLIENTS}",
+    "cert-file": "use --client-tls-cert",
+    "key-file": "use --client-tls-key",
+    "auto-tls": "a node generates no certificate, so set --client-tls-cert",
     "trusted-ca-file": "use --client-tls-ca, without which clients need no certificate; a "
     "certificate always identifies the user with its name, which in etcd needs a further flag",
     "client-cert-auth": "keep --client-tls-auth at `required`; with another value, anybody can "
@@ -76,10 +72,10 @@ RESTRICTIONS: Final = {
     "client-crl-file": f"use --client-tls-crl; {_REVOKED}",
     "client-cert-allowed-hostname": "kvraft has no such filter, so every certificate of "
     "--client-tls-ca is accepted; switch access control on, or use a CA for only these clients",
-    "peer-cert-file": f"use --peer-tls-cert; {_PLAIN_PEERS}",
-    "peer-key-file": f"use --peer-tls-key; {_PLAIN_PEERS}",
-    "peer-auto-tls": f"a node generates no certificate, so set --peer-tls-cert; {_PLAIN_PEERS}",
-    "peer-client-cert-auth": f"use --peer-tls-ca, which requires certificates; {_PLAIN_PEERS}",
+    "peer-cert-file": "use --peer-tls-cert",
+    "peer-key-file": "use --peer-tls-key",
+    "peer-auto-tls": "a node generates no certificate, so set --peer-tls-cert",
+    "peer-client-cert-auth": "use --peer-tls-ca, which requires certificates",
     "peer-trusted-ca-file": f"use --peer-tls-ca; unlike etcd, {_ANY_PEER}",
     "peer-cert-allowed-cn": _ANY_PEER,
     "peer-cert-allowed-hostname": _ANY_PEER,
@@ -102,7 +98,7 @@ RESTRICTIONS: Final = {
     "max-concurrent-streams": "kvraft's limits are fixed, and allow one connection thousands of "
     "streams",
 }
-"""Advice for the etcd flags that restrict access. Each text says what the change can open."""
+"""Advice for the etcd flags that restrict access. A text says if the change can open anything."""
 
 _WITHOUT_EQUIVALENT: Final = (
     "backend-", "bootstrap-defrag-", "client-cert-file", "client-key-file", "compact-hash-",

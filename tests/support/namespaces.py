@@ -4,6 +4,7 @@ import os
 import shutil
 import sys
 from functools import wraps
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -29,7 +30,7 @@ def unshared(*options, setup="true"):
 def in_own_network(*addresses):
     """Return a decorator that runs a test in a network namespace with these local addresses.
 
-    The test needs the fixture `tmp_path`. It cannot download anything in that namespace.
+    The test cannot download anything there, but its fixtures are first set up outside.
     """
 
     def decorate(test):
@@ -40,10 +41,9 @@ def in_own_network(*addresses):
             added = "".join(f" && ip address add {each}/32 dev lo" for each in addresses)
             apart = unshared("--net", "--map-root-user", setup=f"ip link set lo up{added}")
             name = os.environ["PYTEST_CURRENT_TEST"].removesuffix(" (call)")
-            words = ["-m", "pytest", name, "--basetemp", fixtures["tmp_path"] / "inside"]
-            done = combined(
-                [*apart, sys.executable, *words], cwd=ROOT, env=os.environ | {_IS_INSIDE: "1"}
-            )
+            with TemporaryDirectory() as folder:
+                words = [*apart, sys.executable, "-m", "pytest", name, f"--basetemp={folder}"]
+                done = combined(words, cwd=ROOT, env=os.environ | {_IS_INSIDE: "1"})
             assert (done.returncode, " 1 passed" in done.stdout) == (0, True), done.stdout
             return None
 

@@ -19,9 +19,12 @@ from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client, PermissionDenied, Unauthenticated
 from kvraft_client.testing import LocalCluster
+from tests.harness.cluster import Cluster
 from tests.harness.paths import ROOT
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.manual.guide import Page, Shell, addresses_of
+from tests.support.manual.systemd import ADDRESSES, Machines
+from tests.support.namespaces import in_own_network
 from tests.support.processes.closable import wait_until_closable
 from tests.support.processes.command_line import kvraft
 from tests.support.processes.dev_clusters import start
@@ -37,6 +40,11 @@ TOKEN, PASSWORD, CERTIFICATE = PAGE.take("3. Give each user a credential")
 DRY_RUN = PAGE.take("4. Find missing rights in a dry run")
 (ON,) = PAGE.take("5. Switch access control on")
 (CHECK,) = PAGE.take("6. Check the result")
+(CLEAN_UNIT,) = PAGE.take("7. Remove `insecure`")
+INSECURE, REQUIRE = "insecure = true", "require_access_control = true"
+(OPEN_SETTINGS,) = OPERATIONS.take("An open cluster", ["toml"])
+_, BOOTSTRAP_OPEN = OPERATIONS.take("An open cluster")
+_, INSECURE_UNIT, _, _ = Page("upgrading.md").take("Rolling upgrade")
 (OFF,) = PAGE.take("Disabling access control")
 (DISTRUST,) = TLS.take("Disabling TLS")
 (INTEGRATIONS,) = PAGE.take("Grants for the Python integrations")
@@ -156,39 +164,45 @@ def test_every_block_of_the_security_page_has_a_test():
 
 
 @pytest.mark.tier("release")
-def test_the_guide_enables_tls_and_access_control_and_disables_both(machines, tmp_path):
-    shell = Shell(tmp_path, addresses_of(each.endpoint for each in machines))
-    shell.places["-o kvraft"] = f"-o {os.getuid()}"
-    restart, caught_up = RESTART.splitlines()
-    assert restart == "systemctl restart kvraft"
+@in_own_network(*ADDRESSES)
+def test_the_guide_enables_tls_and_access_control_and_disables_both(tmp_path):
+    with Cluster(tmp_path) as cluster:
+        machines = Machines(cluster, OPERATIONS)
+        shell, optional = machines.shell, "peer_tls_optional = true\n"
 
-    def on(name, text):
-        text = text.replace("n1", name).replace("10.0.0.1", f"10.0.0.{name[1]}")
-        return shell.here(text.replace("/etc/kvraft", str(tmp_path / name / "etc")))
+        def replace_everywhere(old, new):
+            for node in cluster:
+                machines.edit(node, old, new)
+                machines.restart(node)
 
-    def restart_all(settings):
-        for machine in machines:
-            name = machine.name
-            (file := tmp_path / name / "kvraft.toml").write_text(on(name, settings))
-            machine.stop()
-            machine.start("--config", str(file))
-            shell.run(on(name, caught_up))
+        for node in cluster:
+            machines.settings(node).write_text(machines.on(node, OPEN_SETTINGS))
+        machines.type(cluster[0], INSECURE_UNIT)  # as after an upgrade
+        machines.bootstrap(BOOTSTRAP_OPEN)
+        shell.run(ENDPOINTS, "kvraft put any-key 1")
+        assert shell.execute(*TLS.take("Certificates"))[0] == 0
+        for node in cluster:
+            machines.type(node, INSTALL)
+        replace_everywhere("[peers]\n", f"{PEER_TLS}[peers]\n")
+        shell.run(TRUST)
+        replace_everywhere(optional, CLIENT_TLS)
+        wait_until_closable(cluster.endpoints, ca=tmp_path / "clients-ca.pem")
+        shell.run(ADMINISTRATOR, USERS, TOKEN, PASSWORD, CERTIFICATE, *DRY_RUN, ON, CHECK)
+        for node in cluster:
+            machines.type(node, CLEAN_UNIT)
+        replace_everywhere(INSECURE, REQUIRE)
+        for node in cluster:
+            assert "insecure =" not in machines.settings(node).read_text()
+            assert "KVRAFT_INSECURE" not in node.environment
+        shell.run(CHECK)
 
-    machines.start()
-    shell.run(ENDPOINTS, "kvraft put any-key 1")
-    shell.issue_certificates()
-    shell.run(*(on(name, INSTALL) for name in NAMES))
-    restart_all(PEER_TLS)
-    shell.run(TRUST)
-    restart_all(PEER_TLS.replace("peer_tls_optional = true\n", CLIENT_TLS))
-    wait_until_closable(shell.variables["KVRAFT_ENDPOINTS"], ca=tmp_path / "clients-ca.pem")
-    shell.run(ADMINISTRATOR, USERS, TOKEN, PASSWORD, CERTIFICATE, *DRY_RUN, ON, CHECK)
-
-    shell.run(OFF, DISTRUST)
-    restart_all(PEER_TLS)
-    restart_all("")
-    with machines["n1"].client() as kv:
-        assert kv.get("item/1") == "1"
+        replace_everywhere(REQUIRE, INSECURE)
+        until(lambda: shell.execute("kvraft access off")[0] == 0)  # the nodes report periodically
+        shell.run(OFF, DISTRUST)
+        replace_everywhere(CLIENT_TLS, optional)
+        replace_everywhere(PEER_TLS, "")
+        with cluster.client() as kv:
+            assert kv.get("item/1") == "1"
 
 
 class LocalShell(Shell):

@@ -76,7 +76,7 @@ FROM_WHEEL, FROM_GIT = shown("Wheel or git URL")
 (UNIT,) = shown("Installation", "ini")
 SAVE, CHECK = re.findall("kvraft snapshot .*", *Page("backup.md").take("Backup and restore"))
 REPLACE, REJOIN = shown("Replacing a disk")
-NEW_ENVIRONMENT, SWITCH, CHECKS = shown("Rolling upgrade")
+NEW_ENVIRONMENT, _, SWITCH, CHECKS = shown("Rolling upgrade")
 CAUGHT_UP, RUNS_NEW_RELEASE = CHECKS.splitlines()
 RESTART = f"systemctl stop kvraft\nsystemctl start kvraft\n{CAUGHT_UP}"
 (SERVE,) = shown("Settings")
@@ -522,6 +522,7 @@ def test_the_last_release_is_upgraded_and_a_machine_switches_back(site):
     site.done(local(INSTALL.splitlines()[-1]))
     for number in "123":
         (site.folder / number / "kvraft.service").write_text(local(UNIT))
+        site.change(number, "insecure = true", "rejoin = true")  # as the last release's manual
         start(number)
     site.begin()
     until(lambda: in_use(site.nodes["1"]) == VERSIONS[LAST_RELEASE])

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from tests.harness.commands import combined
 from tests.harness.paths import ROOT
+from tests.harness.releases import text_of
 from tests.support.processes.command_line import kvraft
 
 LIMIT_S = 60
@@ -21,8 +22,9 @@ COMMANDS = ("sh", "console")
 class Page:
     """The code blocks of a page, by the heading directly above them."""
 
-    def __init__(self, name):
-        self.text = (ROOT / "docs" / name).read_text()
+    def __init__(self, name, release=None):
+        path = f"docs/{name}"
+        self.text = text_of(release, path) if release else (ROOT / path).read_text()
         self._sections = {
             heading: [(kind, textwrap.dedent(code)) for kind, code in FENCED.findall(body)]
             for heading, body in SECTION.findall(self.text)
