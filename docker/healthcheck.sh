@@ -15,6 +15,7 @@ settings+=$'\n'${KVRAFT_METRICS_LISTEN:+metrics_listen=$KVRAFT_METRICS_LISTEN}
 settings+=$'\n'${KVRAFT_HTTP_LISTEN:+http_listen=$KVRAFT_HTTP_LISTEN}$'\n'$flags
 line=$'.*\n[ \t]*' address=$'[]["\'=[:space:]]+([^]["\'[:space:]]+)]?:([0-9]+)'
 if ! [[ $settings =~ $line(http_listen|metrics_listen|--http-l[a-z]*|--m[a-z-]*)$address ]]; then
+  [[ $flags == *kvraft*$'\nserve\n'* ]] || exit 0 # another entry point, such as `sleep`, can inherit the command
   [[ $settings =~ $line(listen|--li[a-z]*)$address ]]
   serves_only_grpc=true # the client port refuses the request, which proves that the node is alive
 fi

@@ -350,6 +350,13 @@ def test_only_a_container_without_a_node_passes_unasked(container, dead_port, li
     assert checked(container("kvraft", "status", "--watch"), **elsewhere).returncode == 0
 
 
+def test_an_idle_container_with_the_command_of_a_node_passes(container, dead_port):
+    """The service `admin` of the open Compose project is such a container."""
+    idle = container("docker-init", "--", "sh", "-c", "exec sleep infinity", "serve")
+
+    assert checked(idle, KVRAFT_LISTEN=f"127.0.0.1:{dead_port}").returncode == 0
+
+
 def test_the_check_takes_little_processor_time(container, live):
     process, count = container(*NODE, f"--http-listen=127.0.0.1:{live.server_port}"), 20
 
