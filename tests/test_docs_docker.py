@@ -49,7 +49,7 @@ def test_both_projects_require_a_name():
 
 
 def test_the_manual_redirects_backups_and_credentials_only_into_private_files():
-    source = r"snapshot save|\.kvraft\b|\.tar\b|token create|openssl rand"
+    source = r"snapshot save|\.kvraft\b|\.tar\b|token create|openssl rand|kvraft list"
     text = "\n".join(page.read_text() for page in ROOT.glob("docs/**/*.md"))
     found = [
         (line, "umask 077" in command or "> secrets/" in line)  # the directory has mode 700
