@@ -667,9 +667,9 @@ class _Writes:
 
         Overlapping range deletes are allowed, because only the first one deletes a given key.
         """
-        if isinstance(operation, Put | Delete | Update):
+        if isinstance(operation, (Put, Delete, Update)):  # a union would be built at every call
             key = operation.key
-            if key in self.keys or any(_within(key, bounds) for bounds in self.ranges):
+            if key in self.keys or (self.ranges and any(_within(key, it) for it in self.ranges)):
                 return key
             self.keys.add(key)
         elif isinstance(operation, DeleteRange):
@@ -797,7 +797,7 @@ def _mutation(command: Mutation, limits: RequestLimits, extra: int) -> Refused |
             return _expect(expect, limits)
     if isinstance(command, EtcdCommand):
         return etcd_refusal(command, limits, extra)
-    if isinstance(command, AccessCommand | LoginCommand):
+    if isinstance(command, (AccessCommand, LoginCommand)):
         return access_refusal(command, limits)
     match command:
         case LeaseGrant():
