@@ -257,7 +257,8 @@ class ClusterServiceServicer:
 
     def ConfirmMove(self, request, context):
         """Lets the responding node vote although it runs on a copy of its data directory. The caller guarantees that
-        the source directory is never used again. The call has no effect on a node that is not waiting for it.
+        the source directory is never used again. The call has no effect on a node that is not waiting for it,
+        and is rejected by a node that has lost entries.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -331,12 +331,10 @@ class ClusterMethods:
     async def begin_cluster(
         self, *, without: Sequence[str] = (), timeout: float | None = None
     ) -> None:
-        """Force a node that is waiting for the other initial members to bootstrap a new, empty
-        cluster.
+        """Bootstrap a new, empty cluster from nodes that are waiting on empty data directories.
 
-        A new cluster normally bootstraps automatically. Use this method if some of the initial
-        members will never start, or if the nodes are configured with `rejoin = true`. The
-        request is rejected if any reachable member already has data.
+        Nodes with `rejoin = false` need this call only if some of the initial members will never
+        start. The request is rejected if any reachable member already has data.
 
         Args:
             without: The names of the missing members. They can join later with empty data
@@ -362,7 +360,8 @@ class ClusterMethods:
             timeout: Time limit in seconds, including retries. Defaults to the client's `timeout`.
 
         Raises:
-            NotApplied: The endpoint is another node, or a peer rejects the moved node.
+            NotApplied: The endpoint is another node, a peer rejects the moved node, or the node has
+                lost entries that it acknowledged.
             OutcomeUnknown: The move may have been confirmed. Repeat the call.
         """
         request = cluster_pb2.ConfirmMoveRequest(name=name)
