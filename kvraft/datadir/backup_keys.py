@@ -3,12 +3,21 @@
 import io
 import sys
 from collections.abc import Sequence
-from typing import BinaryIO
+from typing import BinaryIO, NamedTuple
 
+from kvraft.core.format.access_commands import Mode
 from kvraft.core.format.prefixes import prefix_end
 from kvraft.core.format.results import KeyValue
 from kvraft.datadir.open_disk import read_backup
 from kvraft.storage.snapshot_file import INCOMPLETE
+
+
+class BackupKeys(NamedTuple):
+    entries: Sequence[KeyValue]
+    is_incomplete: bool
+    """Whether the backup's node had never caught up."""
+    is_closed: bool
+    """Whether access control was on."""
 
 
 class _OpenFile:
@@ -27,13 +36,10 @@ class _OpenFile:
         return self._file.read(size)
 
 
-def keys_in_backup(file: BinaryIO, prefix: bytes) -> tuple[Sequence[KeyValue], bool]:
-    """Return a prefix's keys, and whether the backup is marked as incomplete.
-
-    Raises StorageError if any part of the backup is damaged.
-    """
+def keys_in_backup(file: BinaryIO, prefix: bytes) -> BackupKeys:
+    """Return a prefix's keys. Raises StorageError if any part of the backup is damaged."""
     backup, state = read_backup(_OpenFile(file), "the backup")
     page = state.store.keys.page(
         prefix, prefix_end(prefix), limit=sys.maxsize, max_bytes=sys.maxsize
     )
-    return page.entries, backup.meta == INCOMPLETE
+    return BackupKeys(page.entries, backup.meta == INCOMPLETE, state.store.access.mode is Mode.ON)

@@ -114,7 +114,7 @@ _NO_SNAPSHOT: Final = Status(
     "--serializable`",
     has_details=True,
 )
-"""Its code is not UNAVAILABLE, after which etcdctl would silently try again forever."""
+"""Its code is not UNAVAILABLE, which etcdctl retries without a limit."""
 _OF_SNAPSHOTS: Final = {**_OF_STREAMS, Reason.NO_QUORUM: _NO_SNAPSHOT}
 
 

@@ -56,19 +56,21 @@ class _Entry(NamedTuple):
 
 @dataclass
 class Export:
-    """The keys of an exported file, and details that the import must warn about."""
+    """The keys of an exported file, and the losses that an import of it would cause."""
 
     values: dict[bytes, bytes] = field(default_factory=dict)
     leased: set[bytes] = field(default_factory=set)
     """The keys that had a lease. `values` lacks them, because they would never expire."""
-    flagged: int = 0
-    """Number of keys that had Consul flags."""
+    flagged: set[bytes] = field(default_factory=set)
+    """The keys in `values` that had Consul's flags."""
     is_partial: bool = False
     """Whether the export was truncated, for example by a limit on the number of keys."""
     valueless: set[bytes] = field(default_factory=set)
     """Keys that appear to have been exported without values, by `etcdctl get --keys-only`."""
     is_incomplete: bool = False
     """Whether the file is a backup of a node that had never caught up."""
+    is_closed: bool = False
+    """Whether the file is a backup of a store with access control on."""
 
 
 def read(path: Path, prefix: bytes | None = None) -> Export:
@@ -106,6 +108,7 @@ def _read_json(text: str) -> Export:
         export.valueless.clear()
     for key in export.leased:
         export.values.pop(key, None)
+        export.flagged.discard(key)
     return export
 
 
@@ -116,14 +119,14 @@ def _read_backup(file: BinaryIO, prefix: bytes | None) -> Export:
             "to restore all of it"
         )
     try:
-        entries, is_incomplete = keys_in_backup(file, prefix)
+        entries, is_incomplete, is_closed = keys_in_backup(file, prefix)
     except StorageError as error:
         raise ExportError(str(error)) from error
     values = {each.key: each.value for each in entries if not each.lease_id}
     for key, value in values.items():
         _check_size(key, value)
     leased = {each.key for each in entries if each.lease_id}
-    return Export(values, leased, is_incomplete=is_incomplete)
+    return Export(values, leased, is_incomplete=is_incomplete, is_closed=is_closed)
 
 
 def _documents(text: str) -> Iterator[Any]:
@@ -182,7 +185,8 @@ def _add(export: Export, entry: Any, within: str | None) -> _Entry:
         _check_size(key, value)
         if export.values.setdefault(key, value) != value:
             raise ExportError(f"{printable(key)} appears twice, with different values")
-        export.flagged += fields.get("flags") not in _UNSET
+        if fields.get("flags") not in _UNSET:
+            export.flagged.add(key)
     return _Entry(key, may_lack_value=form is _Form.ETCD and not value)
 
 

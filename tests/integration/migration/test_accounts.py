@@ -1,11 +1,14 @@
 """An import compares roles and users in both directions, and checks them before it copies."""
 
 import json
+from functools import partial
 
 import pytest
 
 from kvraft.cli.data.migration import imported_accounts
 from kvraft.etcd.permission_pb2 import Permission
+from tests.support.nodes.migration_stores import PATIENT, refusal
+from tests.support.processes.command_line import kvraft
 
 
 def test_additional_rights_are_named_and_kept(run_as_root, target):
@@ -62,3 +65,17 @@ def test_accounts_that_do_not_fit_stop_the_import(run_as_root, target, monkeypat
 
     assert (run_as_root("--dry-run").exit_code, run_as_root().exit_code) == (1, 1)
     assert (target.node.store.revision, target.rights()) == (1, {})
+
+
+def test_the_backup_of_a_closed_store_fills_an_open_one_only_on_request(source, target, tmp_path):
+    source.put({b"app/a": b"secret"})
+    (token := tmp_path / "token").write_text(source.close())
+    file, closed = str(tmp_path / "backup"), ("--token-file", str(token))
+    assert kvraft("snapshot", "save", file, "--endpoints", source.address, *closed).exit_code == 0
+    run = partial(kvraft, "import", file, "--prefix", "app/", *PATIENT, "--endpoints")
+
+    assert "--allow-open" in refusal(target, run, target.address, "--allow-loss")
+    assert run(target.address, "--allow-open").exit_code == 0
+    assert target.values() == {b"app/a": b"secret"}
+    source.delete(b"app/a")
+    assert (run(source.address, *closed).exit_code, source.values()) == (0, target.values())

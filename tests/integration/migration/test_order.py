@@ -117,7 +117,17 @@ def test_a_counter_that_advanced_in_kvraft_is_set_back_only_on_request(run, sour
     before = target.entries()
 
     assert (run().exit_code, run("--skip-existing").exit_code, target.entries()) == (2, 0, before)
-    assert run("--overwrite").exit_code == 0
+    assert "higher version in kvraft than in etcd (j/ship)" in refusal(target, run, "--overwrite")
+    assert run("--overwrite", "--allow-loss").exit_code == 0
+    assert visible(target.entries()) == visible(source.entries())
+
+
+def test_a_version_that_has_fallen_in_etcd_falls_in_its_copy(run, source, target):
+    run()
+    source.delete(b"j/reserve")
+    source.put({b"j/reserve": b""})
+
+    assert run().exit_code == 0
     assert visible(target.entries()) == visible(source.entries())
 
 
@@ -132,11 +142,14 @@ def test_an_equal_key_of_another_client_keeps_its_position_only_on_request(run, 
     assert shown(run("-o", "json", "--overwrite"))["not_kept"] == []
 
 
-def test_a_revision_that_exceeds_a_request_loses_only_its_tie(run, source, target, monkeypatch):
+def test_a_revision_that_exceeds_a_request_loses_its_tie_on_request(
+    run, source, target, monkeypatch
+):
     monkeypatch.setattr(batching, "TIED_KEYS", 2)
     source.put({b"j/last": b""})
 
-    for words, loaded in ((["--dry-run"], 0), ([], 8), ([], 0)):
+    assert "(j/y)" in refusal(target, run)
+    for words, loaded in ((["--allow-loss", "--dry-run"], 0), (["--allow-loss"], 8), ([], 0)):
         result = shown(run("-o", "json", *words))
         assert (result["loaded"], result["not_kept"]) == (loaded, ["modification_order"])
 

@@ -6,7 +6,6 @@ import os
 import pytest
 
 from kvraft.core.format.commands import LeaseGrant, Put
-from kvraft.problems import INCOMPLETE_BACKUP
 from kvraft.storage.snapshot_file import INCOMPLETE, SnapshotEncoder
 from tests.support.core.backup_files import backup_of
 from tests.support.core.states import apply, bootstrapped, encoding
@@ -70,12 +69,10 @@ def test_a_wrong_file_or_a_missing_prefix_is_refused(kvraft, node, backup, chang
     assert (done.exit_code, values_of(node), reason in done.stderr) == (1, {}, True)
 
 
-def test_an_incomplete_backup_and_an_unused_prefix_are_reported(kvraft, backup):
+def test_an_incomplete_backup_is_refused_and_an_unused_prefix_is_reported(kvraft, backup):
     encoder = SnapshotEncoder(1, 1, INCOMPLETE)
     backup.write_bytes(encoder.header() + encoder.feed(encoding(bootstrapped())) + encoder.finish())
-    done = kvraft("import", str(backup), "--prefix", "typo/")
-    assert (done.exit_code, INCOMPLETE_BACKUP in done.stderr, "typo/" in done.stderr) == (
-        0,
-        True,
-        True,
-    )
+    refused = kvraft("import", str(backup), "--prefix", "typo/")
+    assert (refused.exit_code, "may lack acknowledged writes" in refused.stderr) == (2, True)
+    done = kvraft("import", str(backup), "--prefix", "typo/", "--allow-loss")
+    assert (done.exit_code, "typo/" in done.stderr) == (0, True)

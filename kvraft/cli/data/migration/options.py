@@ -18,8 +18,8 @@ allow_open_option = click.option(
 allow_loss_option = click.option(
     "--allow-loss",
     is_flag=True,
-    help="Import even if versions or revisions fall, keys change their order, or resumed watches "
-    "can miss deletions.",
+    help="Import even if versions or revisions fall, keys change their order, resumed watches can "
+    "miss deletions, or FILE lacks keys or has Consul's flags.",
 )
 compact_option = click.option(
     "--compact",

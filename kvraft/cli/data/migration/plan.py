@@ -60,6 +60,10 @@ class Plan:
         """The equal keys that another client has written, and that keep their revisions."""
         self.untied = Keys()
         """The keys that do not fit into one request with the others of their revision."""
+        self.split = Keys()
+        """The keys in `untied` that this pass would separate from the others of their revision."""
+        self.set_back = Keys()
+        """The keys that another client has written, and whose version this pass would lower."""
         self.writes: list[Step] = []
         """The steps that write, without values: the deletions, and then the puts by `turn`."""
         with progress(label, comparison.source.count) as advance:
@@ -70,6 +74,7 @@ class Plan:
             end = comparison.journal.revisions.end
             for step in untied(each for each in self.writes if each.turn > end):
                 self.untied.add(step.key)
+                self.split.add(step.key)
 
     @property
     def is_refused(self) -> bool:
@@ -111,8 +116,10 @@ class Plan:
         self.unfinished.add(key)
         if action is Action.REFUSE:
             self.refused[kind].add(key)
-        else:
-            self._add_write(step)
+            return
+        self._add_write(step)
+        if source and target and not is_copy and source.version < target.version:
+            self.set_back.add(key)
 
     def _add_write(self, step: Step) -> None:
         self.puts += step.source is not None
