@@ -290,6 +290,7 @@ class StateMachine:
         except Exception as error:
             error.add_note(at_the_end(applied.commands))
             raise
+        keys.changes = []  # an idle machine must not keep the values that its last entry deleted
         self.store.publish()
 
     def _expire(self, commands: int) -> Unfinished | None:

@@ -10,6 +10,7 @@ import pytest
 from kvraft.core.format.commands import (
     Delete,
     DeleteRange,
+    Entry,
     KeyRequestId,
     LeaseGrant,
     LeaseKeepAlive,
@@ -127,6 +128,19 @@ def test_an_idle_machine_frees_its_trimmed_history_in_batches():
     while machine.free_discarded():
         pass
     assert not machine._history.discarded
+
+
+def test_an_idle_machine_does_not_keep_the_records_that_its_last_entry_replaced():
+    machine = full()
+    alter(machine, limits=replace(machine.store.limits, history_bytes=1))
+    machine.apply_whole(machine.store.index + 1, Entry(None, (Put(b"large", b"old"),)))
+    record = machine.store.keys.get(b"large")
+    machine.apply_whole(machine.store.index + 1, Entry(None, (Put(b"large", b"new"),)))
+    while machine.free_discarded():
+        pass
+    copy = (*record,)
+    remaining, unshared = sys.getrefcount(record), sys.getrefcount(copy)
+    assert remaining == unshared
 
 
 def test_apply_frees_the_history_that_only_a_view_kept():
