@@ -75,6 +75,11 @@ SCENARIOS = {
         *(Step(2_300, 1_700, "pause-client", {"client": client}) for client in (3, 4, 5)),
         Step(4_100, 900, "pause", {"node": "leader"}),
     ),
+    "hot-key": (
+        Step(500, 1_500, "isolate-leader"),
+        Step(2_500, 1_500, "pause-client", {"client": 0}),
+        Step(4_000, 1_000, "kill", {"node": "leader"}),
+    ),
     "lock": (
         Step(500, 2_500, "pause-client", {"client": 0}),
         Step(1_000, 1_500, "isolate-leader"),

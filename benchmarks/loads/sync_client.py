@@ -9,6 +9,7 @@ import os
 import random
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -32,9 +33,12 @@ SESSION_TTL_S = 86_400
 OWN, COUNTER, LOCK = b"own/%d" % os.getpid(), b"counter", b"lock"
 VALUES = map(value_of, count())
 GAVE_UP = Conflict, LockTimeout, OutcomeUnknown, Unavailable, TimeoutError
+CALLS: Counter[str] = Counter()
+"""How often the increment has been computed, under "runs"."""
 
 
 def _incremented(value: bytes, work_s: float = 0.0) -> bytes:
+    CALLS["runs"] += 1
     if work_s:
         time.sleep(work_s)
     return b"%d" % (int(value) + 1)
@@ -158,8 +162,10 @@ class Etcd:
 
 def repeat(operation: Callable[[], None], warm_s: float, seconds: float) -> dict[str, Any]:
     """Return the latencies of the calls that succeeded within the measuring time. Of all calls,
-    return the longest latency, and how many succeeded, gave up, and had an unknown outcome.
+    return the longest latency, how many succeeded, gave up, and had an unknown outcome, and how
+    often they computed the increment.
     """
+    CALLS.clear()
     begun, took_ms = time.monotonic() + warm_s, []
     succeeded = gave_up = unknown = slowest_ms = 0
     while (sent := time.monotonic()) < begun + seconds:
@@ -173,7 +179,7 @@ def repeat(operation: Callable[[], None], warm_s: float, seconds: float) -> dict
             if begun <= (now := time.monotonic()) < begun + seconds:
                 took_ms.append((now - sent) * 1_000)
         slowest_ms = max(slowest_ms, round((time.monotonic() - sent) * 1_000))
-    counts = {"succeeded": succeeded, "gave_up": gave_up, "unknown": unknown}
+    counts = {"succeeded": succeeded, "gave_up": gave_up, "unknown": unknown, "runs": CALLS["runs"]}
     return {"took_ms": took_ms, "slowest_ms": slowest_ms, **counts}
 
 

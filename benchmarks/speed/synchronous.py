@@ -105,7 +105,9 @@ def _measure_case(name: str, trial: Trial) -> Iterator[Figure]:
     if case.is_hot:
         yield Figure(f"{name}: calls that gave up, %", 100 * gave_up / (gave_up + sum(successes)))
         yield Figure(f"{name}: slowest call, ms", max(each["slowest_ms"] for each in reports))
-    if case.is_hot and case.has_lock_option:
+    if case.is_hot and case.workload.startswith("modify"):
+        runs = sum(each["runs"] for each in reports)
+        yield Figure(f"{name}: runs of the function per commit", runs / sum(successes))
         yield Figure(f"{name}: share of the least served client", details[FAIRNESS])
 
 

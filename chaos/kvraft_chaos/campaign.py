@@ -109,7 +109,7 @@ def draw(
                 Random(f"campaign-{seed}").sample(list(faults), min(FAULTS_A_HISTORY, len(faults)))
             ),
             seconds,
-            storm=(number + number // len(workloads)) % STORM_EVERY == STORM_EVERY - 1,
+            storm=sum(divmod(number, len(workloads))) % STORM_EVERY == STORM_EVERY - 1,
         )
         for number, seed in enumerate(seeds)
     ]

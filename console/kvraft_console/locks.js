@@ -1,4 +1,4 @@
-// The Locks view: the holders and waiters of each lock.
+// The Locks view: the holders and waiters of each lock, and the keys on which clients take turns.
 
 import { isAdmin, partial } from "./access.js";
 import { call } from "./api.js";
@@ -28,9 +28,10 @@ export function locks(view, given, signal) {
   const free = (leaseId, held) => revoke(leaseId, held).then(again);
   const load = async () => {
     const found = await loadPages(pages * SORTED_PAGES, page);
-    return { ...found, chains: found.rows.some(waitsElsewhere) ? await waitChains(signal) : new Map() };
+    const chains = found.rows.some(waitsElsewhere) ? await waitChains(signal) : new Map();
+    return { ...found, chains, turns: await loadTurns(prefix, isShown, signal) };
   };
-  const draw = ({ rows, next, chains }) =>
+  const draw = ({ rows, next, chains, turns }) =>
     show(
       view,
       h("h1", { key: "title" }, "Locks"),
@@ -51,9 +52,48 @@ export function locks(view, given, signal) {
         pages += 1;
         again();
       }),
+      turns.rows.length > 0 && hotKeys(turns),
     );
   const again = refresh(signal, EVERY_MS, load, draw);
 }
+
+/** Return the first keys that have turns. A node that is too old for turns lists its locks instead. */
+async function loadTurns(prefix, isShown, signal) {
+  const request = { prefix: toBase64(prefix), turns: true, limit: PAGE };
+  const { locks: rows = [], more: hasMore } = await call("LockService/List", request, signal);
+  const isTurn = ({ holders = [], waiters = [] }) => (holders[0] ?? waiters[0]).mode === "LOCK_MODE_TURN";
+  return { rows: rows.filter(isTurn).filter(isShown), hasMore };
+}
+
+const hotKeys = ({ rows, hasMore }) =>
+  h(
+    "section",
+    { key: "turns" },
+    h("h2", null, "Turns on hot keys"),
+    h("p.soft", null, "Clients of modify take turns on these keys. A turn lasts at most a second, and blocks no write."),
+    h(
+      "ul.locks.turns",
+      null,
+      rows.map((each) =>
+        h(
+          "li.lock",
+          { key: each.name },
+          h(
+            "h2",
+            null,
+            name(fromBase64(each.name)),
+            h(
+              "span.actions",
+              null,
+              each.waiterCount && h("span.badge", null, `${count(each.waiterCount)} waiting`),
+              h("span.badge", null, "turn"),
+            ),
+          ),
+        ),
+      ),
+    ),
+    hasMore && h("p.note", null, `Only the first ${count(PAGE, "key")} are shown.`),
+  );
 
 const isOverdue = ({ ageMs, maxHoldMs }) => maxHoldMs !== undefined && number(ageMs) > number(maxHoldMs);
 

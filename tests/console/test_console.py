@@ -2,6 +2,7 @@
 # ruff: noqa: F811 - tests name the imported fixtures
 
 import json
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -106,6 +107,29 @@ def test_a_lock_shows_who_waits_for_whom(console, cluster, kv):
             console.click("Contention")
             console.shows("bob → alice")
         waiter.result()
+
+
+def test_a_hot_key_is_shown_with_its_turns(console, cluster):
+    is_shown = threading.Event()
+
+    def slowly(value):
+        time.sleep(0.05)
+        return b"%d" % (int(value or 0) + 1)
+
+    def repeat():
+        with Client(cluster.endpoints, timeout=60) as kv:
+            while not is_shown.is_set():
+                kv.modify("turns/hot", slowly)
+
+    with ThreadPoolExecutor() as pool:
+        writers = [pool.submit(repeat) for _ in range(3)]
+        try:
+            console.open("locks?prefix=turns/")
+            console.shows("Turns on hot keys", "turns/hot", "No lock in use has this prefix")
+        finally:
+            is_shown.set()
+        for each in writers:
+            each.result()
 
 
 def test_a_request_for_several_locks_names_its_blocker_on_the_free_one(console, cluster, kv):

@@ -305,7 +305,7 @@ def _stale_read(calls: Iterable[TimedCall]) -> Finding | None:
     """Check that each read sees all writes that were acknowledged or read before it started."""
     ends: list[tuple[int, TimedCall]] = []
     for call in calls:
-        if call.is_ok and call.f in ("get", "fenced_put", "locked_add"):
+        if call.is_ok and call.f in ("get", "fenced_put", "locked_add", "modify"):
             ends += [(index, call) for index in call.indexes]
     newest: dict[str, TimedCall] = {}
     floor: dict[int, TimedCall] = {}

@@ -144,20 +144,24 @@ class Write:
     revision: int | None
 
 
+INCREMENTS = frozenset({"locked_add", "modify"})
+"""The calls that choose their count, but write their name in every run."""
+
+
 def writes(calls: Sequence[TimedCall]) -> list[Write]:
     """Return the writes that the calls requested. Transactions with a false condition are
     skipped.
     """
     found: list[Write] = []
     by_name: dict[str, list[str]] = defaultdict(list)
-    if any(each.f == "locked_add" for each in calls):
+    if any(each.f in INCREMENTS for each in calls):
         for _, value in revisions_of_values(calls):
             by_name[value.partition(" ")[2]].append(value)
     for call in calls:
         if call.f in ("put", "put_leased", "fenced_put"):
             revision = call.result.get("mod_revision")
             found.append(Write(call, call.key, call.argument["value"], revision))
-        elif call.f == "locked_add":  # the call chooses its count, but every run writes its name
+        elif call.f in INCREMENTS:
             name, revision = call.argument["name"], call.result.get("mod_revision")
             values = by_name[name] or [call.result.get("value", name)]
             found += [Write(call, call.key, value, revision) for value in values]

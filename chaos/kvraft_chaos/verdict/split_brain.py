@@ -33,7 +33,7 @@ KINDS = {
     "release": "lock call",
 }
 """The groups in which calls are counted. A sweep's call names its group in its argument."""
-WRITES = frozenset({"put", "cas", "update", "put_leased", "fenced_put", "locked_add"})
+WRITES = frozenset({"put", "cas", "update", "put_leased", "fenced_put", "locked_add", "modify"})
 """The operations that have written a key if their result has a revision."""
 
 Group = tuple[str, ...]

@@ -1,7 +1,7 @@
 """The table of all chaos workloads, by name."""
 
 from kvraft_chaos.workloads.keys import Append, Bank, Mix, Register, UniqueSet, Watch
-from kvraft_chaos.workloads.locks import FencedCounter, Lease, Lock
+from kvraft_chaos.workloads.locks import FencedCounter, HotKey, Lease, Lock
 from kvraft_chaos.workloads.recipes import Recipe
 from kvraft_chaos.workloads.script import Workload
 
@@ -14,6 +14,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         Append,
         UniqueSet,
         FencedCounter,
+        HotKey,
         Lock,
         Lease,
         Watch,

@@ -215,6 +215,8 @@ STALL_MS = (1_100, 1_600)
 """The minimum and maximum time for which a lock holder deliberately stalls before a write. Both
 exceed the lock's TTL, so the lock has expired by the time of the write.
 """
+HOT_COUNTER = f"{COUNTER}hot"
+HOT_READ_SHARE = 0.2
 
 
 class FencedCounter(Workload):
@@ -261,6 +263,25 @@ class FencedCounter(Workload):
             check_tokens(events),
             check_fences(events),
         ]
+
+
+class HotKey(Workload):
+    """All clients increment one counter with plain `modify`, so that they take turns."""
+
+    name = "hot-key"
+    sentence = "`modify` on one key, in turns: no increment is lost or doubled"
+
+    def script(self, number: int, chance: Random) -> Script:
+        for each in count():
+            yield Call("modify", HOT_COUNTER, {"name": f"{number}-{each}"})
+            if chance.random() < HOT_READ_SHARE:
+                yield Call("get", HOT_COUNTER)
+
+    def finals(self) -> Script:
+        yield Call("log", COUNTER)
+
+    def check(self, events: Sequence[Event]) -> list[Finding]:
+        return [check_counters(events, COUNTER)]
 
 
 def _locked_add(counter: str, name: str, chance: Random, *, stalls: bool) -> Script:

@@ -11,7 +11,7 @@ import contextlib
 import operator
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import reduce
+from functools import partial, reduce
 from typing import Any
 
 from kvraft_chaos.cluster.observer import entry_json
@@ -492,9 +492,11 @@ def watch_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
 #     fenced_put  {"value": text, "lock": name, "token": n} -> {"mod_revision": r}
 #     locked_add  {"name": text, "by": "modify" | "transaction", "stall_ms": n, and as for acquire}
 #                                                        -> {"value": text, "mod_revision": r}
+#     modify      {"name": text}                         -> {"value": text, "mod_revision": r}
 #     pause       {"ms": n}                              -> {}
 #
 # `locked_add` increments a counter with `lock=`, and writes the new count followed by `name`.
+# `modify` does the same without a lock.
 # `held` is the client's local view of the lock, at the end of `hold` or at the start of `release`.
 # It is null if the script granted the lease, because the client then does not track the expiry.
 # `released` is null if no response arrived in time; the client then retries in the background.
@@ -517,6 +519,7 @@ def lock_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
         "check_fence": CallHandler(locks.check_fence, lambda held: {"held": held}, reads=True),
         "fenced_put": CallHandler(locks.put, _written_json),
         "locked_add": CallHandler(locks.add, lambda written: written),
+        "modify": CallHandler(locks.modify, lambda written: written),
         "pause": CallHandler(_pause, lambda _nothing: {}, reads=True),
     }
 
@@ -596,25 +599,25 @@ class _Locks:
 
     async def add(self, call: Call) -> dict[str, Any]:
         """Make one attempt. All writers hold the lock, so a conflict would reveal a bug."""
-        key, lock, value = key_of(call), self._new_lock(call), ""
-
-        def incremented(old: bytes | None) -> str:
-            nonlocal value
-            value = f"{int((old or b'0').split()[0]) + 1} {call.argument['name']}"
-            return value
-
+        key, lock = key_of(call), self._new_lock(call)
         if call.argument["by"] == "modify":
-            result = await self._client.modify(
-                key, incremented, lock=lock, max_attempts=1, timeout=CALL_SECONDS
-            )
-            assert result.entry is not None, "the function always writes"
-            return {"value": value, "mod_revision": result.entry.mod_revision}
+            return await self.modify(call, lock=lock, max_attempts=1)
         async with self._client.transaction(lock=lock, read=key, timeout=CALL_SECONDS) as t:
             found = await t.get(key)
             await asyncio.sleep(call.argument["stall_ms"] / 1_000)
-            t.put(key, incremented(None if found is None else found.value))
+            t.put(key, value := _incremented(call, None if found is None else found.value))
         assert t.result is not None, "the block has written"
         return {"value": value, "mod_revision": t.result.revision}
+
+    async def modify(self, call: Call, **options: Any) -> dict[str, Any]:
+        change = partial(_incremented, call)
+        result = await self._client.modify(key_of(call), change, timeout=CALL_SECONDS, **options)
+        assert result.entry is not None, "the function always writes"
+        return {"value": result.entry.value.decode(), "mod_revision": result.entry.mod_revision}
+
+
+def _incremented(call: Call, old: bytes | None) -> str:
+    return f"{int((old or b'0').split()[0]) + 1} {call.argument['name']}"
 
 
 async def _pause(call: Call) -> None:

@@ -4,18 +4,21 @@
 from collections.abc import Callable
 from typing import Any
 
-from kvraft.v1 import kv_pb2
+from kvraft.v1 import kv_pb2, lock_pb2
 from kvraft_client._async.caller import Caller
 from kvraft_client._async.commit_lock import RESPONSE_S, CommitLock, LockLike
 from kvraft_client._async.keys import KeyMethods, cas_result
+from kvraft_client._async.lock_wait import LockWait
 from kvraft_client._async.locks import LockMethods
+from kvraft_client._async.turns import TurnTaker
 from kvraft_client._backends import aio as backend
 from kvraft_client._policy.contention import REMEDY, KeyQueue, KeyQueues, Waiter, conflict_pause
 from kvraft_client._policy.margins import Margins, TimeLimit
+from kvraft_client._policy.turns import HOT_LOSSES, Turn, rival_pause_s, turn_wait_s
 from kvraft_client._results.keys import CasResult, Entry, ModifyResult
 from kvraft_client._wire.fences import FenceLike, check_fence_given
-from kvraft_client._wire.requests import NOT_GIVEN, Data, NotGiven, as_bytes, as_key
-from kvraft_client._wire.responses import standing
+from kvraft_client._wire.requests import ECHO_BYTES, NOT_GIVEN, Data, NotGiven, as_bytes, as_key
+from kvraft_client._wire.responses import optional_entry, standing
 from kvraft_client._wire.rpc import COMPARE_AND_SET
 from kvraft_client.errors import (
     Conflict,
@@ -38,6 +41,7 @@ GUESSED_BYTES = 1 << 16
 Larger values are compared by revision. The next revision cannot be predicted, so each write of a
 large value must wait for the previous write to finish.
 """
+_ABSENT = kv_pb2.Expect(absent=True)
 
 
 class ModifyMethods(LockMethods, KeyMethods):
@@ -46,6 +50,7 @@ class ModifyMethods(LockMethods, KeyMethods):
     _lines: KeyQueues
     _key_margins: Margins
     _lock_margins: Margins
+    _turns: TurnTaker | None
 
     async def modify(
         self,
@@ -62,9 +67,9 @@ class ModifyMethods(LockMethods, KeyMethods):
         The call is linearizable: a write, a decision to write nothing and an `Exception` from `fn`
         are all based on a value that the key held during the call.
 
-        The key keeps its lease. Under contention, concurrent callers in this client queue up
-        instead of racing. With `lock`, the callers of all processes do. For counters and similar
-        changes, prefer `update`, which needs no retries.
+        The key keeps its lease. Under contention, the callers in this client queue up instead of
+        racing, and the clients take turns of at most a second. For counters and similar changes,
+        prefer `update`, which needs no retries.
 
         Args:
             key: The key to change.
@@ -81,9 +86,9 @@ class ModifyMethods(LockMethods, KeyMethods):
                 these locks are still held, the write raises `LockLost` and changes nothing.
             timeout: Time limit in seconds for all attempts together. Defaults to the client's
                 `timeout`. No write starts after this limit, but the call waits up to 1 s longer for
-                the response to its last write. After a call has run out of time in its turn, this
-                client's waits for the same key or lock end earlier for a while, by at most half of
-                `timeout`.
+                the response to its last write. After a call has run out of time at the head of a
+                queue, this client's waits for the same key or lock end earlier for a while, by at
+                most half of `timeout`.
 
         Returns:
             The key's resulting entry, with counts of the attempts and conflicts.
@@ -118,7 +123,8 @@ class ModifyMethods(LockMethods, KeyMethods):
         if lock is None:
             limit = TimeLimit(self._key_margins, (encoded,), timeout_s, caller.now())
             with caller.lock:
-                call = Modification(self, caller, self._lines.enter(encoded), limit, **options)
+                queue = self._lines.enter(encoded)
+                call = Modification(self, caller, queue, limit, turns=self._turns, **options)
         else:
             commit_lock = CommitLock(self, lock, encoded)
             limit = TimeLimit(self._lock_margins, commit_lock.names, timeout_s, caller.now())
@@ -131,6 +137,7 @@ class ModifyMethods(LockMethods, KeyMethods):
                     self._lines.leave(encoded)
                 caller.metrics.conflicts += call.conflicts
                 caller.metrics.waited_s += call.waited_s
+            call.end_idle_turn()
 
 
 class Modification:
@@ -138,7 +145,17 @@ class Modification:
 
     In the key's queue, the function receives a predicted value. The compare-and-set verifies that
     prediction. If the function writes nothing or raises an exception, `_has_held` verifies it.
+
+    On a hot key, the head of that queue takes a turn among the clients, which the callers behind it
+    share. The turn's last write passes it on.
     """
+
+    _turn: Turn | None = None
+    """The turn in which the current attempt runs."""
+    _ends_turn = False
+    """Whether the current attempt's write is the last of its turn."""
+    _epoch: int | None = None
+    """The queue's epoch when the current attempt's write was sent, or None if that write races."""
 
     def __init__(
         self,
@@ -151,8 +168,9 @@ class Modification:
         change: Change,
         max_attempts: int,
         fence: FenceLike | NotGiven,
+        turns: TurnTaker | None = None,
     ) -> None:
-        self._client, self._caller, self._queue = client, caller, queue
+        self._client, self._caller, self._queue, self._turns = client, caller, queue, turns
         self._key, self._change, self._fence = key, change, fence
         self._limit, self._max_attempts = limit, max_attempts
         self._number = queue.calls
@@ -180,12 +198,20 @@ class Modification:
         )
 
     async def _run(self) -> None:
-        while not await (self._attempt_in_turn() if self._queue.queueing else self._race()):
+        queue = self._queue
+        while not await (
+            self._attempt_queued() if queue.queueing or self._is_hot() else self._race()
+        ):
             self._check_attempts()
-            if self.conflicts > 1 and self._queue.window == 1:
+            if self.conflicts > 1 and queue.window == 1:
                 await self._back_off()
 
     async def _back_off(self) -> None:
+        """Pause after repeated conflicts, but never in a turn, for which other clients wait."""
+        if (turn := self._queue.turn) is not None:
+            if turn.is_usable(self._caller.now()):
+                return
+            self._end_turn(turn)
         pause_s = min(conflict_pause(self.conflicts - 1, self._caller.uniform()), self._left_s())
         self.waited_s += pause_s
         self._is_fresh = False
@@ -197,7 +223,7 @@ class Modification:
             await self._read()
         with self._caller.lock:
             may_race = self._queue.may_race()
-        return await (self._attempt() if may_race else self._attempt_in_turn())
+        return await (self._attempt() if may_race else self._attempt_queued())
 
     async def _attempt(self) -> bool:
         """Make an attempt with a value from the store. Return False after a conflict."""
@@ -208,25 +234,31 @@ class Modification:
         limit_s = self._write_limit_s()
         with self._caller.lock:
             self._queue.racing += 1
+            self._plan_write()
         try:
-            return await self._swap(value, limit_s, expect=self._entry)
+            entry = self._entry
+            expect = _ABSENT if entry is None else kv_pb2.Expect(mod_revision=entry.mod_revision)
+            return await self._swap(value, limit_s, expect, entry)
         finally:
             with self._caller.lock:
                 self._queue.racing -= 1
 
-    async def _attempt_in_turn(self) -> bool:
+    async def _attempt_queued(self) -> bool:
         """Wait in the key's queue, and make an attempt. Return False after a conflict.
 
         The next caller in the queue may start before this caller's write is acknowledged.
         """
-        queue, limit, turn = self._queue, self._limit, backend.Event()
-        waiter = Waiter(turn.set)
+        queue, limit, at_head = self._queue, self._limit, backend.Event()
+        waiter, self._turn = Waiter(at_head.set), None
         try:
             with self._caller.lock:
+                queue.queueing = True
                 limit.enter_queue(self._caller.now())
                 queue.enter(waiter)
                 self._caller.metrics.queued += 1
-            limit.take_turn(await self._wait(turn, limit.margin_s))
+            limit.take_turn(await self._reach_head(at_head))
+            if queue.turn is not None or self._is_hot():
+                await self._enter_turn()
             if not queue.tail_known or len(queue.tail or b"") > GUESSED_BYTES:
                 await self._refresh()
             if len(queue.tail or b"") > GUESSED_BYTES:
@@ -238,10 +270,135 @@ class Modification:
             limit_s = self._write_limit_s()
             with self._caller.lock:
                 epoch = queue.sends(value, self._function_s)
+                self._plan_write()
         finally:
             with self._caller.lock:
                 queue.leave(waiter)
         return await self._swap_pipelined(expected, value, epoch, limit_s)
+
+    async def _reach_head(self, at_head: backend.Event) -> float:
+        """Wait for the callers ahead, and return the time. They may have longer timeouts, so after
+        half of its own time, this call stops them from waiting for a turn.
+        """
+        queue, margin_s = self._queue, self._limit.margin_s
+        if at_head.is_set() or not self._is_hot():
+            return await self._wait(at_head, margin_s)
+        begun = self._caller.now()
+        is_at_head = await backend.wait(at_head, (self._limit.deadline - margin_s - begun) / 2)
+        self.waited_s += (ended := self._caller.now()) - begun
+        if is_at_head:
+            return ended
+        try:
+            with self._caller.lock:
+                queue.hurried += 1
+            if (stop_waiting := queue.stop_waiting) is not None:
+                stop_waiting()
+            return await self._wait(at_head, margin_s)
+        finally:
+            with self._caller.lock:
+                queue.hurried -= 1
+
+    # -- Turns
+
+    def _is_hot(self) -> bool:
+        if self._turns is None or not self._turns.hot.until:
+            return False
+        with self._caller.lock:
+            return self._turns.hot.is_hot(self._key, self._caller.now())
+
+    async def _enter_turn(self) -> None:
+        """At the head of the queue, join the client's turn, or else wait for a new one."""
+        if self._join_turn():
+            return
+        await self._drain()  # If the turn's last write fails, the turn goes on.
+        if self._join_turn():
+            return
+        if self._queue.turn is not None:
+            self._end_turn(self._queue.turn)
+        self._queue.turn = None
+        if self._turns is not None and self._is_hot():
+            await self._take_turn(self._turns)
+
+    def _join_turn(self) -> bool:
+        with self._caller.lock:
+            turn = self._queue.turn
+            self._turn = turn if turn is not None and turn.admit(self._caller.now()) else None
+        return self._turn is not None
+
+    async def _take_turn(self, turns: TurnTaker) -> None:
+        caller, queue, begun = self._caller, self._queue, self._caller.now()
+        wait, calls = LockWait(caller, (self._key,), is_endless=False), queue.calls
+        wait_s = turn_wait_s(self._limit.deadline - begun, self._function_s)
+        queue.stop_waiting = wait.withdraw
+        try:
+            may_wait = wait_s > 0 and not queue.hurried
+            granted = await turns.take(self._key, wait_s, wait) if may_wait else None
+        finally:
+            queue.stop_waiting = None
+        with caller.lock:
+            now, queue.tail_known = caller.now(), False
+            key, has_waited = (granted.key, granted.policy.was_queued) if granted else (b"", False)
+            queue.turn = Turn(now, queue.waiting + 1, key, has_waited=has_waited)
+            self.waited_s += now - begun
+        self._join_turn()
+        if granted is not None:
+            await self._start_turn(granted.response, calls, turns.attempt_s)
+        self._limit.take_turn(caller.now())
+
+    async def _start_turn(
+        self, response: lock_pb2.AcquireResponse, calls: int, attempt_s: float
+    ) -> None:
+        """Adopt the value that a grant carries, unless a pause for another writer outdates it."""
+        caller, queue, grant = self._caller, self._queue, response.granted
+        if grant.has_rival and (pause_s := rival_pause_s(attempt_s, caller.uniform())):
+            pause_s = min(pause_s, self._left_s() / 4)
+            self.waited_s += pause_s
+            await backend.sleep(pause_s)
+        elif grant.results:
+            self._entry = optional_entry(grant.results[0], response.header.cluster_id)
+            with caller.lock:
+                queue.observe(self._entry, calls)
+                queue.tail, queue.tail_known = self._value, True
+
+    def _plan_write(self) -> None:
+        """Note the next write's epoch, and whether it ends its turn, under the client's lock."""
+        self._epoch = None if self._limit.turn_at is None else self._queue.epoch
+        if self._turn is not None:
+            has_waiters = self._queue.waiting > 0
+            self._ends_turn = self._turn.is_last_write(self._caller.now(), has_waiters=has_waiters)
+
+    def _learn(
+        self, turns: TurnTaker, response: kv_pb2.CompareAndSetResponse, sent_at: float
+    ) -> None:
+        """Update the turn and the hot keys after a write, under the client's lock."""
+        queue, turn, now = self._queue, self._turn, self._caller.now()
+        if response.succeeded:
+            queue.losses = 0
+        elif self._epoch == queue.epoch or queue.users == 1:
+            queue.losses += 1
+        is_hot = response.turn_taken or queue.losses >= HOT_LOSSES
+        if turn is not None and not response.succeeded:
+            turn.failed()
+        elif turn is not None:
+            is_hot |= turn.has_waited
+            turns.attempt_s = self._function_s + now - sent_at
+            if response.released:
+                turn.end(now)
+        if is_hot:
+            turns.hot.heat(self._key, now)
+
+    def end_idle_turn(self) -> None:
+        """Release the client's turn if no other caller is going to use it."""
+        if (turn := self._queue.turn) is not None and self._queue.is_idle:
+            self._end_turn(turn)
+
+    def _end_turn(self, turn: Turn) -> None:
+        with self._caller.lock:
+            is_held = turn.end(self._caller.now())
+        if is_held and self._turns is not None:
+            self._turns.release(turn.key)
+
+    # -- Attempts
 
     async def _decide(self) -> tuple[bytes | None, bytes | None]:
         """Call the function with the predicted value. Return its argument and its result."""
@@ -268,10 +425,8 @@ class Modification:
         One response serves all calls that started before its request was sent, so that callers
         that write nothing do not need a read each.
         """
-        queue, drained = self._queue, backend.Event()
-        with self._caller.lock:
-            queue.when_drained(drained.set)
-        await self._wait(drained)
+        queue = self._queue
+        await self._drain()
         if queue.is_tail_observed(self._number):
             self._entry, self._is_fresh = queue.observed, True
             return
@@ -281,12 +436,20 @@ class Modification:
             queue.observe(self._entry, calls)
             queue.tail, queue.tail_known = self._value, True
 
+    async def _drain(self) -> None:
+        drained = backend.Event()
+        with self._caller.lock:
+            self._queue.when_drained(drained.set)
+        await self._wait(drained)
+
     async def _swap_pipelined(
         self, expected: bytes | None, value: bytes, epoch: int, limit_s: float
     ) -> bool:
         queue, calls = self._queue, self._queue.calls
         try:
-            await self._swap(value, limit_s, expect_absent=expected is None, expect_value=expected)
+            await self._swap(
+                value, limit_s, _ABSENT if expected is None else kv_pb2.Expect(value=expected)
+            )
         except BaseException:
             with self._caller.lock:
                 queue.failed(epoch, known=False)
@@ -300,19 +463,41 @@ class Modification:
                 queue.failed(epoch, known=self._is_fresh, value=self._value)
         return self._is_applied
 
-    async def _swap(self, value: bytes, limit_s: float, **expectation: Any) -> bool:
-        swap = await self._send(value, limit_s, **expectation)
+    async def _swap(
+        self, value: bytes, limit_s: float, expect: kv_pb2.Expect, read: Entry | None = None
+    ) -> bool:
+        """Send the write. `read` is the entry whose revision `expect` names, if any."""
+        request = kv_pb2.CompareAndSetRequest(
+            key=self._key, value=value, expect=expect, keep_lease=True
+        )
+        swap = await self._send(request, value, limit_s, read)
         self.conflicts += not swap.swapped
         self._entry, self._is_applied = swap.entry, swap.swapped
         self._is_fresh = swap.entry is None or not swap.entry.value_omitted
         return swap.swapped
 
-    async def _send(self, value: bytes, limit_s: float, **expectation: Any) -> CasResult:
-        swap = await self._client.try_cas(
-            self._key, value, keep_lease=True, fence=self._fence, timeout=limit_s, **expectation
-        )
+    async def _send(
+        self, request: kv_pb2.CompareAndSetRequest, value: bytes, limit_s: float, read: Entry | None
+    ) -> CasResult:
+        turns, turn, sent_at = self._turns, self._turn, self._caller.now()
+        if turn is not None and turn.key:
+            if self._ends_turn:
+                request.turn = turn.key
+        elif turns is not None:
+            request.turn = b""  # A client that always wins would not notice that others wait.
+        if len(value) > ECHO_BYTES:
+            request.omit_value = True
+        response = (
+            await self._client._compared(request, read, None, fence=self._fence, timeout=limit_s)  # noqa: SLF001 - same package
+        ).result
         with self._caller.lock:
-            self._queue.attempted(conflict=not swap.swapped, earlier=self.conflicts)
+            if turns is not None:
+                self._learn(turns, response, sent_at)
+            self._queue.attempted(conflict=not response.succeeded, earlier=self.conflicts)
+        swap = cas_result(response, self._key, value)
+        if not swap.swapped and swap.entry is not None and swap.entry.value_omitted:
+            entry = await self._client._read_again(self._key, response.header, limit_s)  # noqa: SLF001 - same package
+            return CasResult(False, entry)
         return swap
 
     async def _read(self) -> None:
@@ -415,12 +600,10 @@ class LockedModification(Modification):
                 error.args = (f"{error}; {_not_written(limit.margin_s)}",)
             raise
 
-    async def _send(self, value: bytes, limit_s: float, **expectation: Any) -> CasResult:
-        request = kv_pb2.CompareAndSetRequest(key=self._key, value=value, keep_lease=True)
-        if (entry := expectation["expect"]) is None:
-            request.expect.absent = True
-        else:  # The fence also ensures that the revision is from the present cluster.
-            request.expect.mod_revision = entry.mod_revision
+    async def _send(
+        self, request: kv_pb2.CompareAndSetRequest, value: bytes, limit_s: float, read: Entry | None
+    ) -> CasResult:
+        del read  # The fence ensures that its revision is from the present cluster.
         send = self._lock.commit
         answer = await send(COMPARE_AND_SET, request, fence=self._fence, timeout=limit_s)
         return cas_result(answer.result, self._key, value)

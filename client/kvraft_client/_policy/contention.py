@@ -13,6 +13,7 @@ As in TCP, the limit on writes in flight grows with each success and is halved a
 from collections import deque
 from collections.abc import Callable
 
+from kvraft_client._policy.turns import Turn
 from kvraft_client._results.keys import Entry
 
 WEIGHT = 0.25
@@ -57,6 +58,15 @@ class KeyQueue:
     the waiting callers, and the writes in flight.
     """
 
+    turn: Turn | None = None
+    """The client's latest turn among the key's writers, which the head of the queue has taken."""
+    stop_waiting: Callable[[], object] | None = None
+    """Ends the head's wait for a turn, if one is in progress."""
+    losses = 0
+    """The number of consecutive conflicts that this client's own writes cannot have caused."""
+    hurried = 0
+    """The number of callers that have too little time left to wait for a turn."""
+
     def __init__(self, window_max: int) -> None:
         """Start with queueing switched off. `window_max` is the limit on writes in flight once
         conflicts have switched queueing on.
@@ -81,9 +91,19 @@ class KeyQueue:
         self.window = 1
         self._under_way = 0
         self._unread_s = 0.0
-        self._epoch = 0
+        self.epoch = 0
         self._queue: deque[Waiter] = deque()
         self._holder: Waiter | None = None
+
+    @property
+    def waiting(self) -> int:
+        """The number of callers behind the head of the queue."""
+        return len(self._queue)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the queue is empty, and none of its writes is in flight."""
+        return self._holder is None and not self._queue and not self._under_way
 
     def attempted(self, *, conflict: bool, earlier: int = 0) -> None:
         """Record a write of a call that has had `earlier` conflicts. If conflicts are frequent, on
@@ -119,7 +139,7 @@ class KeyQueue:
         self._advance()
 
     def when_drained(self, wake: Callable[[], None]) -> None:
-        """Call `wake` as soon as no write is in flight. The caller must have the turn."""
+        """Call `wake` as soon as no write is in flight. The caller must head the queue."""
         self._on_drained = wake
         self._advance()
 
@@ -140,7 +160,7 @@ class KeyQueue:
         self._unread_s += work_s
         self.tail, self.tail_known = value, True
         self._under_way += 1
-        return self._epoch
+        return self.epoch
 
     def succeeded(self) -> None:
         """Record a successful write, and allow one more concurrent write, up to the maximum."""
@@ -153,8 +173,8 @@ class KeyQueue:
         Writes that build on each other share an `epoch` and fail together, so the limit is halved
         only once per epoch. If `known` is true, `value` is the key's actual value.
         """
-        if epoch == self._epoch:
-            self._epoch += 1
+        if epoch == self.epoch:
+            self.epoch += 1
             self.tail, self.tail_known = value, known
             self.window = max(1, self.window // 2)
         self._ended()

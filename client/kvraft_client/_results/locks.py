@@ -5,7 +5,7 @@ from typing import Literal
 
 from kvraft_client._results.base import set_public_paths
 
-Mode = Literal["exclusive", "shared", "counted"]
+Mode = Literal["exclusive", "shared", "counted", "turn"]
 JobState = Literal["running", "done", "failed", "crashed"]
 """The state of a run-once job. "crashed" means that the job started and its process then lost the
 lock, usually because the process died.
@@ -19,8 +19,8 @@ class LockPlace:
     Attributes:
         place: The sequence number of the request. Earlier requests have lower numbers.
         owner: The owner ID that the client sent, normally naming a thread or task. May be empty.
-        lease_id: The ID of the lease that keeps the request alive.
-        mode: "exclusive", "shared" or "counted".
+        lease_id: The ID of the lease that keeps the request alive. 0 for a turn.
+        mode: "exclusive", "shared" or "counted", or "turn" for a turn of `modify` on a hot key.
         token: The fencing token of a holder. 0 for a waiter.
         age_s: Seconds since the grant, or since a waiter joined the queue. The value can lag by up
             to a quarter of the shortest lease TTL.

@@ -18,14 +18,20 @@ app = Commands()
 @click.option("--prefix", default="", metavar="P", help="List only locks with this prefix.")
 @limit_option
 def locks(settings: Settings, *, prefix: str, limit: int | None) -> None:
-    """List the locks in use, with their holders and waiters. `-o json` prints {"locks": [...]}."""
+    """List the locks in use, with their holders and waiters.
+
+    Rows with the mode `turn` are hot keys, on which the clients of `modify` take turns. `-o json`
+    prints {"locks": [...], "turns": [...]}.
+    """
     with settings.client() as kv:
         found = list(itertools.islice(kv.list_locks(prefix), limit))
+        left = None if limit is None else limit - len(found)
+        turns = list(itertools.islice(kv.list_locks(prefix, turns=True), left))
     if settings.as_json:
-        print_json({"locks": [lock_json(each) for each in found]})
+        print_json({"locks": [*map(lock_json, found)], "turns": [*map(lock_json, turns)]})
     else:
         columns = ("lock", "mode", "token", "owner", "lease", "age", "waiting")
-        print_table(columns, (row for each in found for row in _rows(each)))
+        print_table(columns, (row for each in found + turns for row in _rows(each)))
 
 
 def lock_json(lock: LockDescription) -> dict[str, Any]:
@@ -54,14 +60,14 @@ def lock_request_json(place: LockPlace) -> dict[str, Any]:
 def _rows(lock: LockDescription) -> list[tuple[Any, ...]]:
     rows: list[tuple[Any, ...]] = []
     for place in (*lock.holders, *lock.waiters):
-        first = not rows
+        first, is_turn = not rows, place.mode == "turn"
         rows.append(
             (
                 printable(lock.name) if first else None,
                 place.mode if lock.capacity == 1 else f"{place.mode}, {lock.capacity}",
-                place.token or "waits",
+                "has the turn" if is_turn and place.token else place.token or "waits",
                 printable(place.owner),
-                place.lease_id,
+                place.lease_id or None,
                 f"{place.age_s:.1f} s",
                 lock.waiter_count if first else None,
             )

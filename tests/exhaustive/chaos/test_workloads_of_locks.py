@@ -5,11 +5,19 @@ from random import Random
 import pytest
 
 from kvraft_chaos.checkers.verdict import Verdict, worst
-from kvraft_chaos.workloads.locks import COUNTER, GUARDED, LEASES, FencedCounter, Lease, Lock
+from kvraft_chaos.workloads.locks import (
+    COUNTER,
+    GUARDED,
+    LEASES,
+    FencedCounter,
+    HotKey,
+    Lease,
+    Lock,
+)
 from kvraft_chaos.workloads.script import Answer
 from tests.support.chaos.lock_store import STALE, LockStore, history
 
-LOGS = {FencedCounter: COUNTER, Lock: GUARDED, Lease: LEASES}
+LOGS = {FencedCounter: COUNTER, HotKey: COUNTER, Lock: GUARDED, Lease: LEASES}
 OFTEN = 0.05
 SECONDS = 8
 
@@ -123,7 +131,7 @@ def findings(workload, store, *, loses=False):
 
 
 @pytest.mark.parametrize("loses", [False, True], ids=["all answered", "answers lost"])
-@pytest.mark.parametrize("workload", [FencedCounter, Lock, Lease])
+@pytest.mark.parametrize("workload", [FencedCounter, HotKey, Lock, Lease])
 def test_each_workload_is_valid_on_a_correct_store(workload, loses):
     found = findings(workload, LockStore(), loses=loses)
     assert {each.verdict for each in found} == {Verdict.VALID}, found
@@ -147,6 +155,8 @@ def test_each_workload_is_valid_on_a_correct_store(workload, loses):
         (FencedCounter, LockedAddRunsAgain, "counters"),
         (FencedCounter, LossyPut, "counters"),
         (FencedCounter, DoublePut, "counters"),
+        (HotKey, LossyPut, "counters"),
+        (HotKey, DoublePut, "counters"),
         (Lease, EarlyLease, "lease times"),
         (Lease, DeafLease, "lease times"),
         (Lease, TornLease, "lease keys"),

@@ -71,16 +71,16 @@ def test_workloads_take_turns_with_other_faults_each_time():
 
     assert settings == draw(range(3, 23), list(WORKLOADS), FAULTS, 20.0)
     assert [each.seed for each in settings] == list(range(3, 23))
-    assert {each.workload for each in settings[:10]} == set(WORKLOADS)
+    assert {each.workload for each in settings[: len(WORKLOADS)]} == set(WORKLOADS)
     assert len({each.faults for each in settings}) > 10
     assert all(len(set(each.faults)) == 4 for each in settings)
 
 
 def test_every_fourth_history_is_a_storm_and_every_workload_has_some():
-    settings = draw(range(1, 41), list(WORKLOADS), FAULTS, 20.0)
+    settings = draw(range(1, 4 * len(WORKLOADS) + 1), list(WORKLOADS), FAULTS, 20.0)
     storms = [each for each in settings if each.storm]
 
-    assert len(storms) == 10
+    assert len(storms) == len(WORKLOADS)
     assert {each.workload for each in storms} == set(WORKLOADS)
     assert [("--storm" in campaign.command(each, Path("x"))) for each in settings] == [
         each.storm for each in settings

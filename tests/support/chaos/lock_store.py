@@ -121,6 +121,9 @@ class LockStore:
         del self.holders[key]
         if argument["stall_ms"]:
             return STALE
+        return self.modify(key, argument, waited_ms)
+
+    def modify(self, key, argument, _waited_ms):
         old, _ = self.values.get(key, ("0", None))
         value = f"{int(old.split()[0]) + 1} {argument['name']}"
         return Answer("ok", {"value": value, **self.write([(key, value)]).result})
@@ -141,7 +144,7 @@ class LockStore:
 TRAVEL_MS = 3
 LOST_SHARE = 0.02
 """Answers that never arrive, where answers may be lost."""
-LOSABLE = {"fenced_put", "locked_add", "put_leased", "keep_alive", "revoke", "release"}
+LOSABLE = {"fenced_put", "locked_add", "modify", "put_leased", "keep_alive", "revoke", "release"}
 
 
 def history(run, store, *, seconds, seed=7, loses=False):

@@ -398,15 +398,15 @@ def test_a_response_proves_nothing_to_a_call_that_started_after_its_request(stor
             await kv.put("n", "0")
             kv._lines.enter(b"n").queueing = True
             first = asyncio.create_task(kv.modify("n", increment))
-            try_cas, applied, delivered = kv.try_cas, asyncio.Event(), asyncio.Event()
+            send, applied, delivered = kv._compared, asyncio.Event(), asyncio.Event()
 
             async def with_late_response(*arguments, **options):
-                result = await try_cas(*arguments, **options)
+                result = await send(*arguments, **options)
                 applied.set()
                 await delivered.wait()
                 return result
 
-            kv.try_cas = with_late_response
+            kv._compared = with_late_response
             await applied.wait()
             await asyncio.to_thread(rival.put, "n", "60")
             delivered.set()
@@ -447,7 +447,7 @@ def test_the_attempt_after_a_pause_starts_from_a_fresh_value(store, monkeypatch)
         kv.put("n", "0")
         with pytest.raises(Conflict):
             kv.modify("n", lose, max_attempts=6)
-    assert len(pauses) == 4
+    assert len(pauses) == 2, "the first conflict in each turn has no pause"
 
 
 @pytest.mark.parametrize("is_queued", [False, True])
@@ -460,14 +460,15 @@ def test_the_last_write_has_time_for_its_response(store, is_queued):
 
     with Client(store.endpoints, clock=lambda: now[0]) as kv:
         kv._lines.enter(b"n").queueing = is_queued
-        kv.try_cas = Mock(
-            wraps=lambda *given, **options: Client.try_cas(kv, *given, **options | {"timeout": 60})
+        send = kv._compared
+        kv._compared = Mock(
+            wraps=lambda *given, **options: send(*given, **options | {"timeout": 60})
         )
         assert kv.modify("n", lambda _: until(29.999), timeout=30).applied
-        assert kv.try_cas.call_args.kwargs["timeout"] == 1.0
+        assert kv._compared.call_args.kwargs["timeout"] == 1.0
         with pytest.raises(DeadlineExceeded):
             kv.modify("n", lambda _: until(60.0), timeout=30)
-        assert kv.try_cas.call_count == 1
+        assert kv._compared.call_count == 1
 
 
 def test_a_write_is_not_sent_if_its_session_took_nearly_all_the_time(start):

@@ -16,7 +16,10 @@ QUERIES = {
         *("count_due", "first_expiry_ms", "granted_count"),
         *("is_implicit", "owner_of", "smallest_ttl_ms"),
     },
-    "locks": {"describe", "holds", "items", "of_owner", "page", "wait_chain"},
+    "locks": {
+        *("describe", "holds", "items", "of_owner", "page", "wait_chain"),
+        *("describe_turns", "has_turn", "turn_count", "turn_keys"),
+    },
     "history": {"compacted_revision", "floor", "lacked_space_for", "oldest_ms", "oldest_unix_ms"},
     **{table: {"rows"} for table in ("guards", "invariants", "quotas")},
     "sessions": set(),

@@ -1,0 +1,110 @@
+"""Decides when `modify` takes turns with other clients, and for how long. Not thread-safe.
+
+A turn only decides which client tries next. Every write stays a compare-and-set, so a call goes on
+without a turn that is refused, late or lost.
+"""
+
+from math import inf
+
+HOT_LOSSES = 2
+"""Number of consecutive conflicts with other clients that make a key hot."""
+HOT_S = 2.0
+"""Seconds for which a key stays hot after the last sign of another writer."""
+HOT_KEYS_MAX = 1_024
+"""The number of hot keys that a client remembers."""
+REFUSED_S = 10.0
+"""Seconds for which a client takes no turns after a refusal, such as during a rolling upgrade."""
+TURN_S, WAIT_MAX_S = 1.0, 10.0
+"""The store's limits on the duration of a turn, and on the wait for it."""
+HOLD_S = 0.1
+"""Seconds after which a client passes its turn on, although more of its calls are waiting."""
+PAUSE_SHARE, PAUSE_MAX_S = 1 / 32, 0.25
+"""The share of turns that pause for a writer that takes no turns, and the longest pause."""
+
+
+class HotKeys:
+    """The keys on which one client takes turns."""
+
+    def __init__(self) -> None:
+        self.until: dict[bytes, float] = {}
+        """The time at which each key cools down, in ascending order."""
+        self._refused_until = -inf
+
+    def heat(self, key: bytes, now: float) -> None:
+        """Record that other clients write a key."""
+        if now >= self._refused_until:
+            self.until.pop(key, None)
+            self.until[key] = now + HOT_S
+            if len(self.until) > HOT_KEYS_MAX:
+                del self.until[next(iter(self.until))]
+
+    def is_hot(self, key: bytes, now: float) -> bool:
+        if self.until and next(reversed(self.until.values())) <= now:
+            self.until.clear()
+        return self.until.get(key, now) > now
+
+    def refused(self, now: float) -> None:
+        """Record that the store has refused a turn."""
+        self.until.clear()
+        self._refused_until = now + REFUSED_S
+
+
+class Turn:
+    """One turn of a client, which serves the calls that were in the key's queue at its grant.
+
+    If the client did not get the turn, `key` is empty, and those calls write without waiting again.
+    """
+
+    def __init__(
+        self, now: float, calls: int, key: bytes = b"", *, has_waited: bool = False
+    ) -> None:
+        self.key, self.has_waited = key, has_waited
+        self._granted_at, self._calls = now, calls
+        self._has_failed = self._is_over = False
+
+    def is_usable(self, now: float) -> bool:
+        """Return whether another attempt may start in this turn."""
+        return self._calls > 0 and not self._is_over and now < self._granted_at + TURN_S
+
+    def admit(self, now: float) -> bool:
+        """Start an attempt in this turn, if possible."""
+        is_usable = self.is_usable(now)
+        self._calls -= is_usable
+        return is_usable
+
+    def is_last_write(self, now: float, *, has_waiters: bool) -> bool:
+        """Return whether a write that is sent now should end the turn."""
+        if not has_waiters or now >= self._granted_at + HOLD_S:
+            self._calls = 0
+        return not self._calls
+
+    def failed(self) -> None:
+        """Record a conflict. The first one is usually with a client that then learns of the turns,
+        so it is worth a retry. After the second, other clients may be quicker.
+        """
+        self._calls = 0 if self._has_failed else max(self._calls, 1)
+        self._has_failed = True
+
+    def end(self, now: float) -> bool:
+        """Stop using the turn. Return whether the store may still have it."""
+        was_over, self._is_over = self._is_over, True
+        return bool(self.key) and not was_over and now < self._granted_at + TURN_S
+
+
+def turn_wait_s(left_s: float, function_s: float) -> float:
+    """Return how long a call may wait for a turn: half of its spare time, so that it can still race
+    afterwards. A function that outlasts a turn gains nothing from waiting.
+    """
+    return 0.0 if function_s >= TURN_S else min(WAIT_MAX_S, (left_s - function_s) / 2)
+
+
+def rival_pause_s(attempt_s: float, uniform: float) -> float:
+    """Return the pause at the start of a turn, while a writer that takes no turns is losing.
+
+    Consecutive turns leave that writer no gap between its read and its write. Most turns have no
+    pause, a few pause for two attempts, and ever fewer for longer, in case the writer is slower.
+    """
+    if uniform >= PAUSE_SHARE:
+        return 0.0
+    shortest_s = 2 * attempt_s * PAUSE_SHARE
+    return PAUSE_MAX_S if shortest_s >= PAUSE_MAX_S * uniform else shortest_s / uniform

@@ -1,0 +1,92 @@
+# Generated from _async/turns.py by scripts/generate_sync_client.py: do not edit.
+"""Requests and releases turns on hot keys. `_policy.turns` makes the decisions."""
+
+from contextlib import suppress
+from functools import partial
+
+from kvraft.v1 import lock_pb2
+from kvraft_client._sync.acquiring import LockAcquirer, LockOptions, PendingReleases
+from kvraft_client._sync.caller import Caller
+from kvraft_client._sync.commit_lock import RESPONSE_S
+from kvraft_client._sync.leases import LeaseKeeper
+from kvraft_client._sync.lock_wait import LockWait
+from kvraft_client._sync.losses import LossEvent
+from kvraft_client._policy.turns import TURN_S, HotKeys
+from kvraft_client._wire.rpc import RELEASE
+from kvraft_client.errors import KvraftError, LockTimeout, LockWithdrawn, is_outage
+
+
+class TurnTaker:
+    """The hot keys of one client, and its requests for turns on them."""
+
+    def __init__(self, caller: Caller, keeper: LeaseKeeper, releases: PendingReleases) -> None:
+        self._caller, self._keeper, self._releases = caller, keeper, releases
+        self.hot = HotKeys()
+        self.attempt_s = 0.0
+        """The duration of the function and the write in this client's latest turn."""
+
+    def take(self, key: bytes, wait_s: float, wait: LockWait) -> TurnRequest | None:
+        """Wait for the turn on a key. Return None if the call should go on without it."""
+        options = LockOptions(
+            names=(key,),
+            mode=lock_pb2.LOCK_MODE_TURN,
+            capacity=0,
+            ttl_s=TURN_S,
+            lease=None,
+            wait_s=wait_s,
+            max_hold_ms=None,
+            patience_s=min(RESPONSE_S, wait_s / 2),
+            owner=b"",
+            cancel_on_loss=False,
+            raise_on_loss=False,
+            has_own_wait=True,
+        )
+        caller = self._caller.for_current_thread()
+        request = TurnRequest(caller, self._keeper, self._releases, options, wait, lost=LossEvent())
+        try:
+            request.run()
+        except LockTimeout, LockWithdrawn:
+            return None
+        except KvraftError as error:
+            if not is_outage(error):
+                with self._caller.lock:
+                    self.hot.refused(caller.now())
+            return None
+        finally:
+            request.end()
+        return request
+
+    def release(self, request_key: bytes) -> None:
+        """End a turn in the background."""
+        _release_later(self._caller, self._keeper, request_key)
+
+
+class TurnRequest(LockAcquirer):
+    """The request for a turn. A turn has no lease to renew, and no grant to confirm."""
+
+    def _new_request(self) -> lock_pb2.AcquireRequest:
+        names, mode = self._options.names, self._options.mode
+        return lock_pb2.AcquireRequest(key=self.key, names=names, mode=mode, reads=names)
+
+    def _adopt_lease(self, lease_id: int) -> bool:  # noqa: ARG002 - overrides
+        return True
+
+    def _is_grant_valid(self) -> bool:
+        return True
+
+    def release(self) -> None:
+        """Do nothing, because the client asks again only after the store has ended its request."""
+
+    def cancel(self) -> None:
+        _release_later(self._caller, self._keeper, self.key)
+
+
+def _release_later(caller: Caller, keeper: LeaseKeeper, request_key: bytes) -> None:
+    """Failures are ignored, because the store ends the turn within a second of its grant."""
+
+    def send(request: lock_pb2.ReleaseRequest) -> None:
+        with suppress(KvraftError):
+            caller.call(RELEASE, request, timeout=TURN_S)
+
+    with suppress(KvraftError):
+        keeper.cleanup.later(partial(send, lock_pb2.ReleaseRequest(key=request_key, of_turn=True)))
