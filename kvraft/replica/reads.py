@@ -3,6 +3,8 @@
 A read changes nothing, so every failed read has the outcome NOT_APPLIED.
 """
 
+from collections.abc import Callable
+
 from kvraft.consensus.interface import (
     Consensus,
     Failure,
@@ -43,9 +45,15 @@ class Readers:
     """Batches linearizable reads into read barriers (ReadIndex rounds)."""
 
     def __init__(
-        self, consensus: Consensus, limits: ReplicaLimits, timings: Timings, serving: Serving
+        self,
+        consensus: Consensus,
+        limits: ReplicaLimits,
+        timings: Timings,
+        serving: Serving,
+        on_current: Callable[[], None],
     ) -> None:
-        self._consensus, self._serving = consensus, serving
+        """`on_current` is called when this process has passed its first read barrier."""
+        self._consensus, self._serving, self._on_current = consensus, serving, on_current
         self._limits = limits
         self._timings = timings
         self.waiting: list[_ReadGroup] = []
@@ -88,6 +96,7 @@ class Readers:
                 self._timings.on_confirmed(began)
                 if not self._serving.is_current:
                     self._serving.on_barrier()
+                    self._on_current()
             for group in groups:
                 self.deadlines.discard(group)
                 group.finish(denied)

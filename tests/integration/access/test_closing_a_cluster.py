@@ -197,7 +197,6 @@ def test_the_guide_enables_tls_and_access_control_and_disables_both(tmp_path):
         shell.run(CHECK)
 
         replace_everywhere(REQUIRE, INSECURE)
-        until(lambda: shell.execute("kvraft access off")[0] == 0)  # the nodes report periodically
         shell.run(OFF, DISTRUST)
         replace_everywhere(CLIENT_TLS, optional)
         replace_everywhere(PEER_TLS, "")
