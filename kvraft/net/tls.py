@@ -32,9 +32,12 @@ from kvraft.net.x509_fields import (
     AUTHORITIES_FOR_GRPC,
     FOR_GRPC,
     Certificate,
+    CertificateId,
     certificate_id,
     certificates_in,
     in_force,
+    is_covered,
+    with_issuers,
 )
 
 SESSIONS_S: Final = 10.0
@@ -145,8 +148,22 @@ class Certificates:
         self._list_watch = _FileWatch(files.ca, files.crl) if files.crl else _FileWatch()
         self._refused_lists: tuple[object, str] | None = None
         """The last refusal of the lists' content: the inputs that it depends on, and its text."""
+        self._check: Callable[[TlsPem], None] = lambda _pem: None
         self._load()
         self._load_lists()
+
+    def keep_apart_from(self, client: Certificates) -> None:
+        """Let neither these files of the peers nor the clients' files reload with a shared CA."""
+
+        def check(peers: TlsPem, clients: TlsPem) -> None:
+            if shares_authority(peers, clients):
+                raise TlsError(
+                    f"TLS ca file {self._files.ca} would accept certificates of the clients' CA in "
+                    f"{client._files.ca} on the peer port: give the peers a root CA of their own"
+                )
+
+        self._check = lambda new: check(new, client.pem)
+        client._check = lambda new: check(self.pem, new)
 
     def refresh(self) -> bool:
         """Reload the CA, certificate and key as `_FileWatch.poll` describes. New files are also
@@ -195,7 +212,8 @@ class Certificates:
         _file("crl", revocations.path, load)
 
     def _load(self, *, instead_of: TlsPem | None = None) -> None:
-        pem = _read(self._files)
+        pem = read_files(self._files)
+        self._check(pem)
         without_grpc = _trouble_for_grpc(pem, self._files) if self._for_grpc else None
         if without_grpc is not None and not self._may_lack_grpc:
             raise TlsError(without_grpc)
@@ -272,12 +290,22 @@ class Certificates:
                 return _fault(new, self._files, self._host, is_known=is_known)
         return None
 
-    def shares_authority(self, other: Certificates) -> bool:
-        """Return whether the two configurations trust a common CA certificate."""
-        return not self.accepting(()).authorities.isdisjoint(other.accepting(()).authorities)
-
     def __str__(self) -> str:
         return self._files.cert
+
+
+def shares_authority(peer: TlsPem, client: TlsPem) -> bool:
+    """Return whether the peer port would accept certificates of a CA of the clients.
+
+    It also does so if that CA is an intermediate under a CA of the peers, or has the same key.
+    """
+    chains = _authorities_in(client.cert + peer.cert)
+    return is_covered(with_issuers(_authorities_in(client.ca), chains), _authorities_in(peer.ca))
+
+
+def _authorities_in(pem: bytes) -> list[CertificateId]:
+    trust(context := ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), pem)
+    return [*filter(None, map(certificate_id, context.get_ca_certs(binary_form=True)))]
 
 
 def _trouble_for_grpc(pem: TlsPem, files: TlsFiles) -> str | None:
@@ -383,7 +411,8 @@ def handshake_error(
     return None
 
 
-def _read(files: TlsFiles) -> TlsPem:
+def read_files(files: TlsFiles) -> TlsPem:
+    """Read the CA, the certificate and the key, or raise TlsError."""
     return TlsPem(
         ca=_file("ca", files.ca, authorities),
         cert=_file("cert", files.cert, certificates),

@@ -1,4 +1,4 @@
-"""The fields of certificates that warnings and revocation lists need.
+"""The fields of certificates that warnings, revocation lists and comparisons of CAs need.
 
 Only OpenSSL decides whether a certificate is trusted. It accepts some encodings that `cryptography`
 rejects, and such a certificate lacks only its expiry warning.
@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import PublicKeyAlgorithmOID
@@ -174,6 +174,39 @@ def described(fields: Mapping[str, Any]) -> CertificateId:
         for role in ("issuer", "subject")
     )
     return CertificateId(int(fields["serialNumber"], 16), issuer, subject)
+
+
+def is_covered(certificates: Iterable[CertificateId], cas: Sequence[CertificateId]) -> bool:
+    """Return whether one of the CAs has issued one of the certificates, or has the same key."""
+    return any(_has_same_key(it, ca) or _has_issued(ca, it) for it in certificates for ca in cas)
+
+
+def with_issuers(
+    certificates: Iterable[CertificateId], known: Sequence[CertificateId]
+) -> list[CertificateId]:
+    """Return the certificates, followed by their direct and indirect issuers among `known`."""
+    found = [*certificates]
+    for each in found:  # the list grows
+        found += [ca for ca in known if ca not in found and _has_issued(ca, each)]
+    return found
+
+
+def _has_same_key(one: CertificateId, other: CertificateId) -> bool:
+    if one.parsed and other.parsed and (key := public_key(one.parsed)):
+        return key == public_key(other.parsed)
+    return one.subject.matches(other.subject)
+
+
+def _has_issued(ca: CertificateId, certificate: CertificateId) -> bool:
+    """If the signature cannot be checked, the names decide."""
+    if ca.parsed and certificate.parsed:
+        try:
+            with suppress(ValueError, TypeError, UnsupportedAlgorithm):
+                certificate.parsed.verify_directly_issued_by(ca.parsed)
+                return True
+        except InvalidSignature:
+            return False
+    return certificate.issuer.matches(ca.subject)
 
 
 def _name(values: Iterable[str | bytes]) -> str:

@@ -5,18 +5,23 @@ import logging
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kvraft.config import ConfigError
+from kvraft.config import ConfigError, ServerConfig
+from kvraft.net.listener import BindError
+from kvraft.net.tls import TlsError
+from kvraft.node.exposure import UnprotectedError, require_protection
 from kvraft.problems import Code, Problem
 
 logger = logging.getLogger("kvraft")
 
 POLL_S: Final = 10.0
 
+type ReadSettings = Callable[[], ServerConfig | None]
+"""Loads the settings as at startup, or raises ConfigError. A pipe is not read again: None."""
+
 
 class ConfigMonitor:
-    def __init__(self, read: Callable[[], object]) -> None:
-        """`read` loads the settings as at startup, and raises ConfigError if they are invalid."""
-        self._read = read
+    def __init__(self, running: ServerConfig, read: ReadSettings) -> None:
+        self._running, self._read = running, read
         self._trouble = ""
 
     def problems(self) -> Iterator[Problem]:
@@ -32,7 +37,8 @@ class ConfigMonitor:
 
     def _check(self) -> str:
         try:
-            self._read()
-        except ConfigError as error:
+            if (config := self._read()) and config != self._running:
+                require_protection(config)
+        except (ConfigError, UnprotectedError, BindError, TlsError) as error:
             return str(error)
         return ""

@@ -5,12 +5,10 @@ empty disk can turn a closed store into an open one. The metrics listener needs 
 serves no keys and no user names.
 """
 
-from collections.abc import Iterator
-from dataclasses import replace
 from typing import Final
 
 from kvraft.config import ServerConfig
-from kvraft.net.tls import Certificates
+from kvraft.net.tls import read_files, shares_authority
 from kvraft.net.tls_settings import ClientAuth
 from kvraft.node.listen_addresses import is_exposed
 
@@ -32,9 +30,9 @@ def require_protection(config: ServerConfig) -> None:
     """Raise UnprotectedError if the settings do not permit the node's listeners.
 
     Raises BindError if the host name of an unprotected listener does not resolve, and TlsError if
-    the TLS files are unusable.
+    the TLS files are unreadable.
     """
-    faults = [] if config.insecure else [*_client_faults(config)]
+    faults = [] if config.insecure else [*filter(None, [_client_fault(config)])]
     remedy = _ACCEPT
     if (config.require_access_control or not config.insecure) and (fault := peer_fault(config)):
         faults.append(fault)
@@ -50,38 +48,29 @@ def peer_fault(config: ServerConfig) -> str | None:
     if config.peer_listen is None:
         return None
     if config.peer_tls is None:
-        fault = "has no TLS, so set --peer-tls-ca, --peer-tls-cert and --peer-tls-key"
+        fault = "has no TLS, so set --peer-tls-ca, --peer-tls-cert and --peer-tls-key on every node"
     elif config.peer_tls_optional:
         fault = "also accepts connections without TLS, so remove --peer-tls-optional"
-    elif _shares_authority(config):
-        fault = "accepts clients' certificates, so give --peer-tls-ca a CA of its own"
+    elif config.client_tls and shares_authority(
+        read_files(config.peer_tls), read_files(config.client_tls)
+    ):
+        fault = "accepts clients' certificates, so give --peer-tls-ca a root CA of its own"
     else:
         return None
     is_open = is_exposed(config.peer_listen, "peers")
     return f"the peer port {config.peer_listen} {fault}" if is_open else None
 
 
-def _client_faults(config: ServerConfig) -> Iterator[str]:
+def _client_fault(config: ServerConfig) -> str | None:
     if config.client_tls is None:
-        fault = "has no TLS, so set --client-tls-ca, --client-tls-cert and --client-tls-key"
+        fault = "no TLS, so set --client-tls-ca, --client-tls-cert and --client-tls-key"
     elif config.client_tls_auth is ClientAuth.REQUIRED or config.require_access_control:
-        return
+        return None
     else:
         fault = (
-            "requires no credential while access control is off, so set --require-access-control "
-            "or --client-tls-auth required"
+            "no protection while access control is off, so set --client-tls-auth required, or "
+            "--require-access-control (the node then serves no clients until `kvraft access on`)"
         )
-    if is_exposed(config.listen, "clients"):
-        yield f"the client port {config.listen} {fault}"
-    if config.http_listen is not None and is_exposed(config.http_listen, "HTTP"):
-        yield f"the HTTP port {config.http_listen} {fault}"
-
-
-def _shares_authority(config: ServerConfig) -> bool:
-    if config.peer_tls is None or config.client_tls is None:
-        return False
-    # A revocation list can take seconds to load, and does not change the trusted CAs.
-    peer, client = (
-        Certificates(replace(files, crl=None)) for files in (config.peer_tls, config.client_tls)
-    )
-    return peer.shares_authority(client)
+    listeners = (("client", "clients", config.listen), ("HTTP", "HTTP", config.http_listen))
+    ports = [f"the {name} port {at}" for name, use, at in listeners if at and is_exposed(at, use)]
+    return f"{' and '.join(ports)} {'have' if ports[1:] else 'has'} {fault}" if ports else None

@@ -11,14 +11,12 @@ import secrets
 import socket
 import ssl
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -30,11 +28,10 @@ from kvraft.net.revocation import Revocations, revocation_lists
 from kvraft.net.tls import handshake_error
 from kvraft.net.x509_fields import (
     Certificate,
-    CertificateId,
     certificate_id,
     extension,
     in_force,
-    public_key,
+    is_covered,
     summary_of,
 )
 
@@ -376,25 +373,7 @@ def _is_ca(encoded: bytes) -> bool:
 def _shares_ca(pem: str, trusted: str) -> bool:
     """Return whether a trusted CA has issued one of the certificates, or has the same key."""
     own, cas = ([*filter(None, map(certificate_id, _encoded(each)))] for each in (pem, trusted))
-    return any(_has_same_key(each, ca) or _has_issued(ca, each) for each in own for ca in cas)
-
-
-def _has_same_key(one: CertificateId, other: CertificateId) -> bool:
-    if one.parsed and other.parsed and (key := public_key(one.parsed)):
-        return key == public_key(other.parsed)
-    return one.subject.matches(other.subject)
-
-
-def _has_issued(ca: CertificateId, certificate: CertificateId) -> bool:
-    """If the signature cannot be checked, the names decide."""
-    if ca.parsed and certificate.parsed:
-        try:
-            with suppress(ValueError, TypeError, UnsupportedAlgorithm):
-                certificate.parsed.verify_directly_issued_by(ca.parsed)
-                return True
-        except InvalidSignature:
-            return False
-    return certificate.issuer.matches(ca.subject)
+    return is_covered(own, cas)
 
 
 def _is_trusted(port: str, secret: Secret, host: str | None = None) -> bool:

@@ -69,3 +69,18 @@ def test_a_node_refuses_to_start_or_keeps_other_machines_out(tmp_path, listener)
             for cell in cells(listener, ["127.0.0.1", HOST, "[::]"]):
                 expected = set() if cell.is_protected else "refused"
                 assert outcome(node, cell) == expected, (mode, cell)
+
+
+@in_own_network()
+def test_a_reload_does_not_open_the_peer_port_to_clients(tmp_path):
+    write_certificates(tmp_path)
+    with Cluster(tmp_path, 0, metrics=True) as cluster:
+        node, cell = (
+            cluster.add("n1", "n1"),
+            Cell("peer-listen", "0.0.0.0", "required", requires_access=False),
+        )
+        assert start(node, cell, tmp_path)
+        with (tmp_path / "peers.ca").open("ab") as bundle:
+            bundle.write((tmp_path / "clients.ca").read_bytes())
+
+        until(lambda: "of their own; the previously loaded files stay in use" in node.log)

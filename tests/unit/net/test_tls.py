@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from kvraft.net.tls import Certificates, TlsError, TlsFiles
+from kvraft.net.tls import Certificates, TlsError, TlsFiles, handshake_error, shares_authority
 
 
 def write(authority: trustme.CA, directory: Path, prefix: str, **more: datetime) -> TlsFiles:
@@ -89,14 +89,60 @@ def test_an_encrypted_key_is_refused_without_a_prompt(files):
         Certificates(files)
 
 
-def test_a_bundle_with_the_other_planes_authority_is_noticed(files, tmp_path):
-    peers = write(trustme.CA(), tmp_path, "b")
-    assert not Certificates(files).shares_authority(Certificates(peers))
-    with Path(peers.ca).open("ab") as bundle:
-        bundle.write(Path(files.ca).read_bytes())
-    used = Certificates(files)
-    assert used.shares_authority(Certificates(peers))
-    assert used.shares_authority(used)
+def reissued(authority: trustme.CA) -> trustme.CA:
+    """Return the same CA with a new certificate, as after an extension of its lifetime."""
+    old = x509.load_pem_x509_certificate(authority.cert_pem.bytes())
+    key: Any = load_pem_private_key(authority.private_key_pem.bytes(), None)
+    period = old.not_valid_before_utc, old.not_valid_after_utc
+    builder = x509.CertificateBuilder(
+        old.subject, old.subject, key.public_key(), 1, *period, [*old.extensions]
+    )
+    new = builder.sign(key, SHA256()).public_bytes(Encoding.PEM)
+    return trustme.CA.from_pem(new, authority.private_key_pem.bytes())
+
+
+RELATIVES = {
+    "unrelated": (lambda root: (root, trustme.CA()), False),
+    "siblings": (lambda root: (root.create_child_ca(), root.create_child_ca()), False),
+    "peers below": (lambda root: (root.create_child_ca(), root), False),
+    "same": (lambda root: (root, root), True),
+    "reissued": (lambda root: (root, reissued(root)), True),
+    "clients below": (lambda root: (root, root.create_child_ca()), True),
+    "clients far below": (lambda root: (root, root.create_child_ca().create_child_ca()), True),
+}
+
+
+@pytest.mark.parametrize("relation", RELATIVES)
+def test_a_ca_is_shared_if_the_peer_port_accepts_a_clients_certificate(tmp_path, relation):
+    relatives, is_shared = RELATIVES[relation]
+    peer_ca, client_ca = relatives(trustme.CA())
+    peers, clients = write(peer_ca, tmp_path, "a"), write(client_ca, tmp_path, "b")
+    issued = client_ca.issue_cert("alice")
+    issued.private_key_and_cert_chain_pem.write_to_path(clients.cert)
+    issued.private_key_pem.write_to_path(clients.key)
+    peer, client = Certificates(peers), Certificates(clients)
+    client.client.verify_mode = ssl.CERT_NONE
+
+    assert (handshake_error(client.client, peer.server, None) is None) == is_shared
+    assert shares_authority(peer.pem, client.pem) == is_shared
+
+
+@pytest.mark.parametrize("changed", [0, 1], ids=["peers", "clients"])
+def test_a_reload_does_not_make_the_peers_share_a_ca(files, tmp_path, changed):
+    planes = files, write(trustme.CA(), tmp_path, "b")
+    peer, client = map(Certificates, planes)
+    peer.keep_apart_from(client)
+    used, bundle = (peer, client)[changed], Path(planes[changed].ca)
+    old = used.pem
+
+    bundle.write_bytes(old.ca + Path(planes[1 - changed].ca).read_bytes())
+    assert not used.refresh()
+    with pytest.raises(TlsError, match="a root CA of their own"):
+        used.refresh()
+    assert used.pem == old
+
+    bundle.write_bytes(old.ca + trustme.CA().cert_pem.bytes())
+    assert [used.refresh(), used.refresh()] == [False, True]
 
 
 def test_files_that_changed_are_read_once_they_stay_the_same(files, tmp_path):

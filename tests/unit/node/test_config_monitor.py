@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from functools import partial
 
 from kvraft.config import are_piped, load
 from kvraft.node.config_monitor import ConfigMonitor
@@ -23,7 +24,8 @@ def test_settings_that_the_next_start_could_not_read_are_named(tmp_path):
 async def make_mistakes(tmp_path):
     file = tmp_path / "kvraft.toml"
     file.write_text(GOOD)
-    watch = ConfigMonitor(lambda: load(["--config", str(file)], {}))
+    read = partial(load, ["--config", str(file)], {})
+    watch = ConfigMonitor(read(), read)
     looking = asyncio.create_task(watch.run(0.01))
 
     async def told(words: str) -> None:
@@ -33,9 +35,11 @@ async def make_mistakes(tmp_path):
     assert not [*watch.problems()]
     file.write_text(GOOD.replace("name", "nmae", 1))
     await told("unknown option 'nmae' (did you mean name?); this node keeps running, but")
+    file.write_text(f'listen = "10.0.0.1:4379"\n{GOOD}')
+    await told("would be unprotected")
     file.unlink()
     await told("cannot read")
-    file.write_text(GOOD)
+    file.write_text(f'listen = "10.0.0.1:4379"\ninsecure = true\n{GOOD}')
     await asyncio.to_thread(until, lambda: not [*watch.problems()])
     looking.cancel()
 

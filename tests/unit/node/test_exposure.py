@@ -1,5 +1,7 @@
 """Which listeners a node refuses. `test_unprotected_listeners.py` tries them on a real network."""
 
+import socket
+
 import pytest
 
 from kvraft.config import load
@@ -46,6 +48,19 @@ def test_an_unprotected_listener_needs_insecure(folder, listener, host):
 )
 def test_the_refusal_names_the_missing_setting(folder, listener, tls, remedy):
     assert remedy in refusal(*Cell(listener, HOST, tls, requires_access=False).options(folder))
+
+
+@pytest.mark.parametrize("host", ["0", "*", "[::0]", "[::ffff:0.0.0.0]", f"[::ffff:{HOST}]"])
+def test_no_spelling_hides_an_address_beyond_loopback(host):
+    assert refusal(f"--listen={host}:4379", f"--advertise={HOST}:4379")
+
+
+def test_one_address_beyond_loopback_exposes_a_host_name(monkeypatch):
+    found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (it, 1)) for it in ("127.0.1.1", HOST)]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+    assert refusal("--listen=both:4379")
+    found.pop()
+    assert not refusal("--listen=both:4379")
 
 
 def test_one_refusal_names_every_unprotected_listener_but_not_the_metrics():
