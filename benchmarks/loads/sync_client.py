@@ -61,6 +61,9 @@ class Kvraft:
     def modify(self, limit_s: float) -> None:
         self._kv.modify(COUNTER, _incremented, timeout=limit_s)
 
+    def modify_own(self, _limit_s: float) -> None:
+        self._kv.modify(OWN, lambda _: next(VALUES))
+
     def locked(self, limit_s: float, work_s: float = 0.0) -> None:
         with self._kv.lock(LOCK, wait=limit_s) as lock:
             self._kv.put(COUNTER, _incremented(self._kv.get(COUNTER).value, work_s), fence=lock)

@@ -17,7 +17,7 @@ from types import FrameType
 from benchmarks.loads.sync_client import Kvraft
 from kvraft_client import Client
 
-OPERATIONS = {"lone-cas": Kvraft.cas, "lone-lock": Kvraft.lock}
+OPERATIONS = {"lone-cas": Kvraft.cas, "lone-modify": Kvraft.modify_own, "lone-lock": Kvraft.lock}
 WARM_ROUNDS, ROUNDS = 20, 51
 TIMEOUT_S = 300.0
 

@@ -84,6 +84,21 @@ def lone_cas(leader: Leader) -> Iterator[int]:
         yield 1
 
 
+def lone_modify(leader: Leader) -> Iterator[int]:
+    """One operation is the read and the write of a `modify` without contention."""
+    call, request = _pipeline(leader), {"key": b"key", "value": VALUE, "keep_lease": True}
+    if "turn" in CompareAndSetRequest.DESCRIPTOR.fields_by_name:  # since release 2.0
+        request["turn"] = b""
+    session_id = call(open={}).open.session_id
+    call(put={"key": b"key", "value": VALUE})
+    for number in count(1):
+        ticket = {"session_id": session_id, "sequence": number, "first_unacked": number}
+        request["identity"] = {"session": ticket}
+        request["expect"] = {"mod_revision": call(get={"key": b"key"}).get.entry.mod_revision}
+        assert call(compare_and_set=request).compare_and_set.succeeded
+        yield 1
+
+
 def lone_lock(leader: Leader) -> Iterator[int]:
     """One operation acquires a free lock with a lease of its own, and releases both."""
     call = _pipeline(leader)
@@ -152,6 +167,7 @@ OPERATIONS: dict[str, tuple[Callable[[Leader], Iterator[int]], int]] = {
     "cas": (cas, 10),
     "lone-put": (partial(put, callers=1, seconds=LONE_S), 50),
     "lone-cas": (lone_cas, 50),
+    "lone-modify": (lone_modify, 25),
     "lone-lock": (lone_lock, 25),
     "large-put": (large_put, 20),
     "listing": (listing, 10),
