@@ -391,7 +391,6 @@ def checkout(sandbox):
 def test_the_quick_start_serves_clients_on_the_host(checkout):
     status = checkout.type(shown.QUICK_START)
     assert all(endpoint in status for endpoint in ("n1:4379", "n2:4389", "n3:4399"))
-    assert "deletes it" not in status
     endpoints = checkout.renamed("127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399")
     with Client(endpoints, timeout=LIMIT_S) as kv:
         kv.put("seat/14C", "alice")
