@@ -42,6 +42,7 @@ def test_turns_are_granted_in_order_without_a_lease_or_a_fencing_token():
     machine = bootstrapped()
     first, _, _ = apply(machine, turn("a"), turn("b"), turn("c"))
     assert first == AcquireResult(1, LockRequestState.GRANTED)
+    assert [each.is_turn for each in last_entry(machine).lock_changes] == [True] * 3
     assert (standings(machine, "abc"), len(machine.store.leases.table)) == ("gqq", 0)
     assert apply(machine, free("a", of_turn=True)) == ReleaseResult(True)
     assert (standings(machine, "abc"), machine.store.locks.turn_count) == ("egq", 2)
