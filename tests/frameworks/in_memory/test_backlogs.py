@@ -12,6 +12,7 @@ import pytest
 from kvraft_client import (
     AsyncClient,
     Client,
+    ConditionFailed,
     Conflict,
     Exhausted,
     InvariantViolated,
@@ -365,6 +366,45 @@ def test_an_idle_worker_does_not_list_the_backlog_of_locked_keys(kv, other, monk
             queue.add(key, b"")
         queue.work(lambda key, _: served.append(key))
     assert sorted(served) == sorted(free)
+
+
+def test_a_message_that_is_replaced_during_every_listing_is_still_delivered(kv, monkeypatch):
+    outbox, delivered, get_many = Outbox(kv, "q"), [], kv.get_many
+    kv.txn(then=[outbox.message(b"old", each) for each in "ab"])
+    monkeypatch.setattr(kv, "get_many", lambda keys: kv.put(keys[0], "new") and get_many(keys))
+    assert outbox.drain(lambda *message: delivered.append(message)) == 2
+    assert delivered == [("a", b"new"), ("b", b"new")]
+
+
+@pytest.mark.parametrize("handle", [fail, lambda *_: [operations.txn(when=exists("missing"))]])
+def test_a_poll_does_not_list_the_backlog_of_a_failing_key(kv, monkeypatch, handle):
+    served = []
+    kv.txn(then=[WorkQueue(kv, "q").item("k", b"%d" % number) for number in range(200)])
+    with pytest.raises((ConnectionError, ConditionFailed)):
+        WorkQueue(kv, "q").work(handle)
+    listed = count_listed(kv, monkeypatch)
+    with pytest.raises((ConnectionError, ConditionFailed)):
+        WorkQueue(kv, "q").work(handle)
+    assert len(listed) <= 32
+    assert WorkQueue(kv, "q").work(lambda _, body: served.append(int(body))) == 200
+    assert served == [*range(200)]
+
+
+def test_a_failed_item_that_was_completed_and_added_again_does_not_come_first(kv, other):
+    queue, served = WorkQueue(kv, "q"), []
+    kv.txn(then=[queue.item("k", each.encode(), each) for each in "ab"])
+    with pytest.raises(ConnectionError):
+        queue.work(fail)
+    other.delete("q/k/a")
+    other.put("q/k/a", "a")
+    queue.work(lambda _, body: served.append(body))
+    assert served == [b"b", b"a"]
+
+
+def test_a_worker_finds_every_key_between_long_backlogs(kv):
+    queue, counts = WorkQueue(kv, "q"), {"a": 40, "a.": 1, "a0": 70, "b": 32, "c": 1}
+    kv.txn(then=[queue.item(key, b"") for key, items in counts.items() for _ in range(items)])
+    assert queue.work(lambda *_: None) == sum(counts.values())
 
 
 def test_the_log_escapes_the_id_of_a_failed_item(kv, caplog):

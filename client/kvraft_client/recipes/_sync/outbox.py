@@ -3,11 +3,12 @@
 
 from collections import deque
 from collections.abc import Callable
-from weakref import WeakKeyDictionary
+from contextlib import nullcontext
 
 from kvraft_client import Client, Entry, operations
 from kvraft_client.conditions import mod_revision
 from kvraft_client.operations import Operation
+from kvraft_client.recipes._sync.blockers import Blockers, oldest_first
 from kvraft_client.recipes._sync.commits import commit_if
 from kvraft_client.recipes.toolkit import check_has_run, claim_prefix, new_id
 
@@ -17,11 +18,6 @@ duplicates.
 """
 PAGE_MAX = 256
 """Maximum number of bodies that `drain` reads ahead."""
-
-_oldest: WeakKeyDictionary[Client, dict[str, tuple[bytes, int, int]]] = WeakKeyDictionary()
-"""For each client, the `_identity` of each outbox's oldest message, if its delivery has failed. New
-messages are younger, so the next `drain` needs no listing while that message exists.
-"""
 
 
 class Outbox:
@@ -40,7 +36,7 @@ class Outbox:
         self._kv = kv
         self._prefix_claim = claim_prefix(kv, "Outbox", prefix)
         self._messages = f"{prefix}/"
-        self._oldest = _oldest.setdefault(kv, {})
+        self._blockers = Blockers(kv)
 
     def message(self, body: bytes, message_id: str | None = None) -> Operation:
         """Return the operation that adds a message, for use in your own transaction.
@@ -58,8 +54,8 @@ class Outbox:
         return self._oldest_first(keys_only=False)
 
     def _oldest_first(self, *, keys_only: bool) -> list[Entry]:
-        found = [entry for entry in self._kv.list(self._messages, keys_only=keys_only)]
-        return sorted(found, key=lambda entry: (entry.create_revision, entry.key))
+        listing = self._kv.list(self._messages, keys_only=keys_only)
+        return oldest_first([entry for entry in listing])
 
     def drain(self, deliver: Deliver) -> int:
         """Deliver all pending messages in order, and remove each message after its delivery.
@@ -78,40 +74,31 @@ class Outbox:
         Returns:
             The number of messages that this call removed.
         """
-        removed = self._retry_oldest(deliver)
+        removed = 0
+        if (blocker := self._blockers.get(self._messages)) is not None:
+            removed += self._deliver(blocker, deliver, is_oldest=True)
         listed, size, is_oldest = deque(self._oldest_first(keys_only=True)), 1, True
         while listed:
             keys = [listed[index].key for index in range(min(size, len(listed)))]
             size = min(2 * size, PAGE_MAX)
             for message in self._kv.get_many(keys):
-                revision = listed.popleft().mod_revision
-                if message is None or message.mod_revision != revision:
-                    is_oldest &= message is None
-                elif self._deliver(message, deliver, is_oldest=is_oldest):
-                    removed += 1
-                else:  # Another process is at work, so the rest of the page may be outdated.
-                    size, is_oldest = 1, False
+                seen = listed.popleft()
+                if message is None or message.create_revision != seen.create_revision:
+                    continue
+                # A replacement must not overtake that of an older message, which is still pending.
+                if not is_oldest and message.mod_revision != seen.mod_revision:
+                    continue
+                if not self._deliver(message, deliver, is_oldest=is_oldest):
+                    size, is_oldest = 1, False  # another process may have changed the whole page
                     break
+                removed += 1
         return removed
-
-    def _retry_oldest(self, deliver: Deliver) -> int:
-        """Deliver the message on which the last call has failed, and return the number removed."""
-        if (known := self._oldest.pop(self._messages, None)) is None:
-            return 0
-        message = self._kv.get(known[0])
-        if message is None or _identity(message) != known:
-            return 0
-        return int(self._deliver(message, deliver, is_oldest=True))
 
     def _deliver(self, message: Entry, deliver: Deliver, *, is_oldest: bool) -> bool:
         """Deliver a message, and return whether this call has removed it."""
         message_id = message.key.decode().removeprefix(self._messages)
-        try:
+        with self._blockers.handling(self._messages, message) if is_oldest else nullcontext():
             check_has_run(deliver, deliver(message_id, message.value))
-        except BaseException:
-            if is_oldest:
-                self._oldest[self._messages] = _identity(message)
-            raise
         return self.settle(message)
 
     def settle(self, message: Entry, *effects: Operation) -> bool:
@@ -133,10 +120,6 @@ class Outbox:
         return commit_if(
             self._kv.transaction(), is_same, [operations.delete(message.key), *effects]
         )
-
-
-def _identity(message: Entry) -> tuple[bytes, int, int]:
-    return message.key, message.cluster_id, message.create_revision
 
 
 def _new_uuid() -> str:

@@ -4,11 +4,13 @@
 import logging
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 
 from kvraft_client import Client, Lock, Entry, operations
 from kvraft_client.conditions import mod_revision
 from kvraft_client.errors import InvalidRequest, KvraftError, LockLost
 from kvraft_client.operations import Operation
+from kvraft_client.recipes._sync.blockers import Blockers, oldest_first
 from kvraft_client.recipes._sync.commits import commit_if
 from kvraft_client.recipes.effects import StopOn, operations_in, stop_classes
 from kvraft_client.recipes.toolkit import claim_prefix, new_id, random
@@ -21,8 +23,12 @@ store.
 """
 LISTINGS_MAX = 3
 """Maximum number of times that one call lists a key's items, if producers keep replacing them."""
-FIRST_PAGE, PAGE_GROWTH = 32, 8
-"""Number of items that a worker lists at first, and the factor for the next page of free items."""
+FIRST_PAGE = 32
+"""Number of items that a worker lists at first. Each free key adds as many to the later pages."""
+
+
+class _TakenOverError(Exception):
+    """A key's lock is lost, so another worker will process its remaining items."""
 
 
 class WorkQueue:
@@ -40,6 +46,7 @@ class WorkQueue:
     def __init__(self, kv: Client, prefix: str, *, ttl: float = 10.0) -> None:
         self._kv, self._items, self._ttl = kv, f"{prefix}/", ttl
         self._prefix_claim = claim_prefix(kv, "WorkQueue", prefix)
+        self._blockers = Blockers(kv)
 
     def item(self, key: str, body: bytes, item_id: str | None = None) -> Operation:
         """Return the operation that adds an item, for use in your own transaction.
@@ -82,7 +89,7 @@ class WorkQueue:
             key: Return only the items of this ordering key. Defaults to all items.
         """
         prefix = self._items if key is None else f"{self._items}{key}/"
-        return _oldest_first([entry for entry in self._kv.list(prefix)])
+        return oldest_first([entry for entry in self._kv.list(prefix)])
 
     def work(self, handle: Handle, *, stop_on: StopOn = ()) -> int:
         """Process the items of every key that no other worker has locked.
@@ -145,22 +152,28 @@ class WorkQueue:
         return done
 
     def _free_keys(self) -> tuple[list[str], bool]:
-        """Return the unlocked keys that have items, oldest first, and whether any key is locked."""
+        """Return the unlocked keys that have items, and whether any key is locked.
+
+        Each page skips the remaining items of the last key, so the cost of a poll does not depend
+        on a key's backlog. The keys are sorted by their oldest listed item.
+        """
         items: list[Entry] = []
-        locked: set[bytes] | None = None
-        start, end, size = self._items.encode(), _after(self._items.encode()), FIRST_PAGE
+        free: set[str] = set()
+        locked: set[bytes] = set()
+        first = start = self._items.encode()
         while True:
-            listing = self._kv.list(start=start, end=end, keys_only=True, limit=size)
+            size = FIRST_PAGE * (1 + len(free))
+            listing = self._kv.list(start=start, end=_after(first), keys_only=True, limit=size)
             page = [entry for entry in listing]
-            if page and locked is None:
+            if page and start == first:
                 locked = {lock.name for lock in self._kv.list_locks(self._items)}
-            items += [each for each in page if self._lock_of(each) not in (locked or ())]
+            page_free = [each for each in page if self._lock_of(each) not in locked]
+            items += page_free
+            free.update(map(self._key_of, page_free))
             if len(page) < size:
-                return list(dict.fromkeys(map(self._key_of, _oldest_first(items)))), bool(locked)
-            if items and items[-1] is page[-1]:
-                start, size = page[-1].key + b"\0", size * PAGE_GROWTH
-            else:  # Skip the backlog of a locked key, so that an idle poll does not depend on it.
-                start, size = _after(self._lock_of(page[-1]) + b"/"), FIRST_PAGE
+                return list(dict.fromkeys(map(self._key_of, oldest_first(items)))), bool(locked)
+            group, slash, _ = page[-1].key.removeprefix(first).partition(b"/")
+            start = _after(first + group + slash) if slash else page[-1].key + b"\0"
 
     def _has_items(self, key: str) -> bool:
         for _ in self._kv.list(f"{self._items}{key}/", keys_only=True, page_size=1):
@@ -180,20 +193,29 @@ class WorkQueue:
             lock.release()
 
     def _do(self, key: str, handle: Handle, stop_on: StopOn, lock: Lock) -> int:
-        done = 0
-        for _ in range(LISTINGS_MAX):
-            for entry in self.waiting(key):
+        done, prefix = 0, f"{self._items}{key}/"
+
+        def complete(entry: Entry) -> bool:
+            """Handle the key's oldest item, and return False if it was replaced meanwhile."""
+            with self._blockers.handling(prefix, entry):
                 effects = operations_in(handle, handle(key, entry.value), stop_on)
                 is_same = mod_revision(entry.key) == entry.mod_revision
                 removal = [operations.delete(entry.key), *effects]
                 try:
-                    if not commit_if(self._kv.transaction(fence=lock), is_same, removal):
-                        break  # a replacement of the item precedes the later items
+                    return commit_if(self._kv.transaction(fence=lock), is_same, removal)
                 except LockLost:
-                    return done  # another worker will process the remaining items of this key
-                done += 1
-            else:
-                break
+                    raise _TakenOverError from None
+
+        with suppress(_TakenOverError):
+            if (blocker := self._blockers.get(prefix)) is not None:
+                done += complete(blocker)
+            for _ in range(LISTINGS_MAX):
+                for entry in self.waiting(key):
+                    if not complete(entry):
+                        break  # a replacement of the item precedes the later items
+                    done += 1
+                else:
+                    break
         return done
 
     def _lock_of(self, entry: Entry) -> bytes:
@@ -201,10 +223,6 @@ class WorkQueue:
 
     def _key_of(self, entry: Entry) -> str:
         return entry.key.decode().removeprefix(self._items).split("/")[0]
-
-
-def _oldest_first(items: list[Entry]) -> list[Entry]:
-    return sorted(items, key=lambda entry: (entry.create_revision, entry.key))
 
 
 def _after(prefix: bytes) -> bytes:
