@@ -22,7 +22,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.datadir.open_disk import OpenDisk
 from kvraft.node.event_loop import LoopLoad
 from kvraft.node.iteration import LoopIteration
-from kvraft.node.memory import ALLOCATOR, allowed_bytes, resident_bytes, return_gaps
+from kvraft.node.memory import ALLOCATOR, FreedMemory, allowed_bytes, resident_bytes
 from kvraft.problems import Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.replica import Replica
@@ -148,6 +148,7 @@ class Driver:
         self._housekeeping = Housekeeping(self.replica, self, memory_limit)
         self._work = LoopIteration(self.replica, self.engine, self.now, self._housekeep)
         self._freeing = Job(self.scheduler, Priority.BACKGROUND, self._free_discarded)
+        self._freed = FreedMemory()
 
     def start(self) -> None:
         self._tick()
@@ -244,6 +245,8 @@ class Driver:
         self._watch_snapshot()
         self._housekeeping.check()
         self._freeing.wake()
+        amounts = self.replica.store.amounts()
+        self._freed.note(amounts.state_bytes + amounts.history_bytes)
         ALLOCATOR.adapt(self.memory_used(), self._housekeeping.memory_limit)
         self._freeze_state()
         slowest = self._writer.take_slowest_ms()
@@ -259,13 +262,14 @@ class Driver:
 
     def _return_gaps(self) -> None:
         if not self._stopped:
-            self.scheduler.soon(Priority.BACKGROUND, return_gaps)
+            self.scheduler.soon(Priority.BACKGROUND, self._freed.return_if_due)
             self._loop.call_later(RETURN_GAPS_S, self._return_gaps)
 
     def _watch_snapshot(self) -> None:
         index = self.engine.status().snapshot_index
         if index != self._snapshot_index:
             self._snapshot_index, self._snapshot_at = index, int(time.time())
+            self._freed.expect()  # the snapshot's view and the older log have held deleted values
 
     def _freeze_state(self) -> None:
         """Freeze the heap if the state machine is new, so that garbage collection skips it.

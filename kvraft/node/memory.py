@@ -43,6 +43,10 @@ entry or response costs a page fault for every 4 KiB.
 """
 GROWTH_SHARE, LIMIT_SHARE = 8, 32
 """The heap's gaps are returned when memory use has grown by 1/8, or by 1/32 of the limit."""
+SHRINK_SHARE = 32
+"""They are also returned when the store has shrunk by 1/32, and by at least `TRIM_BYTES`."""
+RETURNS = 2
+"""Number of times that they are then returned, because old records are freed gradually."""
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # parameter numbers of mallopt(3)
 
 
@@ -61,7 +65,7 @@ def return_gaps() -> None:
     """Return free pages in the middle of the heap to the OS, which malloc never does by itself.
 
     The call blocks for 3 to 11 ms in a store with 100,000 keys, and for about 40 ms if it returns
-    300 MiB.
+    300 MiB. It visits every gap each time, which takes 60 ms for 500,000 gaps.
     """
     with suppress(OSError, AttributeError):
         ctypes.CDLL(None).malloc_trim(0)
@@ -71,8 +75,7 @@ class Allocator:
     """Lets the allocator reuse large buffers while memory is ample.
 
     Large values then live in the heap, and leave gaps when they are deleted. Python's small objects
-    cannot fill these gaps, so the gaps are returned as soon as the node grows. The driver also
-    returns them regularly.
+    cannot fill these gaps, so the gaps are returned as soon as the node grows.
     """
 
     def __init__(self) -> None:
@@ -97,6 +100,31 @@ class Allocator:
 
 ALLOCATOR = Allocator()
 """The allocator of this process. `MemoryWatchdog` adapts it until the node has loaded its data."""
+
+
+class FreedMemory:
+    """Returns the heap's gaps after the store has shrunk, and avoids that stall at other times."""
+
+    def __init__(self) -> None:
+        self._most_stored = 0  # since the store last shrank
+        self._returns_due = RETURNS  # loading the data has left about 30 MiB
+
+    def note(self, stored: int) -> None:
+        """Follow the size of the keys and the history. Call this about once a second."""
+        self._most_stored = max(self._most_stored, stored)
+        if self._most_stored - stored > max(TRIM_BYTES, self._most_stored // SHRINK_SHARE):
+            self._most_stored = stored
+            self.expect()
+
+    def expect(self) -> None:
+        """Record that much memory is being freed."""
+        self._returns_due = RETURNS
+
+    def return_if_due(self) -> None:
+        """Return the gaps if memory was freed recently. Call this every few seconds."""
+        if self._returns_due:
+            self._returns_due -= 1
+            return_gaps()
 
 
 def allowed_bytes(root: Path = Path("/")) -> int:

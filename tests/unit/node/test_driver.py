@@ -9,6 +9,7 @@ import pytest
 from kvraft.consensus.transport.framing import Outbox
 from kvraft.node.driver import Driver
 from kvraft.node.event_loop import ends_the_node
+from kvraft.node.memory import FreedMemory
 from kvraft.scheduling.scheduler import Priority
 
 
@@ -56,12 +57,13 @@ def test_a_pause_ends_with_a_turn_and_never_early():
 
 def test_an_idle_node_frees_old_records_and_returns_their_memory_regularly(monkeypatch):
     loop, return_gaps = Mock(), Mock()
-    monkeypatch.setattr("kvraft.node.driver.return_gaps", return_gaps)
+    monkeypatch.setattr("kvraft.node.memory.return_gaps", return_gaps)
     monkeypatch.setattr("kvraft.node.driver.ALLOCATOR", Mock())
     driver = driver_on(loop)
     driver._tick = driver._freeze_state = driver._load = driver._housekeeping = Mock()
     driver._writer.take_slowest_ms.return_value = 0
     driver.scheduler.should_yield = lambda: False
+    driver.replica.store.amounts.return_value = Mock(state_bytes=0, history_bytes=0)
     driver.replica.machine.free_discarded.side_effect = [True, True, False]
 
     driver.start()
@@ -73,6 +75,24 @@ def test_an_idle_node_frees_old_records_and_returns_their_memory_regularly(monke
 
     assert driver.replica.machine.free_discarded.call_count == 3
     assert (seconds, len(driver.scheduler._background.steps) + return_gaps.call_count) == (10, 2)
+
+
+def test_a_node_returns_memory_only_after_its_store_has_shrunk(monkeypatch):
+    monkeypatch.setattr("kvraft.node.memory.return_gaps", return_gaps := Mock())
+    freed = FreedMemory()
+
+    def returns_after(*stored_mib):
+        return_gaps.reset_mock()
+        for each in stored_mib:
+            freed.note(each << 20)
+        for _ in range(5):
+            freed.return_if_due()
+        return return_gaps.call_count
+
+    assert returns_after() == 2
+    assert returns_after(4, 0, 640, 620) == 0
+    assert returns_after(619) == 2
+    assert returns_after(619, 610) == 0
 
 
 def test_a_stopped_node_does_no_more_background_work():
