@@ -21,6 +21,8 @@ from kvraft.replica.interface import Node
 
 OVER_HTTP: Final = ("kvraft-protocol", "http")
 """The JSON gateway adds this pair to the metadata of every request."""
+URLS_MAX: Final = 100
+"""Maximum number of peer URLs in a request. They must all name the same address."""
 _FAILED: Final = StatusCode.FAILED_PRECONDITION
 NOT_FOUND: Final = etcd_status(StatusCode.NOT_FOUND, "member not found")
 BAD_URLS: Final = etcd_status(StatusCode.INVALID_ARGUMENT, "given member URLs are invalid")
@@ -56,6 +58,8 @@ class MemberDirectory:
 
 def _address_of(urls: Sequence[str]) -> str:
     """Return the peer address that a request's URLs name."""
+    if len(urls) > URLS_MAX:
+        raise status_error(BAD_URLS)
     found = set()
     for url in dict.fromkeys(map(str.strip, urls)):
         scheme, _, address = url.partition("://")

@@ -117,6 +117,7 @@ async def test_a_waiting_node_is_added_as_a_learner_and_gets_a_new_id_when_added
         (["d:4380"], 3, "given member URLs are invalid"),
         (["http://d"], 3, "given member URLs are invalid"),
         (["http://d:4380/path"], 3, "given member URLs are invalid"),
+        (101 * ["http://d:4380"], 3, "given member URLs are invalid"),
         (["http://b:4380"], 9, "Peer URLs already exists"),
         (["http://e:4380"], 12, "kvraft member add"),
         (["http://d:4380", "http://e:4380"], 12, "only one peer address"),
