@@ -54,6 +54,59 @@ async def test_a_burst_waits_in_the_client_but_keepalives_do_not(node, method):
             assert not admission._waiting
 
 
+@pytest.mark.asyncio
+async def test_reads_that_need_no_quorum_pass_those_that_wait_for_one(node):
+    async with AsyncClient(node.endpoint, timeout=LIMIT_S) as kv:
+        burst = asyncio.gather(*(kv.get("k") for _ in range(4)))
+        await eventually(lambda: len(node.named("Get")) == 2)
+        assert await kv.get("k", consistency="serializable", timeout=5) is None
+        assert len(node.named("Get")) == 3
+        node.answers.set()
+        await burst
+        assert not kv._caller._local_reads._admitted
+
+
+@pytest.mark.asyncio
+async def test_closing_a_client_ends_its_waiting_writes_as_not_applied(node):
+    kv = AsyncClient(node.endpoint, timeout=LIMIT_S, sessions=False)
+    burst = asyncio.gather(*(kv.put("k", "v") for _ in range(8)), return_exceptions=True)
+    await eventually(lambda: len(node.named("Put")) == 2)
+    await kv.close()
+    assert [error.outcome for error in await burst] == 2 * ["UNKNOWN"] + 6 * ["NOT_APPLIED"]
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("method", ["Acquire", "Release"])
+async def test_a_burst_of_lock_calls_waits_in_the_client(node, method):
+    node.script[method] += 2 * [lambda *_: node.answers.wait(LIMIT_S) and None]
+
+    async def hold(name):
+        async with kv.lock(name, ttl=60):
+            pass
+
+    async with AsyncClient(node.endpoint, timeout=LIMIT_S) as kv:
+        admission = kv._caller.sessionless if method == "Acquire" else kv._caller._others
+        burst = asyncio.gather(*map(hold, "abcde"))
+        await eventually(lambda: len(admission._waiting) == 3)
+        assert len(node.named(method)) <= 2
+        node.answers.set()
+        await burst
+        assert not admission._admitted
+
+
+@pytest.mark.asyncio
+async def test_waiters_for_a_lock_leave_the_admission(node):
+    async def hold():
+        async with kv.lock("job", ttl=60):
+            pass
+
+    async with AsyncClient(node.endpoint, timeout=LIMIT_S) as kv:
+        async with kv.lock("job", ttl=60):
+            waiters = asyncio.gather(*(hold() for _ in range(4)))
+            await eventually(lambda: len(node.named("Acquire")) == 5)
+        await waiters
+
+
 def test_threads_wait_for_admission_too(node):
     with Client(node.endpoint, timeout=LIMIT_S) as kv, ThreadPoolExecutor(8) as pool:
         first = [pool.submit(kv.get, "k") for _ in range(2)]
