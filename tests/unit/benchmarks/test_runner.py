@@ -271,7 +271,7 @@ def test_a_sync_client_counts_all_calls_but_times_only_the_measured_ones(monkeyp
     report = sync_client.repeat(call_for_a_second, warm_s=1.5, seconds=3)
 
     counts = {"succeeded": 3, "gave_up": 2, "unknown": 1}
-    assert report == {"took_ms": [1_000], "slowest_ms": 1_000, **counts}
+    assert report == {"took_ms": [1_000], "slowest_ms": 1_000, "runs": 0, **counts}
 
 
 def test_client_processes_count_together():
