@@ -332,14 +332,17 @@ class Modification:
         queue.stop_waiting = wait.withdraw
         try:
             may_wait = wait_s > 0 and not queue.hurried
-            granted = await turns.take(self._key, wait_s, wait) if may_wait else None
+            request = await turns.take(self._key, wait_s, wait) if may_wait else None
         finally:
             queue.stop_waiting = None
+        granted = request if request is not None and request.policy.is_held else None
+        was_queued = request is not None and request.policy.was_queued
         with caller.lock:
             now, queue.tail_known = caller.now(), False
-            key, has_waited = (granted.key, granted.policy.was_queued) if granted else (b"", False)
+            key, has_waited = (granted.key, was_queued) if granted else (b"", False)
             queue.turn = Turn(now, queue.waiting + 1, key, has_waited=has_waited)
-            self.waited_s += now - begun
+            if was_queued:  # Otherwise, a timeout would blame contention for an outage.
+                self.waited_s += now - begun
         self._join_turn()
         if granted is not None:
             await self._start_turn(granted.response, calls, turns.attempt_s)
@@ -351,7 +354,7 @@ class Modification:
         """Adopt the value that a grant carries, unless a pause for another writer outdates it."""
         caller, queue, grant = self._caller, self._queue, response.granted
         if grant.has_rival and (pause_s := rival_pause_s(attempt_s, caller.uniform())):
-            pause_s = min(pause_s, self._left_s() / 4)
+            pause_s = min(pause_s, self._left_s() / 8)
             self.waited_s += pause_s
             await backend.sleep(pause_s)
         elif grant.results:

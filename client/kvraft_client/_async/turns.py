@@ -10,7 +10,7 @@ from kvraft_client._async.commit_lock import RESPONSE_S
 from kvraft_client._async.leases import LeaseKeeper
 from kvraft_client._async.lock_wait import LockWait
 from kvraft_client._async.losses import LossEvent
-from kvraft_client._policy.turns import TURN_S, HotKeys
+from kvraft_client._policy.turns import TURN_S, WAIT_SHARE, HotKeys
 from kvraft_client._wire.rpc import RELEASE
 from kvraft_client.errors import KvraftError, LockTimeout, LockWithdrawn, is_outage
 
@@ -24,8 +24,8 @@ class TurnTaker:
         self.attempt_s = 0.0
         """The duration of the function and the write in this client's latest turn."""
 
-    async def take(self, key: bytes, wait_s: float, wait: LockWait) -> TurnRequest | None:
-        """Wait for the turn on a key. Return None if the call should go on without it."""
+    async def take(self, key: bytes, wait_s: float, wait: LockWait) -> TurnRequest:
+        """Wait for the turn on a key. The returned request shows whether the client has it."""
         options = LockOptions(
             names=(key,),
             mode=lock_pb2.LOCK_MODE_TURN,
@@ -34,7 +34,7 @@ class TurnTaker:
             lease=None,
             wait_s=wait_s,
             max_hold_ms=None,
-            patience_s=min(RESPONSE_S, wait_s / 2),
+            patience_s=min(RESPONSE_S, wait_s * (1 - WAIT_SHARE) / 2),
             owner=b"",
             cancel_on_loss=False,
             raise_on_loss=False,
@@ -44,13 +44,10 @@ class TurnTaker:
         request = TurnRequest(caller, self._keeper, self._releases, options, wait, lost=LossEvent())
         try:
             await request.run()
-        except LockTimeout, LockWithdrawn:
-            return None
         except KvraftError as error:
-            if not is_outage(error):
+            if not (isinstance(error, LockTimeout | LockWithdrawn) or is_outage(error)):
                 with self._caller.lock:
                     self.hot.refused(caller.now())
-            return None
         finally:
             request.end()
         return request

@@ -16,6 +16,10 @@ REFUSED_S = 10.0
 """Seconds for which a client takes no turns after a refusal, such as during a rolling upgrade."""
 TURN_S, WAIT_MAX_S = 1.0, 10.0
 """The store's limits on the duration of a turn, and on the wait for it."""
+WAIT_SHARE = 0.8
+"""The share of its spare time for which a call waits. The share is large, because a call that
+leaves a moving queue rarely wins its race, and spoils the attempt of the turn's holder.
+"""
 HOLD_S = 0.1
 """Seconds after which a client passes its turn on, although more of its calls are waiting."""
 PAUSE_SHARE, PAUSE_MAX_S = 1 / 32, 0.25
@@ -92,10 +96,10 @@ class Turn:
 
 
 def turn_wait_s(left_s: float, function_s: float) -> float:
-    """Return how long a call may wait for a turn: half of its spare time, so that it can still race
-    afterwards. A function that outlasts a turn gains nothing from waiting.
+    """Return how long a call may wait for a turn, so that it can still race afterwards. A
+    function that outlasts a turn gains nothing from waiting.
     """
-    return 0.0 if function_s >= TURN_S else min(WAIT_MAX_S, (left_s - function_s) / 2)
+    return 0.0 if function_s >= TURN_S else min(WAIT_MAX_S, (left_s - function_s) * WAIT_SHARE)
 
 
 def rival_pause_s(attempt_s: float, uniform: float) -> float:

@@ -113,14 +113,14 @@ def test_after_a_refusal_the_client_races_and_does_not_ask_again(node, rival, co
     assert len(node.named("Acquire")) == 1
 
 
-def test_a_call_races_after_waiting_for_half_of_its_time(node, rival):
+def test_a_call_races_after_waiting_for_most_of_its_time(node, rival):
     occupy(node)
     timed_out = lock_pb2.AcquireResponse(header=node.header(), ended="ACQUISITION_END_TIMED_OUT")
     node.script["Acquire"] = [lambda *_: timed_out]
     with Client(node.endpoint) as kv:
         assert kv.modify("n", losing(rival, 1), timeout=10).applied
     (asked,) = node.named("Acquire")
-    assert 2_500 < asked.wait_ms <= 5_000
+    assert 5_000 < asked.wait_ms <= 8_000
 
 
 def test_a_lost_turn_raises_nothing(node, rival):
@@ -198,6 +198,6 @@ def test_a_turn_allows_one_retry_and_is_passed_on_in_time():
 
 def test_waits_and_pauses_are_bounded(monkeypatch):
     monkeypatch.undo()
-    assert [turn_wait_s(*each) for each in ((4.5, 0.5), (60.0, 0.0), (60.0, 1.0))] == [2, 10, 0]
+    assert [turn_wait_s(*each) for each in ((3.0, 0.5), (60.0, 0.0), (60.0, 1.0))] == [2, 10, 0]
     pauses = [rival_pause_s(0.01, each) for each in (0.0, turns.PAUSE_SHARE / 2, 0.5)]
     assert pauses == [turns.PAUSE_MAX_S, 0.04, 0.0]
