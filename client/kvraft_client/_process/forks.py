@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import Protocol
 from weakref import WeakSet
 
+from kvraft_client._process.lazy_imports import complete_lazy_imports
 from kvraft_client._process.platforms import register_fork_hooks
 from kvraft_client.errors import ClientClosed
 
@@ -86,7 +87,10 @@ class _Forks:
 
 
 _forks = _Forks()
-register_fork_hooks(_forks.before, _forks.in_parent, _forks.in_child)
+register_fork_hooks(
+    before=_forks.before, after_in_parent=_forks.in_parent, after_in_child=_forks.in_child
+)
+register_fork_hooks(before=complete_lazy_imports)  # Runs first, before calls are blocked.
 
 
 def detect_fork() -> None:

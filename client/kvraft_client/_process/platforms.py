@@ -36,12 +36,10 @@ def wall_time() -> float:
     return time.time()
 
 
-def register_fork_hooks(
-    before: Callable[[], None], in_parent: Callable[[], None], in_child: Callable[[], None]
-) -> None:
-    """Register functions to run around each fork. Windows has no fork."""
+def register_fork_hooks(**hooks: Callable[[], None]) -> None:
+    """Pass hooks to `os.register_at_fork`. Windows has no fork."""
     if hasattr(os, "register_at_fork"):
-        os.register_at_fork(before=before, after_in_parent=in_parent, after_in_child=in_child)
+        os.register_at_fork(**hooks)
 
 
 def names_a_directory(path: str) -> bool:

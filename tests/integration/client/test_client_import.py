@@ -48,17 +48,43 @@ print(*sys.modules)
     assert not loaded & {f"_results.{each}" for each in LAZY_RESULTS}
 
 
-def test_a_result_class_has_its_public_path_although_it_is_loaded_late():
+def test_a_class_has_its_public_path_although_it_is_loaded_late():
     """Pickles store the path, so a private one would break them when a class moves."""
-    program = f"""
-import importlib, kvraft_client
-for name in {("keys", "metrics", "omitted", *LAZY_RESULTS)}:
-    for each in vars(importlib.import_module("kvraft_client._results." + name)).copy().values():
-        if isinstance(each, type) and each.__name__ in kvraft_client.__all__:
-            print(each.__module__)
+    program = """
+import kvraft_client
+for name in kvraft_client.__all__:
+    if isinstance(each := getattr(kvraft_client, name), type):
+        print(each.__module__.removeprefix("kvraft_client."))
 """
 
-    assert {*run(program).split()} == {"kvraft_client"}
+    assert [each for each in run(program).split() if each.startswith("_")] == []
+
+
+def test_a_forked_child_can_use_a_module_that_another_thread_was_loading():
+    """The child would inherit the module's import lock without the thread that releases it."""
+    program = """
+import os, signal, sys, threading, warnings
+import kvraft_client
+from kvraft_client import Client
+Client("127.0.0.1:1")
+loading, forking = threading.Event(), threading.Event()
+class Slow:
+    def find_spec(self, name, *_):
+        if name == "kvraft_client._results.cluster":
+            loading.set()
+            forking.wait()
+sys.meta_path.insert(0, Slow())
+os.register_at_fork(before=forking.set)
+warnings.simplefilter("ignore", DeprecationWarning)  # about a fork beside threads
+threading.Thread(target=lambda: kvraft_client.NodeStatus).start()
+loading.wait()
+if not os.fork():
+    signal.alarm(10)
+    os._exit(kvraft_client.NodeStatus.__name__ != "NodeStatus")
+print(os.wait()[1], "opentelemetry.trace" in sys.modules)
+"""
+
+    assert run(program) == "0 False\n"
 
 
 def test_values_and_errors_need_no_grpc():

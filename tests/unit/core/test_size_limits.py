@@ -1,7 +1,15 @@
 """Limits on sizes, at small values. `tests/exhaustive/core` tests them at their defaults."""
 
 from kvraft.core.format.commands import Action, ActionKind, Reason, SetInvariant, Txn, Update
-from kvraft.core.format.results import CasResult, KeyValue, Unmet, encode_result, truncate
+from kvraft.core.format.results import (
+    CasResult,
+    KeyValue,
+    PutResult,
+    TxnResult,
+    Unmet,
+    encode_result,
+    truncate,
+)
 from tests.support.core.states import apply, bootstrapped
 
 
@@ -28,3 +36,11 @@ def test_the_shortest_form_of_a_result_keeps_the_false_clause_or_the_key():
 
     assert truncate(Unmet(3, (0, 1), (entry,)), len(encode_result(shortest))) == shortest
     assert truncate(CasResult(False, entry), 10) == CasResult(False, entry)
+
+
+def test_a_batch_of_puts_keeps_its_results_exactly_while_they_fit():
+    batch = TxnResult(None, (PutResult(KeyValue(b"", b"", 1, 1, 1, 0)),) * 50)
+    size = len(encode_result(batch))
+
+    assert truncate(batch, size) == batch
+    assert truncate(batch, size - 1) == truncate(batch, size // 2) == TxnResult(None, ())
