@@ -45,8 +45,8 @@ from kvraft_client import (
     conditions,
     operations,
 )
-from kvraft_client._results.keys import ListResult, OperationResult
 from kvraft_client._results.outcomes import Fate
+from kvraft_client._results.writes import ListResult, OperationResult
 from kvraft_client.errors import Abandoned
 from kvraft_client.recipes import AsyncQuota, AsyncSeats, AsyncWorkQueue
 

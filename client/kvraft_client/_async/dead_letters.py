@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator
 
 from kvraft.v1 import backlog_pb2
 from kvraft_client._async.caller import Caller
-from kvraft_client._results.keys import DeadLetter
 from kvraft_client._wire.requests import Data, as_prefix, as_range
 from kvraft_client._wire.rpc import LIST_DEAD_LETTERS
+lazy from kvraft_client._results.writes import DeadLetter
 lazy from kvraft_client.access import prefix_end
 
 

@@ -6,16 +6,14 @@ from typing import Any
 
 from kvraft.v1 import kv_pb2, lock_pb2
 from kvraft_client._async.caller import Caller
-from kvraft_client._async.commit_lock import RESPONSE_S, CommitLock, LockLike
 from kvraft_client._async.keys import KeyMethods, cas_result
-from kvraft_client._async.lock_wait import LockWait
 from kvraft_client._async.locks import LockMethods
 from kvraft_client._async.turns import TurnTaker
 from kvraft_client._backends import aio as backend
 from kvraft_client._policy.contention import REMEDY, KeyQueue, KeyQueues, Waiter, conflict_pause
 from kvraft_client._policy.margins import Margins, TimeLimit
 from kvraft_client._policy.turns import HOT_LOSSES, Turn, rival_pause_s, turn_wait_s
-from kvraft_client._results.keys import CasResult, Entry, ModifyResult
+from kvraft_client._results.keys import Entry
 from kvraft_client._wire.fences import FenceLike, check_fence_given
 from kvraft_client._wire.requests import ECHO_BYTES, NOT_GIVEN, Data, NotGiven, as_bytes, as_key
 from kvraft_client._wire.responses import optional_entry, standing
@@ -27,6 +25,9 @@ from kvraft_client.errors import (
     LockTimeout,
     Unreachable,
 )
+lazy from kvraft_client._async.commit_lock import RESPONSE_S, CommitLock, LockLike
+lazy from kvraft_client._async.lock_wait import LockWait
+lazy from kvraft_client._results.writes import CasResult, ModifyResult
 
 Change = Callable[[bytes | None], Data | None]
 """A function that maps the current value (None if absent) to the new value, or to None to leave the

@@ -6,13 +6,13 @@ from functools import partial
 from kvraft.v1 import lock_pb2
 from kvraft_client._async.acquiring import LockAcquirer, LockOptions, PendingReleases
 from kvraft_client._async.caller import Caller
-from kvraft_client._async.commit_lock import RESPONSE_S
 from kvraft_client._async.leases import LeaseKeeper
-from kvraft_client._async.lock_wait import LockWait
 from kvraft_client._async.losses import LossEvent
 from kvraft_client._policy.turns import TURN_S, WAIT_SHARE, HotKeys
 from kvraft_client._wire.rpc import RELEASE
 from kvraft_client.errors import KvraftError, LockTimeout, LockWithdrawn, is_outage
+lazy from kvraft_client._async.commit_lock import RESPONSE_S
+lazy from kvraft_client._async.lock_wait import LockWait
 
 
 class TurnTaker:

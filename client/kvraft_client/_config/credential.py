@@ -7,12 +7,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 lazy from ipaddress import ip_address
 
-from kvraft.formats.text_file import text_in
-from kvraft.formats.tokens import bare_token
 from kvraft_client._arguments.conversions import SWITCH_WORDS
 from kvraft_client._arguments.wording import worded
 from kvraft_client._config.port_check import host_and_port
 from kvraft_client.errors import InvalidRequest
+lazy from kvraft.formats.text_file import text_in
+lazy from kvraft.formats.tokens import bare_token
 
 File = str | os.PathLike[str]
 

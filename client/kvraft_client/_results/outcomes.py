@@ -3,14 +3,9 @@
 from dataclasses import dataclass
 
 from kvraft_client._results.base import set_public_paths
-from kvraft_client._results.keys import (
-    CasResult,
-    Entry,
-    TxnResult,
-    Unmet,
-    UpdateResult,
-)
+from kvraft_client._results.keys import Entry
 from kvraft_client._results.leases import LeaseGrant
+from kvraft_client._results.writes import CasResult, TxnResult, Unmet, UpdateResult
 
 Reply = Entry | UpdateResult | TxnResult | CasResult | LeaseGrant | int
 """The result of a mutation. A put returns an entry, a delete or a lease revocation returns the

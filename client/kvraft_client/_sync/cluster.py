@@ -18,7 +18,6 @@ from kvraft_client._config.connection import (
 )
 from kvraft_client._policy.failures import Effect, Failure
 from kvraft_client._process import telemetry
-from kvraft_client._process.backup_files import target_of
 from kvraft_client._wire.requests import (
     Consistency,
     as_int64,
@@ -42,6 +41,7 @@ from kvraft_client._wire.rpc import (
     TRANSFER_LEADERSHIP,
 )
 from kvraft_client.errors import InvalidRequest, Unavailable, cause_of
+lazy from kvraft_client._process.backup_files import target_of
 lazy from kvraft_client._results.cluster import (
     ClientWarningCode,
     Limit,

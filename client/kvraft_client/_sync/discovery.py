@@ -10,14 +10,14 @@ from collections.abc import Iterable
 from functools import partial
 
 from kvraft.v1 import cluster_pb2
-from kvraft_client._sync.member_watches import MemberWatches
 from kvraft_client._sync.monitor import EndpointMonitor, Source
 from kvraft_client._backends import threads as backend
 from kvraft_client._config.connection import is_endpoint
-from kvraft_client._policy import discovery as policy
 from kvraft_client._policy.failures import Failure
 from kvraft_client._process.uwsgi import is_uwsgi_master
 from kvraft_client._wire.rpc import MEMBERS, STATUS
+lazy from kvraft_client._sync.member_watches import MemberWatches
+lazy from kvraft_client._policy import discovery as policy
 
 _LOG = logging.getLogger("kvraft_client")
 

@@ -12,14 +12,12 @@ from typing import Self
 from kvraft_client._arguments.conversions import as_switch
 from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.keys import KeyMethods
-from kvraft_client._sync.lock_wait import RETRY_S
 from kvraft_client._sync.locks import LOCK_TTL_S, Lock, LockMethods
 from kvraft_client._sync.losses import protection_lost
 from kvraft_client._backends import threads as backend
 from kvraft_client._process import telemetry
 from kvraft_client._process.pickling import ProcessLocal
 from kvraft_client._process.reentry import BlockGuard
-from kvraft_client._records.needed_grants import add_grants, of_marker
 from kvraft_client._results.keys import Entry
 from kvraft_client._wire.fences import Fence, as_lock_name
 from kvraft_client._wire.interruptions import pass_identity
@@ -34,6 +32,8 @@ from kvraft_client.errors import (
     PermissionDenied,
     is_outage,
 )
+lazy from kvraft_client._sync.lock_wait import RETRY_S
+lazy from kvraft_client._records.needed_grants import add_grants, of_marker
 lazy from kvraft_client._records.run_records import (
     RunRecord,
     as_keep,

@@ -7,13 +7,13 @@ from functools import partial
 from kvraft.v1 import lock_pb2
 from kvraft_client._sync.acquiring import LockAcquirer, LockOptions, PendingReleases
 from kvraft_client._sync.caller import Caller
-from kvraft_client._sync.commit_lock import RESPONSE_S
 from kvraft_client._sync.leases import LeaseKeeper
-from kvraft_client._sync.lock_wait import LockWait
 from kvraft_client._sync.losses import LossEvent
 from kvraft_client._policy.turns import TURN_S, WAIT_SHARE, HotKeys
 from kvraft_client._wire.rpc import RELEASE
 from kvraft_client.errors import KvraftError, LockTimeout, LockWithdrawn, is_outage
+lazy from kvraft_client._sync.commit_lock import RESPONSE_S
+lazy from kvraft_client._sync.lock_wait import LockWait
 
 
 class TurnTaker:

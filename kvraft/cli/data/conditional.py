@@ -15,9 +15,9 @@ from kvraft.cli.ui.options import Settings
 from kvraft.cli.ui.output import entry_json, print_entries, print_json
 from kvraft.formats.printable import printable
 from kvraft_client._results.base import Replayable
-from kvraft_client._results.keys import Unmet
 from kvraft_client._text.named_values import Values
 from kvraft_client.errors import EARLIER, ConditionFailed, Conflict, InvalidRequest
+lazy from kvraft_client._results.writes import Unmet
 lazy from kvraft_client._text.syntax import format_condition, parse_condition
 lazy from kvraft_client.conditions import All, AnyOf, Clause, Condition, Not, Target
 

@@ -6,18 +6,18 @@ from typing import Any
 from kvraft.cli.data.conditional import unmet_json
 from kvraft.cli.ui.output import entry_json, lease_json
 from kvraft.formats.printable import printable
-from kvraft_client._results.keys import (
+from kvraft_client._results.keys import Entry
+lazy from kvraft_client._results.leases import LeaseGrant
+lazy from kvraft_client._results.outcomes import Reply
+lazy from kvraft_client._results.writes import (
     CasResult,
     DeleteResult,
-    Entry,
     ListResult,
     OperationResult,
     PutResult,
     TxnResult,
     UpdateResult,
 )
-lazy from kvraft_client._results.leases import LeaseGrant
-lazy from kvraft_client._results.outcomes import Reply
 lazy from kvraft_client.conditions import Condition
 
 

@@ -19,9 +19,9 @@ from kvraft.cli.ui.exit_status import printing_result
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_json
 from kvraft.formats.printable import printable
-from kvraft_client._results.keys import TxnResult
 from kvraft_client._text.named_values import Values
 lazy from kvraft.cli.data.operation_text import parse_operation
+lazy from kvraft_client._results.writes import TxnResult
 lazy from kvraft_client.operations import Operation
 
 FORMS = (

@@ -12,7 +12,7 @@ from tests.harness.commands import run_python
 from tests.harness.paths import ROOT
 from tests.harness.releases import LAST_RELEASE, environment_of, folder_of
 
-LAZY_RESULTS = ("cluster", "events", "leases", "locks", "outcomes")
+LAZY_RESULTS = ("cluster", "events", "leases", "locks", "outcomes", "writes")
 
 
 def run(program, env=None):
@@ -56,8 +56,9 @@ for name in kvraft_client.__all__:
     if isinstance(each := getattr(kvraft_client, name), type):
         print(each.__module__.removeprefix("kvraft_client."))
 """
+    private = {each.partition(".")[0] for each in run(program).split() if each.startswith("_")}
 
-    assert [each for each in run(program).split() if each.startswith("_")] == []
+    assert private == {"_async", "_sync"}  # Clients and their objects cannot be pickled.
 
 
 def test_a_forked_child_can_use_a_module_that_another_thread_was_loading():

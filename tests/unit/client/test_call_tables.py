@@ -18,8 +18,8 @@ from kvraft_client import (
     StaleFence,
     Watch,
 )
-from kvraft_client._results.keys import CasResult, ModifyResult, TxnResult, UpdateResult
 from kvraft_client._results.outcomes import Applied
+from kvraft_client._results.writes import CasResult, ModifyResult, TxnResult, UpdateResult
 from tests.harness.paths import ROOT
 
 DOCS = ROOT / "docs"

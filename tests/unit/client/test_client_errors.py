@@ -8,8 +8,9 @@ import pytest
 
 from kvraft_client import Client, ConditionFailed, TransactionConflict, Unreachable
 from kvraft_client import operations as op
-from kvraft_client._results.keys import Entry, Unmet
+from kvraft_client._results.keys import Entry
 from kvraft_client._results.leases import LeaseGrant
+from kvraft_client._results.writes import Unmet
 from kvraft_client._text.syntax import TextError
 
 ENTRY = Entry(b"k", b"v", 1, 2, 2, 0)
