@@ -1,7 +1,7 @@
 """Durations with units, such as `500ms` or `1h30m`, as Go programs and their users write them."""
 
 import re
-from decimal import Decimal
+lazy from decimal import Decimal
 
 UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1_000, "ms": 1}
 EXAMPLES = "500ms, 30s, 5m, 1h30m or 7d"

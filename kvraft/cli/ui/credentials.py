@@ -5,9 +5,9 @@ other users of the machine can read command lines.
 import os
 import sys
 from functools import cache
-from getpass import getpass
 from pathlib import Path
 from typing import Any
+lazy from getpass import getpass
 
 import click
 

@@ -12,7 +12,7 @@ lazy from difflib import get_close_matches
 
 import click
 
-from kvraft.cli.imports import importing
+from kvraft.cli.imports import import_lazily, importing
 from kvraft.cli.ui.credentials import credential_advice, credential_arguments, credential_variables
 from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import note, noting
@@ -104,7 +104,9 @@ class Settings:
         """Create a client for a `with` block, or raise NoEndpointReachable."""
         self._require_listener()
         with importing():
-            create = Client  # the first use of this name imports gRPC
+            # Most of gRPC's asyncio API and protobuf's Python implementation stay unloaded.
+            import_lazily("grpc", "google.protobuf.any_pb2")
+            create = Client  # the first use of this name imports the client
         # A command writes only once, so opening and closing a session would waste two log entries.
         return _closing(create(self._endpoints(), sessions=False, **self._reached()))
 

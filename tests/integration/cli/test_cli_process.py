@@ -102,7 +102,7 @@ def test_a_client_command_loads_no_server_code(node):
         " 'kvraft.api', 'kvraft.frontends', 'kvraft.node', 'pysyncobj',"
         " 'kvraft_client.access', 'kvraft_client._records.run_records',"
         " 'kvraft_client.conditions', 'kvraft_client._results.cluster',"
-        " 'kvraft_client._results.locks',"
+        " 'kvraft_client._results.locks', 'grpc.aio._call', 'google.protobuf.text_format',"
         " 'sortedcontainers', 'rich', 'lark', 'pydantic', 'cryptography')\n"
         "print([name for name in sys.modules if name.startswith(bad)])"
     )
