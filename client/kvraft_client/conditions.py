@@ -152,7 +152,7 @@ def _joined(kind: type[All | AnyOf], condition: Condition) -> tuple[Condition, .
     """Return the operands of an AND or OR condition, so that `a & b & c` becomes one flat list
     instead of nested pairs.
     """
-    if isinstance(condition, All | AnyOf) and isinstance(condition, kind):
+    if isinstance(condition, (All, AnyOf)) and isinstance(condition, kind):
         return condition.parts
     return (condition,)
 
@@ -209,7 +209,7 @@ class Place[Operand]:
         Args:
             operands: One or more values to compare with.
         """
-        if isinstance(operands, str | bytes):
+        if isinstance(operands, (str, bytes)):
             raise TypeError(
                 f"isin() takes a collection of operands, not a {type(operands).__name__}"
             )
@@ -400,4 +400,4 @@ def _number(given: object) -> int | float | Decimal:
 
 
 def _json_scalar(given: object) -> Scalar:
-    return given if isinstance(given, bool | str) or given is None else _number(given)
+    return given if isinstance(given, (bool, str)) or given is None else _number(given)

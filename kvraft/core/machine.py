@@ -439,7 +439,7 @@ class StateMachine:
 
     def _bare(self, command: BareCommand, rights: Rights | None) -> Result | Unfinished:
         """Execute a wrapped command that is not a `Request`."""
-        if isinstance(command, Configure | MemberDisk):
+        if isinstance(command, (Configure, MemberDisk)):
             return invalid("a change of members cannot have a caller in the log")
         result = self._execute(command)
         if rights is None or isinstance(result, Unfinished):

@@ -41,9 +41,9 @@ def fixed_name(member: Enum) -> str:
 
 def fixed_text(text: str, value: object) -> str:
     """Rewrite the result of `str(value)` or `repr(value)`."""
-    if isinstance(value, str | bytes) or not _MAY_HAVE_CHANGED.search(text):
+    if isinstance(value, (str, bytes)) or not _MAY_HAVE_CHANGED.search(text):
         return text
-    if isinstance(value, IPv6Address | IPv6Network):
+    if isinstance(value, (IPv6Address, IPv6Network)):
         return _hexadecimal(text)
     for each in islice(_nested(value), OBJECTS_MAX):
         if (fixed := _fixed_repr(each)) is not None:

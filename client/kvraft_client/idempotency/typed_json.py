@@ -60,7 +60,7 @@ def dump(value: Any) -> Any:
     """Return a value as JSON data. Raises TypeError if the value cannot be converted."""
     if is_model(value):
         return value.model_dump(mode="json", by_alias=True)
-    if isinstance(value, list | tuple | set | frozenset):
+    if isinstance(value, (list, tuple, set, frozenset)):
         return [dump(each) for each in value]
     if isinstance(value, abc.Mapping):
         return {_as_key(dump(key)): dump(each) for key, each in value.items()}
@@ -72,7 +72,7 @@ def dump(value: Any) -> Any:
 def _dump_scalar(value: Any) -> Any:
     if isinstance(value, Enum):
         return dump(value.value)
-    if value is None or isinstance(value, str | int | float):
+    if value is None or isinstance(value, (str, int, float)):
         return value
     for kinds, (write, _) in _AS_TEXT.items():
         if isinstance(value, kinds):
@@ -235,9 +235,9 @@ def parts_of(value: Any) -> dict[Any, Any] | None:
         return fields_of(value) | (value.__pydantic_private__ or {})
     if is_dataclass(type(value)):
         return {each.name: getattr(value, each.name) for each in fields(value)}
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return dict(enumerate(value))
-    if isinstance(value, set | frozenset):
+    if isinstance(value, (set, frozenset)):
         return {each: each for each in value}
     return dict(value) if isinstance(value, abc.Mapping) else None
 

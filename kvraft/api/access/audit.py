@@ -131,7 +131,7 @@ class Audit:
             return
         fields: dict[str, str | int | Sequence[str]] = {"event": event.value, "outcome": outcome}
         for name, value in given.items():
-            if isinstance(value, str | bytes):
+            if isinstance(value, (str, bytes)):
                 fields[name] = _text(value)
             elif isinstance(value, int):
                 fields[name] = value

@@ -72,7 +72,7 @@ def of_outcome(resolved: Resolved, rights: Rights) -> Resolved | Refused:
         return replace(resolved, result=Refused(result.reason, f"{summary}; {_HIDDEN}"))
     if not _is_visible(result, rights):
         return _UNREADABLE
-    if isinstance(result, PutResult | TxnResult):
+    if isinstance(result, (PutResult, TxnResult)):
         return replace(resolved, result=_blinded(result, rights, keeps_value=False))
     return resolved
 
@@ -83,7 +83,7 @@ def _blinded(
     if isinstance(result, TxnResult):
         results = [
             _blinded(each, rights, keeps_value=keeps_value)
-            if isinstance(each, PutResult | TxnResult)
+            if isinstance(each, (PutResult, TxnResult))
             else each
             for each in result.results
         ]

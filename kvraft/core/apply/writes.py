@@ -639,7 +639,7 @@ def _json_set(draft: _Draft, action: Action) -> bool:
 
 def _json_add(draft: _Draft, action: Action) -> bool:
     operand = action.operand
-    assert isinstance(operand, int | float | Exact), action
+    assert isinstance(operand, (int, float, Exact)), action
     document = draft.document
     current = MISSING if document is MISSING else find(document, action.pointer)
     if current is MISSING:

@@ -845,7 +845,7 @@ def _request(request: Request, limits: RequestLimits) -> Refused | None:
 
 
 def _release_after(request: Request, release: Release, limits: RequestLimits) -> Refused | None:
-    if not isinstance(request.mutation, Txn | CompareAndSet):
+    if not isinstance(request.mutation, (Txn, CompareAndSet)):
         return invalid(f"{type(request.mutation).__name__} cannot be combined with a release")
     if release.of_turn:
         return _release(release, limits)

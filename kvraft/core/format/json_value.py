@@ -288,7 +288,7 @@ def exact_sum(left: JsonNumber, right: int | Exact) -> JsonNumber | None:
 
 
 def _is_written_as_integer(number: JsonNumber | Exact) -> bool:
-    if isinstance(number, Written | Exact):
+    if isinstance(number, (Written, Exact)):
         return _is_integer(number.text) is not None
     return isinstance(number, int)
 

@@ -102,7 +102,7 @@ class EntryCosts:
                 condition += self.end_lease(command.release)
             command = command.mutation
         if self._caller is not None and (lease_id := getattr(command, "lease_id", None)):
-            attaches = not isinstance(command, LeaseKeepAlive | LeaseRevoke)
+            attaches = not isinstance(command, (LeaseKeepAlive, LeaseRevoke))
             keys = self._store.checked_keys(self._caller, lease_id, attaches=attaches)
             condition += keys // CHECKED_KEYS_PER_COST_UNIT
         if isinstance(command, (Put, CompareAndSet, EtcdPut)):  # fast path
