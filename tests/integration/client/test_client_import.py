@@ -44,6 +44,7 @@ print(*sys.modules)
     loaded = {each.removeprefix("kvraft_client.") for each in run(program).split()}
 
     assert "_results.keys" in loaded
+    assert not loaded & {"_policy.locks", "_policy.holds", "_sync.commit_lock"}
     assert not loaded & {"actions", "conditions", "operations", "fractions", "hashlib", "json"}
     assert not loaded & {f"_results.{each}" for each in LAZY_RESULTS}
 
