@@ -6,7 +6,7 @@ from pathlib import Path
 
 from kvraft import platforms
 
-IN_MEMORY = frozenset({"tmpfs", "ramfs"})
+IN_MEMORY = frozenset({"tmpfs", "ramfs", "devtmpfs", "rootfs"})
 CONTAINER_LAYERS = frozenset({"overlay", "fuse.fuse-overlayfs"})
 """The file systems that container engines use for a container's writable layer."""
 PROC = Path("/proc")
@@ -21,7 +21,7 @@ def file_system(folder: Path, proc: Path = PROC) -> str:
         finally:
             os.close(descriptor)
         mount_id = dict(line.partition(":")[::2] for line in details)["mnt_id"].strip()
-        for line in (proc / "self/mountinfo").read_text(errors="replace").split("\n"):
+        for line in (proc / "self/mountinfo").read_text(errors="replace", newline="").split("\n"):
             if line.startswith(f"{mount_id} "):
                 return line.partition(" - ")[2].split()[0]
     return "unknown"
@@ -33,16 +33,6 @@ def volatile_storage(data_dir: Path, proc: Path = PROC) -> str | None:
     kind = file_system(next(it for it in (path, *path.parents) if it.exists()), proc)
     if kind in IN_MEMORY:
         return f"is in memory ({kind}), so a reboot would delete it"
-    if kind in CONTAINER_LAYERS and _container_runs_a_node(proc):
+    if kind in CONTAINER_LAYERS:
         return "is not on a volume, so recreating the container would delete it"
     return None
-
-
-def _container_runs_a_node(proc: Path) -> bool:
-    """Return whether the container's command is `serve`.
-
-    Other containers, such as those of CI jobs, start nodes whose data is meant to be temporary.
-    """
-    with suppress(OSError):
-        return b"serve" in (proc / "1/cmdline").read_bytes().split(b"\0")
-    return False

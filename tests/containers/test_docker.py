@@ -474,11 +474,14 @@ def test_a_node_and_a_command_of_the_image_compile_no_module(sandbox, image):
         assert [file for file in loaded if not file.endswith(".pyc")] == []
 
 
-@pytest.mark.parametrize("options", ["--tmpfs /tmp", "", "--init"])
+@pytest.mark.parametrize("options", ["--tmpfs /tmp", "", "--init", "--entrypoint sh"])
 def test_a_data_directory_without_a_volume_is_refused(sandbox, image, options):
     if "tmpfs" not in options and "overlay" not in sandbox.run("docker info -f {{.Driver}}"):
         pytest.skip("only an overlay file system is recognized as a container's writable layer")
-    run = f"docker run --name kvraft {options} {image} serve --single --data-dir /tmp/data"
+    command = "serve --single --data-dir /tmp/data"
+    if "entrypoint" in options:
+        command = f"-c 'kvraft {command}; exit'"
+    run = f"docker run --name kvraft {options} {image} {command}"
 
     assert "disposable_data" in sandbox.type(run, check=False)
     assert sandbox.run(f"docker wait {sandbox.name}") == "1\n"

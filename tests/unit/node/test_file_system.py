@@ -6,38 +6,34 @@ import pytest
 
 from kvraft.node.file_system import file_system, volatile_storage
 
-SERVE = b"/sbin/docker-init\0--\0bash\0/opt/kvraft/entrypoint.sh\0serve\0"
 
-
-def proc_with(folder, kind, command):
+def proc_with(folder, kind):
     """Return a /proc in which every open file is on the second of three mounts."""
-    for name in ("1", "self/fdinfo"):
-        (folder / name).mkdir(parents=True)
+    (folder / "self/fdinfo").mkdir(parents=True)
     next_descriptor = os.open(folder, os.O_PATH)
     os.close(next_descriptor)
     for descriptor in range(next_descriptor + 10):
         (folder / f"self/fdinfo/{descriptor}").write_text("pos:\t0\nmnt_id:\t3\n")
     (folder / "self/mountinfo").write_text(
         "30 1 0:20 / /run rw - tmpfs tmpfs rw\n"
-        f"3 1 0:21 / /my\\040data rw shared:1 - {kind} none rw\n"
+        f"3 1 0:21 / /my\\040data\r rw shared:1 - {kind} none rw\n"
         "4 3 8:1 / /home rw - xfs /dev/sda1 rw\n"
     )
-    (folder / "1/cmdline").write_bytes(command)
     return folder
 
 
 @pytest.mark.parametrize(
-    ("kind", "command", "words"),
+    ("kind", "words"),
     [
-        ("tmpfs", b"init\0", "in memory"),
-        ("ramfs", SERVE, "in memory"),
-        ("overlay", SERVE, "not on a volume"),
-        ("overlay", b"sleep\0infinity\0", None),
-        ("ext4", SERVE, None),
+        ("tmpfs", "in memory"),
+        ("ramfs", "in memory"),
+        ("devtmpfs", "in memory"),
+        ("overlay", "not on a volume"),
+        ("ext4", None),
     ],
 )
-def test_volatile_storage_is_found_before_the_directory_exists(tmp_path, kind, command, words):
-    reason = volatile_storage(tmp_path / "new/data", proc_with(tmp_path, kind, command))
+def test_volatile_storage_is_found_before_the_directory_exists(tmp_path, kind, words):
+    reason = volatile_storage(tmp_path / "new/data", proc_with(tmp_path, kind))
 
     assert words in reason if words else reason is None
 
