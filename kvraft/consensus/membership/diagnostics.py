@@ -68,6 +68,7 @@ class Diagnostics:
         # Delay the first warning briefly, so that a new node has time to find its peers.
         since_s = (shared.timing.rejoin_report_ms - shared.timing.greet_again_ms) / 1000
         at_once = local.identity.rejoining and not local.identity.addresses.join
+        at_once |= local.identity.metadata.move == Move.UNCONFIRMED and not shared.peers
         self._reported_at = float("-inf") if at_once else shared.runtime.now() - since_s
 
     def refresh(self) -> None:

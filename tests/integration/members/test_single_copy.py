@@ -6,6 +6,7 @@ import pytest
 
 from kvraft_client import KvraftError
 from tests.harness.cluster import Cluster
+from tests.harness.waiting import until
 from tests.support.processes.command_line import kvraft
 
 
@@ -36,13 +37,20 @@ def test_the_node_waits_for_a_confirmation_unless_its_data_is_disposable(node):
     use_a_copy(node)
     start(node)
     node.logged("kvraft member confirm-move n1", "--restore", "inode")
-    with node.client(timeout=0.3) as kv, pytest.raises(KvraftError):
+    with node.client(timeout=0.3) as kv, pytest.raises(KvraftError, match="runs on a copy"):
         kv.put("k", "v")
 
     assert kvraft("--endpoints", node.endpoint, "member", "confirm-move", "n1").exit_code == 0
     tokens.append(new_token(node))
     node.logged("moved:")
     use_a_copy(node)
+    start(node, "--disposable-data")
+    tokens.append(new_token(node))
+    use_a_copy(node)
+    start(node)
+    with node.client() as kv:
+        until(lambda: any(it.code == "MOVE_UNCONFIRMED" for it in kv.status()[0].warnings))
+    node.stop()
     start(node, "--disposable-data")
     tokens.append(new_token(node))
     node.stop()

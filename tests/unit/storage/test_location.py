@@ -19,14 +19,14 @@ class Renumbered(OsDisk):
         return self._file_id
 
 
-def start(path, disk=None):
+def start(path, disk=None, *, is_disposable=False):
     """Open a cluster member's directory as a node does, and return the state of its move."""
     disk = disk or OsDisk()
     with closing(DataDirectory.open(disk, str(path), "n1", rejoin=False, new_disk_id=5)) as opened:
         disk.makedirs(opened.wal_path)
         disk.makedirs(opened.snapshot_path)
         opened.save_identity(replace(opened.identity, cluster_id=7))
-        opened.detect_copy()
+        opened.detect_copy(is_disposable=is_disposable)
         return opened.facts.metadata.move
 
 
@@ -36,6 +36,17 @@ def test_a_copy_is_detected_and_remembered_and_its_source_is_unaffected(tmp_path
 
     assert [start(copy), start(copy)] == [Move.UNCONFIRMED] * 2
     assert start(tmp_path / "source") == Move.NONE
+
+
+@pytest.mark.parametrize(("has_lost", "move"), [(False, Move.CONFIRMED), (True, Move.UNCONFIRMED)])
+def test_a_waiting_copy_that_is_declared_disposable_stops_waiting(tmp_path, has_lost, move):
+    start(tmp_path / "source")
+    copy = shutil.copytree(tmp_path / "source", tmp_path / "copy")
+    start(copy)
+    with closing(DataDirectory.open(OsDisk(), str(copy), "n1", rejoin=False, new_disk_id=5)) as it:
+        it.facts.save(replace(it.facts.metadata, has_lost_entries=has_lost))
+
+    assert start(copy, is_disposable=True) == move
 
 
 def test_a_renamed_directory_with_new_permissions_is_no_copy(tmp_path):
