@@ -128,8 +128,9 @@ def _bootstrap_single(cluster: LocalCluster, answer: NodeStatus) -> None:
 def _confirm_moves(answers: Mapping[LocalNode, NodeStatus]) -> None:
     """Let the nodes vote again if the whole cluster directory is a copy of another one.
 
-    Nodes on copied data directories wait for this confirmation. It is safe here: the copy and the
-    original use the same loopback ports, so their nodes cannot form one cluster.
+    Nodes on copied data directories wait for this confirmation. The copy and the original use the
+    same loopback ports, so their nodes cannot form one cluster. An old copy repeats revisions and
+    fencing tokens, which is accepted, because a local cluster holds test data.
     """
     code = Code.MOVE_UNCONFIRMED.name
     if all(any(each.code == code for each in answer.warnings) for answer in answers.values()):
