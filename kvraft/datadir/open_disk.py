@@ -131,7 +131,7 @@ def open_disk(config: ServerConfig) -> OpenDisk:
             opened = open_contents(disk, directory)
         directory.detect_copy(is_disposable=config.disposable_data)
         if config.restore is not None:
-            restore(opened, str(config.restore))
+            restore(opened, str(config.restore), config.restore_offset_s)
         directory.end_restore()
         if not directory.ensure_ballast():
             logger.warning("not enough free disk space to create the reserve file in %s", path)
@@ -307,8 +307,8 @@ def open_contents(disk: Disk, directory: DataDirectory) -> OpenDisk:
     return OpenDisk(disk, directory, wal, snapshots)
 
 
-def restore(opened: OpenDisk, path: str) -> None:
-    """Install a backup as the initial state of a new cluster."""
+def restore(opened: OpenDisk, path: str, offset_s: int = 0) -> None:
+    """Install a backup as the initial state of a new cluster. `offset_s` is added to the clock."""
     identity = opened.directory.identity
     if identity.origin and identity.cluster_id == 0:
         # An earlier start restored the backup, but the new cluster has not been bootstrapped yet.
@@ -339,10 +339,11 @@ def restore(opened: OpenDisk, path: str) -> None:
         ) from error
     revision = state.store.revision
     machine = restored(state, index=RESTORED_INDEX)
-    if problem := clock_problem(identity.node_name, machine.store, int(time.time() * 1000)):
+    unix_ms = int(time.time() * 1000)
+    if problem := clock_problem(identity.node_name, machine.store, unix_ms, offset_s):
         raise StorageError(
             f"--restore: {problem.fact}",
-            f"{problem.advice}, and repeat the restore; nothing was restored",
+            f"{problem.advice}. Then repeat the restore; nothing was restored",
         )
     writer = opened.snapshots.create(RESTORED_INDEX, 0, b"")
     frozen = machine.freeze()

@@ -184,6 +184,10 @@ class ReplicaLimits:
     """Time that the first leader waits for all members to connect before it bootstraps the cluster.
     A member that connects later cannot vote until the leader has registered it.
     """
+    restore_offset_s: int = 0
+    """Time that the first leader of a restored cluster adds to its clock. The setting
+    `restore_offset_s` changes it.
+    """
     join_retry_ms: int = 500
     """Minimum interval between the leader's attempts to commit the same member's join request."""
     upgrade_pause_ms: int = 1_000

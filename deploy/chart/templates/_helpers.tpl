@@ -43,7 +43,7 @@ chart, so every value that chart 0.5 lacks can be missing.
 {{- if and $tls.clientCrl (not $tls.clientCaSecret) -}}
 {{- fail "tls.clientCrl has no list to read; set tls.clientCaSecret to a Secret with ca.crt and ca.crl" -}}
 {{- end -}}
-{{- $allowed := list "client_tls_close_expired" "election_timeout_ms" "etcd_progress_ms" "grpc_server" "login_ttl_s" "state_mib" -}}
+{{- $allowed := list "client_tls_close_expired" "election_timeout_ms" "etcd_progress_ms" "grpc_server" "login_ttl_s" "restore_offset_s" "state_mib" -}}
 {{- range $name, $_ := .Values.settings -}}
 {{- if not (has $name $allowed) -}}
 {{- fail (printf "settings.%s is refused, because it is unknown or managed by the chart; use only %s" $name (join ", " $allowed)) -}}

@@ -168,7 +168,8 @@ class MemberProposer:
         if len(known) < len(names) and waited_ms < self._limits.bootstrap_wait_ms:
             return
         unix_ms, earlier = self._unix_ms(), self._clock_problem
-        self._clock_problem = restores.clock_problem(status.name, store, unix_ms)
+        offset_s = self._limits.restore_offset_s
+        self._clock_problem = restores.clock_problem(status.name, store, unix_ms, offset_s)
         if self._clock_problem:
             if earlier is None:
                 self._warn(str(self._clock_problem))
@@ -177,7 +178,7 @@ class MemberProposer:
         members = tuple(_member(name, known.get(name)) for name in names)
         cluster_id = 1 + int(self._random() * (1 << 53)) * 1021 % ((1 << 63) - 2)
         plain = Bootstrap(cluster_id, members, ApplyLimits())
-        self._submit(restores.dated(plain, store, unix_ms), self._bootstrapped)
+        self._submit(restores.dated(plain, store, unix_ms + offset_s * 1000), self._bootstrapped)
         if restores.is_restored(store):
             # A restored cluster can serve after this entry, so the same entry sets its version.
             absent = tuple(each.name for each in members if each.disk_id == EMPTY_SLOT)
