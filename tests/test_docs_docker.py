@@ -8,9 +8,11 @@ import pytest
 import yaml
 
 from kvraft import config
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.support.containers.docker_sandbox import Sandbox
 from tests.support.manual import docker_pages as shown
+from tests.support.manual.doc_examples import blocks
 from tests.support.processes.command_line import kvraft
 
 PROJECT = yaml.safe_load(shown.PROJECT)
@@ -64,6 +66,19 @@ def test_the_manual_redirects_backups_and_credentials_only_into_private_files():
     assert [line for line, is_private in found if not is_private] == []
 
 
+def test_the_unpacked_copy_of_a_survivor_is_private(tmp_path):
+    """Kubernetes gives the pod's group access to a volume, and tar would restore those modes."""
+    rescue = shown.only(blocks(shown.page("docs/kubernetes.md"), "sh"), "survivor.tar")
+    volume = "mkdir -m 775 data && install -m 660 /dev/null data/log"
+    programs = "kubectl() { tar -C data -c .; }; kvraft() { :; }"
+
+    done = captured(["bash", "-ec", f"umask 022; {volume}; {programs}; {rescue}"], cwd=tmp_path)
+
+    assert done.returncode == 0, done.stderr
+    files = "survivor.tar", "survivor", "survivor/log"
+    assert [(tmp_path / file).stat().st_mode & 0o077 for file in files] == [0, 0, 0]
+
+
 def test_only_the_setup_containers_mount_the_keys_of_the_cas_and_the_token_of_the_administrator():
     services = yaml.safe_load(shown.CLOSED_PROJECT)["services"]
     mounts = {name: [it.split(":")[0] for it in each["volumes"]] for name, each in services.items()}
@@ -83,6 +98,7 @@ def test_the_restore_deletes_the_volumes_of_the_nodes_and_no_others():
     (removed,) = re.findall(r"docker volume rm --force (.*) &&", shown.RESTORE)
 
     assert removed.split() == [f"${{project}}_{node}" for node in NODES]
+    assert shown.RESTORE.index("n1 restore --check <") < shown.RESTORE.index("compose rm")
     assert not re.search(r"\b(down|prune)\b|--volumes", "\n".join(COMMANDS))
 
 

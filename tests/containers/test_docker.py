@@ -10,6 +10,7 @@ from importlib.metadata import version
 import pytest
 import yaml
 
+from kvraft.core.format.access_commands import Mode
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft_client import Client
 from tests.harness.paths import ROOT
@@ -17,6 +18,8 @@ from tests.harness.releases import LAST_RELEASE, RELEASES
 from tests.harness.waiting import until
 from tests.support.containers.docker_sandbox import Sandbox, has_engine
 from tests.support.containers.writer_checks import Writer
+from tests.support.core.access import with_users
+from tests.support.core.backup_files import backup_of
 from tests.support.manual import docker_pages as shown
 
 pytestmark = pytest.mark.timeout(1_800)
@@ -118,6 +121,13 @@ def test_the_restore_replaces_the_store_and_keeps_the_volumes_of_other_services(
     assert orders(shop) == ["orders/1"]
     kvraft(shop, "put orders/3 paid")
     wait_for_log(shop, "app", "seen orders/3")
+
+
+def test_a_refused_restore_deletes_nothing(shop):
+    (shop.folder / "backup.kvraft").write_bytes(backup_of(with_users(Mode.ON)))
+
+    assert "KVRAFT_PEER_TLS_CA" in shop.type(shown.RESTORE, check=False)
+    assert orders(shop) == ["orders/1"]
 
 
 def identities(sandbox):

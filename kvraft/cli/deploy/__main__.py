@@ -11,7 +11,7 @@ from kvraft.cli.deploy import admin_pod, certificates, renewal, setup
 from kvraft.cli.deploy.compose import Compose
 from kvraft.cli.deploy.kubernetes import Kubernetes
 from kvraft.cli.deploy.kubernetes_api import Api
-from kvraft.cli.deploy.restore import stage
+from kvraft.cli.deploy.restore import check, stage
 from kvraft.cli.deploy.site import DeployError
 from kvraft.cli.ui.exit_status import print_stderr
 from kvraft.cli.ui.output import count_of_keys
@@ -32,19 +32,25 @@ def _parser() -> ArgumentParser:
     add("renew", help="replace the nodes' certificates")
     add("maintain", help="the admin container's process: renew the certificates when they are due")
     add("ca", help="replace the CAs in three steps").add_argument("step", choices=[*CA_STEPS])
-    add("restore", help="in a node's container: restore the backup on stdin at the next start")
+    add(
+        "restore", help="in a node's container: restore the backup on stdin at the next start"
+    ).add_argument("--check", action="store_true", help="only verify that the node accepts it")
     add("recover", help="Compose: replace invalid tokens, and switch access control on")
     hook = add("hook", help="used by the chart and by compose.yaml")
     hook.add_argument("time", choices=["before", "after"], help="relative to the nodes' start")
     return parser
 
 
-def _restore() -> None:
+def _restore(*, only_check: bool) -> None:
     if not (data_dir := os.environ.get("KVRAFT_DATA_DIR")):
         raise DeployError("KVRAFT_DATA_DIR is not set: run this command in a node's container")
     has_peer_tls = bool(os.environ.get("KVRAFT_PEER_TLS_CA"))
-    keys = stage(sys.stdin.buffer, Path(data_dir), has_peer_tls=has_peer_tls)
-    print_stderr(f"the node restores {count_of_keys(keys)} at its next start")
+    if only_check:
+        keys = check(sys.stdin.buffer, has_peer_tls=has_peer_tls)
+        print_stderr(f"the node can restore this backup of {count_of_keys(keys)}")
+    else:
+        keys = stage(sys.stdin.buffer, Path(data_dir), has_peer_tls=has_peer_tls)
+        print_stderr(f"the node restores {count_of_keys(keys)} at its next start")
 
 
 def _kubernetes() -> Kubernetes:
@@ -55,7 +61,7 @@ def _run(given: Namespace) -> None:
     site = _kubernetes() if os.environ.get("CHART_VALUES") else Compose()
     match given.command, site:
         case "restore", _:
-            _restore()
+            _restore(only_check=given.check)
         case "hook", _:
             (site.before if given.time == "before" else site.after)()
         case "maintain", Kubernetes():

@@ -6,12 +6,18 @@ recurs. One restored node is enough, because the empty members copy its data.
 
 import os
 import shutil
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import BinaryIO, Final
 
 from kvraft.cli.deploy.site import DeployError
 from kvraft.core.format.access_commands import Mode
+from kvraft.core.snapshot import restored
 from kvraft.datadir.open_disk import read_backup
+from kvraft.replica.cluster.restores import clock_problem
 from kvraft.storage.directory import identity_of
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import StorageError
@@ -19,33 +25,55 @@ from kvraft.storage.errors import StorageError
 STAGED: Final = Path("/var/lib/kvraft/restore.kvraft")
 
 
+def check(backup: BinaryIO, *, has_peer_tls: bool) -> int:
+    """Verify that this node could restore a backup once it is empty; return the number of keys."""
+    with _refusals(backup), NamedTemporaryFile() as received:
+        return _receive(backup, Path(received.name), has_peer_tls=has_peer_tls)
+
+
 def stage(backup: BinaryIO, data_dir: Path, staged: Path = STAGED, *, has_peer_tls: bool) -> int:
     """Verify and store a backup for a node without data; return the number of its keys."""
-    received = staged.with_suffix(".part")
-    try:
+    with _refusals(backup):
         identity = identity_of(OsDisk(), str(data_dir))
         if identity.cluster_id or identity.origin:
             raise DeployError(
-                f"nothing was restored, because {identity.node_name} has data; a restore needs "
-                "empty volumes on all nodes"
+                f"{identity.node_name} has data; a restore needs empty volumes on all nodes"
             )
-        with received.open("wb") as file:
-            shutil.copyfileobj(backup, file)
-            file.flush()
-            os.fsync(file.fileno())
-        _, state = read_backup(OsDisk(), str(received))
-        if state.store.access.mode is Mode.ON and not has_peer_tls:
-            raise DeployError(
-                "nothing was restored, because the backup has access control on, and this node's "
-                "peer port has no TLS, so anybody could copy the data; restore it into the closed "
-                "Compose project or the chart with secure=true, or set KVRAFT_PEER_TLS_CA, "
-                "KVRAFT_PEER_TLS_CERT and KVRAFT_PEER_TLS_KEY"
-            )
-        received.replace(staged)
-    except StorageError as error:
+        received = staged.with_suffix(".part")
+        try:
+            received.touch(0o600)
+            keys = _receive(backup, received, has_peer_tls=has_peer_tls)
+            received.replace(staged)
+        finally:
+            received.unlink(missing_ok=True)
+    return keys
+
+
+@contextmanager
+def _refusals(backup: BinaryIO) -> Iterator[None]:
+    try:
+        yield
+    except (DeployError, StorageError) as error:
         raise DeployError(f"nothing was restored: {error}") from error
     finally:
-        received.unlink(missing_ok=True)
         while backup.read(1 << 20):  # `kubectl exec` can hang until all its input has been read
             pass
-    return len(state.store.keys)
+
+
+def _receive(backup: BinaryIO, received: Path, *, has_peer_tls: bool) -> int:
+    """Write a backup to a file, and refuse it if the node must not or would not restore it."""
+    with received.open("wb") as file:
+        shutil.copyfileobj(backup, file)
+        file.flush()
+        os.fsync(file.fileno())
+    _, state = read_backup(OsDisk(), str(received))
+    store = restored(state).store
+    if store.access.mode is Mode.ON and not has_peer_tls:
+        raise DeployError(
+            "the backup has access control on, and this node's peer port has no TLS, so anybody "
+            "could copy the data; restore it into the closed Compose project or the chart with "
+            "secure=true, or set KVRAFT_PEER_TLS_CA, KVRAFT_PEER_TLS_CERT and KVRAFT_PEER_TLS_KEY"
+        )
+    if problem := clock_problem("this node", store, int(time.time() * 1000)):
+        raise DeployError(f"{problem.fact}; {problem.advice}")
+    return len(store.keys)
