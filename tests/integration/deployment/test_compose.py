@@ -246,12 +246,15 @@ def test_a_node_without_http_is_alive_until_it_hangs(tmp_path, server):
             assert checked(node).returncode == 1
 
 
-def test_a_node_with_tls_that_waits_for_the_others_is_alive(tmp_path):
+@pytest.mark.parametrize("http", [True, False])
+def test_a_node_with_tls_is_alive_without_a_quorum_and_logs_no_failed_handshake(tmp_path, http):
     files = certificates(tmp_path)
-    with Cluster(tmp_path, http=True, fork=False) as (node, *_):
+    with Cluster(tmp_path, http=http, fork=False) as (node, *_):
         node.start(*(f"--client-tls-{name}={path}" for name, path in files.items()))
         node.logged("serving clients")
         assert checked(node).returncode == 0
+        node.stop()
+        assert "TLS handshake" not in node.log
 
 
 @pytest.fixture
