@@ -8,8 +8,8 @@ manifest() {
     echo "# Runs one kvraft cluster in a namespace, on Kubernetes 1.27 or newer. See docs/kubernetes-manifest.md."
     echo "# Generated from deploy/chart by scripts/generate_manifest.sh."
     cat <<'END'
-# Only the nodes may reach the peer port, which bypasses access control. Policies add up, so this one would lift the
-# restrictions of your own policies for the nodes; in that case, delete it from this file.
+# Only the nodes may reach the peer port, which bypasses access control. Policies add up, so the second rule would lift
+# the restrictions of your own policies for the nodes; in that case, delete that rule.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

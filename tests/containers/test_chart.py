@@ -458,6 +458,7 @@ def test_the_manifest_of_the_last_release_is_upgraded_adopted_and_closed(tmp_pat
         pods = uids(kube.pods())
         assert "that for-the-nodes refuses" in kube.attempt(upgrade).stderr
         assert uids(kube.pods()) == pods
+        assert len(kube.get("networkpolicy kvraft-peer-port")["spec"]["ingress"]) == 1
         kube.run("kubectl delete networkpolicy for-the-nodes")
 
         with writer.undisturbed("taking the new manifest"):

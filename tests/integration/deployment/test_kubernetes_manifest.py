@@ -1,6 +1,7 @@
 """Static checks of the Kubernetes manifest; `make soak` runs it on a real cluster."""
 
 import copy
+import json
 import os
 import re
 import subprocess
@@ -13,6 +14,7 @@ from kubernetes_validate.utils import ValidationError, latest_version, validate
 from kvraft.cli.deploy.restore import STAGED
 from kvraft.config import load, misspelt
 from kvraft.node.server import REMOVED_STATUS
+from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.releases import text_of
 
@@ -69,6 +71,42 @@ def test_the_network_policy_restricts_only_the_peer_port_and_only_of_new_pods():
     labels = policy["podSelector"]["matchLabels"]
     assert labels == SET["spec"]["template"]["metadata"]["labels"]
     assert labels.keys() - released["spec"]["template"]["metadata"]["labels"].keys()
+
+
+KUBECTL_WITH_A_POLICY = """#!/bin/sh
+case "$*" in
+"get networkpolicy kvraft-peer-port"*) echo 'ingress:[{}];ingress:;' ;;
+"get networkpolicy"*) printf '%s ["Ingress"]\\n' kvraft-peer-port own ;;
+"describe networkpolicy own") echo "  PodSelector:     app.kubernetes.io/name=$SELECTED" ;;
+"get pods"*name=kvraft" -o name") echo pod/kvraft-0 ;;
+"get pods"*" -o name") ;;
+"patch networkpolicy kvraft-peer-port --type merge --patch"*) echo "$7" ;;
+*) exit 9 ;;
+esac
+"""
+
+
+@pytest.mark.parametrize(
+    ("selected", "options"),
+    [("kvraft", []), ("kvraft", ["--check-policies"]), ("shop", ["--check-policies"])],
+)
+def test_the_rule_that_would_lift_another_policy_is_removed(tmp_path, selected, options):
+    (tmp_path / "kubectl").write_text(KUBECTL_WITH_A_POLICY)
+    (tmp_path / "kubectl").chmod(0o755)
+    variables = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "SELECTED": selected, "TIMEOUT": "0"}
+
+    done = captured([ROOT / "deploy/rollout.sh", *options], env=variables)
+
+    patches = [json.loads(line) for line in done.stdout.splitlines()]
+    only_peers = {"spec": {"ingress": POLICY["spec"]["ingress"][:1]}}
+    assert (done.returncode, patches) == ((1, [only_peers]) if selected == "kvraft" else (0, []))
+
+
+def test_the_manual_checks_the_policies_before_a_new_cluster_gets_data():
+    page = (ROOT / "docs/kubernetes-manifest.md").read_text()
+    before = re.findall(r"(.*)\n.* -- (?:kvraft bootstrap|kvraft-deploy restore)", page)
+
+    assert before == 2 * ["deploy/rollout.sh --check-policies &&"]
 
 
 def test_pods_find_each_other_before_they_are_ready():
