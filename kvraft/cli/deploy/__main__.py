@@ -44,12 +44,11 @@ def _parser() -> ArgumentParser:
 def _restore(*, only_check: bool) -> None:
     if not (data_dir := os.environ.get("KVRAFT_DATA_DIR")):
         raise DeployError("KVRAFT_DATA_DIR is not set: run this command in a node's container")
-    has_peer_tls = bool(os.environ.get("KVRAFT_PEER_TLS_CA"))
     if only_check:
-        keys = check(sys.stdin.buffer, has_peer_tls=has_peer_tls)
+        keys = check(sys.stdin.buffer, os.environ)
         print_stderr(f"the node can restore this backup of {count_of_keys(keys)}")
     else:
-        keys = stage(sys.stdin.buffer, Path(data_dir), has_peer_tls=has_peer_tls)
+        keys = stage(sys.stdin.buffer, Path(data_dir), os.environ)
         print_stderr(f"the node restores {count_of_keys(keys)} at its next start")
 
 
