@@ -1,7 +1,7 @@
-"""Copies medians from the full tables to the users' pages: `python -m benchmarks.summary`.
+"""Copies ratios from the full tables to the users' pages: `python -m benchmarks.summary`.
 
-A page chooses its figures by naming cases: `| CASE | - | - |` receives the medians of kvraft and of
-etcd. A case that no table has gets dashes, so that no figure outlives its measurement.
+A page chooses its figures by naming cases: `| CASE | - | - |` receives the median and the range
+of the paired ratios. A case that no table has gets dashes, so that no figure outlives its run.
 """
 
 import re
@@ -11,21 +11,23 @@ from benchmarks import tables
 from tests.harness.paths import ROOT
 
 PAGES = (ROOT / "README.md", ROOT / "docs" / "performance.md")
-ROW = re.compile(r"^\| ([^|\n]+) \| (?:[\d,.]+|-) \| (?:[\d,.]+|-) \|", re.MULTILINE)
+NUMBER = r"[\d,.]+"
+ROW = re.compile(rf"^\| ([^|\n]+) \| (?:{NUMBER}|-) \| (?:{NUMBER} to {NUMBER}|-) \|", re.MULTILINE)
+SPREAD = re.compile(rf"({NUMBER}) \((.+)\)")
 ORIGIN = "origin"
 """The name of the marker that receives the releases and the machine of a page's figures."""
 FSYNC = re.compile(r", a median fdatasync of [\d.]+ ms")
 """This part of a caption varies between the tables of one machine."""
 
 
-class Medians(NamedTuple):
-    own: str = "-"
-    etcd: str = "-"
+class Ratio(NamedTuple):
+    median: str = "-"
+    range: str = "-"
     origin: str = ""
 
 
-def medians() -> dict[str, Medians]:
-    """Return the medians of each case that has been measured beside etcd."""
+def ratios() -> dict[str, Ratio]:
+    """Return the ratio of each case that has been measured beside etcd."""
     found = {}
     for text in filter(str.strip, tables.published().values()):  # a new table is empty at first
         head, *rows = (
@@ -33,18 +35,19 @@ def medians() -> dict[str, Medians]:
         )
         release, machine = tables.origin_of(text)
         machine = FSYNC.sub("", machine)
-        for column, store in enumerate(head):
-            if store.startswith("etcd"):
-                origin = f"Measured with kvraft {release} and {store} on {machine}."
-                for row in rows:
-                    found[row[0]] = Medians(row[1].split()[0], row[column].split()[0], origin)
+        for store in (name for name in head if name.startswith("etcd")):
+            column = head.index("ratio" if "ratio" in head else f"ratio to {store}")
+            origin = f"Measured with kvraft {release} and {store} on {machine}."
+            for row in rows:
+                if spread := SPREAD.fullmatch(row[column]):
+                    found[row[0]] = Ratio(*spread.groups(), origin)
     return found
 
 
 def updated(page: str) -> str:
-    """Return a page's text with the current medians and their origin."""
-    known = medians()
-    shown = {case: known.get(case, Medians()) for case in ROW.findall(page)}
+    """Return a page's text with the current ratios and their origin."""
+    known = ratios()
+    shown = {case: known.get(case, Ratio()) for case in ROW.findall(page)}
     page = ROW.sub(lambda row: "| {} | {} | {} |".format(row[1], *shown[row[1]]), page)
     origins = dict.fromkeys(each.origin for each in shown.values() if each.origin)
     return tables.replaced(page, ORIGIN, "\n".join(origins))

@@ -25,16 +25,16 @@ END = "<!-- end of results -->"
 OTHER = """
 | case | kvraft | kvraft 0.5 | etcd 3 | ratio to etcd 3 |
 |---|---|---|---|---|
-| pause, s | 0.05 (0.04 to 0.06) | 9 (8 to 10) | - | - |
+| pause, s | 0.05 (0.04 to 0.06) | 9 (8 to 10) | 1 (1 to 2) | 0.04 (0.03 to 0.06) |
 
 Release: 0.1.0. Rounds: 3. Machine: N.
 """
 PAGE = f"Before\n<!-- results: memory -->\nold\n{END}\n<!-- results: mixed -->{OTHER}{END}\n"
-SUMMARY = f"""| case | kvraft | etcd | client |
+SUMMARY = f"""| case | ratio | range | client |
 |---|---|---|---|
 | rate | - | - | Python |
-| pause, s | 1.00 | 1,000 | Go |
-| removed | 7 | 8 | Go |
+| pause, s | 1.00 | 1.00 to 1,000 | Go |
+| removed | 7 | 6 to 8 | Go |
 
 <!-- results: origin -->{END}
 """
@@ -102,13 +102,13 @@ def test_the_page_gets_medians_ranges_and_ratios_within_rounds(run):
     assert (page.startswith(before), page.endswith(after), "old" in page) == (True, True, False)
 
 
-def test_the_summary_gets_the_medians_of_its_cases_and_their_origins(run):
+def test_the_summary_gets_the_paired_ratios_of_its_cases_and_their_origins(run):
     assert run([3_000, 2_000, 150], [1_000, 4_000, 100], "--write") == 0
 
     page = summary.PAGES[0].read_text()
     assert rows(page)[1:] == [
-        ["rate", "2,000", "1,000", "Python"],
-        ["pause, s", "0.05", "-", "Go"],
+        ["rate", "1.50", "0.50 to 3.00", "Python"],
+        ["pause, s", "0.04", "0.03 to 0.06", "Go"],
         ["removed", "-", "-", "Go"],
     ]
     assert re.findall(r"kvraft (\S+) and (.+) on (.+)\.", page) == [
