@@ -432,11 +432,11 @@ class Locks(State):
         ended = self.ending_of(command.key)
         if ended is not None:
             return ended
-        self.check_memory()
         names, is_turn = command.table_names, command.mode == LockMode.TURN
         if is_turn:
             self.check_turn(names[0])
         else:
+            self.check_memory()
             self.check_lease_of_request(command)
             self.check_locks(command)
         free = all(not self.queue(name) and self.admits(name, command) for name in names)
@@ -499,8 +499,9 @@ class Locks(State):
             raise Refusal(Reason.OVERLOAD)
 
     def check_turn(self, name: bytes) -> None:
-        """Reject a turn if the store, or the key's queue, has too many."""
+        """Reject a turn if the store, or the key's queue, has too many requests."""
         is_full = len(self.queue(name)) >= self.limits.waiters_per_lock
+        is_full |= len(self.places) + len(self.ended) >= self.limits.ended_places
         if is_full or sum(place.is_turn for place in self.places) >= TURNS:
             raise Refusal(Reason.TOO_MANY_WAITERS)
 

@@ -70,10 +70,10 @@ class LockQueues:
         if ended is not None:
             return ended
         is_turn = command.mode is LockMode.TURN
-        refused = self._refuse_memory() or (
+        refused = (
             self._refuse_turn(command)
             if is_turn
-            else self._refuse_lease(command) or self._refuse_locks(command)
+            else self._refuse_memory() or self._refuse_lease(command) or self._refuse_locks(command)
         )
         if refused is not None:
             return refused
@@ -163,8 +163,11 @@ class LockQueues:
         return Refused(Reason.OVERLOAD, message)
 
     def _refuse_turn(self, command: Acquire) -> Refused | None:
+        """The reason is never OVERLOAD, which a client would retry instead of writing."""
         lock = self._requests.locks.get(command.table_names[0])
-        if self._requests.turn_count >= TURNS:
+        if self._refuse_memory() is not None:
+            why = "the store remembers too many lock requests"
+        elif self._requests.turn_count >= TURNS:
             why = f"the store has {TURNS} turns, which is the limit"
         elif lock is not None and len(lock.queue) >= self._context.limits.waiters_per_lock:
             why = "its queue has reached the limit waiters_per_lock"

@@ -135,6 +135,12 @@ def test_the_number_of_turns_is_bounded_in_each_queue_and_in_the_store(monkeypat
     assert apply(machine, acquire("lock", "k", ttl_ms=5_000)).fences
 
 
+def test_a_full_memory_of_lock_requests_refuses_a_turn_with_a_reason_that_is_not_retried():
+    machine = bootstrapped(ended_places=1)
+    _, refused, lock = apply(machine, turn("a"), turn("b"), acquire("lock", "k", ttl_ms=5_000))
+    assert (refused.reason, lock.reason) == (Reason.TOO_MANY_WAITERS, Reason.OVERLOAD)
+
+
 def with_writers():
     """Return a state in which Alice and Bob may read and write `s/`, and may lock nothing."""
     machine, grants = with_users(version=11), on_prefix(b"s/", Verb.READ, Verb.WRITE)
