@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import defaultdict
+from contextlib import contextmanager, suppress
 from itertools import pairwise
 
 import pytest
@@ -12,6 +13,7 @@ from kvraft_chaos.simulation.cluster.rpc import Grpc
 from kvraft_chaos.simulation.cluster.world import World
 from kvraft_chaos.simulation.runtime.randomness import RandomStream
 from kvraft_chaos.simulation.schedules.clients import REPLICA, machine
+from kvraft_client import DeadlineExceeded
 from tests.support.client.locked_changes import increment
 
 pytestmark = pytest.mark.tier("slow")
@@ -26,7 +28,8 @@ class HotKey:
         self.commits = defaultdict(list)
         """The time of each commit of a process, and the runs of the function that it took."""
 
-    def start(self, name, *, work_s=0.005, tasks=1, by_hand=False):
+    def start(self, name, *, work_s=0.005, tasks=1, by_hand=False, timeout=None, races=False):
+        """Start a process. Only a process with a `timeout` may have calls that give up."""
         self.world.front.add_client(name)
         process = RealClientProcess(name, self.network, RandomStream(0, name))
         self.processes[name] = process
@@ -34,6 +37,8 @@ class HotKey:
         async def run():
             kv = process.client(first="A")
             send = kv._compared
+            if races:
+                kv._turns = None
 
             async def after_work(*given, **options):  # A plain function takes no simulated time.
                 await asyncio.sleep(work_s)
@@ -44,8 +49,12 @@ class HotKey:
 
         async def repeat(kv):
             while not self._is_over:
-                runs = await swap(kv) if by_hand else (await kv.modify("k", increment)).attempts
+                runs = await (swap if by_hand else modify)(kv)
                 self.commits[name] += [(self.world.now, runs)] if runs else []
+
+        async def modify(kv):
+            with suppress(*([DeadlineExceeded] if timeout else [])):
+                return (await kv.modify("k", increment, timeout=timeout)).attempts
 
         async def swap(kv):
             entry = await kv.get("k")
@@ -69,8 +78,8 @@ class HotKey:
         assert 0 <= value - len(self.since(0)) <= len(stopped)
 
 
-@pytest.fixture
-def hot():
+@contextmanager
+def hot_key():
     with World(3, 0, REPLICA) as world:
         world.boot("A")
         world.until(lambda: machine(world, "A").store.version == NEWEST_VERSION)
@@ -78,6 +87,12 @@ def hot():
         for process in hot.processes.values():
             process.kill()
         hot.network.close()
+
+
+@pytest.fixture
+def hot():
+    with hot_key() as hot:
+        yield hot
 
 
 def warmed_up(hot, seconds=0.3):
@@ -96,6 +111,23 @@ def test_clients_share_a_hot_key_evenly_and_hardly_repeat_their_functions(hot, c
 
     assert sum(runs for _, runs in commits) <= 1.1 * len(commits)
     assert min(shares) >= 0.9 * len(commits) / clients
+
+
+@pytest.mark.tier("release")
+def test_a_queue_that_outlasts_the_timeout_commits_about_as_much_as_racing():
+    def commits(*, races):
+        with hot_key() as hot:
+            for number in range(16):
+                hot.start(name := f"c{number}", work_s=0.001, timeout=0.5, races=races)
+                for node in hot.world.names:
+                    hot.world.front.links[name, node].delay = (0.02, 0.025)
+            begun = warmed_up(hot, 1.0)
+            hot.world.run(5.0)
+            count = len(hot.since(begun))
+            hot.finish()
+            return count
+
+    assert commits(races=False) >= 0.95 * commits(races=True) > 50
 
 
 def test_a_slow_caller_commits_every_call_beside_a_fast_client(hot):

@@ -5,6 +5,7 @@ without a turn that is refused, late or lost.
 """
 
 from math import inf
+from typing import NamedTuple
 
 HOT_LOSSES = 2
 """Number of consecutive conflicts with other clients that make a key hot."""
@@ -14,6 +15,11 @@ HOT_KEYS_MAX = 1_024
 """The number of hot keys that a client remembers."""
 REFUSED_S = 10.0
 """Seconds for which a client takes no turns after a refusal, such as during a rolling upgrade."""
+MISS_WEIGHT, MISS_RATE = 0.25, 0.65
+"""The weight of the latest wait in a key's rate of missed turns, and the rate above which the
+client races on that key for `REFUSED_S`. Four consecutive misses reach it. In such a queue, the
+calls that give up waiting spoil the turns of the others, so racing alone commits more.
+"""
 TURN_S, WAIT_MAX_S = 1.0, 10.0
 """The store's limits on the duration of a turn, and on the wait for it."""
 WAIT_SHARE = 0.8
@@ -26,6 +32,15 @@ PAUSE_SHARE, PAUSE_MAX_S = 1 / 32, 0.25
 """The share of turns that pause for a writer that takes no turns, and the longest pause."""
 
 
+class _Misses(NamedTuple):
+    rate: float = 0.0
+    """The moving average of the share of waits for a key's turn that time out."""
+    races_until: float = -inf
+
+
+_NO_MISSES = _Misses()
+
+
 class HotKeys:
     """The keys on which one client takes turns."""
 
@@ -33,10 +48,11 @@ class HotKeys:
         self.until: dict[bytes, float] = {}
         """The time at which each key cools down, in ascending order."""
         self._refused_until = -inf
+        self._misses: dict[bytes, _Misses] = {}
 
     def heat(self, key: bytes, now: float) -> None:
         """Record that other clients write a key."""
-        if now >= self._refused_until:
+        if now >= max(self._refused_until, self._misses.get(key, _NO_MISSES).races_until):
             self.until.pop(key, None)
             self.until[key] = now + HOT_S
             if len(self.until) > HOT_KEYS_MAX:
@@ -46,6 +62,19 @@ class HotKeys:
         if self.until and next(reversed(self.until.values())) <= now:
             self.until.clear()
         return self.until.get(key, now) > now
+
+    def waited(self, key: bytes, now: float, *, has_missed: bool) -> None:
+        """Record that a wait for a turn has ended with its grant, or has timed out."""
+        if not (has_missed or key in self._misses):
+            return
+        rate, races_until = self._misses.pop(key, _NO_MISSES)
+        rate += MISS_WEIGHT * (has_missed - rate)
+        if has_missed and rate > MISS_RATE:
+            self.until.pop(key, None)
+            races_until = now + REFUSED_S
+        self._misses[key] = _Misses(rate, races_until)
+        if len(self._misses) > HOT_KEYS_MAX:
+            del self._misses[next(iter(self._misses))]
 
     def refused(self, now: float) -> None:
         """Record that the store has refused a turn."""
@@ -95,11 +124,23 @@ class Turn:
         return bool(self.key) and not was_over and now < self._granted_at + TURN_S
 
 
-def turn_wait_s(left_s: float, function_s: float) -> float:
+def turn_wait_s(left_s: float, function_s: float, attempt_s: float) -> float:
     """Return how long a call may wait for a turn, so that it can still race afterwards. A
     function that outlasts a turn gains nothing from waiting.
+
+    A long queue grants each turn at the very end of its wait. The rest of the call's time must
+    therefore cover the round trip of the request, or the turn goes to a call that has given up.
     """
-    return 0.0 if function_s >= TURN_S else min(WAIT_MAX_S, (left_s - function_s) * WAIT_SHARE)
+    spare_s = left_s - function_s
+    wait_s = min(WAIT_MAX_S, spare_s * WAIT_SHARE, max(spare_s / 2, spare_s - 2 * attempt_s))
+    return 0.0 if function_s >= TURN_S else wait_s
+
+
+def turn_patience_s(rest_s: float, attempt_s: float) -> float:
+    """Return how long a call awaits the store's response, of the `rest_s` seconds that follow its
+    wait. Half of them stay for the race, unless a round trip needs more.
+    """
+    return min(rest_s, max(rest_s / 2, 2 * attempt_s))
 
 
 def rival_pause_s(attempt_s: float, uniform: float) -> float:

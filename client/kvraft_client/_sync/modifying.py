@@ -330,11 +330,12 @@ class Modification:
     def _take_turn(self, turns: TurnTaker) -> None:
         caller, queue, begun = self._caller, self._queue, self._caller.now()
         wait, calls = LockWait(caller, (self._key,), is_endless=False), queue.calls
-        wait_s = turn_wait_s(self._limit.deadline - begun, self._function_s)
+        left_s = self._limit.deadline - begun
+        wait_s = turn_wait_s(left_s, self._function_s, turns.attempt_s)
         queue.stop_waiting = wait.withdraw
         try:
             may_wait = wait_s > 0 and not queue.hurried
-            request = turns.take(self._key, wait_s, wait) if may_wait else None
+            request = turns.take(self._key, wait_s, left_s, wait) if may_wait else None
         finally:
             queue.stop_waiting = None
         granted = request if request is not None and request.policy.is_held else None
@@ -382,11 +383,12 @@ class Modification:
         elif self._epoch == queue.epoch or queue.users == 1:
             queue.losses += 1
         is_hot = response.turn_taken or queue.losses >= HOT_LOSSES
+        if turn is not None or not response.succeeded:
+            turns.attempt_s = self._function_s + now - sent_at
         if turn is not None and not response.succeeded:
             turn.failed()
         elif turn is not None:
             is_hot |= turn.has_waited
-            turns.attempt_s = self._function_s + now - sent_at
             if response.released:
                 turn.end(now)
         if is_hot:

@@ -9,7 +9,7 @@ from kvraft_client._sync.acquiring import LockAcquirer, LockOptions, PendingRele
 from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.leases import LeaseKeeper
 from kvraft_client._sync.losses import LossEvent
-from kvraft_client._policy.turns import TURN_S, WAIT_SHARE, HotKeys
+from kvraft_client._policy.turns import TURN_S, HotKeys, turn_patience_s
 from kvraft_client._wire.rpc import RELEASE
 from kvraft_client.errors import KvraftError, LockTimeout, LockWithdrawn, is_outage
 lazy from kvraft_client._sync.commit_lock import RESPONSE_S
@@ -23,10 +23,12 @@ class TurnTaker:
         self._caller, self._keeper, self._releases = caller, keeper, releases
         self.hot = HotKeys()
         self.attempt_s = 0.0
-        """The duration of the function and the write in this client's latest turn."""
+        """The duration of the function and the write in this client's latest turn or conflict."""
 
-    def take(self, key: bytes, wait_s: float, wait: LockWait) -> TurnRequest:
-        """Wait for the turn on a key. The returned request shows whether the client has it."""
+    def take(self, key: bytes, wait_s: float, left_s: float, wait: LockWait) -> TurnRequest:
+        """Wait for the turn on a key, for `wait_s` of the `left_s` seconds that the call has left.
+        The returned request shows whether the client has the turn.
+        """
         options = LockOptions(
             names=(key,),
             mode=lock_pb2.LOCK_MODE_TURN,
@@ -35,7 +37,7 @@ class TurnTaker:
             lease=None,
             wait_s=wait_s,
             max_hold_ms=None,
-            patience_s=min(RESPONSE_S, wait_s * (1 - WAIT_SHARE) / 2),
+            patience_s=min(RESPONSE_S, turn_patience_s(left_s - wait_s, self.attempt_s)),
             owner=b"",
             cancel_on_loss=False,
             raise_on_loss=False,
@@ -46,9 +48,14 @@ class TurnTaker:
         try:
             request.run()
         except KvraftError as error:
-            if not (isinstance(error, LockTimeout | LockWithdrawn) or is_outage(error)):
-                with self._caller.lock:
+            with self._caller.lock:
+                if isinstance(error, LockTimeout):
+                    self.hot.waited(key, caller.now(), has_missed=True)
+                elif not (isinstance(error, LockWithdrawn) or is_outage(error)):
                     self.hot.refused(caller.now())
+        else:
+            with self._caller.lock:
+                self.hot.waited(key, caller.now(), has_missed=False)
         finally:
             request.end()
         return request

@@ -9,7 +9,7 @@ import pytest
 from kvraft.v1 import lock_pb2
 from kvraft_client import AsyncClient, Client
 from kvraft_client._policy import turns
-from kvraft_client._policy.turns import HotKeys, Turn, rival_pause_s, turn_wait_s
+from kvraft_client._policy.turns import HotKeys, Turn, rival_pause_s, turn_patience_s, turn_wait_s
 from tests.harness.waiting import eventually
 from tests.support.client.fake_node import deny
 from tests.support.client.fixtures import idle_until
@@ -185,6 +185,21 @@ def test_keys_cool_down_and_their_number_is_bounded():
         assert hot.is_hot(b"k", now) == (now > 100.0)
 
 
+def test_a_client_that_misses_most_turns_on_a_key_races_for_a_while_on_that_key_only():
+    hot = HotKeys()
+
+    def is_hot_after(*misses, key=b"k", now=0.0):
+        for has_missed in misses:
+            hot.waited(key, now, has_missed=has_missed)
+        hot.heat(key, now)
+        return hot.is_hot(key, now)
+
+    assert is_hot_after(*[True, False] * 20)
+    assert not is_hot_after(True, True, True, True)
+    assert is_hot_after(key=b"other")
+    assert is_hot_after(False, now=turns.REFUSED_S)
+
+
 def test_a_turn_allows_one_retry_and_is_passed_on_in_time():
     turn = Turn(0.0, 3, b"key")
     assert turn.admit(0.0)
@@ -198,6 +213,8 @@ def test_a_turn_allows_one_retry_and_is_passed_on_in_time():
 
 def test_waits_and_pauses_are_bounded(monkeypatch):
     monkeypatch.undo()
-    assert [turn_wait_s(*each) for each in ((3.0, 0.5), (60.0, 0.0), (60.0, 1.0))] == [2, 10, 0]
+    assert [turn_wait_s(*each, 0.0) for each in ((3.0, 0.5), (60.0, 0), (60.0, 1.0))] == [2, 10, 0]
+    assert [turn_wait_s(5.0, 0.0, attempt_s) for attempt_s in (0.1, 1.0, 9.0)] == [4, 3, 2.5]
+    assert [turn_patience_s(2.0, attempt_s) for attempt_s in (0.1, 0.75, 9.0)] == [1, 1.5, 2]
     pauses = [rival_pause_s(0.01, each) for each in (0.0, turns.PAUSE_SHARE / 2, 0.5)]
     assert pauses == [turns.PAUSE_MAX_S, 0.04, 0.0]
