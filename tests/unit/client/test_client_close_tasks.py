@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from kvraft_client import AsyncClient
+from kvraft_client._async.leases import Renewals
 from kvraft_client._backends.aio import StrayTasks
 from tests.harness.waiting import eventually
 
@@ -78,6 +79,27 @@ def test_a_hold_needs_no_task_to_report_its_loss_after_close(
         async with asyncio.timeout(20):
             await block.lost.wait()
         assert others() == set()
+
+    asyncio.run(main())
+
+
+def test_close_ends_the_task_of_a_lock_whose_lease_ends_meanwhile(start, monkeypatch):
+    node = start()
+    monkeypatch.setattr("kvraft_client._async.lock_hold.POLL_S", 0.001)
+    close = Renewals.close
+
+    async def close_with_overdue_renewals(group):
+        await close(group)
+        for lease in list(group.leases):
+            lease._stop()
+
+    monkeypatch.setattr(Renewals, "close", close_with_overdue_renewals)
+
+    async def main():
+        async with AsyncClient(node.endpoint) as kv:
+            lock = await kv.lock("k", ttl=60).__aenter__()
+            await eventually(lambda: "LockHold._poll" in others())
+        assert (others(), lock.lost.is_set()) == (set(), True)
 
     asyncio.run(main())
 
