@@ -2,7 +2,6 @@
 
 import argparse
 import json
-import logging
 import sys
 import time
 from contextlib import closing
@@ -14,7 +13,13 @@ from kvraft_chaos.run_options import known
 from kvraft_chaos.simulation import failure_file, report
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.report import shown
-from kvraft_chaos.simulation.runs import found_by_schedule, load_release, run_seeds, try_mutants
+from kvraft_chaos.simulation.runs import (
+    found_by_schedule,
+    load_release,
+    run_seeds,
+    silence_loggers,
+    try_mutants,
+)
 from kvraft_chaos.simulation.scenarios.campaign import Run
 from kvraft_chaos.simulation.scenarios.catalogue import SCENARIOS, WITH_OWN_FAULTS, WORKLOAD_NAMES
 from kvraft_chaos.workloads.catalogue import WORKLOADS
@@ -155,11 +160,7 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
 def main(arguments: list[str] | None = None) -> int:
     """Run the simulator with the given command line, and return the exit status."""
     options = _arguments(arguments)
-    # Silence PySyncObj's logger, because the deliberately injected bugs make it log errors.
-    logging.getLogger("pysyncobj").setLevel(logging.CRITICAL + 1)
-    # Lost leases and uses of the recovery token are expected in a simulation, so hide the warnings.
-    for name in ("kvraft", "kvraft_client"):
-        logging.getLogger(name).addHandler(logging.NullHandler())
+    silence_loggers()
     if options.list_mutants:
         return _list_mutants(options)
     if options.mutants:

@@ -1,6 +1,7 @@
 """Runs simulations for one or many seeds, and checks whether they detect injected bugs."""
 
 import gc
+import logging
 from collections.abc import Generator, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing, contextmanager, nullcontext
@@ -92,6 +93,15 @@ def _collected_once() -> Iterator[None]:
         gc.collect(1)
 
 
+def silence_loggers() -> None:
+    """Hide expected messages. A worker process does not inherit the loggers of its parent."""
+    # Silence PySyncObj's logger, because the deliberately injected bugs make it log errors.
+    logging.getLogger("pysyncobj").setLevel(logging.CRITICAL + 1)
+    # Lost leases and uses of the recovery token are expected in a simulation, so hide the warnings.
+    for name in ("kvraft", "kvraft_client"):
+        logging.getLogger(name).addHandler(logging.NullHandler())
+
+
 def run_seeds(
     seeds: range,
     *,
@@ -112,7 +122,7 @@ def run_seeds(
     if jobs == 1:
         yield from map(one, seeds)
         return
-    pool = ProcessPoolExecutor(jobs)
+    pool = ProcessPoolExecutor(jobs, initializer=silence_loggers)
     try:
         yield from pool.map(one, seeds, chunksize=CHUNK)
     finally:
@@ -209,5 +219,5 @@ def try_mutants(
     if jobs == 1:
         yield from map(one, names)
         return
-    with ProcessPoolExecutor(jobs) as pool:
+    with ProcessPoolExecutor(jobs, initializer=silence_loggers) as pool:
         yield from pool.map(one, names)
