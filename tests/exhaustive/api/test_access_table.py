@@ -93,6 +93,8 @@ async def outcomes(closed, frontend, api, mode):
             has_changed |= machine.store.access.revision != access_revision
             yield path, user, user in ALLOWED[row.right], reply, has_changed
             if closed.node.store.access.mode is not mode:
+                if mode is Mode.DRY_RUN:  # A closed store refuses a dry run.
+                    await closed.apply(SetAccess(Mode.OFF))
                 await closed.apply(SetAccess(mode))
 
 

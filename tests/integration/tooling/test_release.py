@@ -121,7 +121,7 @@ def test_every_program_that_a_test_looks_for_is_a_prerequisite():
     listed = {each.name for needs in release.PREREQUISITES.values() for each in needs}
     checked_otherwise, only_for_soak = {"git", "initdb"}, {"redis-server"}
 
-    assert wanted - listed == {*checked_otherwise, *only_for_soak, "no-such-program"}
+    assert wanted - listed == {*checked_otherwise, *only_for_soak, "true", "no-such-program"}
     assert release.PREREQUISITES.keys() <= release.parts_of("2.0.0").keys()
 
 
