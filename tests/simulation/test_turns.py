@@ -1,4 +1,4 @@
-"""Who commits on a hot key, and when, with the real client on a simulated cluster."""
+"""Fairness and latency of commits on a hot key, with the real client on a simulated cluster."""
 
 import asyncio
 from collections import defaultdict
