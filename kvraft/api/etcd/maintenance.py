@@ -196,5 +196,5 @@ class MaintenanceService:
     async def Downgrade(self, _request: object, _context: RequestContext) -> NoReturn:
         raise unimplemented(
             "a cluster cannot return to an older version; to keep the way back open, run "
-            "`kvraft upgrade hold` before you upgrade the nodes"
+            "`kvraft upgrade hold` after you have upgraded the first node"
         )
