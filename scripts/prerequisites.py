@@ -46,6 +46,10 @@ def has_kubernetes() -> bool:
     return bool(context and succeeds("kubectl", "--context", context, "get", "--raw=/readyz"))
 
 
+def has_system_venv() -> bool:
+    return succeeds(tools.system_python(), "-c", "import ensurepip")
+
+
 def has_last_image() -> bool:
     return bool(os.environ.get("KVRAFT_TEST_LAST_IMAGE"))
 
@@ -70,7 +74,8 @@ TOXIPROXY = Prerequisite(
 OF_SUITES = (
     *programs(FROM_CI, "cc", "curl", "haproxy", "ip", "jq", "nginx", "ping", "ps"),
     *programs(FROM_CI, "prometheus", "promtool", "systemd-analyze"),
-    *programs(FROM_SYSTEM, "apt-get", "dpkg-deb", "openssl", "setpriv", "unshare"),
+    *programs(FROM_SYSTEM, "apt-get", "dpkg-deb", "openssl"),
+    *programs("install util-linux", "flock", "mount", "nsenter", "setpriv", "setsid", "unshare"),
     *programs("install Node.js", "node", "npm", "npx"),
     *programs("install a JDK and Maven", "java", "javac", "mvn"),
     *GO,
@@ -80,6 +85,12 @@ OF_SUITES = (
     POSTGRESQL,
     TOXIPROXY,
     Prerequisite("Chromium", FROM_CI, browser.find),
+    Prerequisite("the system's python3-venv", FROM_CI, has_system_venv),
+    Prerequisite(
+        "the right to create namespaces",
+        "run as root, or allow unprivileged user namespaces",
+        partial(succeeds, "unshare", "--map-root-user", "--net", "--mount", "true"),
+    ),
 )
 OF_LAST_CLIENT = (HISTORY, *MICROMAMBA)
 OF_VERSIONS = programs(FROM_CI, "cc")

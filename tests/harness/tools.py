@@ -182,15 +182,19 @@ def python_packages(python: Path, pins: tuple[str, ...]) -> Path:
     return _installed(name, (found, *PIP, "--no-compile", "--target=.", *pins))
 
 
+def system_python() -> str:
+    return shutil.which("python3", path=os.defpath) or sys.executable
+
+
 def patroni() -> Path:
     """Return the directory with Patroni, and with a Python that has etcd's client libraries.
 
     The environment is separate because aetcd registers the same protobuf names as kvraft. It uses
     the system's interpreter, which every user may run: Patroni does not run as root.
     """
-    system, programs = shutil.which("python3", path=os.defpath), TOOLS / "patroni/bin"
+    programs = TOOLS / "patroni/bin"
     packages = "patroni[etcd3]==4.1.6", "psycopg2-binary", "etcd3gw==2.8.0", "aetcd==1.0.0"
-    create = system or sys.executable, "-m", "venv", "."
+    create = system_python(), "-m", "venv", "."
     _installed("patroni", create, (str(programs / "python"), *PIP, *packages))
     return programs
 

@@ -109,6 +109,7 @@ def test_all_missing_programs_are_named_before_anything_runs(
 
     named = re.findall(r"^  (.+?):", raised.value.code, re.MULTILINE)
     assert {"mvn", "helm", "a Docker engine", "an image in KVRAFT_TEST_LAST_IMAGE"} <= {*named}
+    assert {"nsenter", "the right to create namespaces"} <= {*named}
     assert len(named) == len({*named})
     assert not (checkout / release.SUMMARY).exists()
     assert release.release(checkout, parts, ["a"]) == 0
