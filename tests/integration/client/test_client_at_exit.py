@@ -79,3 +79,27 @@ def test_a_lock_of_an_atexit_function_is_not_reported_as_left_behind(start):
 
     assert ended.stdout == "checked: True\n"
     assert "has exited" not in ended.stderr
+
+
+STATUS_AT_EXIT = """
+import atexit, sys, threading
+from kvraft_client import Client
+
+kv = Client(sys.argv[1], timeout=60)
+
+def report(caller):
+    print(caller, [each.error for each in kv.status(timeout=60)], flush=True)
+
+def outlive_main():
+    threading.main_thread().join()
+    report("thread")
+
+threading.Thread(target=outlive_main).start()
+atexit.register(report, "atexit")
+"""
+
+
+def test_status_works_after_the_main_thread_has_ended(start):
+    ended = run_python("-c", STATUS_AT_EXIT, start().endpoint, timeout=120, check=True)
+
+    assert ended.stdout.splitlines() == ["thread [None]", "atexit [None]"], ended.stderr
