@@ -20,18 +20,21 @@ class Admission:
     """The admitted and the waiting calls of one kind. Any hashable object can stand for a call.
 
     No lock is taken unless a call waits, so racing threads can slightly exceed the limit.
+
+    A call that ends removes itself from `admitted`, and then calls `admit_waiting`. A method for
+    the removal would leak the slot if Ctrl-C arrived at its start.
     """
 
     def __init__(self) -> None:
-        self._admitted: set[object] = set()
+        self.admitted: set[object] = set()
         self._waiting: OrderedDict[object, backend.Event] = OrderedDict()
         self._lock = backend.Lock()
 
     def enter(self, call: object) -> bool:
         """Admit a call if it need not wait, and return whether it was admitted."""
-        if self._waiting or len(self._admitted) >= ADMITTED_MAX:
+        if self._waiting or len(self.admitted) >= ADMITTED_MAX:
             return False
-        self._admitted.add(call)
+        self.admitted.add(call)
         return True
 
     def wait(self, call: object, limit_s: float) -> bool:
@@ -46,15 +49,14 @@ class Admission:
             with self._lock:
                 self._waiting.pop(call, None)
 
-    def leave(self, call: object) -> None:
-        """Record that a call has ended, whether it was admitted or not."""
-        self._admitted.discard(call)
+    def admit_waiting(self) -> None:
+        """Give the free slots to the calls that have waited longest."""
         if self._waiting:
             with self._lock:
                 self._admit_waiting()
 
     def _admit_waiting(self) -> None:
-        while self._waiting and len(self._admitted) < ADMITTED_MAX:
+        while self._waiting and len(self.admitted) < ADMITTED_MAX:
             call, admitted = self._waiting.popitem(last=False)
-            self._admitted.add(call)
+            self.admitted.add(call)
             admitted.set()

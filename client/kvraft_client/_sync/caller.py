@@ -233,7 +233,8 @@ class Caller(ClientState):
             return self._until_answered(send, attempts, wait_s)
         finally:
             if admission is not None:
-                admission.leave(send)
+                admission.admitted.discard(send)
+                admission.admit_waiting()
 
     def _await_admission(
         self, admission: Admission, call: object, attempts: Attempts
@@ -275,7 +276,8 @@ class Caller(ClientState):
             return caller._until_answered(send, attempts)  # noqa: SLF001 - same class
         finally:
             if is_limited:
-                admission.leave(send)
+                admission.admitted.discard(send)
+                admission.admit_waiting()
             caller.channels.end_call(before)
 
     def _until_answered[Result](

@@ -11,6 +11,7 @@ import pytest
 
 from kvraft_client import AsyncClient, Client, KvraftError
 from kvraft_client._backends import standby
+from kvraft_client._sync.admission import Admission
 from tests.harness.waiting import until
 
 STARTERS = {"leases.py", "standby.py"}
@@ -108,6 +109,27 @@ def test_a_client_connects_wherever_its_first_probe_was_interrupted(start):
         if not hit:
             break
     assert point > 3
+
+
+@pytest.mark.parametrize("must_wait", [False, True])
+@pytest.mark.parametrize("call", ["get", "lock"])
+def test_no_slot_of_the_admission_leaks_wherever_a_call_was_interrupted(
+    kv, monkeypatch, call, must_wait
+):
+    if must_wait:
+        monkeypatch.setattr(Admission, "enter", lambda *_: False)
+    admission = kv._caller._reads if call == "get" else kv._caller.sessionless
+    for point in count():
+        with ExitStack() as held, interrupted(point, {"admission.py"}) as hit:
+            if call == "get":
+                kv.get("k")
+            else:
+                held.enter_context(kv.lock(f"job/{point}", ttl=300))
+        assert not admission.admitted, hit
+        assert not admission._waiting, hit
+        if not hit:
+            break
+    assert point > 1
 
 
 @pytest.mark.asyncio

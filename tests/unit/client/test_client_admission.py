@@ -50,7 +50,7 @@ async def test_a_burst_waits_in_the_client_but_keepalives_do_not(node, method):
         await asyncio.gather(burst[0], burst[2], *burst[4:])
         assert {each.key for each in node.named(method)} == {b"%d" % it for it in range(8)} - {b"3"}
         for admission in kv._caller._reads, kv._caller.sessionless:
-            assert not admission._admitted
+            assert not admission.admitted
             assert not admission._waiting
 
 
@@ -63,7 +63,7 @@ async def test_reads_that_need_no_quorum_pass_those_that_wait_for_one(node):
         assert len(node.named("Get")) == 3
         node.answers.set()
         await burst
-        assert not kv._caller._local_reads._admitted
+        assert not kv._caller._local_reads.admitted
 
 
 @pytest.mark.asyncio
@@ -91,7 +91,7 @@ async def test_a_burst_of_lock_calls_waits_in_the_client(node, method):
         assert len(node.named(method)) <= 2
         node.answers.set()
         await burst
-        assert not admission._admitted
+        assert not admission.admitted
 
 
 @pytest.mark.asyncio
