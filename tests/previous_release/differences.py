@@ -2,7 +2,7 @@
 
 In `CORRECTED`, `RACING` and `WITHOUT_SUBJECT`, a key names a row of the changelog's upgrade table
 by a phrase from its column "Who is affected". tests/test_upgrade_table.py checks the phrases.
-After a release, empty these three and `OF_INTERNALS`.
+After a release, empty these three, `OF_INTERNALS` and `OF_THE_INTERPRETER`.
 """
 
 CORRECTED = {
@@ -31,6 +31,7 @@ CORRECTED = {
         "*::test_the_log_says_once_that_models_come_back_as_dictionaries?None-*",
     ),
     "All nodes, programs": ("*::test_a_connection_that_older_grpc_gives_up_is_explained",),
+    "`kvraft once --per`": ("*::test_the_default_zone_is_utc_whatever_the_machine_has",),
     "Programs with nodes before": (
         "*::test_an_error_that_was_not_applied_never_reads_as_unknown*-0.3-*",
         "*::test_an_unanswered_acquire_says_that_the_lock_is_not_held*-0.3?",
@@ -68,6 +69,7 @@ CORRECTED = {
         "*::test_a_wrong_program_is_convicted_*unfenced_write-*",
         "*::test_a_wrong_program_is_convicted_*lock_of_the_setup-*",
         "*::test_the_wrong_form_is_found_*paused_leader_writes_after_the_handover-*",
+        "*_fenced_row.py::*::test_wrong_arguments_are_refused_before_any_statement",
     ),
     "read an omitted": ("*::test_a_value_that_was_left_out_equals_nothing",),
     "`cas(expect=entry)`": (
@@ -137,8 +139,8 @@ WITHOUT_SUBJECT = {
         "tests/frameworks/in_memory/test_idempotency_deployments.py::test_a_second_deployment_",
     ),
 }
-"""These tests do not run. Their subject is deleted, and their failures would take minutes, or
-depend on the installed packages.
+"""These tests do not run. They need deleted code or an older protobuf. Their failures would take
+minutes, or depend on the installed packages.
 """
 
 OF_INTERNALS = {
@@ -146,9 +148,20 @@ OF_INTERNALS = {
     "*::test_ctrl_c_during_the_release_leaves_no_place": "It expects a release to call `drop`.",
     "*::test_an_error_inside_the_package_is_shown_as_itself": "It patches the package's loader.",
     "*::test_missing_grants_are_logged_at_a_bounded_rate*": "It reads undocumented constants.",
+    "*::test_a_machine_that_cannot_start_the_command_*": "It expects the wording of a message.",
 }
 """Patterns of the tests that must fail only because they depend on an undocumented detail, which
 `public_tests.py` cannot recognize by its name. They need no row.
+"""
+
+OF_THE_INTERPRETER = (
+    # On Python 3.15, its profile function also raises where no signal handler can run.
+    "tests/exhaustive/client/test_client_interrupted.py::test_later_leases_are_renewed_",
+    # It deletes `os.memfd_create`, which some builds of Python lack.
+    "tests/unit/client/test_client_pem.py::test_without_files_in_memory_",
+)
+"""These tests do not run, because they assume too much about Python. They need no row, and this
+code's own tests include their corrected versions.
 """
 
 OF_THE_REPOSITORY = (

@@ -10,9 +10,11 @@ A test uses a name if the test, or anything of its own module that it refers to,
 """
 
 import ast
+import gc
 import json
 import re
 import sys
+import warnings
 from functools import cache
 from types import ModuleType
 
@@ -134,6 +136,17 @@ def pytest_collection_modifyitems(config, items):
         if uses(is_of_server, item):
             reason = "it uses the server's internals"
             item.add_marker(pytest.mark.xfail(reason=reason, raises=OUTDATED_ERRORS, strict=False))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item):
+    """Finalize a failed test's objects, whose warnings would otherwise fail a later test."""
+    result = yield
+    if outcomes.get(item.nodeid) in ("failed", "outdated"):
+        with warnings.catch_warnings(action="ignore"):
+            sys.last_exc = sys.last_value = sys.last_traceback = None
+            gc.collect()
+    return result
 
 
 def pytest_runtest_logreport(report):
