@@ -40,7 +40,6 @@ CORRECTED = {
     ),
     "former module paths": ("*::test_copied_recipes_work?0.[67]-*",),
     'documented as "Internal:"': (
-        "*_lock_option.py::test_other_objects_are_refused",
         "*::test_a_block_without_a_write_reports_a_loss_only_on_request",
         "*::test_a_lock_is_not_held_while_another_thread_reports_the_loss_of_its_lease",
         "*::test_several_locks_can_share_a_lease_that_outlives_them",
@@ -135,12 +134,15 @@ WITHOUT_SUBJECT = {
         "tests/integration/client/test_client_released.py",
         "tests/unit/client/test_client_released_paths.py",
     ),
+    'documented as "Internal:"': (
+        "tests/unit/client/test_client_lock_option.py::test_other_objects_are_refused",
+    ),
     "has gained a field": (
         "tests/frameworks/in_memory/test_idempotency_deployments.py::test_a_second_deployment_",
     ),
 }
 """These tests do not run. They need deleted code or an older protobuf. Their failures would take
-minutes, or depend on the installed packages.
+minutes, or depend on the installed packages or on the time of a garbage collection.
 """
 
 OF_INTERNALS = {
