@@ -22,6 +22,7 @@ from tests.support.manual.reader import section
 
 CHANNEL = section("docs/other-languages.md", "Channel").replace("10.0.0.", "127.0.0.")
 DNS_NAME = re.search(r"dns:///([\w.]+)", CHANNEL)[1]
+SERVER_NAME = re.search(r"share a DNS name,\s+such as `(\w+)`", CHANNEL)[1]
 READ = GetRequest(key=b"k")
 
 
@@ -51,8 +52,7 @@ def with_plain_stubs(cluster: Cluster, folder: Path, name: str) -> None:
     library = re.match(r"grpcio|grpc-\w+", name)[0]
     address = re.search(rf"^\|[^|]*\b{library}\b[^|]*\| `(\S+)`", CHANNEL, re.MULTILINE)[1]
     config, options = re.findall(r"```json\n(.*?)```", CHANNEL, re.DOTALL)
-    server_name = re.search(r"which is `(\w+)`", CHANNEL)[1]
-    channel = frozendict(serverName=server_name, serviceConfig=config, options=json.loads(options))
+    channel = frozendict(serverName=SERVER_NAME, serviceConfig=config, options=json.loads(options))
     target, reached = Target(address, folder, channel), set()
     with closing(Driver(name, tools.grpc_client(name))) as driver:
 

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.timeout(900)  # the first test downloads and compiles g
 @pytest.fixture(params=[*NODES, *PROXIES])
 def grpcurl(request, target_of):
     """Run grpcurl with the requests as its input; return its output."""
-    address, folder = target_of(request.param)
+    address, folder, _ = target_of(request.param)
     options = ["-plaintext"]
     if folder is not None:
         files = {"cacert": "ca.pem", "cert": "client.pem", "key": "client.key"}
