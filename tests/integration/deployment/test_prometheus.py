@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
+from urllib.error import HTTPError
 
 import grpc
 import pytest
@@ -98,7 +99,10 @@ def targets(address: str) -> dict[str, str]:
     """Return how the last scrape of each node went."""
     try:
         found = json.loads(fetch(address, "/api/v1/targets"))["data"]["activeTargets"]
-    except OSError:  # Prometheus still starts
+    except HTTPError as error:  # Prometheus is not ready yet
+        error.close()
+        return {}
+    except OSError:  # Prometheus does not listen yet
         return {}
     return {target["labels"]["instance"]: target["health"] for target in found}
 

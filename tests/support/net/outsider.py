@@ -83,9 +83,14 @@ def _joins(node):
     def has_data():
         return any(VALUE in it.read_bytes() for it in node.data.rglob("*") if it.is_file())
 
+    def has_finished():
+        with suppress(FileNotFoundError):  # the running node has renamed a temporary file
+            return has_data() or "cannot reach" in node.log
+        return False
+
     node.log_file.write_text("")
     node.serve("--insecure", "--join", f"{HOST}:{PORTS['peer-listen']}")
-    until(lambda: has_data() or "cannot reach" in node.log)
+    until(has_finished)
     node.kill()
     found = has_data()
     shutil.rmtree(node.data)
