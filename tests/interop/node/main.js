@@ -4,6 +4,7 @@
 const fs = require("node:fs");
 const path = require("node:path");
 const readline = require("node:readline");
+const tls = require("node:tls");
 const grpc = require("@grpc/grpc-js");
 
 const channels = new Map();
@@ -19,14 +20,18 @@ function channelFor({ address, certificates, gzip, serverName, serviceConfig, op
   const name = `${address} ${gzip}`;
   if (!channels.has(name)) {
     const read = (file) => fs.readFileSync(path.join(certificates, file));
+    // Node.js refuses an IP address as the TLS server name, so the driver sends another name and verifies the address.
+    const verifiesAddress = certificates && !serverName;
+    const checkServerIdentity = (_, cert) => tls.checkServerIdentity(address.replace(/:\d+$/, ""), cert);
     const security = certificates
-      ? grpc.credentials.createSsl(read("ca.pem"), read("client.key"), read("client.pem"))
+      ? grpc.credentials.createSsl(read("ca.pem"), read("client.key"), read("client.pem"), verifiesAddress ? { checkServerIdentity } : {})
       : grpc.credentials.createInsecure();
     const options = {
       "grpc.keepalive_time_ms": 3000,
       "grpc.keepalive_permit_without_calls": 1,
       "grpc.max_reconnect_backoff_ms": 1000,
       "grpc.default_compression_algorithm": grpc.compressionAlgorithms[gzip ? "gzip" : "identity"],
+      ...(verifiesAddress && { "grpc.ssl_target_name_override": "kvraft" }),
       ...(serverName && { "grpc.ssl_target_name_override": serverName, "grpc.service_config": serviceConfig }),
       ...given,
     };
