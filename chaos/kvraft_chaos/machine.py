@@ -240,7 +240,8 @@ def reap(lines: Iterable[str]) -> None:
     }:
         for pid in watched:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+                # Windows has no SIGKILL, but the reaper runs only on Linux.
+                os.kill(pid, signal.SIGKILL)  # type: ignore[attr-defined, unused-ignore]
         time.sleep(REAPER_POLL_S)
     for folder in folders:
         shutil.rmtree(folder, ignore_errors=True)
