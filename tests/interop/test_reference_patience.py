@@ -73,6 +73,18 @@ def test_writes_cross_a_slow_link_once(client, relay, key, copies, kib, mbit):
     assert 1 <= relay.carried["requests"] / (copies * kib * KIB) <= 1.2
 
 
+def test_large_writes_do_not_overflow_a_follower(language, cluster, relay, key):
+    """gRPC interleaves concurrent requests, so all of them would reach the follower at once."""
+    copies, value = 70, bytes(512 * KIB)
+    relay.offer(next(node for node in cluster if node is not cluster.leader()).endpoint)
+    relay.bytes_per_s = 50 * MBIT
+    with ReferenceClient(language, relay.endpoint) as client:
+        request = PutRequest(key=key, value=value, omit_value=True)
+        client.start(request, DEFAULT_TIMEOUT_S, copies=copies).response()
+
+    assert relay.carried["requests"] // len(value) == copies
+
+
 @pytest.mark.usefixtures("lock")
 def test_a_large_event_crosses_a_slow_link_once(client, cluster, relay, key):
     value = bytes(1_200 * KIB)

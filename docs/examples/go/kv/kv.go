@@ -21,6 +21,7 @@ import (
 	"time"
 
 	pb "example.com/seats/kvraft/v1"
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -43,6 +44,7 @@ const (
 	pingInterval = 10 * time.Second        // also the ping's timeout; finds a broken connection to a working node
 	retryPause   = 100 * time.Millisecond  // grows to 500 ms; also the shortest stay on a node
 	inFlight     = 256                     // limits the session's writes, and the other calls; further calls wait in the client
+	largeBytes   = 4 << 20                 // limits the total size of the large requests in flight; a follower can forward this much at once
 )
 
 var (
@@ -74,9 +76,10 @@ type Client struct {
 	stop          context.CancelCauseFunc
 	clusterID     atomic.Uint64
 	session       atomic.Pointer[session]
-	opening       chan struct{} // held while a session is opened
-	mutex         sync.Mutex    // guards the lanes, and the fields of the session
-	data, control lane          // each has its own connection, so that leases and locks never wait behind large values
+	opening       chan struct{}       // held while a session is opened
+	large         *semaphore.Weighted // counts the bytes of the large requests in flight
+	mutex         sync.Mutex          // guards the lanes, and the fields of the session
+	data, control lane                // each has its own connection, so that leases and locks never wait behind large values
 }
 
 type lane struct {
@@ -126,7 +129,7 @@ func New(config Config) (*Client, error) {
 		}
 	}
 	start := lane{turn: random.N(1 << 20)}
-	c := &Client{config: config, id: rand.Text(), opening: make(chan struct{}, 1), data: start, control: start}
+	c := &Client{config: config, id: rand.Text(), opening: make(chan struct{}, 1), large: semaphore.NewWeighted(largeBytes), data: start, control: start}
 	c.life, c.stop = context.WithCancelCause(context.Background())
 	c.KVServiceClient = pb.NewKVServiceClient(channel{c, &c.data, make(chan struct{}, inFlight)})
 	return c, nil
@@ -291,6 +294,12 @@ func (c channel) Invoke(ctx context.Context, method string, request, response an
 	encoded, err := proto.Marshal(request.(proto.Message)) // gRPC would report this error like a reset stream
 	if err = cmp.Or(err, proto.Unmarshal(encoded, message)); err != nil {
 		return fmt.Errorf("the request is invalid: %w", err)
+	}
+	if size := int64(min(len(encoded), largeBytes)); size > largeBytes/inFlight { // gRPC interleaves requests, so all would arrive at once
+		if c.large.Acquire(ctx, size) != nil {
+			return context.Cause(ctx)
+		}
+		defer c.large.Release(size)
 	}
 	send := func(a *attempt) error { return c.invoke(a, method, message, response, options...) }
 	write, isWrite := message.(interface{ GetIdentity() *pb.Identity }) // only writes have a request ID
@@ -665,9 +674,9 @@ func within(ctx, life context.Context) (context.Context, context.CancelFunc) {
 	return ctx, func() { detach(); cancel(nil) }
 }
 
-func enter(ctx context.Context, semaphore chan struct{}) error {
+func enter(ctx context.Context, slots chan struct{}) error {
 	select {
-	case semaphore <- struct{}{}:
+	case slots <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
