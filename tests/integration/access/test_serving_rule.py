@@ -190,7 +190,9 @@ def test_a_member_that_has_missed_the_switch_is_named_until_it_returns(machines)
 
     absent.resume()
     until(lambda: "to anybody" not in kvraft(leader, "status", token=admin)[1])
-    assert code_of(absent, "get") == "UNAUTHENTICATED"
+    # The member refuses a read only after a read barrier, which can fail just after its return.
+    first = until(lambda: (code := code_of(absent, "get")) != "UNAVAILABLE" and code)
+    assert first == "UNAUTHENTICATED"
 
 
 def test_a_new_cluster_that_requires_access_control_is_never_open(machines, with_recovery):
