@@ -6,7 +6,7 @@
 name: ${KVRAFT_PROJECT:?set it in .env to a unique name. An existing project must keep its name (shop, unless you changed it), or it starts without its data}
 
 x-container: &container
-  image: kvraft:2.0
+  image: kvraft:2.1
   pull_policy: never
   read_only: true
   tmpfs: [/tmp]
