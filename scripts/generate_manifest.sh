@@ -7,26 +7,7 @@ cd "$(dirname "$0")/.."
 manifest() {
     echo "# Runs one kvraft cluster in a namespace, on Kubernetes 1.27 or newer. See docs/kubernetes-manifest.md."
     echo "# Generated from deploy/chart by scripts/generate_manifest.sh."
-    cat <<'END'
-# Only the nodes may reach the peer port, which bypasses access control. Policies add up, so the second rule would lift
-# the restrictions of your own policies for the nodes; in that case, delete that rule.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: kvraft-peer-port
-  labels: {app.kubernetes.io/name: kvraft}
-spec:
-  podSelector: # older pods lack the second label, so the policy waits for the check in rollout.sh
-    matchLabels: {app.kubernetes.io/name: kvraft, kvraft/network-policy: peer-port}
-  policyTypes: [Ingress]
-  ingress:
-    - ports: [{port: 4380}]
-      from:
-        - podSelector:
-            matchLabels: {app.kubernetes.io/name: kvraft}
-    # Add `from` to restrict the clients. The nodes' ports begin their ranges, because some network plugins ignore endPort.
-    - ports: [{port: 1, endPort: 4378}, {port: 4379}, {port: 4381}, {port: 4382, endPort: 65535}]
-END
+    # Users' edited copies of the policy kvraft-peer-port of release 2.0.0 select the nodes by this label.
     helm template kvraft deploy/chart --set 'secure=false,podLabels.kvraft/network-policy=peer-port' \
         --show-only templates/cluster.yaml |
         awk '

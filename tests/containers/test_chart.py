@@ -30,7 +30,6 @@ from tests.support.containers.kubernetes_namespace import (
     LIMIT_S,
     MANIFEST,
     OPEN_CLIENT,
-    SELECTOR,
     Namespace,
     container_of,
     diagnosed,
@@ -42,6 +41,7 @@ from tests.support.containers.kubernetes_namespace import (
 )
 from tests.support.containers.writer_checks import Writer
 from tests.support.manual.doc_examples import blocks
+from tests.support.manual.network_policy import REPLACE_OLD_POLICY, REPLACEMENT
 
 pytestmark = [
     pytest.mark.skipif(not CONTEXT, reason="KVRAFT_TEST_KUBE_CONTEXT names no Kubernetes context"),
@@ -365,13 +365,6 @@ def disks(kube, admin="deploy/kvraft-admin"):
     return {name: (it["cluster_id"], it["disk_id"]) for name, it in kube.status(admin).items()}
 
 
-def assert_only_the_first_pod_has_exited(kube, before):
-    """Check the result of a new image without the upgrade step."""
-    log = "kubectl logs kvraft-0"
-    until(lambda: "KVRAFT_INSECURE=true" in kube.attempt(log).stdout, LIMIT_S, "the refusal")
-    assert {name for name, _ in before.items() - uids(kube.pods()).items()} == {"kvraft-0"}
-
-
 def assert_upgraded(kube):
     for pod in kube.pods().values():
         assert (pod["spec"]["containers"][0]["image"], is_ready(pod)) == (IMAGE, True)
@@ -411,28 +404,30 @@ def test_the_open_chart_of_the_last_release_is_upgraded(tmp_path, show):
         old_chart = kube.unpack_chart(LAST_RELEASE)
         kube.run(f"helm install kvraft {old_chart} --set image={OLD_IMAGE},secure=false")
         writer = Writer(kube.start_writer(OPEN_CLIENT, "shop/"), show, http=True)
-        before, pods = disks(kube), uids(kube.pods())
+        before = disks(kube)
 
-        with writer.undisturbed("the new image in the old chart"):
-            assert kube.attempt(
-                upgrade.replace("deploy/chart", f"{old_chart} --timeout 60s")
-            ).returncode
-            assert_only_the_first_pod_has_exited(kube, pods)
         with writer.undisturbed("upgrade"):
             kube.run(upgrade)
         assert disks(kube) == before
         assert_upgraded(kube)
 
 
-def create_policy(kube, name, app):
-    """Admit only the namespace's pods to the pods of an application."""
-    selected = {"key": "app.kubernetes.io/name", "operator": "In", "values": [app, "other"]}
-    spec = {
-        "podSelector": {"matchExpressions": [selected]},
-        "ingress": [{"from": [{"podSelector": {}}]}],
-    }
-    kind = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy"}
-    kube.run("kubectl create -f -", json.dumps(kind | {"metadata": {"name": name}, "spec": spec}))
+def policies(kube):
+    return {each["metadata"]["name"]: each["spec"] for each in kube.get("networkpolicy")["items"]}
+
+
+def test_the_upgrade_step_keeps_an_edited_policy(tmp_path):
+    old, *_ = yaml.safe_load_all(text_of("2.0", MANIFEST))
+    old["spec"]["ingress"][1]["from"] = [{"podSelector": {"matchLabels": {"team": "shop"}}}]
+    (tmp_path / "kvraft-policy.yaml").write_text(REPLACEMENT)
+    with namespace(0, tmp_path) as kube:
+        kube.run("kubectl create -f -", json.dumps(old))
+        edited = policies(kube)["kvraft-peer-port"]
+
+        kube.run(REPLACE_OLD_POLICY)
+
+        assert policies(kube).keys() == {"kvraft", "kvraft-peer-port"}
+        assert policies(kube)["kvraft-peer-port"] == edited
 
 
 @needs_last_image
@@ -447,27 +442,25 @@ def test_the_manifest_of_the_last_release_is_upgraded_adopted_and_closed(tmp_pat
         writer = Writer(kube.start_writer(OPEN_CLIENT, "shop/"), show, http=True)
         claims, pods, before = uids(kube.claims()), uids(kube.pods()), disks(kube, "kvraft-1")
 
-        with writer.undisturbed("the new image in the old manifest"):
-            kube.write_manifest(IMAGE, text_of(LAST_RELEASE, MANIFEST))
-            assert kube.attempt(f"export TIMEOUT=20\n{upgrade}").returncode
-            assert_only_the_first_pod_has_exited(kube, pods)
-
         kube.write_manifest()
-        create_policy(kube, "for-another-application", "shop")
-        create_policy(kube, "for-the-nodes", "kvraft")
-        pods = uids(kube.pods())
-        assert "that for-the-nodes refuses" in kube.attempt(upgrade).stderr
-        assert uids(kube.pods()) == pods
-        assert len(kube.get("networkpolicy kvraft-peer-port")["spec"]["ingress"]) == 1
-        kube.run("kubectl delete networkpolicy for-the-nodes")
+        installed = policies(kube)
+        assert "has a rule without `from`" in kube.attempt(upgrade).stderr
+        assert (uids(kube.pods()), policies(kube)) == (pods, installed)
 
+        with writer.undisturbed("replacing the policy"):
+            kube.run("kubectl label pod writer kvraft/client=true")
+            (tmp_path / "kvraft-policy.yaml").write_text(REPLACEMENT)
+            kube.run(REPLACE_OLD_POLICY)
+        assert policies(kube).keys() == {"kvraft"}
         with writer.undisturbed("taking the new manifest"):
             kube.run(upgrade)
         assert disks(kube, "kvraft-1") == before
         assert_upgraded(kube)
+        kube.run("kubectl delete networkpolicy kvraft")  # it does not admit the chart's hooks
         with writer.undisturbed("moving to the chart"):
             kube.run(ADOPT)
-        assert not kube.get(f"networkpolicy {SELECTOR}")["items"]
+        for pod in kube.pods().values():
+            assert pod["metadata"]["labels"]["kvraft/network-policy"] == "peer-port"
         written = re.findall(r'"key": "(\S+)"', writer.application.log())
         kube.run("kubectl delete pod writer")
 

@@ -1,7 +1,6 @@
 """Static checks of the Kubernetes manifest; `make soak` runs it on a real cluster."""
 
 import copy
-import json
 import os
 import re
 import subprocess
@@ -17,10 +16,11 @@ from kvraft.node.server import REMOVED_STATUS
 from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.releases import text_of
+from tests.support.manual.network_policy import REPLACE_OLD_POLICY, REPLACEMENT
 
 MANIFEST = "deploy/kubernetes.yaml"
 OBJECTS = list(yaml.safe_load_all((ROOT / MANIFEST).read_text()))
-POLICY, BUDGET, PEERS, CLIENTS, SET = OBJECTS
+BUDGET, PEERS, CLIENTS, SET = OBJECTS
 POD = SET["spec"]["template"]["spec"]
 (CONTAINER,) = POD["containers"]
 (OLDEST,) = re.findall(
@@ -59,54 +59,77 @@ def test_the_objects_fit_each_other_and_the_image():
     assert f"VOLUME {CONTAINER['volumeMounts'][0]['mountPath']}\n" in image
 
 
-def test_the_network_policy_restricts_only_the_peer_port_and_only_of_new_pods():
-    policy = POLICY["spec"]
-    peers, others = policy["ingress"]
-    *_, released = yaml.safe_load_all(text_of("1.0", MANIFEST))
-    ranges = (range(it["port"], it.get("endPort", it["port"]) + 1) for it in others["ports"])
+def test_the_manuals_policy_admits_only_the_nodes_and_labelled_clients():
+    policy, selector = yaml.safe_load(REPLACEMENT), SET["spec"]["selector"]
+    nodes, clients = policy["spec"]["ingress"]
 
-    assert (policy["policyTypes"], others.keys()) == (["Ingress"], {"ports"})
-    assert peers == {"ports": [{"port": 4380}], "from": [{"podSelector": SET["spec"]["selector"]}]}
-    assert {*range(1, 65_536)}.difference(*ranges) == {4380}
-    labels = policy["podSelector"]["matchLabels"]
-    assert labels == SET["spec"]["template"]["metadata"]["labels"]
-    assert labels.keys() - released["spec"]["template"]["metadata"]["labels"].keys()
+    assert validate(policy, OLDEST, strict=True)
+    assert policy["spec"]["podSelector"] == selector
+    assert nodes == {"ports": [{"port": it} for it in PORTS], "from": [{"podSelector": selector}]}
+    assert clients == {
+        "ports": [{"port": each["port"]} for each in CLIENTS["spec"]["ports"]],
+        "from": [{"podSelector": {"matchLabels": {"kvraft/client": "true"}}}],
+    }
 
 
-KUBECTL_WITH_A_POLICY = """#!/bin/sh
+def test_an_edited_policy_of_release_2_0_still_selects_the_nodes():
+    old, *_ = yaml.safe_load_all(text_of("2.0", MANIFEST))
+    selected = old["spec"]["podSelector"]["matchLabels"]
+
+    assert selected.items() <= SET["spec"]["template"]["metadata"]["labels"].items()
+    assert old["metadata"]["name"] != yaml.safe_load(REPLACEMENT)["metadata"]["name"]
+
+
+KUBECTL = """#!/bin/sh
 case "$*" in
-"get networkpolicy kvraft-peer-port"*) echo 'ingress:[{}];ingress:;' ;;
-"get networkpolicy"*) printf '%s ["Ingress"]\\n' kvraft-peer-port own ;;
-"describe networkpolicy own") echo "  PodSelector:     app.kubernetes.io/name=$SELECTED" ;;
-"get pods"*name=kvraft" -o name") echo pod/kvraft-0 ;;
-"get pods"*" -o name") ;;
-"patch networkpolicy kvraft-peer-port --type merge --patch"*) echo "$7" ;;
-*) exit 9 ;;
+"get networkpolicy kvraft-peer-port"*) cat rules ;;
+"apply -f kvraft-policy.yaml") test -e kvraft-policy.yaml && echo applied ;;
+"delete networkpolicy kvraft-peer-port") : > rules && echo deleted ;;
+*) echo "unexpected: $*" && exit 9 ;;
 esac
 """
+RELEASED, EDITED, ABSENT = "ingress:[{}];ingress:;", "ingress:[{}];ingress:[{}];", ""
+"""What kubectl prints for the sources of the old policy's rules."""
+
+
+def with_old_policy(rules: str, folder: Path, commands: str) -> tuple[int, list[str]]:
+    """Run commands with a stand-in for kubectl. Return their status, and the changes they made."""
+    (folder / "rules").write_text(rules)
+    (folder / "kubectl").write_text(KUBECTL)
+    (folder / "kubectl").chmod(0o755)
+    (folder / "deploy").symlink_to(ROOT / "deploy")
+    variables = {"PATH": f"{folder}:{os.environ['PATH']}", "TIMEOUT": "0"}
+    done = captured(["sh", "-c", commands], env=variables, cwd=folder)
+    return done.returncode, done.stdout.splitlines()
 
 
 @pytest.mark.parametrize(
-    ("selected", "options"),
-    [("kvraft", []), ("kvraft", ["--check-policies"]), ("shop", ["--check-policies"])],
+    ("rules", "option", "status"),
+    [
+        (RELEASED, "", 1),
+        (RELEASED, "--check-policies", 1),
+        (EDITED, "--check-policies", 0),
+        (ABSENT, "--check-policies", 0),
+    ],
 )
-def test_the_rule_that_would_lift_another_policy_is_removed(tmp_path, selected, options):
-    (tmp_path / "kubectl").write_text(KUBECTL_WITH_A_POLICY)
-    (tmp_path / "kubectl").chmod(0o755)
-    variables = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "SELECTED": selected, "TIMEOUT": "0"}
-
-    done = captured([ROOT / "deploy/rollout.sh", *options], env=variables)
-
-    patches = [json.loads(line) for line in done.stdout.splitlines()]
-    only_peers = {"spec": {"ingress": POLICY["spec"]["ingress"][:1]}}
-    assert (done.returncode, patches) == ((1, [only_peers]) if selected == "kvraft" else (0, []))
+def test_the_rollout_stops_at_a_rule_without_sources_and_changes_no_policy(
+    tmp_path, rules, option, status
+):
+    assert with_old_policy(rules, tmp_path, f"deploy/rollout.sh {option}") == (status, [])
 
 
-def test_the_manual_checks_the_policies_before_a_new_cluster_gets_data():
-    page = (ROOT / "docs/kubernetes-manifest.md").read_text()
-    before = re.findall(r"(.*)\n.* -- (?:kvraft bootstrap|kvraft-deploy restore)", page)
+@pytest.mark.parametrize(
+    ("rules", "changes"),
+    [(RELEASED, ["applied", "deleted"]), (EDITED, ["applied"]), (ABSENT, ["applied"])],
+)
+def test_the_upgrade_step_deletes_only_a_policy_that_admits_everybody(tmp_path, rules, changes):
+    (tmp_path / "kvraft-policy.yaml").write_text(REPLACEMENT)
 
-    assert before == 2 * ["deploy/rollout.sh --check-policies &&"]
+    assert with_old_policy(rules, tmp_path, REPLACE_OLD_POLICY) == (0, changes)
+
+
+def test_the_upgrade_step_keeps_the_old_policy_without_a_replacement(tmp_path):
+    assert with_old_policy(RELEASED, tmp_path, REPLACE_OLD_POLICY) == (1, [])
 
 
 def test_pods_find_each_other_before_they_are_ready():
