@@ -11,6 +11,7 @@ import click
 
 from kvraft.cli.ui.durations import EXPLANATION, TIME
 from kvraft.cli.ui.exit_status import note
+from kvraft.cli.ui.moments import MOMENT, MOMENT_EXPLANATION
 from kvraft.cli.ui.suggestions import command_advice
 
 SENTENCE = 1_000
@@ -40,9 +41,10 @@ class Page(click.Command):
         """Write the command's options. Those that all commands share are only listed by name."""
         own, shared = options_of(self, ctx)
         write_section(formatter, "Options", own)
-        if any(each.metavar == TIME for each in (*own, *_arguments_of(self))):
-            formatter.write_paragraph()
-            formatter.write_text(EXPLANATION)
+        for placeholder, explanation in ((TIME, EXPLANATION), (MOMENT, MOMENT_EXPLANATION)):
+            if any(each.metavar == placeholder for each in (*own, *_arguments_of(self))):
+                formatter.write_paragraph()
+                formatter.write_text(explanation)
         if shared:
             names = ", ".join(each.opts[0] for each in shared)
             formatter.write_paragraph()
