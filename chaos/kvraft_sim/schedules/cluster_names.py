@@ -1,4 +1,4 @@
-"""Scripted tests of two clusters that share a network and use the same node names."""
+"""Tests of two clusters that share a network and use the same node names."""
 
 from collections.abc import Mapping, Sequence
 

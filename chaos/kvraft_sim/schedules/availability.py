@@ -1,21 +1,26 @@
-"""Scripted tests of availability: a healthy majority must keep serving requests."""
+"""Tests of availability: a healthy majority must keep serving requests."""
 
+from collections.abc import Callable
 from dataclasses import replace
 
 from kvraft.consensus.messages import SnapshotChunk
+from kvraft.consensus.quorum import Configuration
+from kvraft.consensus.raft.snapshots import SnapshotReceiver
 from kvraft.storage.disk import TEMPORARY
 from kvraft_sim.cluster.nemesis import CURRENT, SNAPSHOTS
 from kvraft_sim.cluster.world import World
 from kvraft_sim.runtime.disk import Step
-from kvraft_sim.schedules.log import FEW_CHUNKS, fall_behind
+from kvraft_sim.runtime.patches import Patch, replaced
 from kvraft_sim.schedules.scripting import (
     Findings,
     arrivals,
     decoded,
     findings,
+    mutant,
     process,
     schedule,
 )
+from kvraft_sim.schedules.snapshots import FEW_CHUNKS, fall_behind
 
 LIMIT = 3.0
 """Seconds allowed for an election with one split vote, followed by a write."""
@@ -86,3 +91,22 @@ def a_node_without_memory_for_two_states_starts_again(world: World) -> Findings:
     world.until(lambda: node.ledger.applied_from)
     world.until(world.converged)
     return findings(not_once=node.own_restarts != 1, lost=world.lost())
+
+
+# -- Mutants
+
+
+@mutant(a_majority_serves_while_a_node_stays_away, "not-served")
+def every_node_needed() -> Patch:
+    """Bug: the quorum requires all voters instead of a majority."""
+    return replaced(Configuration, "majority", property(lambda self: len(self.voters)))
+
+
+@mutant(an_own_snapshot_waits_for_that_of_the_leader, "begun-again")
+def own_snapshot_begun_again_at_once() -> Patch:
+    """Bug: a node keeps restarting its own snapshot while it installs the leader's snapshot."""
+
+    def at_once(_: SnapshotReceiver, told: Callable[[], None]) -> None:
+        told()
+
+    return replaced(SnapshotReceiver, "when_done", at_once)

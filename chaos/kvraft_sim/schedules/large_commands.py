@@ -1,23 +1,26 @@
-"""Scripted tests of large commands. Three keys count as large, and each step handles two."""
+"""Tests of large commands. Three keys count as large, and each step handles two."""
 
 import asyncio
 from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 
+from kvraft.core.apply.removal import EarlierKeys
 from kvraft.core.format.commands import LeaseRevoke, Mutation
 from kvraft.core.format.etcd_commands import EtcdDelete, EtcdLeaseGrant, EtcdPut, EtcdRange, EtcdTxn
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.etcd.watch_pb2 import WatchCreateRequest
+from kvraft.replica.streams.watch_buffers import Buffers
 from kvraft_sim.clients.etcd.calls import Failed, Route
 from kvraft_sim.clients.etcd.messages import request_of
 from kvraft_sim.clients.etcd.watches import WatchClient
 from kvraft_sim.cluster.application import Bounds
 from kvraft_sim.cluster.application import Store as Application
 from kvraft_sim.cluster.world import World
+from kvraft_sim.runtime.patches import Patch, replaced
 from kvraft_sim.schedules.clients import REPLICA, SNAPSHOTS, machine
 from kvraft_sim.schedules.etcd import EVERYTHING, PUT, Store
-from kvraft_sim.schedules.scripting import Findings, findings, schedule
+from kvraft_sim.schedules.scripting import Findings, findings, mutant, schedule
 
 KEYS = [b"large/%02d" % number for number in range(40)]
 LEASE = 7
@@ -176,3 +179,18 @@ def a_snapshot_replaces_a_half_applied_delete(world: World) -> Findings:
         store.write(EtcdDelete(b"later/", b"later0"))
         agree(world)
         return findings(keys_left=len(machine(world, "C").store.keys) != 1)
+
+
+# -- Mutants
+
+
+@mutant(a_large_delete_is_seen_whole_or_not_at_all, "wrong-read")
+def reads_see_half_of_a_large_delete() -> Patch:
+    """Bug: a range omits the keys that an unfinished delete has already removed."""
+    return replaced(EarlierKeys, "_gone", lambda *_: range(0))
+
+
+@mutant(a_large_delete_is_seen_whole_or_not_at_all, "watch-gap")
+def watches_miss_a_large_delete() -> Patch:
+    """Bug: watches do not get the events of a command that was applied in steps."""
+    return replaced(Buffers, "_buffer_large", lambda *_: None)

@@ -1,0 +1,155 @@
+"""Tests of conditions, transactions and invariants, which apply all or nothing."""
+
+from dataclasses import replace
+
+from kvraft.core.apply import writes
+from kvraft.core.apply.keys import Keys, KeyWrite
+from kvraft.core.apply.removal import Unfinished
+from kvraft.core.apply.writes import PLANNERS, KeyMutation, Plan, transact, unmet
+from kvraft.core.format.commands import (
+    Action,
+    ActionKind,
+    CompareAndSet,
+    Entry,
+    Expect,
+    Put,
+    Request,
+    SetInvariant,
+    Txn,
+    Update,
+)
+from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.results import CasResult, Refused, Result, TxnResult, Unmet, UpdateResult
+from kvraft.core.machine import EntryResult, InProgress, StateMachine
+from kvraft.core.tables.guards import Invariants
+from kvraft.core.tables.keyspace import Record
+from kvraft.replica.outcomes import Answer
+from kvraft_sim.cluster.world import World
+from kvraft_sim.runtime.patches import Patch, replaced, together
+from kvraft_sim.schedules.clients import REPLICA, Submission, answered, machine
+from kvraft_sim.schedules.scripting import Findings, findings, mutant, schedule
+
+
+@schedule(settings=REPLICA)
+def two_compare_and_sets_have_one_winner(world: World) -> Findings:
+    world.boot("A")
+    wishes = [CompareAndSet(b"seat", str(i).encode(), Expect(absent=True)) for i in (1, 2)]
+    asked = [Submission(world, name, wish) for name, wish in zip("BC", wishes, strict=True)]
+    world.until(lambda: all(each.told for each in asked))
+    results = [each.result for each in asked]
+    won = [each for each in results if isinstance(each, CasResult) and each.succeeded]
+    return findings(both_won=len(won) == 2, nobody_won=not won)
+
+
+RICH, POOR = b"acct/0", b"acct/1"
+
+
+def _add(key: bytes, number: int) -> Update:
+    return Update(key, (Action(ActionKind.ADD, number),))
+
+
+def _open_bank(world: World) -> None:
+    world.boot("A")
+    answered(world, "A", SetInvariant(b"acct/", is_prefix=True, minimum=0))
+    answered(world, "A", Txn(None, (Put(RICH, b"100"), Put(POOR, b"10"))))
+
+
+def _balances(world: World, name: str) -> list[int]:
+    found = [machine(world, name).store.keys.entry(key) for key in (RICH, POOR)]
+    return [0 if each is None else int(each.value) for each in found]
+
+
+@schedule(settings=REPLICA)
+def a_refused_operation_takes_all_with_it(world: World) -> Findings:
+    """A transaction credits one account and overdraws another, so neither change may apply."""
+    _open_bank(world)
+    told = answered(world, "B", Txn(None, (_add(RICH, 50), _add(POOR, -50))))
+    balances = _balances(world, "A")
+    return findings(not_refused=not isinstance(told, Refused), half_applied=sum(balances) != 110)
+
+
+@schedule(settings=REPLICA)
+def an_invariant_holds_inside_a_transaction(world: World) -> Findings:
+    _open_bank(world)
+    answered(world, "B", Txn(None, (_add(POOR, -50), _add(RICH, 50))))
+    return findings(below_the_minimum=min(_balances(world, "A")) < 0)
+
+
+@schedule(settings=REPLICA)
+def a_condition_sees_what_the_command_before_did(world: World) -> Findings:
+    """Two conditional requests for the last seat share one log entry, and only one may succeed."""
+    world.boot("A")
+    answered(world, "A", Put(b"seats", b"1"))
+    free = Clause(b"seats", Target.NUMBER, Operator.GE, (1,))
+    asked = [Submission(world, "A", Request(_add(b"seats", -1), free)) for _ in range(2)]
+    world.until(lambda: all(each.told for each in asked))
+    entries = {each.told[0].index for each in asked if isinstance(each.told[0], Answer)}
+    sold = [each for each in asked if isinstance(each.result, UpdateResult)]
+    full = [each for each in asked if isinstance(each.result, Unmet)]
+    return findings(
+        two_entries=len(entries) != 1, sold_twice=len(sold) == 2, nobody_has_it=len(full) == 2
+    )
+
+
+# -- Mutants
+
+
+@mutant(two_compare_and_sets_have_one_winner, "both-won")
+def compare_and_set_ignores_its_expectation() -> Patch:
+    """Bug: a compare-and-set succeeds regardless of the expected value."""
+
+    def meets(_expect: Expect, _old: Record | None, _version: int) -> bool:
+        return True
+
+    return replaced(writes, "meets", meets)
+
+
+@mutant(a_refused_operation_takes_all_with_it, "half-applied")
+def transaction_half_applied() -> Patch:
+    """Bug: if one operation of a transaction is rejected, earlier operations still apply."""
+    write = Keys.write
+
+    def does_what_it_can(self: Keys, plan: Plan, mutation: KeyWrite) -> Result | Unfinished:
+        if not isinstance(mutation, KeyMutation):
+            return write(self, plan, mutation)
+        result = PLANNERS[type(mutation)](plan, mutation)
+        if plan.steps:
+            self._commit(plan)
+        return result
+
+    return replaced(Keys, "write", does_what_it_can)
+
+
+@mutant(a_condition_sees_what_the_command_before_did, "sold-twice")
+def condition_on_the_state_before_the_entry() -> Patch:
+    """Bug: a condition does not see the effects of earlier commands in the same log entry."""
+    apply, decide = StateMachine.apply, StateMachine._decide  # noqa: SLF001 - the bug is injected here
+    before: dict[int, Result | None] = {}
+
+    def decides_first(self: StateMachine, index: int, entry: Entry) -> EntryResult | InProgress:
+        before.clear()
+        for each in entry.commands:
+            if isinstance(each, Request) and each.condition is not None:
+                before[id(each)] = unmet(self._keys.plan(), each.condition)
+        return apply(self, index, entry)
+
+    def as_decided(self: StateMachine, command: Request) -> Result | Unfinished:
+        if command.condition is None:
+            return decide(self, command)
+        return before[id(command)] or decide(self, replace(command, condition=None))
+
+    return together(
+        replaced(StateMachine, "apply", decides_first),
+        replaced(StateMachine, "_decide", as_decided),
+    )
+
+
+@mutant(an_invariant_holds_inside_a_transaction, "below-the-minimum")
+def invariant_not_checked_in_a_transaction() -> Patch:
+    """Bug: writes inside a transaction are not checked against user-defined value constraints."""
+
+    def unchecked(plan: Plan, txn: Txn) -> TxnResult | Refused:
+        plan.invariants = Invariants()
+        return transact(plan, txn)
+
+    return replaced(writes, "transact", unchecked)

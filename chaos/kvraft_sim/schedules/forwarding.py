@@ -1,0 +1,101 @@
+"""Tests of the forwarding of requests from a follower to the leader."""
+
+from dataclasses import replace
+from functools import partial
+
+from kvraft.core.format.commands import Get, Outcome, Reason, Txn
+from kvraft.replica.outcomes import Answer, RequestFailure
+from kvraft.replica.writes.forwarding import Forwarder
+from kvraft_sim.cluster.world import World
+from kvraft_sim.runtime.patches import Patch, replaced
+from kvraft_sim.schedules.clients import REPLICA, Submission, answered, machine, put
+from kvraft_sim.schedules.scripting import Findings, findings, mutant, schedule
+
+NARROW = replace(
+    REPLICA, flow=replace(REPLICA.flow, control_buffer_bytes=16_000, send_buffer_bytes=8_000)
+)
+
+
+@schedule(settings=REPLICA)
+def what_was_forwarded_and_lost_is_unknown(world: World) -> Findings:
+    """The leader commits a write that a follower forwarded, but the response is lost. The follower
+    must report the outcome as unknown.
+    """
+    world.boot("A")
+    world.network.links["A", "B"].delay = (0.2, 0.2)
+    asked = Submission(world, "B", put("k", 7))
+    world.until(lambda: machine(world, "A").store.keys.entry(b"k"))
+    world.reset("A", "B")
+    world.until(lambda: asked.told)
+    world.network.links["A", "B"].delay = (0.001, 0.001)
+    world.until(partial(machine(world, "B").store.keys.entry, b"k"))
+    told = asked.told[0]
+    refused = isinstance(told, RequestFailure) and told.outcome is Outcome.NOT_APPLIED
+    return findings(refused_but_applied=refused, answered=isinstance(told, Answer))
+
+
+@schedule(settings=REPLICA)
+def nothing_is_forwarded_that_no_answer_can_follow(world: World) -> Findings:
+    """A follower can send to the leader, but the connection in the other direction is broken. A
+    write sent to the follower must still get a response within a second.
+    """
+    world.boot("A")
+    world.network.reset("A", "B")
+    world.run(0.01)
+    asked = Submission(world, "B", put("k", 7))
+    world.until(lambda: asked.told)
+    took = world.now - asked.sent_at
+    world.run(0.5)
+    answered(world, "B", put("k", 8))
+    return findings(unanswered=took > 1.0)
+
+
+@schedule(settings=NARROW)
+def many_large_answers_break_no_link(world: World) -> Findings:
+    """A follower forwards 200 reads whose combined responses far exceed the link's buffer."""
+    world.boot("A")
+    large = int("1" * 4_000)
+    answered(world, "A", put("large", large))
+    asked = [Submission(world, "B", Txn(None, (Get(b"large"),))) for _ in range(200)]
+    world.until(lambda: all(each.told for each in asked))
+    written = [Submission(world, "B", put(f"k{number}", large)) for number in range(200)]
+    world.until(lambda: all(each.told for each in written))
+    told = [each.told[0] for each in written]
+    return findings(
+        unanswered=not all(each.result for each in asked),
+        unknown=any(
+            isinstance(each, RequestFailure) and each.outcome is Outcome.UNKNOWN for each in told
+        ),
+    )
+
+
+@schedule(settings=REPLICA)
+def what_a_silent_leader_has_is_unknown_once_it_is_deposed(world: World) -> Findings:
+    """The leader is paused with its connections open. A forwarded write must fail with an unknown
+    outcome soon after the next election.
+    """
+    world.boot("A")
+    world["A"].pause()
+    asked = Submission(world, "B", put("k", 7))
+    world.until(lambda: asked.told)
+    took = world.now - asked.sent_at
+    told = asked.told[0]
+    unknown = isinstance(told, RequestFailure) and told.outcome is Outcome.UNKNOWN
+    return findings(not_unknown=not unknown, unanswered=took > 2.5)
+
+
+# -- Mutants
+
+
+@mutant(what_was_forwarded_and_lost_is_unknown, "refused-but-applied")
+def forwarded_and_lost_told_as_refused() -> Patch:
+    """Bug: a follower that loses its leader reports forwarded commands as not applied."""
+
+    def on_peer_lost(self: Forwarder, peer: str) -> None:
+        denied = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, f"the link to {peer} broke")
+        lost = [sent for sent in self._sent.values() if sent.peer == peer]
+        for sent in lost:
+            self.deadlines.discard(sent)
+        self._finish(lost, denied)
+
+    return replaced(Forwarder, "on_peer_lost", on_peer_lost)
