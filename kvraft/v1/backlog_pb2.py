@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from kvraft.v1 import kv_messages_pb2 as kvraft_dot_v1_dot_kv__messages__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17kvraft/v1/backlog.proto\x12\tkvraft.v1\x1a\x1bkvraft/v1/kv_messages.proto\"c\n\x0fListRunsRequest\x12#\n\x06ranges\x18\x01 \x03(\x0b\x32\x13.kvraft.v1.KeyRange\x12\x12\n\x05\x61\x66ter\x18\x02 \x01(\x0cH\x00\x88\x01\x01\x12\r\n\x05limit\x18\x03 \x01(\x05\x42\x08\n\x06_after\"\x81\x01\n\x10ListRunsResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12&\n\x04runs\x18\x02 \x03(\x0b\x32\x18.kvraft.v1.UnfinishedRun\x12\x11\n\x04next\x18\x03 \x01(\x0cH\x00\x88\x01\x01\x42\x07\n\x05_next\"\x84\x01\n\rUnfinishedRun\x12\x1f\n\x05\x65ntry\x18\x01 \x01(\x0b\x32\x10.kvraft.v1.Entry\x12\"\n\x05state\x18\x02 \x01(\x0e\x32\x13.kvraft.v1.RunState\x12$\n\x05\x66\x65nce\x18\x03 \x01(\x0b\x32\x10.kvraft.v1.FenceH\x00\x88\x01\x01\x42\x08\n\x06_fence\"j\n\x16ListDeadLettersRequest\x12#\n\x06ranges\x18\x01 \x03(\x0b\x32\x13.kvraft.v1.KeyRange\x12\x12\n\x05\x61\x66ter\x18\x02 \x01(\x0cH\x00\x88\x01\x01\x12\r\n\x05limit\x18\x03 \x01(\x05\x42\x08\n\x06_after\"\x88\x01\n\x17ListDeadLettersResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12&\n\x07letters\x18\x02 \x03(\x0b\x32\x15.kvraft.v1.DeadLetter\x12\x11\n\x04next\x18\x03 \x01(\x0cH\x00\x88\x01\x01\x42\x07\n\x05_next\"N\n\nDeadLetter\x12\x1f\n\x05\x65ntry\x18\x01 \x01(\x0b\x32\x10.kvraft.v1.Entry\x12\x1f\n\x05\x65rror\x18\x02 \x01(\x0b\x32\x10.kvraft.v1.Entry*R\n\x08RunState\x12\x19\n\x15RUN_STATE_UNSPECIFIED\x10\x00\x12\x14\n\x10RUN_STATE_FAILED\x10\x01\x12\x15\n\x11RUN_STATE_CRASHED\x10\x02\x32\xaf\x01\n\x0e\x42\x61\x63klogService\x12\x43\n\x08ListRuns\x12\x1a.kvraft.v1.ListRunsRequest\x1a\x1b.kvraft.v1.ListRunsResponse\x12X\n\x0fListDeadLetters\x12!.kvraft.v1.ListDeadLettersRequest\x1a\".kvraft.v1.ListDeadLettersResponseB\x14Z\x12kvraft/v1;kvraftv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17kvraft/v1/backlog.proto\x12\tkvraft.v1\x1a\x1bkvraft/v1/kv_messages.proto\"|\n\x0fListRunsRequest\x12#\n\x06ranges\x18\x01 \x03(\x0b\x32\x13.kvraft.v1.KeyRange\x12\x12\n\x05\x61\x66ter\x18\x02 \x01(\x0cH\x00\x88\x01\x01\x12\r\n\x05limit\x18\x03 \x01(\x05\x12\x17\n\x0finclude_running\x18\x04 \x01(\x08\x42\x08\n\x06_after\"\x9b\x01\n\x10ListRunsResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12&\n\x04runs\x18\x02 \x03(\x0b\x32\x18.kvraft.v1.UnfinishedRun\x12\x11\n\x04next\x18\x03 \x01(\x0cH\x00\x88\x01\x01\x12\x18\n\x10includes_running\x18\x04 \x01(\x08\x42\x07\n\x05_next\"\x84\x01\n\rUnfinishedRun\x12\x1f\n\x05\x65ntry\x18\x01 \x01(\x0b\x32\x10.kvraft.v1.Entry\x12\"\n\x05state\x18\x02 \x01(\x0e\x32\x13.kvraft.v1.RunState\x12$\n\x05\x66\x65nce\x18\x03 \x01(\x0b\x32\x10.kvraft.v1.FenceH\x00\x88\x01\x01\x42\x08\n\x06_fence\"j\n\x16ListDeadLettersRequest\x12#\n\x06ranges\x18\x01 \x03(\x0b\x32\x13.kvraft.v1.KeyRange\x12\x12\n\x05\x61\x66ter\x18\x02 \x01(\x0cH\x00\x88\x01\x01\x12\r\n\x05limit\x18\x03 \x01(\x05\x42\x08\n\x06_after\"\x88\x01\n\x17ListDeadLettersResponse\x12)\n\x06header\x18\x01 \x01(\x0b\x32\x19.kvraft.v1.ResponseHeader\x12&\n\x07letters\x18\x02 \x03(\x0b\x32\x15.kvraft.v1.DeadLetter\x12\x11\n\x04next\x18\x03 \x01(\x0cH\x00\x88\x01\x01\x42\x07\n\x05_next\"N\n\nDeadLetter\x12\x1f\n\x05\x65ntry\x18\x01 \x01(\x0b\x32\x10.kvraft.v1.Entry\x12\x1f\n\x05\x65rror\x18\x02 \x01(\x0b\x32\x10.kvraft.v1.Entry*i\n\x08RunState\x12\x19\n\x15RUN_STATE_UNSPECIFIED\x10\x00\x12\x14\n\x10RUN_STATE_FAILED\x10\x01\x12\x15\n\x11RUN_STATE_CRASHED\x10\x02\x12\x15\n\x11RUN_STATE_RUNNING\x10\x03\x32\xaf\x01\n\x0e\x42\x61\x63klogService\x12\x43\n\x08ListRuns\x12\x1a.kvraft.v1.ListRunsRequest\x1a\x1b.kvraft.v1.ListRunsResponse\x12X\n\x0fListDeadLetters\x12!.kvraft.v1.ListDeadLettersRequest\x1a\".kvraft.v1.ListDeadLettersResponseB\x14Z\x12kvraft/v1;kvraftv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,20 +33,20 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'kvraft.v1.backlog_pb2', _gl
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'Z\022kvraft/v1;kvraftv1'
-  _globals['_RUNSTATE']._serialized_start=762
-  _globals['_RUNSTATE']._serialized_end=844
+  _globals['_RUNSTATE']._serialized_start=813
+  _globals['_RUNSTATE']._serialized_end=918
   _globals['_LISTRUNSREQUEST']._serialized_start=67
-  _globals['_LISTRUNSREQUEST']._serialized_end=166
-  _globals['_LISTRUNSRESPONSE']._serialized_start=169
-  _globals['_LISTRUNSRESPONSE']._serialized_end=298
-  _globals['_UNFINISHEDRUN']._serialized_start=301
-  _globals['_UNFINISHEDRUN']._serialized_end=433
-  _globals['_LISTDEADLETTERSREQUEST']._serialized_start=435
-  _globals['_LISTDEADLETTERSREQUEST']._serialized_end=541
-  _globals['_LISTDEADLETTERSRESPONSE']._serialized_start=544
-  _globals['_LISTDEADLETTERSRESPONSE']._serialized_end=680
-  _globals['_DEADLETTER']._serialized_start=682
-  _globals['_DEADLETTER']._serialized_end=760
-  _globals['_BACKLOGSERVICE']._serialized_start=847
-  _globals['_BACKLOGSERVICE']._serialized_end=1022
+  _globals['_LISTRUNSREQUEST']._serialized_end=191
+  _globals['_LISTRUNSRESPONSE']._serialized_start=194
+  _globals['_LISTRUNSRESPONSE']._serialized_end=349
+  _globals['_UNFINISHEDRUN']._serialized_start=352
+  _globals['_UNFINISHEDRUN']._serialized_end=484
+  _globals['_LISTDEADLETTERSREQUEST']._serialized_start=486
+  _globals['_LISTDEADLETTERSREQUEST']._serialized_end=592
+  _globals['_LISTDEADLETTERSRESPONSE']._serialized_start=595
+  _globals['_LISTDEADLETTERSRESPONSE']._serialized_end=731
+  _globals['_DEADLETTER']._serialized_start=733
+  _globals['_DEADLETTER']._serialized_end=811
+  _globals['_BACKLOGSERVICE']._serialized_start=921
+  _globals['_BACKLOGSERVICE']._serialized_end=1096
 # @@protoc_insertion_point(module_scope)

@@ -13,29 +13,35 @@ class RunState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     RUN_STATE_UNSPECIFIED: _ClassVar[RunState]
     RUN_STATE_FAILED: _ClassVar[RunState]
     RUN_STATE_CRASHED: _ClassVar[RunState]
+    RUN_STATE_RUNNING: _ClassVar[RunState]
 RUN_STATE_UNSPECIFIED: RunState
 RUN_STATE_FAILED: RunState
 RUN_STATE_CRASHED: RunState
+RUN_STATE_RUNNING: RunState
 
 class ListRunsRequest(_message.Message):
-    __slots__ = ("ranges", "after", "limit")
+    __slots__ = ("ranges", "after", "limit", "include_running")
     RANGES_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_RUNNING_FIELD_NUMBER: _ClassVar[int]
     ranges: _containers.RepeatedCompositeFieldContainer[_kv_messages_pb2.KeyRange]
     after: bytes
     limit: int
-    def __init__(self, ranges: _Optional[_Iterable[_Union[_kv_messages_pb2.KeyRange, _Mapping]]] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ...) -> None: ...
+    include_running: bool
+    def __init__(self, ranges: _Optional[_Iterable[_Union[_kv_messages_pb2.KeyRange, _Mapping]]] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., include_running: _Optional[bool] = ...) -> None: ...
 
 class ListRunsResponse(_message.Message):
-    __slots__ = ("header", "runs", "next")
+    __slots__ = ("header", "runs", "next", "includes_running")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     RUNS_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
+    INCLUDES_RUNNING_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     runs: _containers.RepeatedCompositeFieldContainer[UnfinishedRun]
     next: bytes
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[UnfinishedRun, _Mapping]]] = ..., next: _Optional[bytes] = ...) -> None: ...
+    includes_running: bool
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[UnfinishedRun, _Mapping]]] = ..., next: _Optional[bytes] = ..., includes_running: _Optional[bool] = ...) -> None: ...
 
 class UnfinishedRun(_message.Message):
     __slots__ = ("entry", "state", "fence")

@@ -112,6 +112,7 @@ UPDATE = _kv(kv_pb2.UpdateRequest, kv_pb2.UpdateResponse, Effect.MUTATION, field
 TXN = _kv(kv_pb2.TxnRequest, kv_pb2.TxnResponse, Effect.MUTATION, field="txn")
 WATCH = _watch(watch_pb2.WatchRequest, watch_pb2.WatchResponse, Effect.READ, responses_stream=True)
 HISTORY = _watch(watch_pb2.HistoryRequest, watch_pb2.HistoryResponse, Effect.READ)
+LIST_RUNS = _backlog(backlog_pb2.ListRunsRequest, backlog_pb2.ListRunsResponse, Effect.READ)
 LIST_DEAD_LETTERS = _backlog(
     backlog_pb2.ListDeadLettersRequest, backlog_pb2.ListDeadLettersResponse, Effect.READ
 )

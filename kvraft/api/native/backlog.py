@@ -13,7 +13,11 @@ from kvraft.core.view import StoreView
 from kvraft.v1 import backlog_pb2
 
 PAGE_MAX: Final = 200
-STATES: Final = {"failed": backlog_pb2.RUN_STATE_FAILED, "crashed": backlog_pb2.RUN_STATE_CRASHED}
+STATES: Final = {
+    "running": backlog_pb2.RUN_STATE_RUNNING,
+    "failed": backlog_pb2.RUN_STATE_FAILED,
+    "crashed": backlog_pb2.RUN_STATE_CRASHED,
+}
 
 Request = backlog_pb2.ListRunsRequest | backlog_pb2.ListDeadLettersRequest
 
@@ -25,9 +29,10 @@ class BacklogService:
     async def ListRuns(
         self, request: backlog_pb2.ListRunsRequest, context: RequestContext
     ) -> backlog_pb2.ListRunsResponse:
-        """Return one page of the failed and crashed runs."""
-        response = backlog_pb2.ListRunsResponse()
-        return await self._list(request, context, self._index.runs, _add_run, response)
+        """Return one page of the failed and crashed runs, and on request of those in progress."""
+        response = backlog_pb2.ListRunsResponse(includes_running=request.include_running)
+        indexed = self._index.unfinished if request.include_running else self._index.runs
+        return await self._list(request, context, indexed, _add_run, response)
 
     async def ListDeadLetters(
         self, request: backlog_pb2.ListDeadLettersRequest, context: RequestContext
@@ -75,7 +80,7 @@ def _add_run(
     response: backlog_pb2.ListRunsResponse, store: StoreView, key: bytes, _wanted: KeySet
 ) -> int:
     entry, run = store.keys.entry(key), run_at(store, key)
-    if entry is None or run is None or run.state == "running":
+    if entry is None or run is None or (run.state == "running" and not response.includes_running):
         return 0
     added = response.runs.add(state=STATES[run.state])
     fill_entry(added.entry, entry)

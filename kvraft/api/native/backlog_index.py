@@ -33,6 +33,8 @@ UNFINISHED_MAX_BYTES: Final = 64 << 10
 """Maximum size of an unfinished run's record. Such a run has no result yet, so a larger value
 cannot be its record.
 """
+DONE: Final = b'{"state": "done"'
+"""The start of a completed run's record. Nearly all records have it, and need not be parsed."""
 RELEVANT: Final = re.compile(b"/(?:once|dead|errors)/")
 DEAD: Final = re.compile(rb"(.*)/dead/([^/]+)/[0-9]+", re.DOTALL)
 ERROR: Final = re.compile(rb"(.*)/errors/([^/]+)", re.DOTALL)
@@ -51,7 +53,7 @@ def run_at(store: StoreView, key: bytes) -> Run | None:
     record, or the run has completed.
     """
     entry = store.keys.entry(key)
-    if entry is None or len(entry.value) > UNFINISHED_MAX_BYTES:
+    if entry is None or len(entry.value) > UNFINISHED_MAX_BYTES or entry.value.startswith(DONE):
         return None
     try:
         record = json.loads(entry.value.decode())
@@ -86,6 +88,8 @@ class BacklogIndex:
         self._store = store
         self.runs = SortedDict()
         """The state, "failed" or "crashed", by the key of the run's record."""
+        self.unfinished = SortedSet()
+        """The keys of `runs`, and those of the runs in progress."""
         self.letters = SortedSet()
         self._states: Counter[str] = Counter()
         self._running: OrderedDict[bytes, Fence] = OrderedDict()
@@ -139,8 +143,9 @@ class BacklogIndex:
                 self._seen.revision < store.history.compacted_revision
             ):  # the missed changes are unknown
                 self._seen, self._unread = HistoryPoint(store.revision), b""
-                for collection in (self.runs, self.letters, self._states, self._running):
+                for collection in (self.runs, self.unfinished, self.letters, self._running):
                     collection.clear()
+                self._states.clear()
             if self._seen.revision < store.revision:
                 changed, seen = store.changed_keys(self._seen, STEP_KEYS)
                 yield from self._examine(changed)
@@ -175,7 +180,9 @@ class BacklogIndex:
             self._states[self.runs.pop(key)] -= 1
         run = run_at(store, key)
         if run is None:
+            self.unfinished.discard(key)
             return
+        self.unfinished.add(key)
         if run.fence is not None and run.state == "running":
             self._running[key] = run.fence
         else:

@@ -8,8 +8,10 @@ import click
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_unfolded
 from kvraft.formats.printable import printable
-lazy from kvraft_client._records.run_records import Job
+lazy from kvraft_client._records.run_records import Job, marker_of
 lazy from kvraft_client._sync.runs import Runs
+lazy from kvraft_client._sync.unfinished_runs import unfinished_run
+lazy from kvraft_client._wire.fences import as_lock_name
 
 app = Commands(name="runs", help="Inspect and resolve unfinished runs of once-only jobs and calls.")
 
@@ -74,9 +76,9 @@ def _runs(kv: Any) -> Runs:
 
 
 def _one(runs: Runs, name: str, key: str) -> Job:
-    for each in runs.list(name):
-        if each.key == key.encode(errors="surrogateescape"):
-            return each
+    entry = runs.kv.get(marker_of(as_lock_name(name), key.encode(errors="surrogateescape")))
+    if entry is not None and (job := unfinished_run(runs.kv, entry)) is not None:
+        return job
     raise click.BadParameter(f"{name} has no unfinished run with the key {key}")
 
 
