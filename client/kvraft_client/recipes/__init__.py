@@ -1,7 +1,10 @@
 """Common coordination patterns, each small enough to read, copy and adapt.
 
 Each recipe has two classes: for example, `Seats` takes a `Client` and `AsyncSeats` takes an
-`AsyncClient`. A recipe stores its data in readable keys under a prefix of your choice, which
+`AsyncClient`. With the other client, a method that calls the store raises `TypeError`, but a method
+that only builds an operation works.
+
+A recipe stores its data in readable keys under a prefix of your choice, which
 `kvraft list --prefix` shows. The pages in docs/recipes state the guarantees of each recipe.
 
 To adapt a recipe, copy the file that `inspect.getfile(Seats)` names. It imports only public names,

@@ -7,6 +7,7 @@ sleeps, random numbers and IDs.
 from collections.abc import Iterable
 
 from kvraft_client import AsyncClient, Client, operations
+from kvraft_client._arguments.client_kinds import checked_client
 from kvraft_client._arguments.conversions import as_switch, check_has_run
 from kvraft_client._arguments.misuse import CheckedSeconds
 from kvraft_client._backends.runtime import new_id, random, random_id
@@ -27,6 +28,7 @@ __all__ = [
     "as_switch",
     "check_has_run",
     "check_timeout",
+    "checked_client",
     "claim_key",
     "claim_prefix",
     "clause_count",

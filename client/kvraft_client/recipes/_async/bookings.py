@@ -3,7 +3,7 @@
 from kvraft_client import AsyncClient, operations
 from kvraft_client.conditions import All, count, exists
 from kvraft_client.errors import InvalidRequest, KeyReused
-from kvraft_client.recipes.toolkit import as_bytes, claim_prefix
+from kvraft_client.recipes.toolkit import as_bytes, checked_client, claim_prefix
 
 PLACES_MAX = 64
 """Maximum number of seats in one order. Each seat adds an operation and a condition clause to the
@@ -23,7 +23,8 @@ class AsyncBookings:
     """
 
     def __init__(self, kv: AsyncClient, prefix: str, *, capacity: int) -> None:
-        self._kv, self._prefix, self._capacity = kv, prefix, capacity
+        self._kv = checked_client(kv, AsyncClient, "Bookings")
+        self._prefix, self._capacity = prefix, capacity
         self._prefix_claim = claim_prefix(kv, "Bookings", prefix)
 
     async def hold(self, order: str, places: int, *, ttl: float) -> bool:
@@ -83,7 +84,9 @@ class AsyncBookings:
         Returns:
             The number of seats that were freed.
         """
-        return await self._kv.delete_prefix(self._of(order))
+        # The order's prefix could also contain the keys of a nested recipe.
+        done = await self._kv.txn(then=map(operations.delete, self._keys(order, PLACES_MAX)))
+        return sum(map(bool, done.results))
 
     async def free(self) -> int:
         """Return the number of free seats."""

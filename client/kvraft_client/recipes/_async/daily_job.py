@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 
 from kvraft_client import AsyncClient, AsyncOnce
 from kvraft_client.errors import LockTimeout
-from kvraft_client.recipes.toolkit import check_has_run
+from kvraft_client.recipes.toolkit import check_has_run, checked_client
 
 Work = Callable[[AsyncOnce], Awaitable[object]]
 """The function of a daily job. It should pass its argument as `fence=` to every write, so that the
@@ -31,7 +31,8 @@ class AsyncDailyJob:
     def __init__(
         self, kv: AsyncClient, name: str, *, ttl: float = 10.0, retry: bool = False
     ) -> None:
-        self._kv, self._name, self._ttl, self._retry = kv, name, ttl, retry
+        self._kv = checked_client(kv, AsyncClient, "DailyJob")
+        self._name, self._ttl, self._retry = name, ttl, retry
 
     async def run(self, day: str, work: Work) -> bool:
         """Run the job for a day, unless the job has already run for that day or is running.

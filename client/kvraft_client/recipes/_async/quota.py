@@ -5,7 +5,7 @@ a common pool.
 from kvraft_client import AsyncClient, actions, operations
 from kvraft_client.conditions import number
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.recipes.toolkit import as_counter, claim_prefix
+from kvraft_client.recipes.toolkit import as_counter, checked_client, claim_prefix
 
 
 class AsyncQuota:
@@ -29,7 +29,7 @@ class AsyncQuota:
     def __init__(self, kv: AsyncClient, prefix: str, region: str, *, chunk: int) -> None:
         if chunk < 1:
             raise InvalidRequest(f"chunk must be at least 1, not {chunk}")
-        self._kv = kv
+        self._kv = checked_client(kv, AsyncClient, "Quota")
         self._prefix_claim = claim_prefix(kv, "Quota", prefix)
         self._chunk = chunk
         self._pool = f"{prefix}/pool"

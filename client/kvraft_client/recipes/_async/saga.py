@@ -9,7 +9,7 @@ from kvraft_client.conditions import create_revision, exists
 from kvraft_client.conditions import json as json_place
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.recipes.effects import Abort, Effect, operations_in
-from kvraft_client.recipes.toolkit import claim_key
+from kvraft_client.recipes.toolkit import checked_client, claim_key
 
 Do = Callable[[str], Awaitable[object]]
 """The function of a saga step or of its compensation. It can run more than once, so it receives an
@@ -67,7 +67,8 @@ class AsyncSaga:
     """
 
     def __init__(self, kv: AsyncClient, key: str, steps: Sequence[AsyncStep]) -> None:
-        self._kv, self._key, self._steps = kv, key, steps
+        self._kv = checked_client(kv, AsyncClient, "Saga")
+        self._key, self._steps = key, steps
         self._key_claim = claim_key(kv, "Saga", key)
 
     async def run(self) -> bool:

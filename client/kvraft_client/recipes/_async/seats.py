@@ -2,7 +2,7 @@
 
 from kvraft_client import AsyncClient, actions, operations
 from kvraft_client.conditions import exists, number
-from kvraft_client.recipes.toolkit import as_counter, claim_prefix
+from kvraft_client.recipes.toolkit import as_counter, checked_client, claim_prefix
 
 
 class AsyncSeats:
@@ -17,7 +17,7 @@ class AsyncSeats:
     """
 
     def __init__(self, kv: AsyncClient, prefix: str) -> None:
-        self._kv = kv
+        self._kv = checked_client(kv, AsyncClient, "Seats")
         self._prefix_claim = claim_prefix(kv, "Seats", prefix)
         self._free = f"{prefix}/free"
         self._guests = f"{prefix}/guests/"

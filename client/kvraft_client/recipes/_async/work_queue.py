@@ -12,7 +12,8 @@ from kvraft_client.operations import Operation
 from kvraft_client.recipes._async.blockers import Blockers, oldest_first
 from kvraft_client.recipes._async.commits import commit_if
 from kvraft_client.recipes.effects import StopOn, operations_in, stop_classes
-from kvraft_client.recipes.toolkit import claim_prefix, new_id, random
+from kvraft_client.recipes.nesting import check_depth, check_new_id
+from kvraft_client.recipes.toolkit import as_switch, checked_client, claim_prefix, new_id, random
 
 _LOG = logging.getLogger("kvraft_client")
 
@@ -40,12 +41,19 @@ class AsyncWorkQueue:
         kv: The client.
         prefix: The key prefix, without a trailing slash.
         ttl: Seconds until the lock of a dead worker is released.
+        nested_ids: Declares that every key under the prefix belongs to this queue, so that IDs may
+            contain "/". By default, the queue refuses such IDs and keys, because they could be
+            those of a recipe with a longer prefix.
     """
 
-    def __init__(self, kv: AsyncClient, prefix: str, *, ttl: float = 10.0) -> None:
-        self._kv, self._items, self._ttl = kv, f"{prefix}/", ttl
+    def __init__(
+        self, kv: AsyncClient, prefix: str, *, ttl: float = 10.0, nested_ids: bool = False
+    ) -> None:
+        self._kv = checked_client(kv, AsyncClient, "WorkQueue")
+        self._items, self._ttl = f"{prefix}/", ttl
         self._prefix_claim = claim_prefix(kv, "WorkQueue", prefix)
-        self._blockers = Blockers(kv)
+        self._has_nested_ids = as_switch("nested_ids", nested_ids)
+        self._blockers = Blockers(self._kv)
 
     def item(self, key: str, body: bytes, item_id: str | None = None) -> Operation:
         """Return the operation that adds an item, for use in your own transaction.
@@ -58,12 +66,15 @@ class AsyncWorkQueue:
                 IDs. The default IDs are unique, and ascend with each call.
 
         Raises:
-            InvalidRequest: `key` is empty or contains "/".
+            InvalidRequest: `key` is empty or contains "/", or the ID contains "/" and `nested_ids`
+                is not set.
         """
         if not key or "/" in key:
             raise InvalidRequest(
                 f"the key of an item must be non-empty and contain no '/', not {key!r}"
             )
+        if not self._has_nested_ids:
+            check_new_id("item_id", item_id)
         return operations.put(f"{self._items}{key}/{item_id or new_id()}", body)
 
     async def add(self, key: str, body: bytes, item_id: str | None = None) -> None:
@@ -76,7 +87,8 @@ class AsyncWorkQueue:
                 minutes add the item only once.
 
         Raises:
-            InvalidRequest: `key` is empty or contains "/".
+            InvalidRequest: `key` is empty or contains "/", or the ID contains "/" and `nested_ids`
+                is not set.
         """
         once = None if item_id is None else f"{self._items}{key}/{item_id}"
         await self._kv.txn(then=[self.item(key, body, item_id)], idempotency_key=once)
@@ -105,6 +117,10 @@ class AsyncWorkQueue:
 
         Returns:
             The number of items that this call completed.
+
+        Raises:
+            InvalidRequest: An item is deeper than `PREFIX/KEY/ID`, and `nested_ids` is not set.
+                The item blocks its key, as a failing item does.
         """
         stop_on = stop_classes(stop_on)
         errors: list[Exception] = []
@@ -197,6 +213,8 @@ class AsyncWorkQueue:
         async def complete(entry: Entry) -> bool:
             """Handle the key's oldest item, and return False if it was replaced meanwhile."""
             with self._blockers.handling(prefix, entry):
+                if not self._has_nested_ids:
+                    check_depth(entry.key, prefix)
                 effects = operations_in(handle, await handle(key, entry.value), stop_on)
                 is_same = mod_revision(entry.key) == entry.mod_revision
                 removal = [operations.delete(entry.key), *effects]

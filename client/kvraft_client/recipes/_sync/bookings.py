@@ -4,7 +4,7 @@
 from kvraft_client import Client, operations
 from kvraft_client.conditions import All, count, exists
 from kvraft_client.errors import InvalidRequest, KeyReused
-from kvraft_client.recipes.toolkit import as_bytes, claim_prefix
+from kvraft_client.recipes.toolkit import as_bytes, checked_client, claim_prefix
 
 PLACES_MAX = 64
 """Maximum number of seats in one order. Each seat adds an operation and a condition clause to the
@@ -24,7 +24,8 @@ class Bookings:
     """
 
     def __init__(self, kv: Client, prefix: str, *, capacity: int) -> None:
-        self._kv, self._prefix, self._capacity = kv, prefix, capacity
+        self._kv = checked_client(kv, Client, "Bookings")
+        self._prefix, self._capacity = prefix, capacity
         self._prefix_claim = claim_prefix(kv, "Bookings", prefix)
 
     def hold(self, order: str, places: int, *, ttl: float) -> bool:
@@ -84,7 +85,9 @@ class Bookings:
         Returns:
             The number of seats that were freed.
         """
-        return self._kv.delete_prefix(self._of(order))
+        # The order's prefix could also contain the keys of a nested recipe.
+        done = self._kv.txn(then=map(operations.delete, self._keys(order, PLACES_MAX)))
+        return sum(map(bool, done.results))
 
     def free(self) -> int:
         """Return the number of free seats."""

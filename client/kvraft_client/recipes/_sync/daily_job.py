@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from kvraft_client import Client, Once
 from kvraft_client.errors import LockTimeout
-from kvraft_client.recipes.toolkit import check_has_run
+from kvraft_client.recipes.toolkit import check_has_run, checked_client
 
 Work = Callable[[Once], object]
 """The function of a daily job. It should pass its argument as `fence=` to every write, so that the
@@ -32,7 +32,8 @@ class DailyJob:
     def __init__(
         self, kv: Client, name: str, *, ttl: float = 10.0, retry: bool = False
     ) -> None:
-        self._kv, self._name, self._ttl, self._retry = kv, name, ttl, retry
+        self._kv = checked_client(kv, Client, "DailyJob")
+        self._name, self._ttl, self._retry = name, ttl, retry
 
     def run(self, day: str, work: Work) -> bool:
         """Run the job for a day, unless the job has already run for that day or is running.

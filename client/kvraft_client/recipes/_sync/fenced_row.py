@@ -7,7 +7,7 @@ from typing import Any
 from kvraft_client import Client, Fence
 from kvraft_client.errors import InvalidRequest, KvraftError, StaleFence, Unavailable
 from kvraft_client.recipes.rows import Database, RowNotFound, RowStatements, Statement
-from kvraft_client.recipes.toolkit import OneFence, fences_of, tell_stale
+from kvraft_client.recipes.toolkit import OneFence, checked_client, fences_of, tell_stale
 
 
 class FencedRow:
@@ -59,7 +59,8 @@ class FencedRow:
             raise TypeError(
                 f"db (a {type(db).__name__}) has no execute method: pass connection.cursor()"
             )
-        self._kv, self._db, self._fence = kv, db, fence
+        self._kv = checked_client(kv, Client, "FencedRow")
+        self._db, self._fence = db, fence
         self._sql = RowStatements(table, key, column, paramstyle)
 
     def claim(self, *columns: str) -> Any:

@@ -10,7 +10,14 @@ from kvraft_client.conditions import mod_revision
 from kvraft_client.operations import Operation
 from kvraft_client.recipes._sync.blockers import Blockers, oldest_first
 from kvraft_client.recipes._sync.commits import commit_if
-from kvraft_client.recipes.toolkit import check_has_run, claim_prefix, new_id
+from kvraft_client.recipes.nesting import check_depth, check_new_id
+from kvraft_client.recipes.toolkit import (
+    as_switch,
+    check_has_run,
+    checked_client,
+    claim_prefix,
+    new_id,
+)
 
 Deliver = Callable[[str, bytes], object]
 """A function that delivers a message, given its ID and body. The receiver can use the ID to detect
@@ -30,13 +37,17 @@ class Outbox:
     Args:
         kv: The client.
         prefix: The key prefix, without a trailing slash.
+        nested_ids: Declares that every key under the prefix belongs to this outbox, so that IDs may
+            contain "/". By default, the outbox refuses such IDs and keys, because they could be
+            those of a recipe with a longer prefix.
     """
 
-    def __init__(self, kv: Client, prefix: str) -> None:
-        self._kv = kv
+    def __init__(self, kv: Client, prefix: str, *, nested_ids: bool = False) -> None:
+        self._kv = checked_client(kv, Client, "Outbox")
         self._prefix_claim = claim_prefix(kv, "Outbox", prefix)
         self._messages = f"{prefix}/"
-        self._blockers = Blockers(kv)
+        self._has_nested_ids = as_switch("nested_ids", nested_ids)
+        self._blockers = Blockers(self._kv)
 
     def message(self, body: bytes, message_id: str | None = None) -> Operation:
         """Return the operation that adds a message, for use in your own transaction.
@@ -46,11 +57,16 @@ class Outbox:
             message_id: The ID of the message. It replaces an undelivered message with the same ID.
                 Messages of one transaction are delivered in the order of their IDs. The default IDs
                 are UUIDs of version 7 without hyphens, and ascend with each call.
+
+        Raises:
+            InvalidRequest: The ID contains "/", and `nested_ids` is not set.
         """
+        if not self._has_nested_ids:
+            check_new_id("message_id", message_id)
         return operations.put(self._messages + (message_id or _new_uuid()), body)
 
     def pending(self) -> list[Entry]:
-        """Return the undelivered messages, oldest first."""
+        """Return the undelivered messages, oldest first. The list includes any deeper keys."""
         return self._oldest_first(keys_only=False)
 
     def _oldest_first(self, *, keys_only: bool) -> list[Entry]:
@@ -73,6 +89,10 @@ class Outbox:
 
         Returns:
             The number of messages that this call removed.
+
+        Raises:
+            InvalidRequest: The next key is deeper than `PREFIX/ID`, and `nested_ids` is not set.
+                The older messages were delivered. That key and the later messages stay.
         """
         removed = 0
         if (blocker := self._blockers.get(self._messages)) is not None:
@@ -96,10 +116,15 @@ class Outbox:
 
     def _deliver(self, message: Entry, deliver: Deliver, *, is_oldest: bool) -> bool:
         """Deliver a message, and return whether this call has removed it."""
-        message_id = message.key.decode().removeprefix(self._messages)
         with self._blockers.handling(self._messages, message) if is_oldest else nullcontext():
+            self._check_own(message)
+            message_id = message.key.decode().removeprefix(self._messages)
             check_has_run(deliver, deliver(message_id, message.value))
         return self.settle(message)
+
+    def _check_own(self, message: Entry) -> None:
+        if not self._has_nested_ids:
+            check_depth(message.key, self._messages)
 
     def settle(self, message: Entry, *effects: Operation) -> bool:
         """Remove a message and apply operations in one transaction, so they apply exactly once.
@@ -115,7 +140,9 @@ class Outbox:
         Raises:
             ConditionFailed: The condition of an `operations.txn` without `orelse` is false. The
                 message stays.
+            InvalidRequest: The key is deeper than `PREFIX/ID`, and `nested_ids` is not set.
         """
+        self._check_own(message)
         is_same = mod_revision(message.key) == message.mod_revision
         return commit_if(
             self._kv.transaction(), is_same, [operations.delete(message.key), *effects]

@@ -10,6 +10,7 @@ from kvraft_client.errors import InvalidRequest
 from kvraft_client.recipes.toolkit import (
     CheckedSeconds,
     check_timeout,
+    checked_client,
     claim_prefix,
     now,
     random_id,
@@ -61,7 +62,7 @@ class RateLimiter:
             raise InvalidRequest(f"limit must be at least 1, not {limit}")
         if not 1 <= batch <= min(limit, BATCH_MAX):
             raise InvalidRequest(f"batch must be 1 to {min(limit, BATCH_MAX)}, not {batch}")
-        self._kv = kv
+        self._kv = checked_client(kv, Client, "RateLimiter")
         self._prefix_claim = claim_prefix(kv, "RateLimiter", prefix)
         self._permits = f"{prefix}/"
         self._limit, self._batch = limit, batch

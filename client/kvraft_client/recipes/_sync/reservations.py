@@ -4,7 +4,7 @@
 from kvraft_client import Client, operations
 from kvraft_client.conditions import count, exists, value
 from kvraft_client.errors import ConditionFailed
-from kvraft_client.recipes.toolkit import claim_prefix
+from kvraft_client.recipes.toolkit import checked_client, claim_prefix
 
 HELD, CONFIRMED = b"held", b"confirmed"
 
@@ -22,7 +22,7 @@ class Reservations:
     """
 
     def __init__(self, kv: Client, prefix: str, capacity: int) -> None:
-        self._kv = kv
+        self._kv = checked_client(kv, Client, "Reservations")
         self._prefix_claim = claim_prefix(kv, "Reservations", prefix)
         self._orders = f"{prefix}/"
         self._capacity = capacity

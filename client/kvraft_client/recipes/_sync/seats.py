@@ -3,7 +3,7 @@
 
 from kvraft_client import Client, actions, operations
 from kvraft_client.conditions import exists, number
-from kvraft_client.recipes.toolkit import as_counter, claim_prefix
+from kvraft_client.recipes.toolkit import as_counter, checked_client, claim_prefix
 
 
 class Seats:
@@ -18,7 +18,7 @@ class Seats:
     """
 
     def __init__(self, kv: Client, prefix: str) -> None:
-        self._kv = kv
+        self._kv = checked_client(kv, Client, "Seats")
         self._prefix_claim = claim_prefix(kv, "Seats", prefix)
         self._free = f"{prefix}/free"
         self._guests = f"{prefix}/guests/"

@@ -9,7 +9,7 @@ from zlib import crc32
 from kvraft_client import Client, ValueOmitted, operations
 from kvraft_client.conditions import All, exists
 from kvraft_client.errors import Conflict, InvalidRequest
-from kvraft_client.recipes.toolkit import claim_prefix, random
+from kvraft_client.recipes.toolkit import checked_client, claim_prefix, random
 
 SHARDS = 256
 """Number of shards for the free tokens. Orders start searching in different shards, so they rarely
@@ -40,7 +40,7 @@ class TokenPool:
     """
 
     def __init__(self, kv: Client, prefix: str) -> None:
-        self._kv = kv
+        self._kv = checked_client(kv, Client, "TokenPool")
         self._prefix_claim = claim_prefix(kv, "TokenPool", prefix)
         self._free, self._sold = f"{prefix}/free/", f"{prefix}/sold/"
         self._orders = f"{prefix}/orders/"
