@@ -16,7 +16,7 @@ from tests.compat.programs import LIMIT_S
 from tests.compat.workloads import Workload, check_watches, check_writes, running
 from tests.harness import tools
 from tests.harness.cluster import Cluster, Node, Tls
-from tests.harness.releases import LAST_RELEASE, environment_of, folder_of
+from tests.harness.releases import BEFORE_SWITCH, LAST_RELEASE, environment_of, folder_of
 from tests.harness.tiers import long_cases
 from tests.harness.waiting import until
 from tests.support.net.certificate_files import certificates
@@ -43,7 +43,7 @@ def root_of(cluster: Cluster) -> dict[str, Path]:
     return {"ca": folder / "ca.pem", "cert": folder / "root.pem", "key": folder / "root.key"}
 
 
-@pytest.fixture(params=[*long_cases(["0.9"]), LAST_RELEASE])
+@pytest.fixture(params=[*long_cases(["0.9"]), "1.0", LAST_RELEASE])
 def cluster(request, tmp_path):
     """A release with TLS on both ports, and with the users `root`, `go` and `python`."""
     issue_certificates(tmp_path, "root", "go", "python")
@@ -68,7 +68,7 @@ def upgrade(cluster: Cluster, *workloads: Workload) -> list[float]:
 
     Return the times at which the steps began.
     """
-    began = []
+    began, switches = [], cluster.release in BEFORE_SWITCH
 
     def run(line: str, endpoints: str = cluster.endpoints, status: int = 0) -> None:
         files = (f"--{name}={file}" for name, file in root_of(cluster).items())
@@ -91,14 +91,15 @@ def upgrade(cluster: Cluster, *workloads: Workload) -> list[float]:
     first = cluster.leader()  # the other two nodes restart as followers
     for node in (first, *(each for each in cluster if each is not first)):
         restart(node, None)
-        if node is first:
+        if node is first and switches:
             run(f"transfer {node.name}")
             run("upgrade hold")
     for release, node in product((cluster.release, None), cluster):
         restart(node, release)
     assert versions(cluster) == {VERSIONS[cluster.release]}
     begin_step()
-    run("upgrade go")
+    if switches:
+        run("upgrade go")
     until(lambda: versions(cluster) == {NEWEST_VERSION}, what="the switch")
     run("upgrade --check")
     begin_step()

@@ -14,7 +14,7 @@ from kvraft.core.format.access_commands import Mode
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft_client import Client
 from tests.harness.paths import ROOT
-from tests.harness.releases import LAST_RELEASE, RELEASES
+from tests.harness.releases import LAST_RELEASE, commit_of
 from tests.harness.waiting import until
 from tests.support.containers.docker_sandbox import Sandbox, has_engine
 from tests.support.containers.writer_checks import Writer
@@ -29,9 +29,6 @@ LIMIT_S = 120.0
 """For nodes on a busy machine."""
 (BASE_IMAGE,) = set(re.findall(r"^FROM (\S+)", shown.page("Dockerfile"), re.MULTILINE))
 IMAGE, NEXT_IMAGE = shown.BUILD.split()[3], shown.UPGRADE.split()[3]
-UPGRADE_LAST_RELEASE = shown.UPGRADE.replace(IMAGE, f"kvraft:{LAST_RELEASE}").replace(
-    NEXT_IMAGE, IMAGE
-)
 
 
 @pytest.fixture(scope="module")
@@ -176,22 +173,32 @@ def test_a_lost_volume_is_replaced(shop):
     assert orders(shop) == ["orders/1", "orders/2"]
 
 
-@pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    """A checkout of the last release."""
-    checkout = tmp_path_factory.mktemp("release")
-    archive = ["git", "archive", "-o", checkout / "release.tar", RELEASES[LAST_RELEASE]]
+@pytest.fixture
+def release():
+    """The release whose projects need the upgrade steps of 2.0.0."""
+    return "1.0"
+
+
+@pytest.fixture
+def released(tmp_path_factory, release):
+    """A checkout of the release."""
+    folder = tmp_path_factory.mktemp("release")
+    archive = ["git", "archive", "-o", folder / "release.tar", commit_of(release)]
     subprocess.run(archive, cwd=ROOT, check=True)
-    subprocess.run(["tar", "-xf", "release.tar"], cwd=checkout, check=True)
-    return checkout
+    subprocess.run(["tar", "-xf", "release.tar"], cwd=folder, check=True)
+    return folder
 
 
-def start_last_release(sandbox, release, project, start):
+def upgrade_from(release):
+    return shown.UPGRADE.replace(IMAGE, f"kvraft:{release}").replace(NEXT_IMAGE, IMAGE)
+
+
+def start_release(sandbox, released, project, start):
     """Start a project by the release's manual, store orders/1, and return the nodes' disk IDs."""
-    commands = shown.blocks((release / shown.COMPOSE).read_text(), "sh")
-    del sandbox.environment["COMPOSE_PROJECT_NAME"]  # the file's `name` must decide
+    commands = shown.blocks((released / shown.COMPOSE).read_text(), "sh")
+    del sandbox.environment["COMPOSE_PROJECT_NAME"]  # the project's own files must decide
     sandbox.write("compose.yaml", project)
-    sandbox.type(commands[0] + next(each for each in commands if start in each), release)
+    sandbox.type(commands[0] + next(each for each in commands if start in each), released)
     kvraft(sandbox, "put orders/1 paid")
     return of_nodes(sandbox, "disk_id")
 
@@ -201,8 +208,8 @@ def of_nodes(sandbox, field):
     return {it["name"]: it[field] for it in json.loads(kvraft(sandbox, "status -o json"))["nodes"]}
 
 
-def finish_upgrade(sandbox, disks):
-    assert "version in use" in sandbox.type(UPGRADE_LAST_RELEASE)
+def finish_upgrade(sandbox, release, disks):
+    assert "version in use" in sandbox.type(upgrade_from(release))
 
     assert of_nodes(sandbox, "version") == dict.fromkeys(NODES, version("kvraft"))
     until(lambda: f"version in use: {NEWEST_VERSION}\n" in kvraft(sandbox, "upgrade"), LIMIT_S)
@@ -212,33 +219,43 @@ def finish_upgrade(sandbox, disks):
     assert (orders(sandbox), of_nodes(sandbox, "disk_id")) == (["orders/1", "orders/2"], disks)
 
 
-def test_the_open_project_of_the_last_release_is_upgraded(sandbox, release):
-    project = yaml.safe_load(shown.blocks((release / shown.COMPOSE).read_text(), "yaml")[-1])
+def test_the_open_project_of_1_0_is_upgraded(sandbox, release, released):
+    project = yaml.safe_load(shown.blocks((released / shown.COMPOSE).read_text(), "yaml")[-1])
     del project["services"]["app"]
-    disks = start_last_release(sandbox, release, yaml.safe_dump(project), "kvraft bootstrap")
+    disks = start_release(sandbox, released, yaml.safe_dump(project), "kvraft bootstrap")
     others = sandbox.run("docker compose ps --quiet n2 n3")
 
-    assert "version in use" not in sandbox.type(UPGRADE_LAST_RELEASE, check=False)
+    assert "version in use" not in sandbox.type(upgrade_from(release), check=False)
     wait_for_log(sandbox, "n1", "KVRAFT_INSECURE=true")
     assert sandbox.run("docker compose ps --quiet n2 n3") == others
     assert orders(sandbox) == ["orders/1"]
 
     sandbox.run(r"""sed -i 's/^\( *\)KVRAFT_REJOIN.*/&\n\1KVRAFT_INSECURE: "true"/' compose.yaml""")
     sandbox.type(shown.RECREATE)
-    finish_upgrade(sandbox, disks)
+    finish_upgrade(sandbox, release, disks)
 
 
-def test_the_closed_project_of_the_last_release_is_upgraded_with_the_new_file(sandbox, release):
-    project = (release / "deploy/compose/compose.yaml").read_text()
-    disks = start_last_release(sandbox, release, project, shown.CLOSED_START)
+def test_the_closed_project_of_1_0_is_upgraded_with_the_new_file(sandbox, release, released):
+    project = (released / "deploy/compose/compose.yaml").read_text()
+    disks = start_release(sandbox, released, project, shown.CLOSED_START)
 
     sandbox.write("compose.yaml", shown.CLOSED_PROJECT)
-    refusal = sandbox.type(UPGRADE_LAST_RELEASE, check=False)
+    refusal = sandbox.type(upgrade_from(release), check=False)
     assert "KVRAFT_PROJECT" in refusal
     assert "must keep its name" in refusal
 
     sandbox.write(".env", "KVRAFT_PROJECT=shop\n")
-    finish_upgrade(sandbox, disks)
+    finish_upgrade(sandbox, release, disks)
+    assert "mode: on" in kvraft(sandbox, "access status")
+
+
+@pytest.mark.parametrize("release", [LAST_RELEASE])
+def test_the_closed_project_of_the_last_release_needs_no_step(sandbox, release, released):
+    """The project keeps its file, so the new image must serve the file's health check."""
+    project = (released / "deploy/compose/compose.yaml").read_text()
+    disks = start_release(sandbox, released, project, shown.CLOSED_START)
+
+    finish_upgrade(sandbox, release, disks)
     assert "mode: on" in kvraft(sandbox, "access status")
 
 
@@ -451,7 +468,7 @@ def test_a_container_runs_a_node_on_the_network_and_disk_of_its_machine(sandbox,
         assert kv.get("seat/14C").value == b"alice"
 
 
-def test_the_image_runs_a_trial_store_on_the_volume_of_the_last_release(sandbox, release):
+def test_the_image_runs_a_trial_store_on_the_volume_of_1_0(sandbox, released):
     def count_start(command):
         sandbox.type(command.replace("docker run", "docker run --detach --name kvraft"))
         with Client(sandbox.renamed("127.0.0.1:4379"), timeout=LIMIT_S) as kv:
@@ -461,8 +478,8 @@ def test_the_image_runs_a_trial_store_on_the_volume_of_the_last_release(sandbox,
         return int(count)
 
     build = shown.ON_A_MACHINE.splitlines()[0]
-    old_trial = shown.inline(release / shown.INSTALL)
-    sandbox.type(build, release)
+    old_trial = shown.inline(released / shown.INSTALL)
+    sandbox.type(build, released)
     assert count_start(old_trial) == 1
 
     sandbox.type(build)

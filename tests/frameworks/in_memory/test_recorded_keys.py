@@ -86,7 +86,11 @@ def test_idempotent_calls_and_requests_are_replayed(recorded, release):
     calls = recorded_program.idempotent_calls(never)
     errors = {"secret": AnswerNotKept, "failing": Unfinished}
 
-    assert (calls["plain"](), calls["model"]()) == ({"cents": 1}, ORDER)
+    assert calls["plain"]() == {"cents": 1}
+    if release < "2.0":
+        assert calls["model"]() == ORDER
+    else:  # a key that lists an object's fields is accepted only if it has a record
+        errors["model"] = InvalidRequest
     if release == "0.3":  # which could not store a dataclass
         errors["dataclass"] = AnswerNotKept
     else:

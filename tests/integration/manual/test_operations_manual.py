@@ -483,17 +483,18 @@ def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
     assert "v" in site.done("kvraft get k")
 
 
-def install_last_release(environment):
-    """Stand in for an environment that the manual of the last release has created."""
-    path = environment_of(LAST_RELEASE, old=True)["PYTHONPATH"]
-    python, command = python_of(LAST_RELEASE, old=True), environment / "bin/kvraft"
+def install_release(release, environment):
+    """Stand in for an environment that the manual of a release has created."""
+    path = environment_of(release, old=release == "1.0")["PYTHONPATH"]
+    python, command = python_of(release, old=release == "1.0"), environment / "bin/kvraft"
     command.parent.mkdir(parents=True)
     command.write_text(f'#!/bin/sh\nPYTHONPATH={path} exec {python} -P -m kvraft "$@"\n')
     command.chmod(0o755)
 
 
 @pytest.mark.tier("release")
-def test_the_last_release_is_upgraded_and_a_machine_switches_back(site):
+@pytest.mark.parametrize("release", ["1.0", LAST_RELEASE])
+def test_a_release_is_upgraded_and_a_machine_switches_back(site, release):
     def local(text, number="1"):
         unit = f"{site.folder}/{number}/kvraft.service"
         text = text.replace("/etc/systemd/system/kvraft.service", unit)
@@ -517,15 +518,16 @@ def test_the_last_release_is_upgraded_and_a_machine_switches_back(site):
         assert is_new == (version("kvraft") in site.done(f"{site.folder}/bin/kvraft --version"))
         return is_new
 
-    install_last_release(site.folder / "kvraft")
+    install_release(release, site.folder / "kvraft")
     (site.folder / "bin").mkdir()
     site.done(local(INSTALL.splitlines()[-1]))
     for number in "123":
         (site.folder / number / "kvraft.service").write_text(local(UNIT))
-        site.change(number, "insecure = true", "rejoin = true")  # as the last release's manual
+        if release == "1.0":  # its manual has other settings
+            site.change(number, "insecure = true", "rejoin = true")
         start(number)
     site.begin()
-    until(lambda: in_use(site.nodes["1"]) == VERSIONS[LAST_RELEASE])
+    until(lambda: in_use(site.nodes["1"]) == VERSIONS[release])
     site.done("kvraft put k v")
     assert site.run(f"systemctl() {{ :; }}\n{local(SWITCH)}")[0] != 0, "nothing is installed yet"
     assert (site.folder / "1/kvraft.service").read_text() == local(UNIT)

@@ -53,9 +53,9 @@ EXPECTED = {
 }
 
 
-@pytest.fixture
-def machines(tmp_path):
-    with Cluster(tmp_path, release=LAST_RELEASE) as cluster:
+@pytest.fixture(params=["1.0", *cases_in("release", [LAST_RELEASE])])
+def machines(request, tmp_path):
+    with Cluster(tmp_path, release=request.param) as cluster:
         yield cluster
 
 

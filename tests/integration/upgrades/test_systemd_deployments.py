@@ -1,4 +1,4 @@
-"""The clusters of the last release's manual, on a network, follow the upgrade notes."""
+"""The clusters of a release's manual, on a network, follow the upgrade notes."""
 
 import re
 import shutil
@@ -21,25 +21,31 @@ REQUIRE = "require_access_control = true\n"
 
 
 @pytest.fixture
-def operations():
-    environment_of(LAST_RELEASE, old=True)  # the test's network has no package index
-    return Page("operations.md", LAST_RELEASE)
+def release():
+    """The release whose clusters need the upgrade steps of 2.0.0."""
+    return "1.0"
 
 
 @pytest.fixture
-def machines(tmp_path, operations):
-    with Cluster(tmp_path, old_python=True) as cluster:
+def operations(release):
+    environment_of(release, old=release == "1.0")  # the test's network has no package index
+    return Page("operations.md", release)
+
+
+@pytest.fixture
+def machines(tmp_path, operations, release):
+    with Cluster(tmp_path, old_python=release == "1.0") as cluster:
         for node in cluster:  # `test_operations_manual.py` installs real environments
             for environment in ("/opt/kvraft", re.search("release=/(.*)", SWITCH)[1]):
                 (programs := node.folder / environment.lstrip("/") / "bin").mkdir(parents=True)
                 (programs / "kvraft").symlink_to(shutil.which("true"))
-        yield Machines(cluster, operations, {"/opt/kvraft": LAST_RELEASE})
+        yield Machines(cluster, operations, {"/opt/kvraft": release})
 
 
-def create_closed_cluster(machines, operations):
+def create_closed_cluster(machines, operations, release):
     random, install, bootstrap, close = operations.take("A closed cluster")
     (settings,) = operations.take("A closed cluster", ["toml"])
-    (script,) = Page("tls.md", LAST_RELEASE).take("Certificates")
+    (script,) = Page("tls.md", release).take("Certificates")
     assert machines.shell.execute(script + random)[0] == 0
     for node in machines.cluster:
         machines.type(node, install)
@@ -73,7 +79,7 @@ def roll_back_once_and_upgrade(machines):
     ):
         machines.type(node, commands)
         machines.restart(node)
-        assert (node.release == LAST_RELEASE) == (commands == SWITCH_BACK)
+        assert (node.release is not None) == (commands == SWITCH_BACK)
     until(lambda: f"in use: {NEWEST_VERSION}\n" in machines.shell.execute("kvraft upgrade")[1])
     assert "kept" in machines.shell.run("kvraft get any-key")[0]
 
@@ -92,16 +98,17 @@ def test_an_open_cluster_needs_the_variable_which_allows_a_rollback(machines, op
     roll_back_once_and_upgrade(machines)
 
 
+@pytest.mark.parametrize("release", ["1.0", LAST_RELEASE])
 @in_own_network(*ADDRESSES)
-def test_a_closed_cluster_needs_no_step(machines, operations):
-    create_closed_cluster(machines, operations)
+def test_a_closed_cluster_needs_no_step(machines, operations, release):
+    create_closed_cluster(machines, operations, release)
 
     roll_back_once_and_upgrade(machines)
 
 
 @in_own_network(*ADDRESSES)
-def test_a_cluster_that_only_the_switch_closes_must_require_it(machines, operations):
-    create_closed_cluster(machines, operations)
+def test_a_cluster_that_only_the_switch_closes_must_require_it(machines, operations, release):
+    create_closed_cluster(machines, operations, release)
     for node in machines.cluster:
         machines.edit(node, REQUIRE, "")
         machines.restart(node)

@@ -2,10 +2,12 @@
 
 import time
 from itertools import count
+from operator import gt
 from threading import Event, Thread
 
 from kvraft_client import Client, KvraftError
 from kvraft_client.testing import History, assert_linearizable
+from tests.harness.waiting import until
 
 CALLERS = 16
 
@@ -45,6 +47,11 @@ class Traffic:
                     )  # thousands of operations are enough, and judged in seconds
             except (AssertionError, KvraftError) as error:
                 self.errors.append(error)
+
+    def await_writes(self) -> None:
+        """Wait until each caller has had another write acknowledged, or one has failed."""
+        before = list(self.acknowledged)
+        until(lambda: self.errors or all(map(gt, self.acknowledged, before, strict=True)))
 
     def end(self) -> None:
         self._ended.set()
