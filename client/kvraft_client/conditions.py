@@ -185,25 +185,25 @@ class Place[Operand]:
         checked = tuple(self._convert(each) for each in operands)
         return Clause(self._key, self._target, operator, checked, self._pointer)
 
-    def __eq__(self, other: Operand) -> Clause:  # type: ignore[override]
+    def __eq__(self, other: Operand) -> Condition:  # type: ignore[override]
         return self._clause(Operator.EQ, other)
 
-    def __ne__(self, other: Operand) -> Clause:  # type: ignore[override]
+    def __ne__(self, other: Operand) -> Condition:  # type: ignore[override]
         return self._clause(Operator.NE, other)
 
-    def __lt__(self, other: Operand) -> Clause:
+    def __lt__(self, other: Operand) -> Condition:
         return self._clause(Operator.LT, other)
 
-    def __le__(self, other: Operand) -> Clause:
+    def __le__(self, other: Operand) -> Condition:
         return self._clause(Operator.LE, other)
 
-    def __gt__(self, other: Operand) -> Clause:
+    def __gt__(self, other: Operand) -> Condition:
         return self._clause(Operator.GT, other)
 
-    def __ge__(self, other: Operand) -> Clause:
+    def __ge__(self, other: Operand) -> Condition:
         return self._clause(Operator.GE, other)
 
-    def isin(self, operands: Iterable[Operand]) -> Clause:
+    def isin(self, operands: Iterable[Operand]) -> Condition:
         """Return a clause that is true if the target equals one of the operands.
 
         Args:
@@ -218,7 +218,7 @@ class Place[Operand]:
             raise InvalidRequest("isin() needs at least one operand")
         return self._clause(Operator.IN, *found)
 
-    def between(self, low: Operand, high: Operand) -> Clause:
+    def between(self, low: Operand, high: Operand) -> Condition:
         """Return a clause that is true if `low <= target <= high`.
 
         Args:
@@ -239,7 +239,7 @@ class Text[Operand](Place[Operand]):
 
     __slots__ = ()
 
-    def startswith(self, prefix: Operand) -> Clause:
+    def startswith(self, prefix: Operand) -> Condition:
         """Return a clause that is true if the target starts with a prefix.
 
         Args:
@@ -336,7 +336,7 @@ def count(prefix: Data) -> Place[int]:
     return Place(without_wildcard(prefix, _bytes(prefix)), Target.COUNT, _integer)
 
 
-def exists(key: Data, pointer: str = "") -> Clause:
+def exists(key: Data, pointer: str = "") -> Condition:
     """Return a clause that is true if a key exists. Write `~exists(key)` for an absent key.
 
     Args:
@@ -346,7 +346,7 @@ def exists(key: Data, pointer: str = "") -> Clause:
     return Clause(_key(key), Target.EXISTS, Operator.EQ, (True,), as_pointer(pointer or ""))
 
 
-def fence(lock: Data, token: int) -> Clause:
+def fence(lock: Data, token: int) -> Condition:
     """Return a clause that is true while a current holder of a lock has the given token.
 
     Args:

@@ -51,6 +51,14 @@ class _RequiredOperation(Operation):
     __slots__ = ()
 
 
+class _FinalOperation(Operation):
+    """A recipe's operation with an `orelse` that is always safe. Its keys belong to the recipe, so
+    a transaction applies it last, and takes the `orelse` if it has written a key of `then` itself.
+    """
+
+    __slots__ = ()
+
+
 def get(key: Data) -> Operation:
     """Read a key, seeing the transaction's earlier writes. The result is an `Entry` or None.
 

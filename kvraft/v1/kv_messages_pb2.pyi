@@ -502,10 +502,11 @@ class UpdateResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entry: _Optional[_Union[Entry, _Mapping]] = ..., previous: _Optional[_Union[Entry, _Mapping]] = ..., before_renewal: _Optional[_Union[Entry, _Mapping]] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
 
 class TxnRequest(_message.Message):
-    __slots__ = ("condition", "then", "otherwise", "release", "must_understand", "fences", "identity")
+    __slots__ = ("condition", "then", "otherwise", "turn", "release", "must_understand", "fences", "identity")
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     THEN_FIELD_NUMBER: _ClassVar[int]
     OTHERWISE_FIELD_NUMBER: _ClassVar[int]
+    TURN_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     MUST_UNDERSTAND_FIELD_NUMBER: _ClassVar[int]
     FENCES_FIELD_NUMBER: _ClassVar[int]
@@ -513,11 +514,12 @@ class TxnRequest(_message.Message):
     condition: Condition
     then: _containers.RepeatedCompositeFieldContainer[Operation]
     otherwise: _containers.RepeatedCompositeFieldContainer[Operation]
+    turn: bytes
     release: ReleaseAfter
     must_understand: _containers.RepeatedScalarFieldContainer[str]
     fences: _containers.RepeatedCompositeFieldContainer[Fence]
     identity: Identity
-    def __init__(self, condition: _Optional[_Union[Condition, _Mapping]] = ..., then: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., otherwise: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., release: _Optional[_Union[ReleaseAfter, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+    def __init__(self, condition: _Optional[_Union[Condition, _Mapping]] = ..., then: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., otherwise: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., turn: _Optional[bytes] = ..., release: _Optional[_Union[ReleaseAfter, _Mapping]] = ..., must_understand: _Optional[_Iterable[str]] = ..., fences: _Optional[_Iterable[_Union[Fence, _Mapping]]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
 
 class Operation(_message.Message):
     __slots__ = ("get", "list", "put", "delete", "update", "txn")
@@ -606,18 +608,20 @@ class OperationTxn(_message.Message):
     def __init__(self, condition: _Optional[_Union[Condition, _Mapping]] = ..., then: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., otherwise: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ...) -> None: ...
 
 class TxnResponse(_message.Message):
-    __slots__ = ("header", "succeeded", "results", "released", "unmet")
+    __slots__ = ("header", "succeeded", "results", "released", "turn_ended", "unmet")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     RELEASED_FIELD_NUMBER: _ClassVar[int]
+    TURN_ENDED_FIELD_NUMBER: _ClassVar[int]
     UNMET_FIELD_NUMBER: _ClassVar[int]
     header: ResponseHeader
     succeeded: bool
     results: _containers.RepeatedCompositeFieldContainer[OperationResult]
     released: bool
+    turn_ended: bool
     unmet: Unmet
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: _Optional[bool] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., released: _Optional[bool] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., succeeded: _Optional[bool] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., released: _Optional[bool] = ..., turn_ended: _Optional[bool] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
 
 class OperationResult(_message.Message):
     __slots__ = ("get", "list", "put", "delete", "update", "txn")

@@ -10,7 +10,7 @@ from math import inf
 from types import TracebackType
 from typing import Any, NamedTuple, Self
 
-from kvraft.v1 import kv_pb2
+from kvraft.v1 import kv_pb2, lock_pb2
 from kvraft_client._arguments.conversions import plain_bytes
 from kvraft_client._async.caller import Answered
 from kvraft_client._async.lock_hold import LockHold
@@ -43,6 +43,22 @@ class GrantedEntries(NamedTuple):
     header: kv_pb2.ResponseHeader
 
 
+def grant_reads(keys: Iterable[bytes]) -> tuple[bytes, ...]:
+    """Return as many of the keys as a grant can carry."""
+    reads = tuple(dict.fromkeys(keys))[:GRANT_KEYS]
+    return reads[: sum(size <= GRANT_KEY_BYTES for size in accumulate(map(len, reads)))]
+
+
+def granted_entries(
+    reads: tuple[bytes, ...], grant: lock_pb2.AcquireResponse
+) -> GrantedEntries | None:
+    """Return the entries of the keys that a lock request has asked for, if its grant has them."""
+    if not grant.granted.results:
+        return None
+    entries = [optional_entry(each, grant.header.cluster_id) for each in grant.granted.results]
+    return GrantedEntries(dict(zip(reads, entries, strict=True)), grant.header)
+
+
 class CommitLock:
     """A context manager that holds a lock from the start of a call until its commit."""
 
@@ -53,8 +69,7 @@ class CommitLock:
         self._caller, self._mutations = client._caller, client._mutations  # noqa: SLF001 - same package
         is_one = plain_bytes(read) is not None or not isinstance(read, Iterable)
         keys: Any = [read] if is_one else read
-        reads = tuple(dict.fromkeys(map(as_key, keys)))[:GRANT_KEYS]
-        self._reads = reads[: sum(size <= GRANT_KEY_BYTES for size in accumulate(map(len, reads)))]
+        self._reads = grant_reads(map(as_key, keys))
         if isinstance(lock, AsyncLock):
             self._lock = lock
         elif is_fence(lock):
@@ -109,10 +124,7 @@ class CommitLock:
     def take_entries(self) -> GrantedEntries | None:
         """Return the entries of the grant, if it has any. They serve only the first attempt."""
         reads, self._reads = self._reads, ()
-        if not reads or not (grant := self._hold.request.response).granted.results:
-            return None
-        entries = [optional_entry(each, grant.header.cluster_id) for each in grant.granted.results]
-        return GrantedEntries(dict(zip(reads, entries, strict=True)), grant.header)
+        return granted_entries(reads, self._hold.request.response) if reads else None
 
     async def commit[
         Commit: (kv_pb2.TxnRequest, kv_pb2.CompareAndSetRequest),

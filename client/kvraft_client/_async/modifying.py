@@ -12,7 +12,7 @@ from kvraft_client._async.turns import TurnTaker
 from kvraft_client._backends import aio as backend
 from kvraft_client._policy.contention import REMEDY, KeyQueue, KeyQueues, Waiter, conflict_pause
 from kvraft_client._policy.margins import Margins, TimeLimit
-from kvraft_client._policy.turns import HOT_LOSSES, Turn, rival_pause_s, turn_wait_s
+from kvraft_client._policy.turns import CROWD, TURN_S, Turn, rival_pause_s, turn_wait_s
 from kvraft_client._results.keys import Entry
 from kvraft_client._wire.fences import FenceLike, check_fence_given
 from kvraft_client._wire.requests import ECHO_BYTES, NOT_GIVEN, Data, NotGiven, as_bytes, as_key
@@ -333,16 +333,22 @@ class Modification:
         wait_s = turn_wait_s(left_s, self._function_s, turns.attempt_s)
         queue.stop_waiting = wait.withdraw
         try:
-            may_wait = wait_s > 0 and not queue.hurried
-            request = await turns.take(self._key, wait_s, left_s, wait) if may_wait else None
+            request = None
+            if wait_s > 0 and not queue.hurried:
+                request = await turns.take(self._key, (self._key,), wait_s, left_s, wait)
         finally:
             queue.stop_waiting = None
         granted = request if request is not None and request.policy.is_held else None
         was_queued = request is not None and request.policy.was_queued
         with caller.lock:
             now, queue.tail_known = caller.now(), False
-            key, has_waited = (granted.key, was_queued) if granted else (b"", False)
-            queue.turn = Turn(now, queue.waiting + 1, key, has_waited=has_waited)
+            key, heats = b"", False
+            if granted is not None:
+                others = granted.policy.ahead + queue.waiting
+                is_useful = others >= CROWD or turns.function_s >= turns.attempt_s / 2
+                key = granted.key
+                heats = turns.hot.granted(self._key, is_useful=is_useful) and was_queued
+            queue.turn = Turn(now, queue.waiting + 1, key, heats=heats)
             if was_queued:  # Otherwise, a timeout would blame contention for an outage.
                 self.waited_s += now - begun
         self._join_turn()
@@ -381,13 +387,15 @@ class Modification:
             queue.losses = 0
         elif self._epoch == queue.epoch or queue.users == 1:
             queue.losses += 1
-        is_hot = response.turn_taken or queue.losses >= HOT_LOSSES
+        is_hot = (queue.losses and turns.hot.is_contended(queue.losses)) or (
+            response.turn_taken and turns.hot.joins(self._caller.uniform())
+        )
         if turn is not None or not response.succeeded:
-            turns.attempt_s = self._function_s + now - sent_at
+            turns.function_s, turns.attempt_s = self._function_s, self._function_s + now - sent_at
         if turn is not None and not response.succeeded:
             turn.failed()
         elif turn is not None:
-            is_hot |= turn.has_waited
+            is_hot = is_hot or turn.heats
             if response.released:
                 turn.end(now)
         if is_hot:
@@ -538,6 +546,9 @@ class Modification:
         begun = self._caller.now()
         value = self._change(old)
         self._function_s = self._caller.now() - begun
+        if self._function_s >= TURN_S and self._turns is not None:
+            with self._caller.lock:
+                self._turns.hot.outlasted(self._key, self._caller.now())
         return None if value is None else as_bytes("the return value of the modify function", value)
 
     def _check_attempts(self) -> None:

@@ -1,7 +1,10 @@
-"""Decides when `modify` takes turns with other clients, and for how long. Not thread-safe.
+"""Decides when a client takes turns with other clients, and for how long. Not thread-safe.
 
-A turn only decides which client tries next. Every write stays a compare-and-set, so a call goes on
-without a turn that is refused, late or lost.
+A turn only decides which client tries next. Every write stays conditional, so a call goes on
+without a turn that is refused, late or lost. `modify` and transactions share the turns.
+
+A turn costs about as much as two attempts. If a client's turns move from key to key and find hardly
+anybody waiting, its contention is *mild*, and only a call that starves still takes a turn.
 """
 
 from math import inf
@@ -9,6 +12,18 @@ from typing import NamedTuple
 
 HOT_LOSSES = 2
 """Number of consecutive conflicts with other clients that make a key hot."""
+STARVING_LOSSES = 6
+"""The same number under mild contention, where two conflicts in a row are common."""
+CROWD = 3
+"""Number of other callers of a key from which a turn is cheaper than a race with them."""
+USE_WEIGHT, USE_RATE = 0.125, 0.5
+"""The weight of the latest turn in the rate of useful turns, and the rate below which contention
+is mild.
+"""
+YIELD_SHARE = 1 / 16
+"""The share of reported turns that a client joins under mild contention. Most turns are then too
+short to spread, but a holder that starves is soon noticed.
+"""
 HOT_S = 2.0
 """Seconds for which a key stays hot after the last sign of another writer."""
 HOT_KEYS_MAX = 1_024
@@ -28,6 +43,8 @@ leaves a moving queue rarely wins its race, and spoils the attempt of the turn's
 """
 HOLD_S = 0.1
 """Seconds after which a client passes its turn on, although more of its calls are waiting."""
+LATE_READ_S = 0.005
+"""Work before a transaction's first read that always counts as short, such as a web framework's."""
 PAUSE_SHARE, PAUSE_MAX_S = 1 / 32, 0.25
 """The share of turns that pause for a writer that takes no turns, and the longest pause."""
 
@@ -47,8 +64,29 @@ class HotKeys:
     def __init__(self) -> None:
         self.until: dict[bytes, float] = {}
         """The time at which each key cools down, in ascending order."""
-        self._refused_until = -inf
+        self._refused_until = self._ignored_until = -inf
         self._misses: dict[bytes, _Misses] = {}
+        self._use_rate, self._latest_key = 1.0, b""
+
+    def is_contended(self, losses: int) -> bool:
+        """Return whether this many consecutive conflicts make a key hot."""
+        return losses >= (STARVING_LOSSES if self._use_rate < USE_RATE else HOT_LOSSES)
+
+    def joins(self, uniform: float) -> bool:
+        """Return whether the report that a key has turns makes the key hot."""
+        return self._use_rate >= USE_RATE or uniform < YIELD_SHARE
+
+    def granted(self, key: bytes, *, is_useful: bool) -> bool:
+        """Record whether a turn has saved more than it cost, and return whether to go on taking
+        turns. Consecutive turns on one key count as useful, because a winner that returns at once
+        would starve the others.
+        """
+        is_useful, self._latest_key = is_useful or key == self._latest_key, key
+        self._use_rate += USE_WEIGHT * (is_useful - self._use_rate)
+        if self._use_rate >= USE_RATE:
+            return True
+        self.until.pop(key, None)
+        return False
 
     def heat(self, key: bytes, now: float) -> None:
         """Record that other clients write a key."""
@@ -63,6 +101,19 @@ class HotKeys:
             self.until.clear()
         return self.until.get(key, now) > now
 
+    def suits_transactions(self, key: bytes, now: float) -> bool:
+        """Return whether a key is hot, and a transaction's commit is likely to end its turn."""
+        return now >= self._ignored_until and self.is_hot(key, now)
+
+    def ignored(self, now: float) -> None:
+        """Record that a node, such as one of release 2.0, cannot end a transaction's turn."""
+        self._ignored_until = now + REFUSED_S
+
+    def outlasted(self, key: bytes, now: float) -> None:
+        """Record that a function has taken longer than a turn, which would only stop the others."""
+        self.until.pop(key, None)
+        self._remember(key, self._misses.pop(key, _NO_MISSES).rate, now + REFUSED_S)
+
     def waited(self, key: bytes, now: float, *, has_missed: bool) -> None:
         """Record that a wait for a turn has ended with its grant, or has timed out."""
         if not (has_missed or key in self._misses):
@@ -72,6 +123,9 @@ class HotKeys:
         if has_missed and rate > MISS_RATE:
             self.until.pop(key, None)
             races_until = now + REFUSED_S
+        self._remember(key, rate, races_until)
+
+    def _remember(self, key: bytes, rate: float, races_until: float) -> None:
         self._misses[key] = _Misses(rate, races_until)
         if len(self._misses) > HOT_KEYS_MAX:
             del self._misses[next(iter(self._misses))]
@@ -88,10 +142,9 @@ class Turn:
     If the client did not get the turn, `key` is empty, and those calls write without waiting again.
     """
 
-    def __init__(
-        self, now: float, calls: int, key: bytes = b"", *, has_waited: bool = False
-    ) -> None:
-        self.key, self.has_waited = key, has_waited
+    def __init__(self, now: float, calls: int, key: bytes = b"", *, heats: bool = False) -> None:
+        self.key, self.heats = key, heats
+        """Whether a write in this turn keeps the key hot."""
         self._granted_at, self._calls = now, calls
         self._has_failed = self._is_over = False
 
@@ -134,6 +187,11 @@ def turn_wait_s(left_s: float, function_s: float, attempt_s: float) -> float:
     spare_s = left_s - function_s
     wait_s = min(WAIT_MAX_S, spare_s * WAIT_SHARE, max(spare_s / 2, spare_s - 2 * attempt_s))
     return 0.0 if function_s >= TURN_S else wait_s
+
+
+def reads_late(before_s: float, after_s: float) -> bool:
+    """Return whether most of a transaction's run precedes its first read."""
+    return before_s > max(after_s, LATE_READ_S)
 
 
 def turn_patience_s(rest_s: float, attempt_s: float) -> float:

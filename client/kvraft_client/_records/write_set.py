@@ -7,11 +7,20 @@ store never skips it silently.
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from kvraft.v1 import kv_pb2
 from kvraft_client._wire.requests import clauses_of
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.operations import Operation, _RequiredOperation
+from kvraft_client.operations import Operation, _FinalOperation, _RequiredOperation
+
+
+class Refusal(NamedTuple):
+    """The application's error for a false requirement, from `require(..., raises=)`."""
+
+    number: int
+    """The position of that call among the transaction's calls with `raises=`."""
+    error: Exception
 
 
 @dataclass(slots=True)
@@ -23,27 +32,40 @@ class WriteSet:
     """The one put, delete or update of each written key."""
     opaque: list[kv_pb2.Operation] = field(default_factory=list)
     """The first operation whose effect only the store can tell, and all later operations."""
+    final: frozendict[bytes, kv_pb2.Operation] = frozendict()
+    """Each `_FinalOperation`, by the first key of its `then`."""
+    refusals: frozendict[int, Refusal] = frozendict()
+    """The application's errors, by the position in `required`."""
 
     def __bool__(self) -> bool:
-        return bool(self.by_key or self.opaque or self.required)
+        return bool(self.by_key or self.opaque or self.required or self.final)
 
     @property
     def operations(self) -> list[kv_pb2.Operation]:
         """The operations of the commit."""
-        return [*self.by_key.values(), *self.opaque]
+        found = [*self.by_key.values(), *self.opaque]
+        for each in self.final.values():
+            keys = map(_key_of, each.txn.then)
+            is_taken = any(_may_write(it, key, is_prefix=False) for key in keys for it in found)
+            found.extend(each.txn.otherwise if is_taken else [each])
+        return found
 
     def plus(self, changes: Iterable[Operation]) -> WriteSet:
         """Return a copy with more operations. Raises InvalidRequest if one cannot be buffered."""
-        both = WriteSet([*self.required], {**self.by_key}, [*self.opaque])
+        both = WriteSet(
+            [*self.required], {**self.by_key}, [*self.opaque], self.final, self.refusals
+        )
         for each in changes:
-            if isinstance(each, _RequiredOperation):
-                both._require(each)
-            else:
+            if type(each) is Operation:
                 both._add(each.message)
+            elif isinstance(each, _FinalOperation):
+                both.final |= {_key_of(each.message.txn.then[0]): each.message}
+            else:
+                both._require(each)
         return both
 
-    def _require(self, given: _RequiredOperation) -> None:
-        """Add a recipe's conditional operation, which may follow others on the same counters."""
+    def _require(self, given: Operation) -> None:
+        """Add a required operation, which may follow others on the same counters."""
         for part in _conjuncts(given.message.txn.condition):
             if (rebased := self._before_additions(part)) is None:
                 _check_precedes(part, self.operations)
@@ -69,10 +91,11 @@ class WriteSet:
             return None
         rebased = kv_pb2.Condition(clause=condition.clause)
         if condition.clause.target == kv_pb2.TARGET_NUMBER:
-            minimum = condition.clause.operands[0].integer - sum(each.add for each in actions)
-            if not -(1 << 63) <= minimum < 1 << 63:
-                return None
-            rebased.clause.operands[0].integer = minimum
+            for operand in rebased.clause.operands:
+                bound = operand.integer - sum(each.add for each in actions)
+                if not -(1 << 63) <= bound < 1 << 63:
+                    return None
+                operand.integer = bound
         return rebased
 
     def _add(self, given: kv_pb2.Operation) -> None:
@@ -88,9 +111,14 @@ class WriteSet:
         else:
             self.opaque.append(given)
 
+    def may_write(self, key: bytes, *, is_prefix: bool) -> bool:
+        """Return whether a buffered operation may write a key, or any key with a prefix."""
+        return any(_may_write(each, key, is_prefix=is_prefix) for each in self.operations)
+
     def check_readable(self, key: bytes, *, is_prefix: bool = False) -> None:
         """Raise InvalidRequest if an opaque operation may have written a key or below a prefix."""
-        if any(_may_write(each, key, is_prefix=is_prefix) for each in self.opaque):
+        unknown = *self.opaque, *self.final.values()
+        if any(_may_write(each, key, is_prefix=is_prefix) for each in unknown):
             raise InvalidRequest(
                 f"cannot read {key!r}: its write is, or follows, an operation whose effect is "
                 "unknown until the commit, such as delete_prefix. Read before that operation"
@@ -119,13 +147,15 @@ def _conjuncts(condition: kv_pb2.Condition) -> Sequence[kv_pb2.Condition]:
 
 
 def _implies_existence(condition: kv_pb2.Condition) -> bool:
-    """Return whether a condition is `exists(key)` or `number(key) >= n`."""
+    """Return whether a condition is `exists(key)`, or compares `number(key)` with integers by an
+    operator that is false for an absent key.
+    """
     clause = condition.clause
     match clause.target, clause.operator:
         case kv_pb2.TARGET_EXISTS, kv_pb2.OPERATOR_EQUAL:
             return clause.operands[0].flag
-        case kv_pb2.TARGET_NUMBER, kv_pb2.OPERATOR_GREATER_OR_EQUAL:
-            return clause.operands[0].HasField("integer")
+        case kv_pb2.TARGET_NUMBER, operator if operator != kv_pb2.OPERATOR_NOT_EQUAL:
+            return all(each.HasField("integer") for each in clause.operands)
     return False
 
 
@@ -174,9 +204,9 @@ def _check_precedes(condition: kv_pb2.Condition, earlier: Sequence[kv_pb2.Operat
         ):
             raise InvalidRequest(
                 f"cannot require a condition on {clause.key!r} after an operation that may have "
-                "written it: put the conditional operation first, and let it cover all changes of "
-                "that key. Several calls of Accounts.move can share an account in a Transaction, "
-                "but not in kv.txn"
+                "written it: put the requirement or the conditional operation first, and let it "
+                "cover all changes of that key. Guarded additions to a counter, such as those of "
+                "Accounts.move, can follow each other in a Transaction, but not in kv.txn"
             )
 
 

@@ -9,6 +9,7 @@ from kvraft_client._sync.acquiring import LockAcquirer, LockOptions, PendingRele
 from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.leases import LeaseKeeper
 from kvraft_client._sync.losses import LossEvent
+from kvraft_client._policy.lines import Lines
 from kvraft_client._policy.turns import TURN_S, HotKeys, turn_patience_s
 from kvraft_client._wire.rpc import RELEASE
 from kvraft_client.errors import KvraftError, LockTimeout, LockWithdrawn, is_outage
@@ -21,13 +22,17 @@ class TurnTaker:
 
     def __init__(self, caller: Caller, keeper: LeaseKeeper, releases: PendingReleases) -> None:
         self._caller, self._keeper, self._releases = caller, keeper, releases
-        self.hot = HotKeys()
+        self.hot, self.lines = HotKeys(), Lines()
         self.attempt_s = 0.0
         """The duration of the function and the write in this client's latest turn or conflict."""
+        self.function_s = 0.0
+        """The function's part of `attempt_s`."""
 
-    def take(self, key: bytes, wait_s: float, left_s: float, wait: LockWait) -> TurnRequest:
+    def take(
+        self, key: bytes, reads: tuple[bytes, ...], wait_s: float, left_s: float, wait: LockWait
+    ) -> TurnRequest:
         """Wait for the turn on a key, for `wait_s` of the `left_s` seconds that the call has left.
-        The returned request shows whether the client has the turn.
+        The returned request shows whether the client has the turn, whose grant carries `reads`.
         """
         options = LockOptions(
             names=(key,),
@@ -42,6 +47,7 @@ class TurnTaker:
             cancel_on_loss=False,
             raise_on_loss=False,
             has_own_wait=True,
+            reads=reads,
         )
         caller = self._caller.for_current_thread()
         request = TurnRequest(caller, self._keeper, self._releases, options, wait, lost=LossEvent())
@@ -69,8 +75,8 @@ class TurnRequest(LockAcquirer):
     """The request for a turn. A turn has no lease to renew, and no grant to confirm."""
 
     def _new_request(self) -> lock_pb2.AcquireRequest:
-        names, mode = self._options.names, self._options.mode
-        return lock_pb2.AcquireRequest(key=self.key, names=names, mode=mode, reads=names)
+        names, mode, reads = self._options.names, self._options.mode, self._options.reads
+        return lock_pb2.AcquireRequest(key=self.key, names=names, mode=mode, reads=reads)
 
     def _adopt_lease(self, lease_id: int) -> bool:  # noqa: ARG002 - overrides
         return True

@@ -106,7 +106,7 @@ def test_a_transaction_that_gives_up_names_the_remedy(kv):
         transaction.put("n", "mine")
         kv.put("n", "other")
 
-    with pytest.raises(TransactionConflict, match=REMEDY) as raised:
+    with pytest.raises(TransactionConflict, match=r"`t\.require`.*`lock=`") as raised:
         kv.run_transaction(lose, max_runs=2)
     assert raised.value.keys == (b"n",)
 
