@@ -9,7 +9,8 @@ from typing import Final
 
 from kvraft.replica.backup_views import BackupView
 from kvraft.scheduling.scheduler import Priority, Scheduler
-from kvraft.storage.snapshot_file import INCOMPLETE, SnapshotEncoder, file_bytes
+from kvraft.storage.backup_label import Label
+from kvraft.storage.snapshot_file import SnapshotEncoder, file_bytes
 
 HASH_BATCH_BYTES: Final = 256 << 10
 """Bytes hashed per call on a worker thread. The thread needs the GIL between two calls. A larger
@@ -59,9 +60,18 @@ class ThreadedHash:
 class BackupStream:
     """One backup file. Both methods raise BackupAbortedError if the node takes the view away."""
 
-    def __init__(self, view: BackupView, scheduler: Scheduler, *, is_incomplete: bool) -> None:
+    def __init__(
+        self,
+        view: BackupView,
+        scheduler: Scheduler,
+        *,
+        cluster_id: int,
+        unix_ms: int,
+        has_history: bool,
+        is_incomplete: bool,
+    ) -> None:
         self._view, self._scheduler = view, scheduler
-        self._meta = INCOMPLETE if is_incomplete else b""
+        self._meta = Label(unix_ms, cluster_id, view.revision, has_history, is_incomplete).encode()
 
     async def measure(self) -> int:
         """Return the exact size of the file."""

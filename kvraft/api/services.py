@@ -20,6 +20,7 @@ from kvraft.api.execution.unary import CallCounter, DataMethod, counted
 from kvraft.api.monitoring.capacity import Capacity, Usage
 from kvraft.api.monitoring.health import Health
 from kvraft.api.native.access import AccessService
+from kvraft.api.native.archiving import Archiving
 from kvraft.api.native.backlog import BacklogService
 from kvraft.api.native.backlog_index import BacklogIndex
 from kvraft.api.native.backups import Backups
@@ -84,6 +85,8 @@ class Figures(NamedTuple):
     watch_ends: Mapping[str, int]
     history_age_s: float
     last_backup_s: float
+    last_archive_s: float
+    last_archive_gap_s: float
 
 
 class Extension(Protocol):
@@ -134,7 +137,7 @@ class Services:
         heartbeats = Heartbeats(node, limits, self.gateway)
         self._leases = LeaseService(calls)
         self.pipelines = Pipelines(calls, self.traffic, heartbeats)
-        self.backups = Backups(calls, node)
+        self.backups, self._archiving = Backups(calls, node), Archiving(calls, node)
         cluster = ClusterService(calls, node, self.host_status)
         self.member_watches = cluster.member_watches
         self.backlog = BacklogIndex(node.store, node.scheduler)
@@ -148,6 +151,7 @@ class Services:
             sessions=SessionService(calls),
             cluster=cluster,
             backups=self.backups,
+            archiving=self._archiving,
             watches=WatchService(calls, self.watch_gate, heartbeats),
             access=AccessService(calls, node, self.logins),
             backlog=BacklogService(calls, self.backlog),
@@ -219,6 +223,8 @@ class Services:
             watch_ends=node.watches.ends,
             history_age_s=self._history_age_s(),
             last_backup_s=self.backups.last_sent_s,
+            last_archive_s=self._archiving.archived_s,
+            last_archive_gap_s=self._archiving.gap_s,
         )
 
     def _usage(self) -> Usage:

@@ -83,6 +83,11 @@ class StoreView:
         return self._context.configuration or Configure(0, tuple(map(Peer, sorted(self.members))))
 
     @property
+    def entry_unix_ms(self) -> int:
+        """The leader's wall-clock time of the newest entry; 0 if a snapshot was loaded since."""
+        return self._context.unix_ms
+
+    @property
     def next_token(self) -> int:
         """The fencing token of the next grant."""
         return self._queues.next_token

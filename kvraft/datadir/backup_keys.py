@@ -9,7 +9,6 @@ from kvraft.core.format.access_commands import Mode
 from kvraft.core.format.prefixes import prefix_end
 from kvraft.core.format.results import KeyValue
 from kvraft.datadir.open_disk import read_backup
-from kvraft.storage.snapshot_file import INCOMPLETE
 
 
 class BackupKeys(NamedTuple):
@@ -42,4 +41,4 @@ def keys_in_backup(file: BinaryIO, prefix: bytes) -> BackupKeys:
     page = state.store.keys.page(
         prefix, prefix_end(prefix), limit=sys.maxsize, max_bytes=sys.maxsize
     )
-    return BackupKeys(page.entries, backup.meta == INCOMPLETE, state.store.access.mode is Mode.ON)
+    return BackupKeys(page.entries, backup.label.is_incomplete, state.store.access.mode is Mode.ON)

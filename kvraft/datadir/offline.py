@@ -26,6 +26,7 @@ from kvraft.core.format.layouts import CodecError
 from kvraft.core.machine import StateMachine
 from kvraft.datadir.open_disk import load_state, open_contents, open_idle
 from kvraft.datadir.salvage import salvage
+from kvraft.storage.backup_label import Label
 from kvraft.storage.directory import identity_of
 from kvraft.storage.disk import Disk
 from kvraft.storage.errors import DamagedFile, LogGap, StorageError, WrongDirectory
@@ -50,8 +51,8 @@ class StoredState:
 
     node: str
     machine: StateMachine
-    term: int
-    """Term of the last applied entry."""
+    unix_ms: int
+    """Time of the last applied entry, or 0 if the state is that of a snapshot."""
     left_out: int | None
     """Number of entries at the end of the log that were skipped at the caller's request, or None if
     a gap in the log hides that number.
@@ -166,7 +167,7 @@ def _applied(
     before: int | None,
 ) -> StoredState:
     machine = StateMachine() if snapshot is None else load_state(snapshot)
-    index, term = _end_of(snapshot)
+    index, _ = _end_of(snapshot)
     end = index + count + 1
     if before is None:
         before = end
@@ -175,10 +176,9 @@ def _applied(
             f"--before must be between {index + 1} and {end} for the log of {node}, got {before}"
         )
     for entry in islice(behind, before - index - 1):
-        term = entry.term
         if entry.command != NO_OP:
             _apply(machine, entry)
-    return StoredState(node, machine, term, end - before)
+    return StoredState(node, machine, machine.store.entry_unix_ms, end - before)
 
 
 def _apply(machine: StateMachine, entry: Entry) -> None:
@@ -188,12 +188,12 @@ def _apply(machine: StateMachine, entry: Entry) -> None:
         raise ApplyError(entry.log_index, entry.term, error) from error
 
 
-def as_backup(stored: StoredState) -> Iterator[SnapshotResponse]:
-    """Yield a backup of the state in chunks, as the same messages that the snapshot RPC sends."""
-    machine = stored.machine
-    encoder = SnapshotEncoder(machine.store.index, stored.term, b"")
-    head = encoder.header()
-    yield SnapshotResponse(index=machine.store.index, revision=machine.store.revision, chunk=head)
+def as_backup(machine: StateMachine, unix_ms: int) -> Iterator[SnapshotResponse]:
+    """Yield a backup of the state at `unix_ms` in the same messages that the snapshot RPC sends."""
+    store = machine.store
+    label = Label(unix_ms, store.cluster_id, store.revision)
+    encoder = SnapshotEncoder(store.index, 0, label.encode())  # a restore ignores the term
+    yield SnapshotResponse(index=store.index, revision=store.revision, chunk=encoder.header())
     for block in machine.freeze_for_backup().blocks():
         yield SnapshotResponse(chunk=encoder.feed(block))
     yield SnapshotResponse(chunk=encoder.finish())

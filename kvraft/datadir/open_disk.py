@@ -40,7 +40,7 @@ from kvraft.storage.errors import (
     WrongDirectory,
 )
 from kvraft.storage.read_only import ReadOnlyDisk
-from kvraft.storage.snapshot_file import INCOMPLETE, SnapshotFile, verify_backup
+from kvraft.storage.snapshot_file import SnapshotFile, verify_backup
 from kvraft.storage.snapshots import SnapshotStore, remove_snapshots
 from kvraft.storage.wal import WriteAheadLog
 
@@ -355,7 +355,7 @@ def restore(opened: OpenDisk, path: str, offset_s: int = 0) -> None:
     keys, mode = len(machine.store.keys), described_mode(machine)
     level = logging.INFO if machine.store.access.mode is Mode.ON else logging.WARNING
     logger.log(level, "restored %d keys, revision %d, from %s; %s", keys, revision, path, mode)
-    if backup.meta == INCOMPLETE:
+    if backup.label.is_incomplete:
         logger.warning("%s", INCOMPLETE_BACKUP)
 
 

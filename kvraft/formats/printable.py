@@ -1,6 +1,6 @@
 """Escapes user-supplied text, so that it cannot control a terminal or forge a log line."""
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 
 def printable(given: bytes | str) -> str:
@@ -15,3 +15,9 @@ def printable(given: bytes | str) -> str:
 def printable_time(unix_ms: int) -> str:
     """Return a wall-clock time to the second, in the same text on every node."""
     return f"{datetime.fromtimestamp(unix_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def time_text(unix_ms: int) -> str:
+    """Return a wall-clock time to the millisecond, in a form that `--at` accepts."""
+    time = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=unix_ms)
+    return time.isoformat("T", "milliseconds")

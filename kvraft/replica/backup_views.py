@@ -21,7 +21,7 @@ class BackupAbortedError(Exception):
 
 
 class BackupView:
-    """The state without its history. Read `sizes`, then `blocks`, and finally call `close`."""
+    """The state of one backup. Read `sizes`, then `blocks`, and finally call `close`."""
 
     def __init__(self, frozen: FrozenState) -> None:
         self.index, self.revision = frozen.index, frozen.revision
@@ -76,8 +76,9 @@ class BackupViews:
     def __init__(self) -> None:
         self.views: list[BackupView] = []
 
-    def open(self, machine: StateMachine) -> BackupView:
-        self.views.append(BackupView(machine.freeze_for_backup()))
+    def open(self, machine: StateMachine, *, with_history: bool = False) -> BackupView:
+        frozen = machine.freeze() if with_history else machine.freeze_for_backup()
+        self.views.append(BackupView(frozen))
         return self.views[-1]
 
     def still_open(self) -> list[BackupView]:

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 
 from kvraft.formats import etcd_snapshot
 from kvraft.formats.text_file import BACKUP_MAGIC
+from kvraft.storage.backup_label import Label, label_of
 from kvraft.storage.disk import Reader
 from kvraft.storage.errors import DamagedSnapshot
 
@@ -28,8 +29,6 @@ would cause page faults.
 """
 META_BYTES = 64 << 10
 """Maximum size of the caller's metadata in the snapshot header."""
-INCOMPLETE = b"incomplete"
-"""The metadata of a backup from a node that had never caught up with its cluster."""
 _VERSION = 1
 _HEADER = struct.Struct(">4sBQQI")
 _BLOCK = struct.Struct(">II")
@@ -60,6 +59,10 @@ class SnapshotFile:
     state_bytes: int
     digest: bytes
     """BLAKE2b-256 digest of the header fields and the state."""
+
+    @property
+    def label(self) -> Label:
+        return label_of(self.meta)
 
     @property
     def file_bytes(self) -> int:
@@ -166,7 +169,7 @@ def verify_backup(disk: Reader, path: str) -> SnapshotFile:
 
 def verifying(disk: Reader, path: str, step_blocks: int = 1) -> Iterator[SnapshotFile]:
     """Verify a file incrementally, yielding after the header and footer and after each step."""
-    found = _described(disk, path)
+    found = described(disk, path)
     yield found
     digest = _hash_of(found.index, found.term, found.meta)
     for block in found.blocks(step_blocks):
@@ -176,7 +179,8 @@ def verifying(disk: Reader, path: str, step_blocks: int = 1) -> Iterator[Snapsho
         raise DamagedSnapshot(path, 0, "the content does not match the digest in the footer")
 
 
-def _described(disk: Reader, path: str) -> SnapshotFile:
+def described(disk: Reader, path: str) -> SnapshotFile:
+    """Read and verify only a file's header and footer. Raises DamagedSnapshot."""
     size, tail = disk.size(path), etcd_snapshot.TAIL_BYTES
     size = etcd_snapshot.backup_size(size, disk.read(path, max(size - tail, 0), tail))
     head = disk.read(path, 0, _HEADER.size + META_BYTES + _CHECKSUM.size)

@@ -359,26 +359,62 @@ class TransferLeadershipResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., leader: _Optional[str] = ...) -> None: ...
 
 class SnapshotRequest(_message.Message):
-    __slots__ = ("consistency",)
+    __slots__ = ("consistency", "with_history")
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    WITH_HISTORY_FIELD_NUMBER: _ClassVar[int]
     consistency: _kv_messages_pb2.Consistency
-    def __init__(self, consistency: _Optional[_Union[_kv_messages_pb2.Consistency, str]] = ...) -> None: ...
+    with_history: bool
+    def __init__(self, consistency: _Optional[_Union[_kv_messages_pb2.Consistency, str]] = ..., with_history: _Optional[bool] = ...) -> None: ...
 
 class SnapshotResponse(_message.Message):
-    __slots__ = ("index", "revision", "total_bytes", "chunk", "cut_off_ms", "is_incomplete")
+    __slots__ = ("index", "revision", "total_bytes", "chunk", "cut_off_ms", "is_incomplete", "has_history")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     CHUNK_FIELD_NUMBER: _ClassVar[int]
     CUT_OFF_MS_FIELD_NUMBER: _ClassVar[int]
     IS_INCOMPLETE_FIELD_NUMBER: _ClassVar[int]
+    HAS_HISTORY_FIELD_NUMBER: _ClassVar[int]
     index: int
     revision: int
     total_bytes: int
     chunk: bytes
     cut_off_ms: int
     is_incomplete: bool
-    def __init__(self, index: _Optional[int] = ..., revision: _Optional[int] = ..., total_bytes: _Optional[int] = ..., chunk: _Optional[bytes] = ..., cut_off_ms: _Optional[int] = ..., is_incomplete: _Optional[bool] = ...) -> None: ...
+    has_history: bool
+    def __init__(self, index: _Optional[int] = ..., revision: _Optional[int] = ..., total_bytes: _Optional[int] = ..., chunk: _Optional[bytes] = ..., cut_off_ms: _Optional[int] = ..., is_incomplete: _Optional[bool] = ..., has_history: _Optional[bool] = ...) -> None: ...
+
+class ReadLogRequest(_message.Message):
+    __slots__ = ("cluster_id", "after_index", "after_checksum", "archiver_id", "archived_unix_ms", "gap_unix_ms")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    AFTER_INDEX_FIELD_NUMBER: _ClassVar[int]
+    AFTER_CHECKSUM_FIELD_NUMBER: _ClassVar[int]
+    ARCHIVER_ID_FIELD_NUMBER: _ClassVar[int]
+    ARCHIVED_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    GAP_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: int
+    after_index: int
+    after_checksum: int
+    archiver_id: int
+    archived_unix_ms: int
+    gap_unix_ms: int
+    def __init__(self, cluster_id: _Optional[int] = ..., after_index: _Optional[int] = ..., after_checksum: _Optional[int] = ..., archiver_id: _Optional[int] = ..., archived_unix_ms: _Optional[int] = ..., gap_unix_ms: _Optional[int] = ...) -> None: ...
+
+class ReadLogResponse(_message.Message):
+    __slots__ = ("header", "after_index", "entries", "is_complete", "unix_ms", "is_diverged")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    AFTER_INDEX_FIELD_NUMBER: _ClassVar[int]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_DIVERGED_FIELD_NUMBER: _ClassVar[int]
+    header: _kv_messages_pb2.ResponseHeader
+    after_index: int
+    entries: _containers.RepeatedScalarFieldContainer[bytes]
+    is_complete: bool
+    unix_ms: int
+    is_diverged: bool
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., after_index: _Optional[int] = ..., entries: _Optional[_Iterable[bytes]] = ..., is_complete: _Optional[bool] = ..., unix_ms: _Optional[int] = ..., is_diverged: _Optional[bool] = ...) -> None: ...
 
 class StateHashRequest(_message.Message):
     __slots__ = ()

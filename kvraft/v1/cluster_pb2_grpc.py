@@ -75,6 +75,11 @@ class ClusterServiceStub:
                 request_serializer=kvraft_dot_v1_dot_cluster__pb2.SnapshotRequest.SerializeToString,
                 response_deserializer=kvraft_dot_v1_dot_cluster__pb2.SnapshotResponse.FromString,
                 _registered_method=True)
+        self.ReadLog = channel.unary_unary(
+                '/kvraft.v1.ClusterService/ReadLog',
+                request_serializer=kvraft_dot_v1_dot_cluster__pb2.ReadLogRequest.SerializeToString,
+                response_deserializer=kvraft_dot_v1_dot_cluster__pb2.ReadLogResponse.FromString,
+                _registered_method=True)
         self.StateHash = channel.unary_unary(
                 '/kvraft.v1.ClusterService/StateHash',
                 request_serializer=kvraft_dot_v1_dot_cluster__pb2.StateHashRequest.SerializeToString,
@@ -199,6 +204,13 @@ class ClusterServiceServicer:
 
     def Snapshot(self, request, context):
         """Streams the state, without its history, as a backup file for `kvraft serve --restore`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadLog(self, request, context):
+        """Returns committed log entries, for `kvraft archive run`. The read is linearizable, and retains no log.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -338,6 +350,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.Snapshot,
                     request_deserializer=kvraft_dot_v1_dot_cluster__pb2.SnapshotRequest.FromString,
                     response_serializer=kvraft_dot_v1_dot_cluster__pb2.SnapshotResponse.SerializeToString,
+            ),
+            'ReadLog': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadLog,
+                    request_deserializer=kvraft_dot_v1_dot_cluster__pb2.ReadLogRequest.FromString,
+                    response_serializer=kvraft_dot_v1_dot_cluster__pb2.ReadLogResponse.SerializeToString,
             ),
             'StateHash': grpc.unary_unary_rpc_method_handler(
                     servicer.StateHash,
@@ -617,6 +634,33 @@ class ClusterService:
             '/kvraft.v1.ClusterService/Snapshot',
             kvraft_dot_v1_dot_cluster__pb2.SnapshotRequest.SerializeToString,
             kvraft_dot_v1_dot_cluster__pb2.SnapshotResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadLog(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvraft.v1.ClusterService/ReadLog',
+            kvraft_dot_v1_dot_cluster__pb2.ReadLogRequest.SerializeToString,
+            kvraft_dot_v1_dot_cluster__pb2.ReadLogResponse.FromString,
             options,
             channel_credentials,
             insecure,

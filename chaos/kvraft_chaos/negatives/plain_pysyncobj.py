@@ -29,6 +29,7 @@ from kvraft.consensus.interface import (
     Hello,
     LinkListener,
     Listed,
+    LogReader,
     NotHandedOver,
     PeerStatus,
     ProposeDone,
@@ -312,6 +313,9 @@ class PlainEngine:
 
     def keep_disk_free(self, size: int) -> None:
         """Do nothing."""
+
+    def log_reader(self) -> LogReader:
+        raise NotImplementedError("these nodes serve no archive")
 
     def keep_log(self, limit_bytes: int) -> None:
         """Do nothing, because PySyncObj manages its own log."""

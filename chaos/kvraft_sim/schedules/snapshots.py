@@ -321,7 +321,7 @@ def snapshot_loaded_without_its_check() -> Patch:
         return raw[begin : begin + size]
 
     def verify(disk: Disk, path: str) -> SnapshotFile:
-        return snapshot_file._described(disk, path)  # noqa: SLF001 - the bug is injected here
+        return snapshot_file.described(disk, path)
 
     return together(
         replaced(SnapshotFile, "_block", block), replaced(snapshots, "verify_backup", verify)

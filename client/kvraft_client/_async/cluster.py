@@ -3,7 +3,6 @@
 
 import os
 from collections.abc import Mapping, Sequence
-from contextlib import aclosing
 from dataclasses import replace
 from typing import BinaryIO
 
@@ -15,7 +14,7 @@ from kvraft_client._config.connection import (
     SNAPSHOT_TIMEOUT_S,
     STATUS_TIMEOUT_S,
 )
-from kvraft_client._policy.failures import Effect, Failure
+from kvraft_client._policy.failures import Failure
 from kvraft_client._process import telemetry
 from kvraft_client._wire.requests import (
     Consistency,
@@ -34,13 +33,12 @@ from kvraft_client._wire.rpc import (
     REMOVE_MEMBER,
     REPLACE_MEMBER,
     SET_LIMITS,
-    SNAPSHOT,
     STATE_HASH,
     STATUS,
     TRANSFER_LEADERSHIP,
 )
-from kvraft_client.errors import InvalidRequest, Unavailable, cause_of
-lazy from kvraft_client._process.backup_files import target_of
+from kvraft_client.errors import InvalidRequest, cause_of
+lazy from kvraft_client._async.backups import download_backup
 lazy from kvraft_client._results.cluster import (
     ClientWarningCode,
     Limit,
@@ -400,32 +398,7 @@ class ClusterMethods:
         request = cluster_pb2.SnapshotRequest(consistency=consistency_of(consistency))
         whole_s = self._caller.limit_s(timeout)
         retry_s = whole_s if retry_timeout is None else self._caller.limit_s(retry_timeout)
-        target, now = target_of(file), self._caller.now
-        deadline, has_data = now() + whole_s, False
-
-        async def download(channel: backend.Channel, _retry_s: float) -> SnapshotInfo:
-            nonlocal has_data
-            target.restart()
-            async with aclosing(channel.stream(SNAPSHOT, request, deadline - now())) as parts:
-                async for part in parts:
-                    has_data = True
-                    target.write(part)
-            return await backend.run_blocking(target.commit)
-
-        run, left_s = self._caller.observed(SNAPSHOT, self._caller.run), whole_s
-        try:
-            while True:
-                began, limit_s, has_data = now(), min(retry_s, left_s), False
-                try:
-                    answer = await run(Effect.READ, download, timeout=limit_s, attempt_s=limit_s)
-                except Unavailable:
-                    left_s = deadline - now()
-                    if not (has_data and now() >= began + retry_s and left_s > 0):
-                        raise
-                else:
-                    return answer.result
-        finally:
-            target.abort()
+        return await download_backup(self._caller, request, file, whole_s, retry_s)
 
 
 def _with_warning(status: NodeStatus, code: ClientWarningCode, fact: str) -> NodeStatus:

@@ -208,6 +208,7 @@ HOLD_UPGRADE = _cluster(
 SNAPSHOT = _cluster(
     cluster_pb2.SnapshotRequest, cluster_pb2.SnapshotResponse, Effect.READ, responses_stream=True
 )
+READ_LOG = _cluster(cluster_pb2.ReadLogRequest, cluster_pb2.ReadLogResponse, Effect.READ)
 STATE_HASH = _cluster(cluster_pb2.StateHashRequest, cluster_pb2.StateHashResponse, Effect.READ)
 SET_INVARIANT = _cluster(
     cluster_pb2.SetInvariantRequest, cluster_pb2.SetInvariantResponse, Effect.MUTATION

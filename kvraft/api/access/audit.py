@@ -91,6 +91,8 @@ class Event(StrEnum):
     """A request that lacks a valid credential or a required permission."""
     LOGIN = "login"
     BACKUP = "backup"
+    ARCHIVE = "archive"
+    """The first read of the log by an archiver on one connection."""
 
 
 class AuditSink(Protocol):

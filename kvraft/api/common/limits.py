@@ -111,6 +111,10 @@ class ServiceLimits:
     """Size of the chunks in which a backup is sent."""
     backups: int = 2
     """Maximum number of concurrent backups on a node. Each takes processor time and memory."""
+    log_reads: int = 8
+    """Maximum number of archivers that read a node's log at the same moment."""
+    log_bytes: int = 1 << 20
+    """Size of the pages in which an archiver gets the log. A larger entry is a page of its own."""
     whole_state_ms: int = 600_000
     """Longest wait for a state hash, or for the snapshot of etcd's `Defragment`."""
     backup_stall_ms: int = 60_000

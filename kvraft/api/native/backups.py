@@ -44,7 +44,12 @@ class Backups:
         finally:
             self.open -= 1
             controller.audit.record(
-                Event.BACKUP, outcome, user=user, address=context.caller, method=context.method
+                Event.BACKUP,
+                outcome,
+                user=user,
+                address=context.caller,
+                method=context.method,
+                with_history=request.with_history or None,
             )
 
     async def _stream(
@@ -66,20 +71,23 @@ class Backups:
         elif not node.store.cluster_id:
             text = f"{node.name} has no data to back up, because it has not joined a cluster yet"
             raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text)
-        first = cluster_pb2.SnapshotResponse(cut_off_ms=cut_off_ms, is_incomplete=is_incomplete)
+        first = cluster_pb2.SnapshotResponse(
+            cut_off_ms=cut_off_ms, is_incomplete=is_incomplete, has_history=request.with_history
+        )
         try:
-            with closing(await self._open_view()) as view:
+            with closing(await self._open_view(with_history=first.has_history)) as view:
                 await self._send_file(view, first, context, send)
         except BackupAbortedError as aborted:
             raise failure_error(aborted.failure) from None
         except TimeoutError:
             text = f"backup aborted: the client read nothing for {calls.limits.backup_stall_ms} ms"
             raise CallError(Reason.DEADLINE, Outcome.NOT_APPLIED, text) from None
-        if cut_off_ms is None:  # a backup taken without a quorum may be stale: do not count it
+        # A backup without a quorum may be stale, and an archive's base would hide a stopped job.
+        if cut_off_ms is None and not request.with_history:
             self.last_sent_s = time.time()
 
-    async def _open_view(self) -> BackupView:
-        while (view := self._node.open_backup()) is None:
+    async def _open_view(self, *, with_history: bool) -> BackupView:
+        while (view := self._node.open_backup(with_history=with_history)) is None:
             await self._calls.gateway.scheduler.turn(Priority.BULK)
         if isinstance(view, RequestFailure):
             raise failure_error(view)
@@ -94,7 +102,16 @@ class Backups:
     ) -> None:
         """Send the file in chunks. The first message is `response`, with the file's metadata."""
         gateway, limits = self._calls.gateway, self._calls.limits
-        stream = BackupStream(view, gateway.scheduler, is_incomplete=response.is_incomplete)
+        store = self._node.store
+        stream = BackupStream(
+            view,
+            gateway.scheduler,
+            cluster_id=store.cluster_id,
+            # The leader's clock, which dates the writes, can be ahead of this node's.
+            unix_ms=max(self._node.unix_ms() - response.cut_off_ms, store.entry_unix_ms),
+            has_history=response.has_history,
+            is_incomplete=response.is_incomplete,
+        )
         response.index, response.revision = view.index, view.revision
         response.total_bytes = await stream.measure()
         async with aclosing(stream.chunks(limits.backup_chunk_bytes)) as chunks:

@@ -25,6 +25,7 @@ from kvraft.api.execution.methods import (
     path_of,
 )
 from kvraft.api.native.access import AccessService
+from kvraft.api.native.archiving import Archiving
 from kvraft.api.native.backlog import BacklogService
 from kvraft.api.native.backups import Backups
 from kvraft.api.native.cluster import ClusterService
@@ -68,6 +69,7 @@ def native_methods(
     sessions: SessionService,
     cluster: ClusterService,
     backups: Backups,
+    archiving: Archiving,
     watches: WatchService,
     access: AccessService,
     backlog: BacklogService,
@@ -120,6 +122,7 @@ def native_methods(
         write(admin["ReplaceMember"], cluster.ReplaceMember, TASK, OPERATE),
         write(admin["TransferLeadership"], cluster.TransferLeadership, TASK, OPERATE),
         row(admin["Snapshot"], backups.send, STREAM, BACKUP),
+        rare(admin["ReadLog"], archiving.read_log, TASK, BACKUP, is_polled=True),
         row(admin["StateHash"], cluster.StateHash, TASK, OPERATE),
         row(admin["SetInvariant"], cluster.SetInvariant, TASK, PER_REQUEST),
         row(admin["ListInvariants"], cluster.ListInvariants, TASK, ANY_USER),

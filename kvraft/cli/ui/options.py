@@ -100,7 +100,7 @@ class Settings:
         options = {name: value for name, value in given.items() if value is not None}
         return options | credential_variables(credential)
 
-    def client(self) -> AbstractContextManager[Client]:
+    def client(self, *, discover: bool = False) -> AbstractContextManager[Client]:
         """Create a client for a `with` block, or raise NoEndpointReachable."""
         self._require_listener()
         with importing():
@@ -108,7 +108,9 @@ class Settings:
             import_lazily("grpc", "google.protobuf.any_pb2")
             create = Client  # the first use of this name imports the client
         # A command writes only once, so opening and closing a session would waste two log entries.
-        return _closing(create(self._endpoints(), sessions=False, **self._reached()))
+        return _closing(
+            create(self._endpoints(), sessions=False, discover=discover, **self._reached())
+        )
 
     def async_client(self) -> AsyncClient:
         """Create a client for many concurrent calls. The caller must close it."""

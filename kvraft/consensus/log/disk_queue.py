@@ -116,8 +116,8 @@ class ReadPending(Exception):  # noqa: N818 - not an error
 class DiskReader[T]:
     """Reads for one consumer, which has at most one read in flight."""
 
-    def __init__(self, queue: DiskQueue) -> None:
-        self._queue = queue
+    def __init__(self, queue: DiskQueue, wait_s: float = READ_WAIT_S) -> None:
+        self._queue, self._wait_s = queue, wait_s
         self._key: Hashable = None
         self._call: Call[T] | None = None
 
@@ -134,7 +134,7 @@ class DiskReader[T]:
         call = self._call
         if call is None or (key != self._key and call.is_done):
             self._key = key
-            self._call = call = self._queue.call(fn, READ_WAIT_S)
+            self._call = call = self._queue.call(fn, self._wait_s)
         if key != self._key or not call.is_done:
             raise ReadPending
         self._call = None

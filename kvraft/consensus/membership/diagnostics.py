@@ -94,11 +94,7 @@ class Diagnostics:
             unknown = self._cluster_unknown(mine) if leader is None else []
             return unknown or self._joining(facts, mine, leader)
         if facts.is_uninitialized:
-            what = "was restored from a backup" if self._local.identity.origin else "is empty"
-            context = (
-                f"{self._shared.name} is not participating yet. Its data directory {what}, and "
-            )
-            return [each.after(context) for each in self._bootstrap.obstacles(self._hello())]
+            return self._obstacles()
         if leader is not None:
             # Warn about one-way connections now, because they cause trouble only in a failover.
             return self._one_way(for_ms=self._shared.timing.rejoin_report_ms)
@@ -107,6 +103,11 @@ class Diagnostics:
             away, others = self.diskless_voters, sorted(self._disks.stored.disks)
             found.append(Code.CANNOT_VOTE.of(absent=", ".join(away), members=", ".join(others)))
         return found
+
+    def _obstacles(self) -> list[Problem]:
+        what = "was restored from a backup" if self._local.identity.origin else "is empty"
+        context = f"{self._shared.name} is not participating yet. Its data directory {what}, and "
+        return [each.after(context) for each in self._bootstrap.obstacles(self._hello())]
 
     def _unconfirmed(self) -> Problem:
         name = self._shared.name
@@ -144,6 +145,8 @@ class Diagnostics:
         with_data = sorted(hello.name for hello in self._links.seen() if hello.cluster_id)
         missing = ", ".join(peer for peer in self._shared.peers if not self._links[peer].up)
         if facts.is_uninitialized and leader is None and not with_data:
+            if self._local.identity.origin:  # the node had started empty before its restore
+                return [*self._obstacles(), *self._one_way()]
             absent = f"; not connected yet: {missing}" if missing else ""
             return [Code.DIRECTORY_EMPTY.of(node=mine.name, detail=absent), *self._one_way()]
         doing = "joining" if mine.is_learner else "rejoining"

@@ -1147,6 +1147,14 @@ def members_in(payload: memoryview) -> tuple[dict[str, int], tuple[Peer, ...]] |
     return {member.name: member.disk_id for member in members}, lists[-1] if lists else ()
 
 
+def entry_unix_ms(payload: bytes) -> int:
+    """Return an entry's wall-clock time without decoding its commands, or 0 if it has none."""
+    if len(payload) < _HEADER.size + I64.size or not payload[1] & _DATED:
+        return 0
+    unix_ms: int = I64.unpack_from(payload, _HEADER.size)[0]
+    return unix_ms
+
+
 def decode_entry(data: bytes) -> Entry:
     """Decode an entry. Raises CodecError, or UnknownCommandError if it needs a newer kvraft."""
     reader = Reader(data, "entry")

@@ -582,6 +582,22 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             alerts=True,
         ),
         Metric(
+            "last_archive_timestamp_seconds",
+            GAUGE,
+            "Unix time of the newest state that an archiver has stored, as reported to this node. "
+            "0 if no archiver has reported one since the node started.",
+            lambda seen: seen.node.last_archive_s,
+            alerts=True,
+        ),
+        Metric(
+            "last_archive_gap_timestamp_seconds",
+            GAUGE,
+            "Unix time at which an archiver last found that the nodes had dropped entries which "
+            "its archive lacks. 0 if no archiver has reported a gap since the node started.",
+            lambda seen: seen.node.last_archive_gap_s,
+            alerts=True,
+        ),
+        Metric(
             "certificate_expires_timestamp_seconds",
             GAUGE,
             "Unix time at which the node's TLS certificate expires. `use` distinguishes the "

@@ -242,7 +242,7 @@ SERVICES = {
         "Begin ConfirmMove TransferLeadership HoldUpgrade": ("operate", {}),
         "StateHash": ("operate", {}, Encoded(HashMarker(3), 10, 2, Q(3))),
         "RaiseRevision": ("operate", {"revision": 1}, Encoded(RaiseRevision(9), 55, 6, Q(9))),
-        "Snapshot": ("backup", {}),
+        "Snapshot ReadLog": ("backup", {}),
         "SetLimits": (
             "admin",
             {"limits": {"leases": 30_000}},

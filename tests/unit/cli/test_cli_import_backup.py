@@ -6,7 +6,7 @@ import os
 import pytest
 
 from kvraft.core.format.commands import LeaseGrant, Put
-from kvraft.storage.snapshot_file import INCOMPLETE, SnapshotEncoder
+from kvraft.storage.snapshot_file import SnapshotEncoder
 from tests.support.core.backup_files import backup_of
 from tests.support.core.states import apply, bootstrapped, encoding
 
@@ -70,7 +70,7 @@ def test_a_wrong_file_or_a_missing_prefix_is_refused(kvraft, node, backup, chang
 
 
 def test_an_incomplete_backup_is_refused_and_an_unused_prefix_is_reported(kvraft, backup):
-    encoder = SnapshotEncoder(1, 1, INCOMPLETE)
+    encoder = SnapshotEncoder(1, 1, b"incomplete")
     backup.write_bytes(encoder.header() + encoder.feed(encoding(bootstrapped())) + encoder.finish())
     refused = kvraft("import", str(backup), "--prefix", "typo/")
     assert (refused.exit_code, "may lack acknowledged writes" in refused.stderr) == (2, True)

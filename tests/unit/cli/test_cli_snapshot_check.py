@@ -38,10 +38,13 @@ def test_a_whole_backup_says_what_is_in_it(kvraft, node, backup):
         "of cluster 0000000000000007, for kvraft 2.0 or newer\n"
         "access control is off, so a restored node serves anybody unless it runs with "
         "--require-access-control\n"
+        "the backup does not state its time\n"
     )
     assert json.loads(kvraft("snapshot", "check", str(backup), "-o", "json").stdout) == {
         "file": str(backup),
         "index": 12,
+        "time": None,
+        "unix_ms": None,
         "revision": machine.store.revision,
         "bytes": backup.stat().st_size,
         "keys": len(machine.store.keys),

@@ -64,6 +64,7 @@ def test_only_repeatable_methods_are_marked_as_such():
         "Describe",
         "Status",
         "Snapshot",
+        "ReadLog",
         "StateHash",
         "Limits",
         "Members",

@@ -247,7 +247,8 @@ async def backup_failure(wire: Wire):
 
 async def test_a_backup_waits_for_a_large_command_and_reports_a_refusal(wire: Wire) -> None:
     refusal = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "not bootstrapped")
-    wire.node.open_backup = [refusal, None, None].pop
+    answers = [refusal, None, None]
+    wire.node.open_backup = lambda **_: answers.pop()
     assert (await backup_failure(wire)).info.reason == "NO_QUORUM"
 
 

@@ -50,7 +50,7 @@ USUAL_METHODS = [
     for service in SERVICES.values()
     if service.name not in ("AccessService", "BacklogService", "WatchService")
     for method in service.methods
-    if method.name not in ("Pipeline", "Snapshot", "WatchMembers")
+    if method.name not in ("Pipeline", "ReadLog", "Snapshot", "WatchMembers")
 ]
 """The methods whose metrics exist before their first call."""
 SCRIPTED = {"commands_total": 12}

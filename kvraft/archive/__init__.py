@@ -1,0 +1,1 @@
+"""The continuous archive: bases, and the committed log entries that follow them."""
