@@ -63,6 +63,7 @@ nav:
       - reference/README.md
       - Behavior:
           - reference/semantics.md
+          - reference/undo.md
           - reference/expressions.md
           - reference/client-runtime.md
           - reference/console.md

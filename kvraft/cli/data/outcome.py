@@ -1,5 +1,6 @@
 """`kvraft outcome`: find out whether a command was applied."""
 
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -18,18 +19,24 @@ lazy from kvraft_client._wire.requests import key_identity
 CONDITIONS = frozenset({"CONDITION", "CONFLICT"})
 """The error reasons with which the store rejects a write whose condition is false."""
 
-
 app = Commands()
+
+
+def _unix_time(text: str) -> float:
+    with suppress(ValueError):
+        if 0 <= (seconds := float(text.removeprefix("@"))) <= INT64_MAX:
+            return seconds
+    raise click.BadParameter(f"{text!r} is not a Unix time in seconds, such as 1799503320.25")
 
 
 @app.client_command("outcome", "kvraft outcome --idempotency-key order-17")
 @click.option("--idempotency-key", metavar="K", help="The idempotency key that the command used.")
 @click.option(
     "--sent-at",
-    type=click.IntRange(min=0, max=INT64_MAX),
+    type=_unix_time,
     metavar="T",
-    help="Unix time of the first attempt with the idempotency key, from the error message. Without "
-    "it, a key of which the store has no record has an unknown outcome.",
+    help="Unix time of the first attempt with the idempotency key, from the error message; it may "
+    "have a fraction. Without it, a key of which the store has no record has an unknown outcome.",
 )
 @click.option(
     "--session",
@@ -47,7 +54,7 @@ def outcome(
     settings: Settings,
     *,
     idempotency_key: str | None,
-    sent_at: int | None,
+    sent_at: float | None,
     session: int | None,
     sequence: int | None,
 ) -> None:
@@ -70,7 +77,7 @@ def outcome(
 
 
 def _identity(
-    key: str | None, sent_at: int | None, session: int | None, sequence: int | None
+    key: str | None, sent_at: float | None, session: int | None, sequence: int | None
 ) -> Identity:
     if key is not None and session is None and sequence is None:
         return KeyIdentity(key_identity(key).key, sent_at)

@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
@@ -11,6 +12,7 @@ from click.exceptions import Exit
 
 from kvraft.cli.ui.arguments import (
     at_revision_option,
+    bytes_of,
     end_option,
     key_argument,
     limit_option,
@@ -23,22 +25,30 @@ from kvraft.cli.ui.arguments import (
     start_option,
 )
 from kvraft.cli.ui.exit_status import failure
+from kvraft.cli.ui.moments import moment_option
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import entry_json, print_entries, print_json, print_lines, tell_if_old
 from kvraft.formats.printable import printable
 from kvraft_client._results.keys import Entry
+from kvraft_client._text.moments import Moment, moment_text
 from kvraft_client.errors import LeaseNotFound
 lazy from kvraft_client import Client
+lazy from kvraft_client._wire.requests import as_range
+lazy from kvraft_client.access import prefix_end
 
 TTL_READS = 10
 """Attempts to read a key and its lease. Each write with a TTL replaces the key's lease."""
+CLOCK_TOLERANCE = timedelta(minutes=1)
+"""The time by which `--at` may be ahead of this machine's clock, as the leader's clock may be."""
 
 app = Commands()
+_at_option = moment_option("--at", "Read the state at this moment.")
 
 
 @app.client_command("get", "kvraft get seat/14C -o json")
 @key_argument
 @at_revision_option
+@_at_option
 @serializable_option
 @min_revision_option
 @max_age_option
@@ -54,6 +64,7 @@ def get(
     key: str,
     *,
     revision: int | None,
+    at: Moment | None,
     serializable: bool,
     min_revision: int | None,
     max_age: float | None,
@@ -61,12 +72,15 @@ def get(
     show_ttl: bool,
 ) -> None:
     """Read a key. Exit status 2 if it does not exist (`-o json` then prints null)."""
-    if show_ttl and (raw or serializable or revision is not None):
+    if show_ttl and (raw or serializable or revision is not None or at is not None):
         raise click.BadParameter(
             "--show-ttl adds the current TTL to the current entry, so it cannot be combined with "
-            "--raw, --revision or --serializable"
+            "--raw, --revision, --at or --serializable"
         )
+    _check_at(at, revision)
     with settings.client() as kv:
+        if at is not None:
+            revision = kv._revision_at(as_range(key, bytes_of(key) + b"\0"), at)  # noqa: SLF001
         read = partial(
             kv.get,
             key,
@@ -91,6 +105,13 @@ def get(
         print_entries([entry], **({"ttl": _ttl_text(**more)} if more else {}))
     if entry is None:
         raise Exit(2)
+
+
+def _check_at(at: Moment | None, revision: int | None) -> None:
+    if at is not None and revision is not None:
+        raise click.BadParameter("give either --at or --revision")
+    if isinstance(at, datetime) and at > datetime.now(UTC) + CLOCK_TOLERANCE:
+        raise click.BadParameter(f"--at: {moment_text(at)} is in the future: check its offset")
 
 
 def _with_ttl(
@@ -125,6 +146,7 @@ def _ttl_text(ttl_ms: int | None, remaining_ms: int | None) -> str:
     "listing continues with the lower keys.",
 )
 @at_revision_option
+@_at_option
 @click.option("--keys-only", is_flag=True, help="Omit the values.")
 @limit_option
 @click.option("--reverse", is_flag=True, help="Begin with the last key.")
@@ -141,6 +163,7 @@ def list_entries(
     end: str | None,
     after: str | None,
     revision: int | None,
+    at: Moment | None,
     keys_only: bool,
     limit: int | None,
     reverse: bool,
@@ -164,6 +187,7 @@ def list_entries(
         raise click.BadParameter(
             "--count counts all keys, so it cannot be combined with --limit or --after"
         )
+    _check_at(at, revision)
     options: dict[str, Any] = {
         "start": start,
         "end": end,
@@ -173,6 +197,9 @@ def list_entries(
         "max_age": max_age,
     }
     with settings.client() as kv:
+        if at is not None:
+            keys = as_range(under, prefix_end(bytes_of(under))) if under else as_range(start, end)
+            options["revision"] = kv._revision_at(keys, at)  # noqa: SLF001
         if serializable:
             tell_if_old(kv)
         if count:

@@ -177,16 +177,16 @@ def _advice(error: Any) -> str:
 def _question(identity: Identity) -> str:
     if isinstance(identity, KeyIdentity):
         sent_at = "" if identity.sent_at is None else f" --sent-at {int(identity.sent_at)}"
-        return f"kvraft outcome --idempotency-key {_quoted(identity.key)}{sent_at}"
+        return f"kvraft outcome --idempotency-key {shell_word(identity.key)}{sent_at}"
     return f"kvraft outcome --session {identity.session_id} --sequence {identity.sequence}"
 
 
-def _quoted(key: bytes) -> str:
-    """Quote an idempotency key for a shell. Escape it if it has unprintable characters."""
-    text = key.decode(errors="replace")
-    if text.encode() == key and text.isprintable() and "  " not in text:
+def shell_word(word: bytes) -> str:
+    """Quote an argument for a shell. Escape it if it has unprintable characters."""
+    text = word.decode(errors="replace")
+    if text.encode() == word and text.isprintable() and "  " not in text:
         return shlex.quote(text)
-    return "$'" + "".join(f"\\x{each:02x}" for each in key) + "'"
+    return "$'" + "".join(f"\\x{each:02x}" for each in word) + "'"
 
 
 def _usage(error: click.ClickException) -> str:

@@ -89,7 +89,7 @@ def test_volume_snapshots_of_different_ages_are_combined_and_restored(tmp_path):
 
 
 def test_a_mistaken_delete_is_undone_without_losing_newer_writes(cluster, shell):
-    find, from_history = BACKUP.take("From the history")
+    report, apply = BACKUP.take("From the history")
     (from_backup,) = BACKUP.take("From a backup")
     old = {
         b"app/config": "Käse\n".encode(),
@@ -99,19 +99,39 @@ def test_a_mistaken_delete_is_undone_without_losing_newer_writes(cluster, shell)
     }
     newer = {b"app/price": b"2", b"app/new": b"2", b"other": b"2"}
     with cluster.start().client() as kv:
+        kv.access.add_user("deploy", roles=["admin"])
         for key, value in old.items():
             kv.put(key, value)
         kv.put("app/leader", "a", ttl=600)
         kv.snapshot(cluster.folder / "backup.kvraft")
-        for steps in (from_history, from_backup):
-            kv.delete_prefix("app/")
+
+        def delete_and_write():
+            with cluster.client(token=kv.access.create_token("deploy").secret) as deploy:
+                deploy.delete_prefix("app/")
             for key, value in newer.items():
                 kv.put(key, value)
-            deleted_at = re.search(r"^ *(\d+) .* delete", shell.run(find)[0], re.MULTILINE)[1]
-            script = "set -o pipefail\n" + steps.replace("5677", str(int(deleted_at) - 1))
-            status, output = shell.execute(script)
-            assert (status, values_of(kv)) == (0, old | newer), output
-            assert "app/leader" in output
+
+        delete_and_write()
+        find, ask = report.splitlines()
+        assert "deploy" in shell.run(find)[0]
+        command = shell.execute(ask)[1].splitlines()[-1]
+        assert re.sub(r" --endpoints \S+|\d+", "", command) == re.sub(r"\d+", "", apply).strip()
+        status, output = shell.execute(command)
+        assert (status, values_of(kv), "app/leader" in output) == (2, old | newer, True), output
+
+        delete_and_write()
+        status, output = shell.execute(from_backup)
+        assert (status, values_of(kv), "app/leader" in output) == (0, old | newer, True), output
+
+
+def test_a_program_undoes_changes_by_its_own_rule(cluster, monkeypatch):
+    (program,) = Page("reference/undo.md").take("Choosing changes in a program", {"python"})
+    monkeypatch.setenv("KVRAFT_ENDPOINTS", cluster.endpoints)
+    with cluster.start().client() as kv:
+        for value in ("1", "null"):
+            kv.put("app/price", value)
+        exec(program, {})
+        assert values_of(kv) == {b"app/price": b"1"}
 
 
 def test_a_lease_whose_expiry_crashes_the_node_is_left_out_of_the_backup(cluster, shell):

@@ -28,6 +28,7 @@ NAMES = {request: method.name for request, method in METHODS.items()} | {
 REAL = {
     *("KVService", "LeaseService", "LockService", "SessionService"),
     *("Limits", "SetLimits", "SetInvariant", "ListInvariants", "GuardPrefix", "ListGuards"),
+    *("History", "WhoAmI"),
 }
 """The services and methods that the store answers. Others exist only if the node defines them."""
 

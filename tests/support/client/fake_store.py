@@ -138,6 +138,10 @@ class FakeStore:
         _on_loop(self._node.environment.advance)(seconds)
         self.execute(kv_pb2.DeleteRequest(key=b"absent"))
 
+    def set_time(self, time):
+        """Set the leader's wall clock, which stands still."""
+        self._node.environment.unix_time = time.timestamp
+
     def put(self, key, value, **fields):
         return self.execute(kv_pb2.PutRequest(key=key, value=value, **fields)).entry
 

@@ -16,9 +16,9 @@ from kvraft.cli.data.migration.comparison import Action, Comparison, Order, Step
 from kvraft.cli.data.migration.connection import CopyFailed, Unanswered
 from kvraft.cli.data.migration.journal import OPERATIONS
 from kvraft.cli.data.migration.plan import Plan, make_plan
-from kvraft.cli.data.migration.progress import progress
 from kvraft.cli.ui.exit_status import INTERRUPTED, failure
 from kvraft.cli.ui.output import count_of_keys
+from kvraft.cli.ui.progress import progress
 from kvraft_client.errors import KvraftError, OutcomeUnknown
 
 IMPORTED_AT_ONCE = 500

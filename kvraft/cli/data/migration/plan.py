@@ -6,8 +6,8 @@ from kvraft.cli.data.migration.batching import untied
 from kvraft.cli.data.migration.comparison import OWN_PREFIX, Action, Comparison, Kind, Order, Step
 from kvraft.cli.data.migration.connection import PERMISSION_DENIED, Rejected
 from kvraft.cli.data.migration.journal import JOURNALS
-from kvraft.cli.data.migration.progress import progress
 from kvraft.cli.data.migration.reading import count_of
+from kvraft.cli.ui.progress import progress
 from kvraft.formats.printable import printable
 
 LISTED = 100

@@ -1,4 +1,4 @@
-"""Shows the progress of an import from etcd or an export to it."""
+"""Shows the progress of a long pass over keys."""
 
 import sys
 import time
