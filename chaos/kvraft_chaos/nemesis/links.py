@@ -252,8 +252,12 @@ class HalfOpen(_BadLinks):
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         node, where = self.select(cluster, arguments["node"]), arguments["where"]
-        for link in links_of(cluster, node, where):
+        links = links_of(cluster, node, where)
+        for link in links:
             self.toxic(cluster, link, "timeout", "downstream", {"timeout": 0})
+        if where == "peers":  # downstream carries only handshakes; a node replies on its own links
+            replies = links if node == "all" else links_out(cluster, node)
+            self.cut(cluster, replies, label="replies")
         return f"{where} of {node}"
 
 

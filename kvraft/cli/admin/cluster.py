@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from pathlib import Path
@@ -111,15 +111,15 @@ def start(
             # Another command may have started or stopped the proxies while this one waited.
             cluster = local_cluster.describe(directory, nodes, base_port)
             running = cluster.running_nodes()
-            cluster, started, cut = _start(cluster, restore, names_in(rejoin), proxied=proxied)
+            cluster, started, warnings = _start(cluster, restore, names_in(rejoin), proxied=proxied)
         if proxied and (restarted := [node.name for node in running if node in started]):
             click.echo(f"stopped {', '.join(restarted)} to add proxies; the data stays", err=True)
         names = ", ".join(each.name for each in started) or "nothing (all nodes were running)"
         told = f"started {names} in {time.monotonic() - begun:.2f} s\n{_addresses(cluster)}"
         click.echo(told, err=True)
-        if cut:
-            click.echo(f"warning: {_cut_links(cluster, cut)}", err=True)
-        elif proxied:
+        for warning in warnings:
+            click.echo(f"warning: {warning}", err=True)
+        if proxied and not warnings:
             command = printable(cluster.command("partition leader"))
             click.echo(f"to isolate the leader: {command}", err=True)
         kept = {node.name for node in cluster.nodes if node not in started}
@@ -155,8 +155,8 @@ def _reporting_stopped(cluster: LocalCluster) -> Iterator[None]:
 def _start(
     cluster: LocalCluster, backup: Path | None, rejoin: Sequence[str], *, proxied: bool
 ) -> tuple[LocalCluster, list[LocalProcess], list[str]]:
-    """Start the cluster. Return it, the processes that were started, and the links that are cut."""
-    cut: list[str] = []
+    """Start the cluster. Return it, the started processes, and warnings about broken links."""
+    warnings: list[str] = []
     old_proxy = cluster.proxy.pid()
     with ExitStack() as stack:
         if proxied or cluster.proxy_port is not None:
@@ -169,19 +169,26 @@ def _start(
                     f"stop the cluster first: {cluster.command('stop')}"
                 )
             cluster = stack.enter_context(local_proxy.starting(cluster))
-            cut = local_proxy.faults(cluster).cut
+            faults = local_proxy.faults(cluster)
+            if faults.cut:
+                warnings.append(_cut_links(cluster, faults.cut))
+            if others := [link for link in faults.refusing if link not in faults.cut]:
+                warnings.append(
+                    f"downstream toxics block new connections on {', '.join(others)}; to heal: "
+                    f"{printable(cluster.command('heal'))}"
+                )
             with local_cluster.stopped_on_failure(unproxied):  # after Ctrl-C, await their exit
                 local_cluster.stop(unproxied)
         if backup is None:
             started = local_cluster.start(cluster, rejoin=rejoin, http=True)
         else:
             started = local_cluster.restore(cluster, backup, http=True)
-        if cut:
+        if warnings:
             readiness.wait_until_responding(cluster, started)
         else:
             readiness.wait_until_ready(cluster, started)
     proxies = [] if cluster.proxy.pid() == old_proxy else [cluster.proxy]
-    return cluster, [*started, *proxies], cut
+    return cluster, [*started, *proxies], warnings
 
 
 @app.local_command("stop", "kvraft cluster stop")
@@ -200,8 +207,9 @@ def stop(directory: Path) -> None:
 def status(directory: Path, *, as_json: bool) -> None:
     """Show each node's process ID, addresses, role, term and log indexes.
 
-    For a proxied cluster, also show Toxiproxy's address, the cut links, and the links with other
-    toxics. Exit status 1 if the cluster's Toxiproxy server is dead or does not respond.
+    For a proxied cluster, also show Toxiproxy's address, the cut links, which pass no message, the
+    links with other toxics, and the toxics that are ineffective because their stream is downstream.
+    Exit status 1 if the cluster's Toxiproxy server is dead or does not respond.
     """
     with _reporting_errors():
         cluster = _existing(directory)
@@ -218,6 +226,8 @@ def status(directory: Path, *, as_json: bool) -> None:
             click.echo(_cut_links(cluster, proxy["cut_links"]))
             if proxy["degraded_links"]:
                 click.echo(f"links with other toxics: {', '.join(proxy['degraded_links'])}")
+            if proxy["ineffective_toxics"]:
+                click.echo(_ineffective_toxics(proxy["ineffective_toxics"]))
 
 
 @app.reporting_command("partition", "kvraft cluster partition leader")
@@ -321,7 +331,20 @@ def _proxy_status(cluster: LocalCluster) -> dict[str, Any]:
         faults, version = local_proxy.faults(cluster), local_proxy.version(cluster)
     except ClusterError as error:
         return {**known, "error": str(error)}
-    return {**known, "version": version, "cut_links": faults.cut, "degraded_links": faults.degraded}
+    return known | {
+        "version": version,
+        "cut_links": faults.cut,
+        "degraded_links": faults.degraded,
+        "ineffective_toxics": faults.ineffective,
+    }
+
+
+def _ineffective_toxics(by_link: Mapping[str, Sequence[str]]) -> str:
+    toxics = (f"{printable(name)} on {link}" for link, names in by_link.items() for name in names)
+    return (
+        f"ineffective toxics: {', '.join(toxics)}; messages travel only upstream, so these affect "
+        'only the handshakes of new connections; add them with stream="upstream"'
+    )
 
 
 def _cut_links(cluster: LocalCluster, links: Sequence[str]) -> str:

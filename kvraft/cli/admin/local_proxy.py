@@ -33,10 +33,20 @@ uses it if it is free. Otherwise the API has the last of the first node's ten po
 
 @dataclass(frozen=True, slots=True)
 class Faults:
-    """The names of the links that pass no data, and of the other links that have toxics."""
+    """The faults of peer links. Each list has the names of links."""
 
     cut: list[str]
+    """The links that pass no message."""
     degraded: list[str]
+    """The other links that have a toxic which can delay or lose messages."""
+    ineffective: dict[str, list[str]]
+    """For links that are not cut, the names of the toxics that leave an open connection alone."""
+    refusing: list[str]
+    """The links on which no new connection completes its handshake, including the cut links."""
+
+    @property
+    def links(self) -> list[str]:
+        return sorted({*self.cut, *self.degraded, *self.ineffective})
 
 
 @contextmanager
@@ -144,16 +154,50 @@ def version(cluster: LocalCluster) -> str:
 def faults(cluster: LocalCluster) -> Faults:
     with _api(cluster) as api:
         shown = api.show_all()
-    names = [link.name for link in _links(cluster)]
-    down = [name for name in names if name not in shown or _is_cut(shown[name])]
-    return Faults(down, [name for name in names if name not in down and shown[name]["toxics"]])
+    return faults_of([link.name for link in _links(cluster)], shown)
 
 
-def _is_cut(proxy: Mapping[str, Any]) -> bool:
-    return not proxy["enabled"] or any(
-        toxic["type"] in ("timeout", "reset_peer") and toxic["toxicity"] >= 1
-        for toxic in proxy["toxics"]
-    )
+def faults_of(names: Sequence[str], proxies: Mapping[str, Mapping[str, Any]]) -> Faults:
+    """Classify the named links by the state of their proxies, as Toxiproxy's API shows it.
+
+    Messages travel only upstream. The only data downstream is the response to a handshake.
+    """
+    found = Faults([], [], {}, [])
+    for name in names:
+        is_down = name not in proxies or not proxies[name]["enabled"]
+        toxics = [] if is_down else proxies[name]["toxics"]
+        blocking = [*filter(_blocks_its_stream, toxics)]
+        if is_down or blocking:
+            found.refusing.append(name)
+        if is_down or any(map(_is_upstream, blocking)):
+            found.cut.append(name)
+            continue
+        if any(map(_affects_messages, toxics)):
+            found.degraded.append(name)
+        if ineffective := [toxic["name"] for toxic in toxics if not _affects_messages(toxic)]:
+            found.ineffective[name] = ineffective
+    return found
+
+
+def _is_upstream(toxic: Mapping[str, Any]) -> bool:
+    return bool(toxic["stream"].lower() == "upstream")
+
+
+def _blocks_its_stream(toxic: Mapping[str, Any]) -> bool:
+    match toxic:
+        case {"type": "timeout" | "reset_peer"}:
+            blocks = True
+        case {"type": "bandwidth" | "limit_data", "attributes": {"rate": most} | {"bytes": most}}:
+            blocks = most <= 0
+        case _:
+            blocks = False
+    return blocks and toxic["toxicity"] >= 1
+
+
+def _affects_messages(toxic: Mapping[str, Any]) -> bool:
+    """Return whether a toxic acts on an open connection. A timeout closes even an idle stream."""
+    closes = toxic["type"] == "timeout" and toxic["attributes"]["timeout"] > 0
+    return closes or _is_upstream(toxic)
 
 
 def change(cluster: LocalCluster, *, cut: Sequence[str] = (), heal: Sequence[str] = ()) -> None:

@@ -42,7 +42,7 @@ def partition(cluster: LocalCluster, names: Sequence[str]) -> tuple[Side, Side]:
                 f"unknown node {name}: expected {LEADER}, one of {', '.join(cluster.names)}, or a "
                 "group such as n1,n2"
             )
-    earlier = local_proxy.faults(cluster).cut
+    earlier = local_proxy.faults(cluster)
     found = _statuses(cluster, cluster.running_nodes())
     members = {name for each in found.values() for name in (*each.voters, *each.learners)}
     if added := sorted(members - {*cluster.names}):
@@ -51,11 +51,12 @@ def partition(cluster: LocalCluster, names: Sequence[str]) -> tuple[Side, Side]:
             f"proxies; first remove each added member: kvraft member remove {added[0]} "
             f"--endpoints {cluster.endpoints}"
         )
-    group = {_leader(cluster, found, earlier) if name == LEADER else name for name in names}
+    group = {_leader(cluster, found, earlier.cut) if name == LEADER else name for name in names}
     if len(group) == len(cluster.nodes):
         raise ClusterError("the group contains every node; name only the nodes of one side")
     links = across(group, cluster.names)
-    local_proxy.change(cluster, cut=links, heal=[each for each in earlier if each not in links])
+    replaced = [each for each in earlier.refusing if each not in links]
+    local_proxy.change(cluster, cut=links, heal=replaced)
     inside = _side(cluster, [node for node in cluster.nodes if node.name in group], found)
     outside = _side(cluster, [node for node in cluster.nodes if node.name not in group], found)
     sides = _settled(cluster, [inside, outside], "cut")
@@ -65,8 +66,7 @@ def partition(cluster: LocalCluster, names: Sequence[str]) -> tuple[Side, Side]:
 
 def heal(cluster: LocalCluster) -> tuple[list[str], Side]:
     """Remove all faults. Return the links that had one, and the reunited nodes."""
-    faults = local_proxy.faults(cluster)
-    links = sorted(faults.cut + faults.degraded)
+    links = local_proxy.faults(cluster).links
     local_proxy.change(cluster, heal=links)
     whole = _side(cluster, cluster.nodes, _statuses(cluster, cluster.running_nodes()))
     return links, _settled(cluster, [whole], "healed")[0]

@@ -220,7 +220,9 @@ def test_the_faults_of_a_script_are_shown_and_healed(new_shell, server):
     api.delete("n1-to-n2")
     api.set_enabled("n1-to-n3", enabled=False)
     api.latency("n2-to-n3", latency_ms=10)
+    api.add_toxic("n3-to-n2", "timeout", "downstream", {"timeout": 0})
 
+    assert "ineffective toxics: timeout_downstream on n3-to-n2; " in shell.run("status").stdout
     shown = shell.json("status")["toxiproxy"]
     assert (shown["cut_links"], shown["degraded_links"]) == (["n1-to-n2", "n1-to-n3"], ["n2-to-n3"])
     shell.run("heal")

@@ -110,6 +110,16 @@ def test_half_open_drops_only_the_answers():
     ]
 
 
+def test_half_open_between_peers_drops_the_messages_of_the_node():
+    cluster = FakeTarget()
+    fault = injected("half-open", cluster, node="n3", where="peers")
+    drop = ("timeout", "upstream", {"timeout": 0})
+    cut = {link for link, toxics in cluster.proxies.links.items() if drop in toxics.values()}
+    assert cut == {link for link, _ in fault.cuts} == {"n3-to-n1", "n3-to-n2"}
+    fault.heal(cluster)
+    assert not any(cluster.proxies.links.values())
+
+
 def test_swizzle_clog_disconnects_and_reconnects_one_node_after_another():
     cluster = FakeTarget()
     fault = injected("swizzle-clog", cluster, clog=["n1", "n2", "n3"], unclog=["n2", "n3", "n1"])
