@@ -239,7 +239,47 @@ def test_a_signal_during_the_wait_ends_the_daemons_too(run):
     until(lambda: WAITING in job.stderr())
     job.signal(SIGTERM)
 
-    assert (job.process.wait(60), job.signals(), job.running()) == (0, [SIGTERM], [])
+    assert (job.process.wait(60), job.signals(), job.running()) == (143, [SIGTERM], [])
+
+
+@pytest.mark.parametrize(("own_status", "status"), [(0, 129), (3, 3)])
+def test_a_job_that_kvraft_ends_after_its_command_has_failed(run, other, name, own_status, status):
+    job = run(f"WORKER brief & {STARTED}; exit {own_status}", *COMMANDS["once"])
+    (job.folder / "go").touch()
+    until(lambda: WAITING in job.stderr())
+    job.signal(SIGHUP)
+
+    assert job.process.wait(60) == status
+    assert b"exit status %d" % status in other.get(f"kvraft/once/{name}/v1").value
+
+
+def test_a_job_that_ctrl_c_ends_after_its_command_has_failed(run):
+    remaining = "env --default-signal sh -c 'touch started.0; exec sleep 60'"
+    job = run(f"{remaining} & {STARTED}", has_terminal=True)
+    (job.folder / "go").touch()
+    until(lambda: WAITING in job.stderr())
+    job.signal(SIGINT)
+
+    assert job.process.wait(60) == 130
+
+
+def test_a_signal_is_late_although_kvraft_has_not_noticed_the_commands_exit(run):
+    job = run(f"WORKER brief & {STARTED}")
+    command = next(each for each in job.processes if each.name() == "job.sh")  # parents are first
+    job.process.send_signal(signal.SIGSTOP)
+    (job.folder / "go").touch()
+    until(lambda: not command.is_alive())
+    job.signal(SIGTERM)
+    job.process.send_signal(signal.SIGCONT)
+
+    assert (job.process.wait(60), job.signals()) == (143, [SIGTERM])
+
+
+def test_a_graceful_stop_is_a_success(run):
+    job = run("trap 'exit 0' TERM; WORKER brief & wait", *COMMANDS["once"])
+    job.signal(SIGTERM)
+
+    assert (job.process.wait(60), job.signals()) == (0, [SIGTERM])
 
 
 def test_a_slow_shutdown_after_sigterm_ends_the_daemons(run):

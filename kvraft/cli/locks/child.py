@@ -66,11 +66,14 @@ class Child:
     def wait(self, report: Callable[[Sequence[Descendant]], None]) -> int:
         """Wait for the command and its descendants, which are passed to `report` once.
 
-        Return the command's status, which is 128 + n if signal n killed it.
+        Return the command's status, which is 128 + n if signal n killed it. That status also
+        replaces a status of 0 if signal n arrived later, and ended the descendants.
         """
         try:
             status = self._wait_for_command()
-            self._wait_for_descendants(status, report)
+            interruption = self._wait_for_descendants(status, report)
+            if status == 0 and interruption is not None:
+                status = -interruption
         finally:
             self._witness.close()
         return status if status >= 0 else 128 - status
@@ -90,12 +93,23 @@ class Child:
             while True:
                 status = self._process.returncode  # first, because Ctrl-C may have caused the exit
                 for number in [*self._received]:
-                    self._forward(number)
+                    if not self._is_too_late(number):
+                        self._forward(number)
                 if status is not None:
                     return status
                 os.read(reads, 1)
         finally:
             signal.set_wakeup_fd(before)
+
+    def _is_too_late(self, number: int) -> bool:
+        """Return whether the command has exited without having had this or another stop signal."""
+        require_unix()
+        if number not in STOP_SIGNALS or self._stop_signal(0) is not None:
+            return False
+        with suppress(ChildProcessError):  # the command has been reaped
+            if not os.waitid(os.P_PID, self._process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+                return False
+        return self._witness.is_unsignalled(number)
 
     def _tell_end(self, pipe: int) -> None:
         require_unix()
@@ -157,10 +171,11 @@ class Child:
 
     def _wait_for_descendants(
         self, status: int, report: Callable[[Sequence[Descendant]], None]
-    ) -> None:
+    ) -> int | None:
         """Pass on the signal that stopped the command, and wait until no descendant is left.
 
         Unless this process was told to stop, a descendant in a session of its own is a daemon.
+        Return the signal that has ended the descendants of a command that no signal had stopped.
         """
         require_unix()
         forwarded = self._stop_signal(status)
@@ -174,6 +189,7 @@ class Child:
         for sent in {number, signal.SIGTERM} if number else ():  # a trap may have run `kill 0`
             if job and sent not in self._forwarded and self._witness.has_seen(sent):
                 self._recipients.add_group(sent, self._group or os.getpgrp(), job)
+        interruption = None
         is_changed, report_at = True, time.monotonic() + REPORT_AFTER_S
         while job and not self._is_ending:
             if number and (is_changed or self._recipients.is_due()):
@@ -184,15 +200,27 @@ class Child:
             if job and time.monotonic() >= report_at and not self._is_ending:
                 report(job)
                 report_at = math.inf
-            if job and self._has_further_signal(number):
-                self._end_after_grace()
+            interruption = self._heed_further_signal(number, job)
+        return interruption if number is None else None
 
-    def _has_further_signal(self, first: int | None) -> bool:
+    def _heed_further_signal(self, first: int | None, job: Sequence[Descendant]) -> int | None:
+        """End the job if another stop signal has arrived. Return the signal that has ended it."""
+        further = self._further_signal(first)
+        if further is None:
+            return None
+        if job:
+            self._end_after_grace()
+            return further
+        # A signal to the whole group may have ended the last processes already.
+        return None if self._witness.is_unsignalled(further) else further
+
+    def _further_signal(self, first: int | None) -> int | None:
         require_unix()
-        received = {*self._received}.intersection(STOP_SIGNALS)
+        received = [each for each in [*self._received] if each in STOP_SIGNALS]
         if first == signal.SIGHUP and self._group is None and not _has_terminal():
-            received.discard(first)  # both the shell and the kernel report a closed terminal
-        return bool(received)
+            # Both the shell and the kernel report a closed terminal.
+            received = [each for each in received if each != first]
+        return next(iter(received), None)
 
     def _end_after_grace(self) -> None:
         kill_at = time.monotonic() + self._grace_s

@@ -109,7 +109,8 @@ def lock(
 
     The lock is held until all of the command's processes have exited, except for daemons that were
     started with setsid. A signal that stops the command is passed on to all of them. While kvraft
-    waits for them, a signal sends them SIGTERM, and SIGKILL after the grace period.
+    waits for them, a signal sends them SIGTERM, and SIGKILL after the grace period. If the command
+    had exited with 0 before any signal, the exit status is then 128 plus the signal's number.
 
     The command receives the lock's name in KVRAFT_LOCK and the fencing token in KVRAFT_FENCE. If it
     writes with `--fence "$KVRAFT_LOCK=$KVRAFT_FENCE"`, the store rejects its writes once the lock

@@ -40,6 +40,13 @@ class Witness:
         self._seen.discard(number)
         return has_seen
 
+    def is_unsignalled(self, number: int) -> bool:
+        """Return whether the next `has_seen` for a signal would be False, without consuming it."""
+        process = self.process
+        if process is None or not process.is_alive():
+            return False
+        return number not in self._seen and number not in process.pending_signals()
+
     def close(self) -> None:
         os.close(self._reads)
         os.close(self._writes)
