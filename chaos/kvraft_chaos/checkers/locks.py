@@ -92,7 +92,7 @@ def holdings(calls: Sequence[TimedCall]) -> list[HoldPeriod]:
             continue
         uses = by_token.get((acquire.key, acquire.result["token"]), [])
         lease = renewals.get(acquire.argument.get("lease_id", 0), [])
-        sure = [*_shown(uses), *_by_lease(acquire, uses, lease)]
+        sure = [*_shown(uses), *_by_lease(acquire, uses, lease), *_by_own_ttl(acquire, uses)]
         until_ns, witness = max(sure, key=lambda each: each[0], default=(0, acquire))
         found.append(HoldPeriod(acquire, max(until_ns, acquire.ended_ns), witness))
     return sorted(found, key=lambda each: each.from_ns)
@@ -190,6 +190,17 @@ def _by_lease(
             continue
         safe_s = LeaseClock(ttl_ms / 1_000, 0.0).deadline
         yield min(renewal.sent_ns + int(safe_s * SECOND), *given_up), renewal
+
+
+def _by_own_ttl(acquire: TimedCall, uses: Iterable[TimedCall]) -> Iterable[tuple[int, TimedCall]]:
+    """Yield the time until which a grant that the node has confirmed certainly lasted.
+
+    The node restarts the TTL after it has received the request's last attempt.
+    """
+    if (after_ms := acquire.result.get("renewed_after_ms")) is not None:
+        safe_s = LeaseClock(acquire.argument["ttl_ms"] / 1_000, 0.0).deadline
+        expiry_ns = acquire.sent_ns + after_ms * MS + int(safe_s * SECOND)
+        yield min([expiry_ns, *(each.sent_ns for each in uses if each.f == "release")]), acquire
 
 
 def _token(grant: TimedCall) -> int:

@@ -118,6 +118,8 @@ LAPSE_MS = (1_050, 1_400)
 """The minimum and maximum time for which a client deliberately holds a lock without renewing it.
 Both exceed the lock's TTL.
 """
+PLAIN_CLIENTS = (3, 7)
+"""The clients that leave the confirmation of their grants to the node, as callers of HTTP do."""
 
 
 class Lock(Workload):
@@ -135,7 +137,12 @@ class Lock(Workload):
         while True:
             name, wait_ms = chance.choice(NAMES), chance.choice(WAIT_MS)
             lapses = chance.random() < LAPSED_SHARE
-            token = yield from acquired(name, wait_ms, TTL_MS, renewed=not lapses)
+            if number in PLAIN_CLIENTS:
+                options = {"wait_ms": wait_ms, "ttl_ms": TTL_MS, "request": next(values)}
+                answer = yield Call("acquire", name, options)
+                token = answer.result["token"] if answer.ok else None
+            else:
+                token = yield from acquired(name, wait_ms, TTL_MS, renewed=not lapses)
             if token is None:
                 continue
             for _ in range(chance.randint(0, USES)):

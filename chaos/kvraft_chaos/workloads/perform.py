@@ -15,7 +15,7 @@ from functools import partial, reduce
 from typing import Any
 
 from kvraft_chaos.cluster.observer import entry_json
-from kvraft_chaos.workloads import conditional
+from kvraft_chaos.workloads import conditional, plain_locks
 from kvraft_chaos.workloads.script import Answer, Call
 from kvraft_client import (
     Applied,
@@ -486,6 +486,8 @@ def watch_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
 #     put_leased  {"value": text, "lease_id": n}         -> {"mod_revision": r}
 #     acquire     {"wait_ms": n, "ttl_ms": n}            -> {"token": n}, renewed by the client
 #                 {"wait_ms": n, "lease_id": n}          -> {"token": n}, expires with that lease
+#                 {"wait_ms": n, "ttl_ms": n, "request": name}, confirmed by the node, not renewed
+#                                                        -> {"token": n, "renewed_after_ms": n}
 #     hold        {"token": n, "ms": n}                  -> {"held": true | false | null}
 #     release     {"token": n}                           -> {"held": ..., "released": ... | null}
 #     check_fence {"token": n}                           -> {"held": true | false}
@@ -513,7 +515,7 @@ def lock_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
         "keep_alive": CallHandler(leases.keep_alive, lambda alive: {"alive": alive}),
         "revoke": CallHandler(leases.revoke, lambda deleted: {"deleted": deleted}),
         "put_leased": CallHandler(leases.put, _written_json),
-        "acquire": CallHandler(locks.acquire, lambda token: {"token": token}),
+        "acquire": CallHandler(locks.acquire, lambda granted: granted),
         "hold": CallHandler(locks.hold, lambda held: {"held": held}, reads=True),
         "release": CallHandler(locks.release, lambda said: said),
         "check_fence": CallHandler(locks.check_fence, lambda held: {"held": held}, reads=True),
@@ -561,7 +563,11 @@ class _Locks:
             timeout=CALL_SECONDS,
         )
 
-    async def acquire(self, call: Call) -> int:
+    async def acquire(self, call: Call) -> dict[str, int]:
+        if "request" in call.argument:
+            return await plain_locks.acquire(
+                self._client, key_of(call), call.argument, CALL_SECONDS
+            )
         lock = await self._new_lock(call).acquire()
         try:
             token = lock.token
@@ -569,7 +575,7 @@ class _Locks:
             await lock.release()
             raise
         self._held[key_of(call), token] = lock
-        return token
+        return {"token": token}
 
     async def hold(self, call: Call) -> bool | None:
         await _pause(call)

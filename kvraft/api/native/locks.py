@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Any, Final, cast
 
 from kvraft.api.common.context import RequestContext
-from kvraft.api.common.errors import CallError, failure_error, require
+from kvraft.api.common.errors import CallError, require
 from kvraft.api.common.requests import (
     LINEARIZABLE,
     identified,
@@ -39,6 +39,7 @@ from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import (
     AcquireResult,
     Ending,
+    LeaseResult,
     LockDescription,
     LockRequestDescription,
     LockRequestState,
@@ -336,7 +337,7 @@ class LockService:
     ) -> None:
         """Stream the state of a lock request until it is granted, times out or is cancelled."""
         work, news = self.acquire(request), asyncio.Event()
-        grant, has_waited = None, False
+        grant = None
         is_confirmed_here = not request.will_confirm and work.command.mode is not LockMode.TURN
         with (
             closing(self.calls.start(context, work, lambda _: news.set())) as execution,
@@ -349,31 +350,30 @@ class LockService:
                     await news.wait()
                     news.clear()
                 elif not (is_confirmed_here and response.HasField("granted")):
-                    has_waited = True
                     await send(response)
                 else:
                     grant = response
         if grant is not None:
-            renews = has_waited and request.HasField("ttl_ms")
-            await self._confirm_grant(request.key, grant, context, renews=renews)
+            await self._confirm_grant(request, grant, context)
             await send(grant)
 
     async def _confirm_grant(
-        self, key: bytes, grant: lock_pb2.AcquireResponse, context: RequestContext, *, renews: bool
+        self,
+        request: lock_pb2.AcquireRequest,
+        grant: lock_pb2.AcquireResponse,
+        context: RequestContext,
     ) -> None:
         """Confirm a grant for its client, or replace it by the reason why its request has ended.
 
-        With `renews`, the TTL of the request's own lease starts again. A caller over HTTP does not
-        know that lease while it waits, so only a part of the TTL would remain.
+        The TTL of the request's own lease starts again, because the caller cannot tell how much of
+        it has passed: the request may have waited in this call, or in an earlier one.
         """
         calls = self.calls
         try:
-            if renews:  # The confirmation reports a lease that has ended.
-                renewal = LeaseKeepAlive(grant.granted.lease_id)
-                answer = await calls.submit(calls.step_of(context), renewal)
-                if isinstance(answer, RequestFailure):
-                    raise failure_error(answer)
-            answer = await calls.submit(calls.step_of(context), Confirm(key))
+            if request.HasField("ttl_ms") and await self._renew(request.key, grant, context):
+                grant.granted.confirmed = True
+                return
+            answer = await calls.submit(calls.step_of(context), Confirm(request.key))
             result = calls.result_of(ResponseHeader(), answer, AcquireResult)
         except CallError as error:
             text = f"the lock was granted, but the grant could not be confirmed: {error.fact}"
@@ -383,3 +383,17 @@ class LockService:
             grant.granted.confirmed = True
         else:
             fill_acquisition(grant, result, 0)
+
+    async def _renew(
+        self, key: bytes, grant: lock_pb2.AcquireResponse, context: RequestContext
+    ) -> bool:
+        """Renew a grant's own lease, which also confirms it. Return False if it has ended."""
+        calls = self.calls
+        answer = await calls.submit(calls.step_of(context), LeaseKeepAlive(grant.granted.lease_id))
+        try:
+            calls.result_of(ResponseHeader(), answer, LeaseResult)
+        except CallError as error:
+            if error.reason is Reason.LEASE_NOT_FOUND:
+                return False
+            raise
+        return not self._gateway.has_lock_request_ended(key)  # a release can leave the lease

@@ -23,11 +23,11 @@ from kvraft.api.services import Services
 from kvraft.core.format.commands import Outcome, Reason
 from kvraft.formats.duration import EXAMPLES, milliseconds_in
 from kvraft.formats.protobuf_json import filled, parse_float
-from kvraft.frontends.http.connection import Headers, Request, Response
+from kvraft.frontends.http.connection import Connection, Headers, Request, Response
 from kvraft.frontends.http.json_bodies import TooManyValuesError, check_values, is_large, parsed
 from kvraft.frontends.http.json_steps import blocks_of, protobuf_pieces
 from kvraft.frontends.metadata import TOKEN_KEYS, token_credential
-from kvraft.v1 import kv_pb2, session_pb2
+from kvraft.v1 import kv_pb2, lock_pb2, session_pb2
 
 JSON_TYPE: Final = "application/json"
 REPLAYED: Final = ("Kvraft-Replayed", "true")
@@ -324,7 +324,9 @@ class Rpcs:
         ) as error:
             raise invalid(f"the body is not valid JSON for this method: {error}") from None
         _identify(request, method, given)
-        handle = partial(_last_response, method) if method.streams_responses else method.handler
+        handle = method.handler
+        if method.streams_responses:
+            handle = partial(_last_response, method, request.connection)
         response = await handle(given, self.context(request, seconds, method.name))
         pieces, hold = protobuf_pieces(response), request.connection.hold
         blocks = await blocks_of(self.scheduler, pieces, response.ByteSize(), hold)
@@ -335,12 +337,16 @@ class Rpcs:
         return Response(200, headers, b"".join((*blocks, b"\n")))
 
 
-async def _last_response(method: Method, request: Message, context: RequestContext) -> Any:
+async def _last_response(
+    method: Method, connection: Connection, request: Message, context: RequestContext
+) -> Any:
     last: Any = None
 
     async def see(response: Any) -> None:
         nonlocal last
         last = response
+        if isinstance(response, lock_pb2.AcquireResponse) and response.HasField("queued"):
+            connection.cancel_at_eof()  # or the node would confirm a grant that nobody receives
 
     given = _alone(request) if method.streams_requests else request
     try:

@@ -171,6 +171,8 @@ class Connection(asyncio.Protocol):
         self._is_parsing = False
         """Whether the parser has received a part of the next request."""
         self._is_turn_due = self._is_paused = self._is_at_eof = False
+        self._is_cancelled_by_eof = False
+        """Whether the end of the input cancels the current request."""
         self._is_last = False
         """Whether the connection closes after the current response."""
         self._is_closing = False
@@ -206,6 +208,7 @@ class Connection(asyncio.Protocol):
         self._is_at_eof = True
         if self._is_closing:
             return False
+        self._cancel_if_left()
         self._limit_silence()
         self._advance()
         return True
@@ -247,6 +250,15 @@ class Connection(asyncio.Protocol):
     def close_after_response(self) -> None:
         """Announce in the next response that the connection closes, and close it afterwards."""
         self._is_last = True
+
+    def cancel_at_eof(self) -> None:
+        """Cancel the current request once the input has ended, because its client may have left."""
+        self._is_cancelled_by_eof = True
+        self._cancel_if_left()
+
+    def _cancel_if_left(self) -> None:
+        if self._is_at_eof and self._is_cancelled_by_eof and self._task is not None:
+            self._task.cancel()
 
     def finish(self) -> asyncio.Task[None] | None:
         """Close the connection after the current response. Return the task that is sending it."""
@@ -502,6 +514,7 @@ class Connection(asyncio.Protocol):
     async def _respond(self, request: Request) -> None:
         try:
             response = await self._scheduler.pace(self._answer(request))
+            self._is_cancelled_by_eof = False
             if response is None:
                 self.send(h11.EndOfMessage())
             else:

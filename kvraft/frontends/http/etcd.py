@@ -201,6 +201,8 @@ class EtcdJsonApi:
 
     async def _unary(self, request: Request, method: Method, requests: Requests) -> Response | None:
         given, context = await _next(requests), self._context(request, method)
+        if method.waits:  # as in etcd, a caller that may have left gets no lock and no leadership
+            request.connection.cancel_at_eof()
         blocks = await self._json(
             request, method, method.encode(await method.handler(given, context))
         )

@@ -51,6 +51,22 @@ async def test_a_waiter_gets_its_whole_ttl(wire: Wire) -> None:
     assert not is_held_after(wire.node, granted, 1)
 
 
+async def test_a_repeated_request_gets_its_whole_ttl_for_one_more_entry(wire: Wire) -> None:
+    wire.node.apply(Acquire(b"a", (b"l",), ttl_ms=TTL_MS))
+    wire.node.time_ms += 5_000
+    granted = (await acquire(wire, ttl_ms=TTL_MS).read()).granted
+    assert (granted.confirmed, len(wire.node.submitted)) == (True, 2)
+    assert is_held_after(wire.node, granted, TTL_MS - 1)
+    assert not is_held_after(wire.node, granted, 1)
+
+
+async def test_a_lease_that_is_given_by_its_id_is_not_renewed(wire: Wire) -> None:
+    wire.node.apply(LeaseGrant(TTL_MS, 7))
+    wire.node.time_ms += 5_000
+    granted = (await acquire(wire, lease_id=7).read()).granted
+    assert not is_held_after(wire.node, granted, TTL_MS - 5_000)
+
+
 async def test_a_client_that_will_confirm_costs_one_entry_and_can_lose_its_grant(wire: Wire):
     granted = (await acquire(wire, ttl_ms=TTL_MS, will_confirm=True).read()).granted
     assert (granted.confirmed, len(wire.node.submitted)) == (False, 1)
@@ -66,10 +82,11 @@ async def test_the_grant_of_a_waiter_that_has_gone_is_not_confirmed(wire: Wire) 
     assert not is_held_after(wire.node, granted, wire.node.store.limits.attach_ms)
 
 
-async def test_a_grant_that_ends_before_its_confirmation_is_not_reported(wire: Wire) -> None:
+@pytest.mark.parametrize("end_lease", [True, False])
+async def test_a_grant_that_ends_before_its_confirmation_is_not_reported(wire: Wire, end_lease):
     call = await queued_behind_a_holder(wire)
     wire.node.apply(Release(b"holder"))
-    wire.node.apply(Release(b"a", end_lease=True))
+    wire.node.apply(Release(b"a", end_lease=end_lease))
     assert (await call.read()).ended == lock_pb2.ACQUISITION_END_RELEASED
 
 
