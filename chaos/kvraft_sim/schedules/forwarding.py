@@ -3,11 +3,11 @@
 from dataclasses import replace
 from functools import partial
 
-from kvraft.core.format.commands import Get, Outcome, Reason, Txn
+from kvraft.core.format.commands import Get, Outcome, Txn
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.replica.writes.forwarding import Forwarder
 from kvraft_sim.cluster.world import World
-from kvraft_sim.runtime.patches import Patch, replaced
+from kvraft_sim.runtime.patches import Patch, edited
 from kvraft_sim.schedules.clients import REPLICA, Submission, answered, machine, put
 from kvraft_sim.schedules.scripting import Findings, findings, mutant, schedule
 
@@ -90,12 +90,4 @@ def what_a_silent_leader_has_is_unknown_once_it_is_deposed(world: World) -> Find
 @mutant(what_was_forwarded_and_lost_is_unknown, "refused-but-applied")
 def forwarded_and_lost_told_as_refused() -> Patch:
     """Bug: a follower that loses its leader reports forwarded commands as not applied."""
-
-    def on_peer_lost(self: Forwarder, peer: str) -> None:
-        denied = RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, f"the link to {peer} broke")
-        lost = [sent for sent in self._sent.values() if sent.peer == peer]
-        for sent in lost:
-            self.deadlines.discard(sent)
-        self._finish(lost, denied)
-
-    return replaced(Forwarder, "on_peer_lost", on_peer_lost)
+    return edited(Forwarder, "_give_up", "Outcome.UNKNOWN", "Outcome.NOT_APPLIED")

@@ -8,13 +8,12 @@ from kvraft.core.apply.lease_lifecycle import Lifetimes
 from kvraft.core.format.commands import Command, Entry, LeaseGrant, LeaseKeepAlive
 from kvraft.core.format.results import LeaseResult
 from kvraft.core.machine import EntryResult, InProgress, StateMachine
-from kvraft.core.tables.history import Cause
 from kvraft.replica.cluster.leadership import ClusterClock
 from kvraft.replica.outcomes import Answer, Done
 from kvraft.replica.replica import Replica
 from kvraft.replica.writes.keepalives import KeepAlives
 from kvraft_sim.cluster.world import World
-from kvraft_sim.runtime.patches import Patch, replaced, together
+from kvraft_sim.runtime.patches import Patch, edited, replaced, together
 from kvraft_sim.schedules.clients import (
     REPLICA,
     TTL_MS,
@@ -172,13 +171,7 @@ def lease_expired_by_local_clock() -> Patch:
 @mutant(a_lease_ends_in_time_and_takes_its_keys, "keys-outlive-their-lease")
 def expiry_without_its_keys() -> Patch:
     """Bug: the keys of an expired lease are not deleted."""
-
-    def end_lease(self: Lifetimes, lease_id: int, _cause: Cause) -> int:
-        keys = self._leases.end(lease_id)
-        self._context.revision += 1
-        return len(keys)
-
-    return replaced(Lifetimes, "_end_lease", end_lease)
+    return edited(Lifetimes, "_end_lease", "for key in keys]", "for key in ()]")
 
 
 @mutant(a_keepalive_counts_once_it_is_committed, "acknowledged-alone")

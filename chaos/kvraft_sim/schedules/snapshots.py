@@ -2,18 +2,15 @@
 
 from dataclasses import replace
 
-from kvraft.consensus.log.disk_queue import Writer
-from kvraft.consensus.log.journal import NO_OP, Entry, Journal, NodeDisk, QueuedSnapshot
+from kvraft.consensus.log.journal import Journal, NodeDisk, QueuedSnapshot
 from kvraft.consensus.messages import SnapshotChunk
 from kvraft.consensus.raft.snapshots import SnapshotReceiver
 from kvraft.storage import snapshot_file, snapshots
-from kvraft.storage.disk import Disk
 from kvraft.storage.snapshot_file import SnapshotFile
-from kvraft.storage.snapshots import SnapshotStore, SnapshotWriter
 from kvraft_sim.cluster.node_log import DATA
 from kvraft_sim.cluster.world import World
 from kvraft_sim.runtime.disk import Loss
-from kvraft_sim.runtime.patches import Patch, replaced, together
+from kvraft_sim.runtime.patches import Patch, edited, replaced, together
 from kvraft_sim.schedules.scripting import (
     PLAIN,
     Findings,
@@ -260,13 +257,9 @@ def snapshot_older_than_the_log_accepted() -> Patch:
 @mutant(an_installed_snapshot_cuts_the_log, "RecordError")
 def log_not_cut_after_snapshot_install() -> Patch:
     """Bug: installing a snapshot leaves old entries in the log on disk."""
-
-    def reset(self: Journal, index: int, term: int) -> None:
-        self.entries = [Entry(NO_OP, index, term)]
-        self._sequences = [self._log.sequence]
-        self.durable_index = index
-
-    return replaced(Journal, "reset", reset)
+    return edited(
+        Journal, "reset", "self._append(RESET, _RESET.pack(index, term))", "self._log.sequence"
+    )
 
 
 @mutant(a_snapshot_of_a_newer_term_survives_a_crash, "UntestedLibraryError")
@@ -297,32 +290,18 @@ def sent_snapshot_not_pinned() -> Patch:
 @mutant(blocks_do_not_wait_for_the_loop, "assertion")
 def snapshot_file_known_late() -> Patch:
     """Bug: a race lets the snapshot writer thread use its file handle before the handle is set."""
-
-    def begin(
-        self: QueuedSnapshot, store: SnapshotStore, writer: Writer, index: int, term: int
-    ) -> None:
-        self._writer, self._file, self._backlog = writer, None, 0
-
-        def created(file: SnapshotWriter) -> None:
-            self._file = file
-
-        writer.submit(lambda: store.create(index, term, b""), created)
-
-    return replaced(QueuedSnapshot, "__init__", begin)
+    return edited(
+        QueuedSnapshot,
+        "__init__",
+        "self._create(store, index, term), lambda _: None",
+        'store.create(index, term, b""), lambda it: setattr(self, "_file", it)',
+    )
 
 
 @mutant(a_damaged_snapshot_is_refused, "damage-accepted")
 def snapshot_loaded_without_its_check() -> Patch:
     """Bug: the checksums of snapshots are not verified."""
-
-    def block(self: SnapshotFile, raw: memoryview, _start: int, number: int, at: int) -> memoryview:
-        size = min(snapshot_file.BLOCK_BYTES, self.state_bytes - number * snapshot_file.BLOCK_BYTES)
-        begin = at + 8
-        return raw[begin : begin + size]
-
-    def verify(disk: Disk, path: str) -> SnapshotFile:
-        return snapshot_file.described(disk, path)
-
     return together(
-        replaced(SnapshotFile, "_block", block), replaced(snapshots, "verify_backup", verify)
+        edited(SnapshotFile, "_block", " and zlib.crc32(body, number) == checksum", ""),
+        replaced(snapshots, "verify_backup", snapshot_file.described),
     )

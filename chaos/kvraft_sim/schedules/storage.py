@@ -2,14 +2,13 @@
 
 from collections.abc import Sequence
 
-from kvraft.storage import record, recovery, segment, small_file, wal
-from kvraft.storage.disk import TEMPORARY, Disk
+from kvraft.storage import record, recovery, segment, small_file
+from kvraft.storage.disk import Disk
 from kvraft.storage.errors import DiskFailed
-from kvraft.storage.record import Frame
 from kvraft.storage.wal import WriteAheadLog
 from kvraft_sim.cluster.world import World
 from kvraft_sim.runtime.disk import Loss, Step
-from kvraft_sim.runtime.patches import Patch, replaced, together
+from kvraft_sim.runtime.patches import Patch, edited, replaced
 from kvraft_sim.scenarios.crashes import (
     Explorer,
     IdentitySubject,
@@ -80,18 +79,9 @@ BROKEN = "promise-broken"
 @mutant(crash_states_of_the_log, BROKEN)
 def torn_record_accepted() -> Patch:
     """Bug: the checksums of log records are not verified."""
-
-    def decode(data: memoryview, offset: int, _: int) -> Frame | None:
-        if offset + record.FRAME_BYTES > len(data):
-            return None
-        frame = record._FRAME.unpack_from(data, offset)  # noqa: SLF001 - the bug is injected here
-        length, _checksum, sequence, durable, version, kind = frame
-        end = offset + 8 + length
-        if not length >= record.FRAME_BYTES - 8 or end > len(data):
-            return None
-        return Frame(sequence, durable, version, kind, offset + record.FRAME_BYTES, end)
-
-    return together(replaced(segment, "decode", decode), replaced(recovery, "decode", decode))
+    return edited(
+        record, "decode", "zlib.crc32(data[offset + _UNCOUNTED : end], seed) != checksum", "False"
+    )
 
 
 @mutant(crash_states_of_the_log, BROKEN)
@@ -108,16 +98,7 @@ def wrong_segment_order() -> Patch:
 @mutant(crash_states_of_the_log, BROKEN)
 def new_segment_without_directory_fsync() -> Patch:
     """Bug: the directory is not fsynced after a new log segment is created."""
-
-    def sync(self: WriteAheadLog) -> None:
-        assert self._file is not None
-        self._file.sync()
-        if self._new_segment is not None:
-            self._segments.append(self._new_segment)
-            self._new_segment = None
-        self._durable = self._written
-
-    return replaced(wal.WriteAheadLog, "_sync", sync)
+    return edited(WriteAheadLog, "_sync", "self._disk.sync_dir(self._directory)", "pass")
 
 
 @mutant(crash_states_of_the_log, BROKEN)
@@ -147,26 +128,12 @@ def failed_fsync_ignored() -> Patch:
 @mutant(crash_states_of_snapshots, BROKEN)
 def current_renamed_before_fsync() -> Patch:
     """Bug: the file that names the latest snapshot is renamed into place before it is fsynced."""
-
-    def write_new(disk: Disk, path: str, data: bytes) -> None:
-        if disk.exists(path):
-            disk.remove(path)
-        file = disk.create(path)
-        file.write(data)
-        file.close()
-
-    return replaced(record, "write_new", write_new)
+    return edited(record, "write_new", "file.sync()", "pass")
 
 
 @mutant(crash_states_of_snapshots, BROKEN)
 def old_snapshot_removed_before_current_is_durable() -> Patch:
     """Bug: the old snapshot is deleted before the pointer to the new snapshot is durable."""
-
-    def replace_file(disk: Disk, directory: str, name: str, *, kind: int, payload: bytes) -> None:
-        path = f"{directory}/{name}"
-        record.write_new(disk, path + TEMPORARY, record.framed(kind, payload))
-        disk.rename(path + TEMPORARY, path)
-        if name != "CURRENT":
-            disk.sync_dir(directory)
-
-    return replaced(small_file, "replace_file", replace_file)
+    return edited(
+        small_file, "replace_file", "disk.sync_dir(", 'name == "CURRENT" or disk.sync_dir('
+    )

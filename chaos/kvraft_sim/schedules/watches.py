@@ -13,7 +13,7 @@ from kvraft_sim.clients.watches import Bookmark, ClientWatch
 from kvraft_sim.cluster.application import Bounds
 from kvraft_sim.cluster.client_process import ClientProcess
 from kvraft_sim.cluster.world import World
-from kvraft_sim.runtime.patches import Patch, replaced, together
+from kvraft_sim.runtime.patches import Patch, edited, replaced, together
 from kvraft_sim.runtime.randomness import RandomStream
 from kvraft_sim.schedules.clients import REPLICA, SNAPSHOTS, answered, put, replica
 from kvraft_sim.schedules.scripting import Findings, findings, leader, mutant, schedule
@@ -187,10 +187,6 @@ def watch_repeats_after_resume() -> Patch:
 @mutant(a_revision_in_parts_arrives_whole, "watch-gap")
 def watch_takes_a_part_for_the_whole() -> Patch:
     """Bug: if a revision spans several watch messages, the client keeps only the first part."""
-
-    def believes(self: WatchPosition, through: int, revisions: Sequence[int]) -> int:
-        known = self.through or 0
-        self.through = max(known, through, *revisions[-1:])
-        return sum(revision <= known for revision in revisions)
-
-    return replaced(WatchPosition, "take", believes)
+    return edited(
+        WatchPosition, "take", "max(known, through)", "max(known, through, *revisions[-1:])"
+    )
