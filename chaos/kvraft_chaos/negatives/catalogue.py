@@ -9,8 +9,16 @@ from kvraft_chaos.cluster.access import Access
 from kvraft_chaos.cluster.local import KVRAFT
 from kvraft_chaos.nemesis.plan import Step
 from kvraft_chaos.workloads.keys import Append
+from kvraft_chaos.workloads.locks import (
+    COUNTER,
+    COUNTER_TTL_MS,
+    COUNTER_WAIT_MS,
+    FencedCounter,
+    acquired,
+    increment,
+)
 from kvraft_chaos.workloads.perform import Performer
-from kvraft_chaos.workloads.script import Answer, Call, Workload
+from kvraft_chaos.workloads.script import Answer, Call, Script, Workload
 from kvraft_client import AsyncClient
 
 Connect = Callable[[Access, Sequence[str], int], AsyncClient]
@@ -50,6 +58,10 @@ class Negative:
 # -- Clients with deliberate bugs
 
 
+LATE_WRITES = 3
+"""Number of writes after a release. One suffices, unless a call times out."""
+
+
 class BlindRetries(Performer):
     """A deliberately wrong client that resends a request whenever its outcome is unknown."""
 
@@ -66,6 +78,22 @@ class OnlyAppends(Append):
     """Makes no other calls, because a half-open link loses only one reply of each client."""
 
     frequencies: ClassVar[Mapping[str, int]] = {"append": 1}
+
+
+class WritesAfterRelease(FencedCounter):
+    """Ends with a write under a released lock, whose token is stale on a machine of any speed.
+
+    The checker can blame a paused holder only if another client has taken its lock in time.
+    """
+
+    def finals(self) -> Script:
+        counter, token = f"{COUNTER}released", None
+        while token is None:
+            token = yield from acquired(counter, COUNTER_WAIT_MS, COUNTER_TTL_MS, renewed=True)
+        for each in range(LATE_WRITES):
+            yield Call("release", counter, {"token": token})
+            yield from increment(counter, token, f"late-{each}", stall_ms=0)
+        yield from super().finals()
 
 
 class CheckThenSet(Performer):
@@ -138,6 +166,7 @@ _ALL = (
         duration_ms=4_500,
         steps=(*_paused(0, 1, 2, at_ms=600), *_paused(3, 4, 5, at_ms=2_500)),
         command=_double("no_fence"),
+        variants={FencedCounter.name: WritesAfterRelease},
     ),
     Negative(
         name="no-identity",

@@ -255,7 +255,7 @@ class FencedCounter(Workload):
             must_stall = False
             for each in range(chance.randint(1, MOST_OF_A_HOLD)):
                 stall_ms = chance.randint(*STALL_MS) if stalls and each == 0 else 0
-                answer = yield from _increment(counter, token, next(names), stall_ms)
+                answer = yield from increment(counter, token, next(names), stall_ms)
                 if not answer.ok:
                     break
             yield Call("release", counter, {"token": token})
@@ -299,7 +299,7 @@ def _locked_add(counter: str, name: str, chance: Random, *, stalls: bool) -> Scr
         yield Call("locked_add", counter, {"name": name, "by": by, "stall_ms": stall_ms, **options})
 
 
-def _increment(
+def increment(
     counter: str, token: int, name: str, stall_ms: int
 ) -> Generator[Call, Answer, Answer]:
     found = yield Call("get", counter)
