@@ -5,15 +5,22 @@ from dataclasses import replace
 import pytest
 
 from kvraft.core.format.commands import (
+    Acquire,
+    Action,
+    ActionKind,
     Delete,
     Entry,
     KeyRequestId,
     LeaseKeepAlive,
+    LockMode,
     Put,
     Request,
     Resolve,
+    Update,
+    Upgrade,
     encode_entry,
 )
+from kvraft.core.format.decimals import Exact
 from kvraft.core.format.results import DeleteResult, KeyValue, PutResult
 from kvraft.core.machine import StateMachine
 from tests.support.chaos.watched_log import WatchedLog
@@ -179,3 +186,30 @@ def test_a_node_that_lacks_entries_at_the_end_is_reported(log):
     assert log.reported == []
     log.tally.check_durable("A", index - 1)
     assert log.reported == ["acknowledged-write-lost"]
+
+
+EXACT, FLOAT = (
+    Update(b"j", (Action(ActionKind.JSON_ADD, it, "/n"),)) for it in (Exact("0.10"), 0.1)
+)
+
+
+def test_a_command_that_is_newer_than_the_cluster_is_reported(log):
+    log.applied_log.listeners.clear()  # the model cannot apply such a command either
+    turn = Acquire(b"turn", (b"k",), LockMode.TURN, wait_ms=0)
+    apply(log, Upgrade(10))
+    apply(log, PUT)
+    assert log.reported == []
+    apply(log, turn)
+    apply(log, Upgrade(11), turn)
+    apply(log, turn)
+    assert log.reported == ["command-too-new"] * 2
+
+
+@pytest.mark.parametrize(("version", "found"), [(10, []), (11, ["wrong-answer"])])
+def test_only_a_cluster_of_version_10_may_log_an_exact_operand_as_a_float(log, version, found):
+    apply(log, Upgrade(version))
+    asked = log.tally.begin(EXACT)
+    index, batch = apply(log, FLOAT)
+    log.tally.finish(asked, batch.results[0], index)
+    log.tally.check()
+    assert log.reported == found

@@ -5,9 +5,11 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from kvraft.consensus.interface import OLDEST_VERSION
 from kvraft.core.format.commands import (
     Acquire,
     As,
+    Bootstrap,
     Command,
     CompareAndSet,
     Confirm,
@@ -23,9 +25,12 @@ from kvraft.core.format.commands import (
     Request,
     Resolve,
     Txn,
+    Upgrade,
     decode_entry,
     unwrapped,
+    version_of,
 )
+from kvraft.core.format.float_operands import with_floats
 from kvraft.core.format.layouts import value
 from kvraft.core.format.results import (
     LeaseResult,
@@ -37,6 +42,7 @@ from kvraft.core.format.results import (
     TxnResult,
     Unmet,
 )
+from kvraft.core.format.versions import FIRST_VERSION, STRICT_CONDITIONS_SINCE
 from kvraft.core.frozen import state_hash
 from kvraft.core.machine import EntryResult, StateMachine
 from kvraft.core.tables.history import Revision
@@ -126,7 +132,9 @@ class AppliedLog:
         self.at: dict[int, AppliedEntry] = {}
         self.indexes: list[int] = []
         self.applied: Counter[Command] = Counter()
-        """Number of times that each command was applied, not counting deduplicated retries."""
+        """Number of times that each command was applied, not counting deduplicated retries. The
+        keys are in the form of `with_floats`, because retries can straddle an upgrade.
+        """
         self.hash_at: dict[int, str] = {}
         self.marked: set[int] = set()
         """The log indexes at which every node must hash its state, because a client requested the
@@ -137,6 +145,9 @@ class AppliedLog:
         self.listeners: list[Callable[[AppliedEntry], None]] = []
         self.revision = 1
         """The newest revision on any node."""
+        self._version = FIRST_VERSION
+        self._has_converted = False
+        """Whether the cluster has served at a version whose nodes convert exact operands."""
         self._decoded: dict[bytes, Entry] = {}
         self._moment = 0
         self._identities = 0
@@ -186,11 +197,23 @@ class AppliedLog:
         self.revision = machine.store.revision
         self.indexes.append(index)
         self.applied.update(
-            each for _, each, result in applied.executed() if not is_repeated(each, result)
+            with_floats(each) for _, each, told in applied.executed() if not is_repeated(each, told)
         )
+        self._check_versions(entry, machine.store.version)
         for listener in self.listeners:
             listener(applied)
         return identities
+
+    def _check_versions(self, entry: Entry, next_version: int) -> None:
+        """Check that every member could apply the entry. An upgrade begins with the next entry."""
+        # The leader proposes these two kinds only when every member can decode them.
+        others = [each for each in entry.commands if not isinstance(each, Bootstrap | Upgrade)]
+        version = next_version if len(others) == len(entry.commands) else self._version
+        for command in others:
+            if version_of(command) > version:
+                self.report("command-too-new", f"{command} at cluster version {version}")
+        self._version = next_version
+        self._has_converted |= OLDEST_VERSION <= next_version < STRICT_CONDITIONS_SINCE
 
     def compare(
         self, name: str, index: int, payload: bytes, batch: EntryResult, machine: StateMachine
@@ -229,7 +252,10 @@ class AppliedLog:
     def check_answer(self, command: Command, index: int, result: Result, asked: int) -> None:
         """Check that a response matches a log entry that was applied after the request was sent."""
         applied = self.at.get(index)
-        if applied is None or (command, result) not in (each[1:] for each in applied.executed()):
+        forms = (command, with_floats(command)) if self._has_converted else (command,)
+        if applied is None or not any(
+            each in forms and told == result for _, each, told in applied.executed()
+        ):
             self.report("wrong-answer", f"entry {index} does not answer {command} by {result}")
         elif applied.moment < asked:
             self.report("wrong-answer", f"{command} was applied at {index} before it was asked")
@@ -290,7 +316,7 @@ class PendingMutation:
 
 @dataclass(slots=True)
 class MutationTally:
-    """Counts all client mutations of a run by outcome, for comparison with the log."""
+    """Counts all client mutations of a run by outcome, in the form of `AppliedLog.applied`."""
 
     applied_log: AppliedLog
     answered: list[Command] = field(default_factory=list)
@@ -313,16 +339,16 @@ class MutationTally:
         self._settle(asked)
         self.done += 1
         if isinstance(answer, Refused) and answer.reason is Reason.ABANDONED:
-            self.refused[asked.command] += 1
+            self.refused[with_floats(asked.command)] += 1
         else:
-            self.answered.append(asked.command)
+            self.answered.append(with_floats(asked.command))
         self.applied_log.check_answer(asked.command, index, answer, asked.moment)
 
     def fail(self, asked: PendingMutation, *, unknown: bool) -> None:
         """Record a failed mutation, which either had no effect or has an unknown outcome."""
         self._settle(asked)
         tally = self.unknown if unknown else self.refused
-        tally[asked.command] += 1
+        tally[with_floats(asked.command)] += 1
 
     def crash(self, asked: Sequence[PendingMutation]) -> None:
         """Mark the pending mutations of a crashed client as having an unknown outcome."""

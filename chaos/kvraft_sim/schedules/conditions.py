@@ -2,7 +2,8 @@
 
 from dataclasses import replace
 
-from kvraft.core.apply import writes
+from kvraft.consensus.interface import OLDEST_VERSION
+from kvraft.core.apply import evaluation, writes
 from kvraft.core.apply.keys import Keys, KeyWrite
 from kvraft.core.apply.removal import Unfinished
 from kvraft.core.apply.writes import PLANNERS, KeyMutation, Plan, transact, unmet
@@ -18,14 +19,33 @@ from kvraft.core.format.commands import (
     Txn,
     Update,
 )
-from kvraft.core.format.conditions import Clause, Operator, Target
-from kvraft.core.format.results import CasResult, Refused, Result, TxnResult, Unmet, UpdateResult
+from kvraft.core.format.conditions import (
+    All,
+    AnyOf,
+    Clause,
+    Condition,
+    Literal,
+    Not,
+    Operator,
+    Target,
+)
+from kvraft.core.format.decimals import Exact
+from kvraft.core.format.results import (
+    CasResult,
+    PutResult,
+    Refused,
+    Result,
+    TxnResult,
+    Unmet,
+    UpdateResult,
+)
+from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import EntryResult, InProgress, StateMachine
 from kvraft.core.tables.guards import Invariants
 from kvraft.core.tables.keyspace import Record
 from kvraft.replica.outcomes import Answer
 from kvraft_sim.cluster.world import World
-from kvraft_sim.runtime.patches import Patch, replaced, together
+from kvraft_sim.runtime.patches import Patch, edited, replaced, together
 from kvraft_sim.schedules.clients import REPLICA, Submission, answered, machine
 from kvraft_sim.schedules.scripting import Findings, findings, mutant, schedule
 
@@ -91,6 +111,57 @@ def a_condition_sees_what_the_command_before_did(world: World) -> Findings:
     )
 
 
+ORDER = b'{"price":0.10000000000000001,"size":"10","paid":true}'
+FALSE, TRUE, UNDECIDED = Unmet, PutResult, Refused
+
+
+def _member(name: str, operator: Operator, operand: Literal) -> Clause:
+    return Clause(b"order", Target.JSON, operator, (operand,), f"/{name}")
+
+
+_MISMATCH = _member("size", Operator.EQ, 10)
+EVALUATIONS: dict[str, tuple[Condition, type[Result]]] = {
+    "rounded": (_member("price", Operator.GT, Exact("0.1")), TRUE),
+    "types-confused": (_MISMATCH, UNDECIDED),
+    "error-negated": (Not(_MISMATCH), UNDECIDED),
+    "error-overrides-true": (AnyOf((_MISMATCH, _member("paid", Operator.EQ, True))), TRUE),
+    "error-overrides-false": (All((_MISMATCH, _member("paid", Operator.EQ, False))), FALSE),
+    "missing-member-ordered": (Not(_member("stock", Operator.LT, 1)), UNDECIDED),
+    "numerals-ordered-as-text": (_member("size", Operator.LT, "9"), UNDECIDED),
+}
+"""Conditions with their results, by the violation that another result means."""
+
+
+@schedule(settings=REPLICA)
+def a_condition_is_true_false_or_refused(world: World) -> Findings:
+    world.boot("A")
+    world.until(lambda: machine(world, "A").store.version == NEWEST_VERSION)
+    answered(world, "A", Put(b"order", ORDER))
+    return {
+        violation
+        for violation, (condition, expected) in EVALUATIONS.items()
+        if not isinstance(answered(world, "A", Request(Put(b"k", b""), condition)), expected)
+    }
+
+
+@schedule(settings=REPLICA)
+def conditions_change_their_meaning_at_the_upgrade(world: World) -> Findings:
+    """An absent key has version 0 only when C, which finds no version, has been upgraded."""
+    world["C"].command_version = OLDEST_VERSION
+    world.boot("A")
+    world.until(lambda: machine(world, "A").store.version == OLDEST_VERSION)
+    request = Request(Put(b"k", b""), Clause(b"absent", Target.VERSION, Operator.EQ, (0,)))
+    before = answered(world, "A", request)
+    world.crash("C")
+    world["C"].command_version = NEWEST_VERSION
+    world.restart("C")
+    world.until(lambda: machine(world, "A").store.version == NEWEST_VERSION)
+    after = answered(world, "A", request)
+    return findings(
+        changed_too_early=not isinstance(before, FALSE), unchanged=not isinstance(after, TRUE)
+    )
+
+
 # -- Mutants
 
 
@@ -153,3 +224,58 @@ def invariant_not_checked_in_a_transaction() -> Patch:
         return transact(plan, txn)
 
     return replaced(writes, "transact", unchecked)
+
+
+@mutant(a_condition_is_true_false_or_refused, "rounded")
+def numbers_compared_as_floats() -> Patch:
+    """Bug: a condition rounds numbers to floats before it compares them."""
+    return edited(
+        evaluation,
+        "_compare_numbers",
+        "(value, tuple(decimals))",
+        "(float(value), tuple(map(float, decimals)))",
+    )
+
+
+@mutant(a_condition_is_true_false_or_refused, "types-confused")
+def mismatch_of_types_is_false() -> Patch:
+    """Bug: the comparison of a string with a number is false instead of an error."""
+    return edited(evaluation, "_decide_member", "_mismatch(kind, _TYPES[type(operand)])", "False")
+
+
+@mutant(a_condition_is_true_false_or_refused, "error-negated")
+def negated_error_is_true() -> Patch:
+    """Bug: `not` makes a clause true that cannot be evaluated."""
+    return edited(evaluation, "_combine", "else truth)", "else True)")
+
+
+@mutant(a_condition_is_true_false_or_refused, "error-overrides-true")
+def error_overrides_a_deciding_clause() -> Patch:
+    """Bug: an error rejects a request although another clause decides the condition."""
+    return edited(evaluation, "_combine", "part[0] is deciding", "part[0] is not (not deciding)")
+
+
+@mutant(a_condition_is_true_false_or_refused, "missing-member-ordered")
+def missing_member_passes_a_negated_order_test() -> Patch:
+    """Bug: `not stock < 1` is true if the member `stock` is missing."""
+    return edited(
+        evaluation, "_decide_unset", "is_negated and (_NULL_ORDER", "False and (_NULL_ORDER"
+    )
+
+
+@mutant(a_condition_is_true_false_or_refused, "numerals-ordered-as-text")
+def numerals_ordered_as_text() -> Patch:
+    """Bug: a condition finds that "10" is less than "9"."""
+    return edited(evaluation, "_compare_text", "else _NUMERALS_DISAGREE", "else truth")
+
+
+@mutant(conditions_change_their_meaning_at_the_upgrade, "unchanged")
+def old_evaluation_after_the_upgrade() -> Patch:
+    """Bug: the newest cluster version evaluates conditions by the rules of the previous one."""
+    return edited(writes, "unmet", "plan.version >= STRICT_CONDITIONS_SINCE", "False")
+
+
+@mutant(conditions_change_their_meaning_at_the_upgrade, "changed-too-early")
+def new_evaluation_before_the_upgrade() -> Patch:
+    """Bug: an upgraded node evaluates conditions by its new rules beside an older member."""
+    return edited(writes, "unmet", "plan.version >= STRICT_CONDITIONS_SINCE", "True")

@@ -9,9 +9,11 @@ from kvraft.consensus.messages import Join
 from kvraft.core import machine as core_machine
 from kvraft.core.checks.members import replacing, without
 from kvraft.core.format.commands import (
+    Acquire,
     Action,
     ActionKind,
     Bootstrap,
+    LockMode,
     Member,
     MemberDisk,
     Put,
@@ -19,6 +21,8 @@ from kvraft.core.format.commands import (
     Update,
     Upgrade,
 )
+from kvraft.core.format.decimals import Exact
+from kvraft.core.format.results import Refused, UpdateResult
 from kvraft.core.format.versions import NEWEST_VERSION, known_version
 from kvraft.core.machine import EntryResult
 from kvraft.core.view import StoreView
@@ -30,7 +34,7 @@ from kvraft.replica.cluster.upgrades import Upgrades
 from kvraft.replica.outcomes import Done
 from kvraft.replica.replica import Replica
 from kvraft_sim.cluster.world import World
-from kvraft_sim.runtime.patches import Patch, replaced, together
+from kvraft_sim.runtime.patches import Patch, edited, replaced, together
 from kvraft_sim.scenarios.members.cluster import Cluster
 from kvraft_sim.schedules.clients import REPLICA, Submission, answered, digests, machine, replica
 from kvraft_sim.schedules.rejoin import rejoin
@@ -94,6 +98,28 @@ def an_upgrade_lets_no_disk_in(world: World) -> Findings:
     world.network.links["C", "A"].delay = (0.001, 0.001)
     world.until(lambda: versions(world) == {NEWEST_VERSION}, 20)
     return findings(another_disk=early)
+
+
+@schedule(settings=REPLICA)
+def newer_commands_wait_for_the_upgrade(world: World) -> Findings:
+    """While C runs the older release, the nodes convert or refuse what C could not apply."""
+    world["C"].command_version = OLDEST_VERSION
+    world.boot("A")
+    world.until(lambda: versions(world) == {OLDEST_VERSION})
+    answered(world, "A", Put(b"j", b'{"n":1}'))
+    convertible, *newer = (
+        Submission(world, "B", command)
+        for command in (
+            Update(b"j", (Action(ActionKind.JSON_ADD, Exact("0.10"), "/n"),)),
+            Update(b"j", (Action(ActionKind.JSON_ADD, Exact("0.10000000000000001"), "/n"),)),
+            Acquire(b"turn", (b"j",), LockMode.TURN, wait_ms=0),
+        )
+    )
+    world.until(lambda: convertible.told and all(each.told for each in newer))
+    return findings(
+        refused_needlessly=not isinstance(convertible.result, UpdateResult),
+        accepted=any(each.result and not isinstance(each.result, Refused) for each in newer),
+    )
 
 
 SETTLE_S = 3.0
@@ -331,3 +357,15 @@ def version_noted_with_the_disk_of_a_hello() -> Patch:
     return together(
         replaced(Replica, "_submit_own", as_said), replaced(Upgrades, "_version", version_said)
     )
+
+
+@mutant(newer_commands_wait_for_the_upgrade, "command-too-new")
+def command_proposed_before_the_upgrade() -> Patch:
+    """Bug: a node proposes commands that a member of the older release cannot apply."""
+    return edited(Replica, "submit", "OLDEST_VERSION <= version < NEWEST_VERSION", "False")
+
+
+@mutant(newer_commands_wait_for_the_upgrade, "refused-needlessly")
+def exact_operand_refused_before_the_upgrade() -> Patch:
+    """Bug: during an upgrade, a node refuses an exact operand that a float can carry."""
+    return edited(Replica, "submit", "with_floats(command)", "command")
