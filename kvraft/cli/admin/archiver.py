@@ -68,6 +68,10 @@ def locked(disk: Disk, directory: str) -> Iterator[None]:
         os.close(descriptor)
 
 
+class _DivergedError(StorageError):
+    """The cluster has the timeline's ID, but another log."""
+
+
 class _Failures:
     """Reports the start and the end of a series of failures."""
 
@@ -107,7 +111,6 @@ class Archiver:
         self._bases: Bases | None = None
         self._recorder: Recorder | None = None
         self._on_damage: Callable[[str], None] = cache(lambda it: print_stderr(f"warning: {it}"))
-        self._has_read = False
         self._cluster_ms = 0
         """The time of the last page that agreed with the timeline; 0 before the first."""
 
@@ -139,10 +142,10 @@ class Archiver:
                 except KvraftError as error:
                     if self._stopping.is_set() or self._is_replaced(error):
                         return
-                    if not (self._has_read or isinstance(error, Unavailable | Exhausted)):
+                    if self._is_new() and not isinstance(error, Unavailable | Exhausted):
                         raise  # the credential or an option is wrong
                     reading.failed(error)
-                except (DiskFull, DiskFailed, DamagedFile) as error:
+                except (DiskFull, DiskFailed, DamagedFile, _DivergedError) as error:
                     writing.failed(error)
                 if is_last and pause_s:
                     return
@@ -173,9 +176,7 @@ class Archiver:
         request.archiver_id, config = self._id, self._caller.config
         attempt_s = min(config.retry.attempt_s * 2 ** min(failures, 10), SLOWEST_READ_S)
         timeout = max(config.timeout_s, attempt_s)
-        answer = self._caller.call(READ_LOG, request, timeout=timeout, attempt_s=attempt_s)
-        self._has_read = True
-        return answer.result
+        return self._caller.call(READ_LOG, request, timeout=timeout, attempt_s=attempt_s).result
 
     def _from_any_node(self, request: ReadLogRequest) -> ReadLogResponse | None:
         """Ask every node for entries that one has dropped, because each trims its own log."""
@@ -190,7 +191,7 @@ class Archiver:
         assert recorder is not None
         index, unix_ms, is_gap = recorder.index, recorder.unix_ms, recorder.is_gap(page)
         if page.is_diverged:
-            raise StorageError(
+            raise _DivergedError(
                 f"the cluster's log contradicts entry {index} of {recorder.timeline.path}, so its "
                 "nodes run on older copies of their data, and have lost writes",
                 "restore the archive, or archive this cluster in another directory",
@@ -203,6 +204,12 @@ class Archiver:
                 f"warning: the archive has a gap after log entry {index}{since}, because the nodes "
                 "have dropped the next entries; no later time can be restored before a new base"
             )
+
+    def _is_new(self) -> bool:
+        """Return whether no run has archived anything here. Later runs outlast a refusal, because
+        nodes that have lost their data refuse every token, and a restore needs this container.
+        """
+        return self._recorder is None and not timeline_paths(self._disk, self._directory)
 
     def _is_replaced(self, error: KvraftError) -> bool:
         """Return whether only another cluster responds. A stray node must not end the timeline."""

@@ -10,10 +10,11 @@ import os
 
 import pytest
 
+from kvraft.core.format.commands import Put
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.formats.etcd_snapshot import ADVICE, UNREADABLE, padding
 from kvraft.storage.snapshot_file import SnapshotEncoder
-from tests.support.core.states import alter, encoding, full
+from tests.support.core.states import alter, apply, bootstrapped, encoding, full
 
 
 @pytest.fixture
@@ -155,3 +156,22 @@ def test_a_path_that_is_no_file_is_refused_by_name(kvraft, tmp_path, name):
 
     assert refused.exit_code == 1
     assert str(tmp_path / name) in refused.stderr
+
+
+def test_the_keys_and_values_of_a_backup_need_no_cluster(kvraft, node, tmp_path):
+    machine, path = bootstrapped(), tmp_path / "backup"
+    apply(machine, Put(b"seat/1", b"\xff\x00"), Put(b"seat/10", b"bob"), Put(b"line\nbreak", b""))
+    path.write_bytes(file_of(encoding(machine)))
+
+    def read(*words):
+        done = kvraft("snapshot", "read", str(path), *words)
+        return done.exit_code, done.stdout_bytes
+
+    assert read() == (0, b"line\\nbreak\nseat/1\nseat/10\n")
+    assert read("--prefix", "seat/10") == (0, b"seat/10\n")
+    assert read("seat/1") == (0, b"\xff\x00")
+    assert (read("seat/"), read("seat/", "--json")) == ((2, b""), (2, b"null\n"))
+    assert json.loads(read("seat/10", "--json")[1])["value"] == "bob"
+    assert len(json.loads(read("--json")[1])["entries"]) == 3
+    path.write_bytes(path.read_bytes()[:-1])
+    assert (read("seat/1"), node.calls) == ((1, b""), [])
