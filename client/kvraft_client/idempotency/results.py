@@ -4,12 +4,15 @@ Results are always stored as JSON. The first caller gets the original object. La
 object that is rebuilt with the return annotation, or else the plain JSON data. The result is stored
 only if that object equals the original and has the same types.
 
+Models that cannot read their usual JSON are stored in the form of `round_trip`.
+
 With `typed=False`, all callers get JSON data where the result has a JSON form, such as a list for a
 tuple.
 """
 
+import sys
 from annotationlib import Format
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
@@ -19,7 +22,16 @@ from typing import Any, get_type_hints
 
 from kvraft_client._records.run_records import JsonResults, RunRecord, Unkept, answer_of, ended
 from kvraft_client.idempotency.fingerprints import is_model, is_secret
-from kvraft_client.idempotency.typed_json import dump, is_same, load, parts_of, unwrapped, walk
+from kvraft_client.idempotency.round_trip import RoundTrip, has_models
+from kvraft_client.idempotency.typed_json import (
+    dump,
+    first_difference,
+    is_same,
+    load,
+    parts_of,
+    unwrapped,
+    walk,
+)
 
 _MASK = "**********"
 """The text that pydantic serializes in place of a secret."""
@@ -29,6 +41,8 @@ _NEEDS_UPGRADE = "reading it needs the return annotation and a release of kvraft
 """The error text that release 0.3.0 reports when it reads a stored result that it cannot
 deserialize. Newer releases store this text alongside such results.
 """
+_NEEDS_2_1 = "reading it needs the return annotation and kvraft 2.1 or later"
+"""The same for a result in pydantic's round-trip form."""
 _PLAIN = "plain JSON"
 """The `answer_type` of a result that equals its JSON data, although the annotation differs."""
 _JSON_TYPES = frozenset({"dict", "list", "str", "int", "float", "bool", "NoneType"})
@@ -64,6 +78,10 @@ class AnnotatedResults(JsonResults):
                 ) from error
             return Any
 
+    @cached_property
+    def _round_trip(self) -> RoundTrip:
+        return RoundTrip(self._annotation)
+
     def check(self) -> None:
         """Raise TypeError if `typed=True` is set but the function has no usable return
         annotation.
@@ -79,9 +97,23 @@ class AnnotatedResults(JsonResults):
         caller.
         """
         try:
-            return self._record(begun, result)
+            done, answer = self._record(begun, result)
         except Exception as error:  # noqa: BLE001 - a validator's error must not fail a completed run
-            return ended(begun, Unkept(_reason(error))), result
+            done, answer = ended(begun, Unkept(_reason(error))), result
+        try:
+            if not done.is_kept and self._annotation is not Any and has_models(result):
+                done = self._in_round_trip_form(begun, result)
+        except Exception as error:  # noqa: BLE001 - as above
+            done = ended(begun, Unkept(_reason(error)))
+        return done, answer
+
+    def _in_round_trip_form(self, begun: RunRecord, result: Any) -> RunRecord:
+        """Return the record of a result whose models cannot read their usual JSON."""
+        done, name = ended(begun, self._round_trip.dump(result)), type(result).__name__
+        if done.lacks:
+            return done
+        _check_same(result, self._round_trip.load(done.answer, name))
+        return replace(done, lacks=_NEEDS_2_1, round_trip_type=name)
 
     def _record(self, begun: RunRecord, result: Any) -> tuple[RunRecord, Any]:
         as_json = ended(begun, result)
@@ -117,13 +149,7 @@ class AnnotatedResults(JsonResults):
         """
         if self._annotation is Any:
             return as_json
-        try:
-            done = self._verified(ended(replace(as_json, lacks=""), dump(result)), result)
-        except TypeError:
-            if is_model(result):
-                # This record already explains why the pydantic model could not be stored.
-                return as_json
-            raise
+        done = self._verified(ended(replace(as_json, lacks=""), dump(result)), result)
         return replace(done, lacks=done.lacks or _NEEDS_UPGRADE)
 
     def _is_typed(self, result: object) -> bool:
@@ -141,12 +167,7 @@ class AnnotatedResults(JsonResults):
         if done.lacks:
             return done
         name = type(result).__name__
-        if not is_same(result, load(self._annotation, done.answer, name)):
-            raise TypeError(
-                f"the returned {name} would change when it is stored as JSON and loaded again. "
-                "Common causes are a type that the return annotation does not name, a secret, an "
-                "excluded field and a private attribute"
-            )
+        _check_same(result, load(self._annotation, done.answer, name))
         return replace(done, answer_type=name)
 
     def replay(self, marker: bytes, done: RunRecord) -> Any:
@@ -156,6 +177,11 @@ class AnnotatedResults(JsonResults):
         """
         is_readable = done.is_kept and self._annotation is not Any
         data = done.answer if is_readable else answer_of(marker, done)
+        if done.round_trip_type:
+            return self._replay_round_trip(marker, done)
+        return self._replay_json(marker, done, data)
+
+    def _replay_json(self, marker: bytes, done: RunRecord, data: Any) -> Any:
         if done.answer_type == _PLAIN:
             return data
         is_expected = self._typed or self._is_model
@@ -181,6 +207,30 @@ class AnnotatedResults(JsonResults):
         has_json_form = not (done.lacks or self._is_typed(value) or ended(done, value).lacks)
         return data if has_json_form else value
 
+    def _replay_round_trip(self, marker: bytes, done: RunRecord) -> Any:
+        try:
+            value = self._round_trip.load(done.answer, done.round_trip_type)
+            if not has_models(value):
+                _refuse_other_type(done.round_trip_type)
+        except Exception as error:  # noqa: BLE001 - validators and constructors can raise anything
+            return answer_of(marker, replace(done, lacks=_reason(error)))
+        return value
+
+
+def _check_same(result: Any, rebuilt: Any) -> None:
+    """Raise TypeError, which names the field, if a rebuilt result differs from the original."""
+    if (path := first_difference(result, rebuilt)) is not None:
+        field = f"the field {_dotted(path)} of " if path else ""
+        raise TypeError(
+            f"{field}the returned {type(result).__name__} would change when it is stored as JSON "
+            "and loaded again. Common causes are a type that the return annotation does not name, "
+            "a secret, an excluded field and a private attribute"
+        )
+
+
+def _dotted(path: Iterable[object]) -> str:
+    return ".".join(map(str, path))
+
 
 def _refuse_other_type(name: str) -> None:
     raise TypeError(f"the result was a {name}, which the return annotation no longer names")
@@ -188,7 +238,12 @@ def _refuse_other_type(name: str) -> None:
 
 def _reason(error: Exception) -> str:
     """Return an error as a short text that can be stored."""
-    text = str(error).partition("\n")[0][:_REASON_MAX] or type(error).__name__
+    text = str(error).partition("\n")[0] or type(error).__name__
+    pydantic = sys.modules.get("pydantic")
+    if pydantic and isinstance(error, pydantic.ValidationError):
+        first = error.errors()[0]
+        text = f"{_dotted([error.title, *first['loc']])} is invalid: {first['msg']}"
+    text = ", ".join([text[:_REASON_MAX], *getattr(error, "__notes__", ())[:1]])
     return text.encode(errors="backslashreplace").decode()
 
 

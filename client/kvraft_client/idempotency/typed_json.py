@@ -8,12 +8,11 @@ import json
 from base64 import b64decode, b64encode
 from collections import abc
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import fields, is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
-from functools import partial
 from pathlib import PurePath
 from types import NoneType, UnionType
 from typing import (
@@ -65,8 +64,22 @@ def dump(value: Any) -> Any:
     if isinstance(value, abc.Mapping):
         return {_as_key(dump(key)): dump(each) for key, each in value.items()}
     if is_dataclass(value):
-        return dump(parts_of(value))
+        data = {}
+        for each in fields(value):
+            with _naming(type(value), each.name):
+                data[each.name] = dump(getattr(value, each.name))
+        return data
     return _dump_scalar(value)
+
+
+@contextmanager
+def _naming(kind: type, field: str) -> Iterator[None]:
+    """Add the name of a dataclass's field to an error."""
+    try:
+        yield
+    except Exception as error:
+        error.add_note(f"in the field {kind.__name__}.{field}")
+        raise
 
 
 def _dump_scalar(value: Any) -> Any:
@@ -183,10 +196,10 @@ def _load_dataclass(kind: Any, arguments: tuple[Any, ...], data: dict[str, Any])
     hints = get_type_hints(kind, localns={kind.__name__: kind})
     variables = dict(zip(getattr(kind, "__parameters__", ()), arguments, strict=False))
     present = [each for each in fields(kind) if each.name in data]
-    values = {
-        each.name: load(_substituted(hints[each.name], variables), data[each.name])
-        for each in present
-    }
+    values = {}
+    for each in present:
+        with _naming(kind, each.name):
+            values[each.name] = load(_substituted(hints[each.name], variables), data[each.name])
     made = kind(**{each.name: values.pop(each.name) for each in present if each.init})
     for name, value in values.items():
         object.__setattr__(made, name, value)  # unlike `setattr`, works on frozen dataclasses
@@ -249,27 +262,37 @@ def walk(value: Any) -> Iterator[Any]:
         yield from walk(each)
 
 
-def is_same(original: Any, rebuilt: Any, *, is_field: bool = False) -> bool:
-    """Compare two values and their types recursively, including fields that `__eq__` ignores.
+def is_same(original: Any, rebuilt: Any) -> bool:
+    """Compare two values and their types recursively, including fields that `__eq__` ignores."""
+    return first_difference(original, rebuilt) is None
+
+
+def first_difference(original: Any, rebuilt: Any, *, is_field: bool = False) -> list[Any] | None:
+    """Return the path of the first part in which two values or their types differ, or None.
 
     `is_field` says that the values are inside a pydantic model, whose `float` field may hold an int
     as its default, because pydantic does not convert defaults.
     """
     kinds = {_class_of(original), _class_of(rebuilt)}
     if len(kinds) > 1 and not (is_field and kinds <= {int, float, Decimal}):
-        return False
+        return []
     parts, others = parts_of(original), parts_of(rebuilt)
     if parts is None or others is None:
-        if isinstance(original, datetime):
-            # Also compare the ISO strings. In the repeated hour at the end of daylight saving time,
-            # Python treats datetimes in different time zones as unequal even if they are the same
-            # instant.
-            return bool(original == rebuilt or original.isoformat() == rebuilt.isoformat())
-        return bool(original == rebuilt)
-    same = partial(is_same, is_field=is_field or is_model(original))
-    names = {each: each for each in others}
-    return parts.keys() == others.keys() and all(
-        same(name, names[name]) and same(each, others[name]) for name, each in parts.items()
+        return None if _is_equal(original, rebuilt) else []
+    is_field, names = is_field or is_model(original), {each: each for each in others}
+    for name, each in parts.items():
+        if name not in names or first_difference(name, names[name], is_field=is_field) is not None:
+            return [name]
+        if (path := first_difference(each, others[name], is_field=is_field)) is not None:
+            return [name, *path]
+    return None if len(parts) == len(others) else []
+
+
+def _is_equal(original: Any, rebuilt: Any) -> bool:
+    # In the repeated hour at the end of daylight saving time, Python treats datetimes in different
+    # time zones as unequal even if they are the same instant.
+    return bool(original == rebuilt) or (
+        isinstance(original, datetime) and original.isoformat() == rebuilt.isoformat()
     )
 
 
