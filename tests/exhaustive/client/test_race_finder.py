@@ -347,7 +347,16 @@ def test_a_bounded_search_says_whether_it_was_complete():
     searches = [orders_of(one_put, "ab", max_switches=each)[0] for each in (0, 1, 4)]
     assert [each.is_complete for each in searches] == [False, False, True]
     assert searches[0].runs == 2
-    assert "incomplete" in str(searches[0])
+    extents = ["complete up to 0 switches", "complete up to 1 switch", "complete"]
+    assert [str(each).partition("the search was ")[2] for each in searches] == extents
+
+
+def test_a_bounded_search_that_max_runs_has_stopped_is_incomplete():
+    def two_puts(race):
+        return [race.kv.put("key", "1"), race.kv.put("key", "2")]
+
+    search, _ = orders_of(two_puts, "ab", max_switches=2, max_runs=6)
+    assert (search.complete_up_to, "was incomplete" in str(search)) == (None, True)
 
 
 def with_a_sleep(race):

@@ -174,7 +174,11 @@ class Loop(asyncio.SelectorEventLoop):
             task: asyncio.Future[Result] = asyncio.Task(awaitable, loop=self, context=context)
         else:
             task = asyncio.ensure_future(awaitable, loop=self)
-        actor.wait(task.done, None)
+        try:
+            actor.wait(task.done, None)
+        except asyncio.CancelledError:
+            task.cancel()
+            actor.wait(task.done, None)
         return task.result()
 
 

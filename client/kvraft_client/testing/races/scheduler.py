@@ -2,7 +2,7 @@
 
 import threading
 import time
-from asyncio import Handle
+from asyncio import CancelledError, Handle
 from collections.abc import Callable
 from contextvars import Context, copy_context
 from math import inf
@@ -35,6 +35,7 @@ class Fiber:
         self.actor, self._scheduler = actor, actor.scheduler
         self.is_ready: Callable[[], bool] = lambda: True
         self.wake_at = inf
+        self.is_cancelled = False
         self.resumed: SimpleQueue[None] = SimpleQueue()
         self.thread = threading.Thread(
             target=context.run, args=(self._main, run), name=actor.name, daemon=True
@@ -57,6 +58,10 @@ class Fiber:
 
     def is_alive(self) -> bool:
         return self in self._scheduler.fibers
+
+    def cancel(self) -> None:
+        """Raise CancelledError from the fiber's current wait."""
+        self.is_cancelled, self.is_ready = True, lambda: True
 
     def join(self) -> None:
         self._scheduler.pause(lambda: not self.is_alive(), inf)
@@ -111,6 +116,9 @@ class Scheduler:
             fiber.is_ready, fiber.wake_at = is_ready, wake_at
             self.hand_over()
             fiber.resumed.get()
+            if fiber.is_cancelled:
+                fiber.is_cancelled = False
+                raise CancelledError
 
     def actor(self) -> Actor | None:
         """Return the actor of the running code, or None on a thread that is not of this run."""
@@ -207,7 +215,7 @@ class Actor:
         self.random: connection.Random = Random(f"{name} {seed}")
         self.timers: dict[object, float] = {}
         """The ends of the function's sleeps and timeouts, without the client's periodic work."""
-        self.has_crashed = False
+        self.has_crashed = self.is_worker = False
         self.reports_losses = True
         self.stopped_clocks: dict[object, float] = {}
         """The times that the function's clients show during a stall that it has not noticed."""

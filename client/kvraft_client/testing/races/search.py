@@ -1,6 +1,7 @@
 """Enumerates the orders of a scenario, beginning with the orders that have few switches."""
 
 import sys
+import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -41,6 +42,8 @@ class Search:
             no notice.
         unexpired_ttls: The TTLs, in seconds, of the unrenewed keys and leases that expired in no
             run. The search proves nothing about their expiry.
+        complete_up_to: The `max_switches` of a search that has run all orders within that bound,
+            and otherwise None.
     """
 
     runs: int
@@ -48,12 +51,15 @@ class Search:
     faults: Mapping[str, int]
     is_complete_for_store: bool = False
     unexpired_ttls: tuple[float, ...] = ()
+    complete_up_to: int | None = None
 
     def __str__(self) -> str:
         faults = ", ".join(f"{runs} with {name}" for name, runs in self.faults.items())
         extent = "complete" if self.is_complete else "incomplete"
         if self.is_complete_for_store and not self.is_complete:
             extent = "complete if the functions share only the store"
+        elif (bound := self.complete_up_to) is not None and not self.is_complete:
+            extent = f"complete up to {bound} switch{'es' * (bound != 1)}"
         orders = f"{self.runs} order{'s' * (self.runs != 1)}"
         result = f"no failure in {orders}{faults and f' ({faults})'}; the search was {extent}"
         return "; ".join([result, *self._omissions()])
@@ -126,8 +132,11 @@ def find_races(
             return _replay(runner, replay)
         if reduce:
             return runner.result(is_complete_for_store=_search_reduced(runner, max_runs))
-        is_complete = _search_all(runner, max_switches, max_runs)
-        return runner.result(is_complete=is_complete, is_complete_for_store=is_complete)
+        frontier = _Frontier(max_switches)
+        is_done = _search_all(runner, frontier, max_runs)
+        is_complete = is_done and not frontier.is_cut
+        result = runner.result(is_complete=is_complete, is_complete_for_store=is_complete)
+        return replace(result, complete_up_to=max_switches if is_done else None)
 
     def search(rules: Rules) -> Search:
         """Explore without the `ProtectionLost` that functions do not catch, and then with it."""
@@ -164,6 +173,7 @@ def _combined(first: Search, second: Search) -> Search:
         faults={name: runs + second.faults[name] for name, runs in first.faults.items()},
         is_complete=first.is_complete and second.is_complete,
         is_complete_for_store=first.is_complete_for_store and second.is_complete_for_store,
+        complete_up_to=None if second.complete_up_to is None else first.complete_up_to,
     )
 
 
@@ -204,11 +214,13 @@ class _Runner:
     awaits_threads: bool = True
     used_ttls: set[float] = field(default_factory=set)
     expired_ttls: set[float] = field(default_factory=set)
+    start_ns: int = field(default_factory=time.time_ns)
+    """The time of day at which every run starts."""
 
     def execute(self, order: Order) -> Run:
         run = Run(order, self.rules, self.timeout)
         run.scheduler.awaits_threads = self.awaits_threads
-        play(self.scenario, run)
+        play(self.scenario, run, self.start_ns)
         self.awaits_threads = run.scheduler.awaits_threads
         return run
 
@@ -271,7 +283,7 @@ class _Frontier:
     """
 
     def __init__(self, max_switches: int | None, *, without: tuple[str, ...] = ()) -> None:
-        self._max_switches, self._numbers = max_switches, count()
+        self.max_switches, self._numbers = max_switches, count()
         self._without = without
         """The beginnings of the words to leave out."""
         self.branches: list[_Branch] = []
@@ -304,7 +316,7 @@ class _Frontier:
                 kind, switches = max(parent.kind, option.kind), parent.switches + option.switches
                 if word == order.choices[at].taken or self._is_needless(kind, switches):
                     continue
-                is_beyond = self._max_switches is not None and switches > self._max_switches
+                is_beyond = self.max_switches is not None and switches > self.max_switches
                 if is_beyond or word.startswith(self._without):
                     self.is_cut = True
                     continue
@@ -320,14 +332,14 @@ class _Frontier:
         """Return whether another order has the same outcome. That order may have more switches, so
         it replaces neither an order within a bound nor the first orders of a search.
         """
-        is_replaced = kind is Kind.COMMUTED and self._max_switches is None and switches > 1
+        is_replaced = kind is Kind.COMMUTED and self.max_switches is None and switches > 1
         return is_replaced or kind is Kind.DUPLICATE
 
 
-def _search_all(runner: _Runner, max_switches: int | None, max_runs: int) -> bool:
-    """Run the orders within a bound, and return whether these were all orders."""
+def _search_all(runner: _Runner, frontier: _Frontier, max_runs: int) -> bool:
+    """Run the orders of a frontier, and return whether `max_runs` has sufficed."""
     __tracebackhide__ = True
-    frontier = _Frontier(max_switches)
+    max_switches = frontier.max_switches
     for order in frontier:
         if runner.runs < max_runs:
             runner.check(order)
@@ -341,7 +353,7 @@ def _search_all(runner: _Runner, max_switches: int | None, max_runs: int) -> boo
         advice = f"pass reduce=True{_instead(max_switches)}"
         _print_notice(f"max_runs={max_runs}", untried, advice)
         return False
-    return not frontier.is_cut
+    return True
 
 
 def _print_notice(runs: str, untried: str, advice: str) -> None:

@@ -11,9 +11,10 @@ which opens at once unless the order pauses the function there.
 
 import warnings
 from asyncio import Handle
+from collections import Counter
 from collections.abc import Callable, Collection
 from contextvars import copy_context
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any, NamedTuple
@@ -24,8 +25,9 @@ from kvraft_client._wire import rpc
 from kvraft_client.errors import KvraftError
 from kvraft_client.testing.races import expiries, faults
 from kvraft_client.testing.races.channels import Link
-from kvraft_client.testing.races.errors import EndlessRun
+from kvraft_client.testing.races.errors import EndlessRun, SearchError
 from kvraft_client.testing.races.footprints import EVERYTHING, Footprints, of_function
+from kvraft_client.testing.races.idleness import Idleness
 from kvraft_client.testing.races.orders import Kind, Option, Order, Point
 from kvraft_client.testing.races.report import Step, name_of, request_text, response_text
 from kvraft_client.testing.races.scheduler import Actor, Fiber, Scheduler
@@ -37,6 +39,8 @@ fault, because the caller's timeouts would expire.
 """
 TURNS_MAX = 1_000
 """Number of calls and sleeps after which a run counts as endless."""
+WORKER_TURNS_MAX = 20_000
+"""The same for background workers, which keep polling while the other functions sleep."""
 KEPT_TURNS = 50
 """Number of turns after which the TTL keys of a crashed function expire at the latest, so that a
 loop that polls them ends.
@@ -88,7 +92,15 @@ class Racer(Actor):
         self.reports_losses = name not in steps.unreported
         self.result: Any = None
         self.error: KvraftError | None = None
+        self.fiber: Fiber | None = None
+        self.is_stopped = False
+        """Whether the function is a worker whose race has ended."""
         self.calls: dict[Call, Link] = {}
+        """The latest call, and the earlier calls that are held or open."""
+        self.links: set[Link] = set()
+        """The clients with which the function has made calls."""
+        self.leases: set[int] = set()
+        """The leases that the function's calls have created."""
         self.gates: list[Gate] = []
         self.last_turn = 0
         self.is_polling = False
@@ -100,21 +112,34 @@ class Racer(Actor):
         return [] if self.has_crashed else [each for each in self.calls if each.is_held]
 
     @property
-    def links(self) -> set[Link]:
-        """The clients with which the function has made calls."""
-        return set(self.calls.values())
-
-    @property
     def pending(self) -> list[Call | Gate]:
         """The steps that wait for their turn."""
         return [*self.held, *self.gates]
 
     def hold(self, call: Call, link: Link) -> None:
         """Add a call that waits for its turn."""
+        self.calls = {it: each for it, each in self.calls.items() if it.is_held or it.is_open}
         self.calls[call] = link
+        self.links.add(link)
         if link.has_setup_leases:
             steps = self._steps
             steps.order.loans.add((steps.races, self.name, list(steps.links).index(link) + 1))
+
+    def launch(self) -> None:
+        """Start the function's thread."""
+        self.fiber = Fiber(self, partial(self.main, self), self.context)
+
+    def stop(self) -> None:
+        """Cancel a worker after its race. The store serves the calls of its cleanup at once."""
+        self.is_stopped = True
+        for call in self.held:
+            if call.served is None:
+                self._steps.store.send(call)
+            call.release()
+        while self.gates:
+            self.gates.pop(0).proceed()
+        if self.fiber is not None:
+            self.fiber.cancel()
 
     def resume(self, after: str, proceed: Callable[[], object]) -> None:
         if self.has_crashed:
@@ -147,7 +172,11 @@ class Steps:
         self._last: Racer | None = None
         self._paused: Pause | None = None
         """The pause that has ended the last turn."""
-        self._turns = self._points = self._responses = 0
+        self._turns = self._worker_turns = self._points = self._responses = 0
+        self._results = Counter[object]()
+        """How often each function has had each result, to recognize a function that polls."""
+        self._idleness: Idleness | None = None
+        """None in a race without workers."""
         self._late: tuple[Racer, Call, Link] | None = None
         self._renewed: set[int] = set()
         """The leases that have outlived their deadline since the last turn of a function."""
@@ -158,6 +187,28 @@ class Steps:
         """Add an event to the listing."""
         if not self.scheduler.is_over and self.scheduler.error is None:
             self.listing.append(Step(name, text))
+
+    # -- Races
+
+    def begin_race(self, racers: list[Racer]) -> None:
+        """Let the following turns belong to these functions."""
+        self.racers, self.races, self._idleness = racers, self.races + 1, None
+        if workers := [each for each in racers if each.is_worker]:
+            self._idleness = Idleness(self.store, workers)
+            self._idleness.observe(self.scheduler.now, after_function=True)
+
+    def has_only_idle_workers(self) -> bool:
+        """Return whether a race with workers is over."""
+        if self._idleness is None or not self.racers or self._late is not None:
+            return False
+        others = (each for each in self.racers if not each.is_worker)
+        is_done = all(each.has_ended and not self._is_ready(each) for each in others)
+        return is_done and self._idleness.is_idle()
+
+    def observe_workers(self, *, after_function: bool = False) -> None:
+        """Note the effects of a turn, or of the time that has passed without one."""
+        if self._idleness is not None:
+            self._idleness.observe(self.scheduler.now, after_function=after_function)
 
     # -- Time
 
@@ -205,6 +256,8 @@ class Steps:
 
     def _options_after(self, pause: Pause | None) -> dict[str, Option]:
         ready = sorted(filter(self._is_ready, self.racers), key=lambda each: each.last_turn)
+        if self._idleness is not None:
+            ready = self._without_needless_polls(ready, self._idleness)
         usual = self._last if self._last in ready else None
         if usual is not None and (usual.is_polling or not usual.pending):
             usual = ready[0]
@@ -216,6 +269,16 @@ class Steps:
         if options and self.next_expiry():
             options[EXPIRY] = Option(1, Kind.STEP)
         return options
+
+    def _without_needless_polls(self, ready: list[Racer], idleness: Idleness) -> list[Racer]:
+        """Keep the polls of workers from multiplying the orders. A function is not woken long
+        before its time, and idle workers do not delay its start any further.
+        """
+        soon = min((each.wake_at for each in ready), default=inf) + DELAY_MAX_S
+        ready = [it for it in ready if it.pending or not it.has_started or it.wake_at < soon]
+        if not all(each.has_started for each in ready) and idleness.is_idle():
+            return [each for each in ready if not each.is_worker]
+        return ready
 
     def _is_ready(self, racer: Racer) -> bool:
         if racer.pending or not racer.has_started:
@@ -244,23 +307,38 @@ class Steps:
         self.scheduler.note_progress()
         self.footprints.begin(word)
         self._turns, self._points, self._paused = self._turns + 1, 0, None
-        if self._turns > TURNS_MAX:
+        racer = next((each for each in self.racers if each.name == word), None)
+        is_worker = racer is not None and racer.is_worker
+        self._worker_turns += is_worker
+        if self._worker_turns > WORKER_TURNS_MAX:
+            names = " and ".join(
+                it.name for it in self.racers if not (it.is_worker or it.has_ended)
+            )
+            why = (
+                f"{names} has not ended: look for a wait that nothing ends, or shorten its sleeps"
+                if names
+                else "is not idle: it keeps writing new keys, or sleeps too long"
+            )
+            raise SearchError(f"{word} has made {WORKER_TURNS_MAX} calls and sleeps, and {why}")
+        if self._turns - self._worker_turns > TURNS_MAX:
             raise EndlessRun(
                 f"{word} or its task has not returned after {TURNS_MAX} calls and sleeps: "
-                "give its loop an end. If it waits for a TTL, time.sleep() does not advance the "
-                "simulated time, but race.sleep() and asyncio.sleep() do"
+                "give its loop an end, or pass it in background=. If it waits for a TTL or a "
+                "deadline, time.sleep() does not advance the simulated time, but race.sleep() and "
+                "asyncio.sleep() do"
             )
-        if word == EXPIRY:
+        if racer is not None:
+            self._continue(racer)
+        elif word == EXPIRY:
             self._await_expiry()
-        elif word == LATE:
-            self._deliver_late()
         else:
-            self._continue(next(each for each in self.racers if each.name == word))
+            self._deliver_late()
         if self._turns >= self._kept[0]:
             leases, self._kept = self._kept[1], (inf, frozenset())
             self.note("", "the TTL keys of the crashed function expire")
             self.footprints.add(EVERYTHING)
             self._end_leases(leases & self.store.leases().keys())
+        self.observe_workers(after_function=racer is not None and not is_worker)
         self.order.after_turn(self)
 
     def _await_expiry(self) -> None:
@@ -294,11 +372,12 @@ class Steps:
             self._wake(racer)
         else:
             racer.has_started = True
-            start = partial(Fiber, racer, partial(racer.main, racer), racer.context)
             if any(each.has_setup_leases for each in self.links):  # It may stall with those leases.
-                racer.gates.append(Gate("its launch", start, self.scheduler.now, is_start=True))
+                racer.gates.append(
+                    Gate("its launch", racer.launch, self.scheduler.now, is_start=True)
+                )
             else:
-                start()
+                racer.launch()
             self.settle()
         if racer.held and not racer.gates and not self._pauses(point, racer, None):
             self._choose_step(racer)
@@ -387,11 +466,13 @@ class Steps:
             if lease_id not in before
             and (each.ttl_s < faults.STALL_MAX_S or call.method is rpc.ACQUIRE)
         )
+        racer.leases |= self.store.leases().keys() - before.keys()
         self.footprints.add_call(call, link)
         if call.inbox:
             step.result = response_text(call.inbox[0]) or "ok"
-        repeated = (replace(it, text=text) if self._polls_by_line else it for it in self.listing)
-        racer.is_polling = sum(each == step for each in repeated) > 2
+        outcome = racer.name, call.line, "" if self._polls_by_line else text, step.result
+        self._results[outcome] += 1
+        racer.is_polling = self._results[outcome] > 2
         call.on_response = partial(self._on_later_response, racer, call, text)
         self._pass_gates()
 

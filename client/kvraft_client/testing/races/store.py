@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
+from kvraft.core.tables.history import HistoryPoint
 from kvraft.node.in_memory import MemoryNode, SimulatedEnvironment
 from kvraft.v1 import lock_pb2, watch_pb2
 from kvraft_client._backends import runtime
@@ -222,6 +223,15 @@ class Store:
         """Return the keys of a lease."""
         found = self._node.store.describe_lease(lease_id)
         return () if found is None else found.keys
+
+    @property
+    def revision(self) -> int:
+        """The store's current revision."""
+        return self._node.store.revision
+
+    def keys_changed(self, after: int) -> Iterable[bytes]:
+        """Return the keys that were written or deleted after a revision."""
+        return self._node.store.changed_keys(HistoryPoint(after), maxsize)[0]
 
     def keys_text(self, lease_id: int) -> str:
         """Name a lease by its keys."""
