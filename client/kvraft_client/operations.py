@@ -6,6 +6,7 @@ Each function builds an operation and sends nothing. The operation's result appe
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from datetime import timedelta
 from string.templatelib import Template
 
 from kvraft.v1 import kv_pb2
@@ -98,7 +99,7 @@ def put(
     value: Data,
     *,
     lease: HeldLease | int | None = None,
-    ttl: float | None = None,
+    ttl: float | timedelta | None = None,
     keep_lease: bool | None = None,
     return_previous: bool = False,
 ) -> Operation:
@@ -161,7 +162,7 @@ def update(
     *actions: Action | Template | str,
     values: Values | None = None,
     lease: HeldLease | int | None = None,
-    ttl: float | None = None,
+    ttl: float | timedelta | None = None,
     keep_lease: bool = True,
 ) -> Operation:
     """Apply actions to a key's value. The result is an `UpdateResult`.

@@ -1,6 +1,7 @@
 """The client as a user writes it, checked by mypy in strict mode; never run."""
 
 from collections.abc import AsyncIterator, Iterator
+from datetime import timedelta
 from typing import assert_type
 
 from kvraft_client import (
@@ -49,6 +50,7 @@ from kvraft_client import (
     actions,
     conditions,
     operations,
+    recipes,
 )
 
 
@@ -212,3 +214,15 @@ def mistakes(kv: Client) -> None:
     kv.put("k", "v", fence="a=1")  # type: ignore[arg-type]
     kv.put("k", "v", fence=[7])  # type: ignore[list-item]
     kv.guard("p", lock=7)  # type: ignore[arg-type]
+
+
+def durations_texts_and_conditions(kv: Client, t: Transaction) -> None:
+    minute = timedelta(minutes=1)
+    when = conditions.count("standing/") < 100
+    when &= conditions.exists("open")
+    t.require(when, raises=KeyError)
+    t.put("hold", "ann", ttl=minute)
+    kv.put("hold", "ann", ttl=minute)
+    kv.lock("seat", ttl=minute)
+    assert_type(t.count("standing/"), int)
+    assert_type(recipes.Queue(kv, "mail", ttl=minute).add("text", delay=minute), bool)

@@ -4,6 +4,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 from types import TracebackType
 from typing import Self
@@ -371,7 +372,7 @@ class OnceMethods(LockMethods, KeyMethods):
         name: Data,
         *,
         key: Data,
-        ttl: float = LOCK_TTL_S,
+        ttl: float | timedelta = LOCK_TTL_S,
         wait: float | None = None,
         retry: bool = False,
         keep: float | None = None,

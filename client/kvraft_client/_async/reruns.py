@@ -43,7 +43,7 @@ class Reruns:
     _run_s = 0.0
     """The duration of the latest run, with its reads and its commit."""
     _reads_late = False
-    """Whether most of a run precedes its first read. Such runs rarely conflict, but would if they
+    """Whether much of a run precedes its first read. Such runs rarely conflict, but would if they
     started from a grant's entries, and a line would serialize the work before that read.
     """
     _place: Contender | None = None
@@ -101,7 +101,7 @@ class Reruns:
         self._runs += 1
         self._run_s = ended - self._begun
         self._work_s = max(0.0, self._returned_at - self._begun - lost.reading_s)
-        if (read_at := lost.first_read_at) is not None and self._place is None:
+        if (read_at := lost.first_read_at) is not None:
             self._reads_late = reads_late(read_at - self._begun, ended - read_at)
         try:
             if self._runs >= self._max_runs:

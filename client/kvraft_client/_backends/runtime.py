@@ -115,14 +115,17 @@ def random_id() -> str:
     return randbytes(16).hex()
 
 
-def new_id() -> str:
+def new_id(ahead_s: float = 0.0) -> str:
     """Return a unique ID that sorts after all earlier IDs of this process. The IDs of different
     processes sort by creation time, if their clocks agree.
+
+    Args:
+        ahead_s: Let the ID sort as if it were created this many seconds later.
     """
     detect_fork()
     simulated = simulation.get()
     clock = _id_clock if simulated is None else simulated.id_clock
-    milliseconds, nanoseconds = divmod(clock.read(), 1_000_000)
+    milliseconds, nanoseconds = divmod(clock.read() + round(ahead_s * 1e9), 1_000_000)
     return f"{milliseconds:012x}-{nanoseconds:05x}{randbytes(6).hex()}"
 
 

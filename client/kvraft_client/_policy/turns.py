@@ -190,8 +190,8 @@ def turn_wait_s(left_s: float, function_s: float, attempt_s: float) -> float:
 
 
 def reads_late(before_s: float, after_s: float) -> bool:
-    """Return whether most of a transaction's run precedes its first read."""
-    return before_s > max(after_s, LATE_READ_S)
+    """Return whether over a third of a transaction's run precedes its first read."""
+    return before_s > max(after_s / 2, LATE_READ_S)
 
 
 def turn_patience_s(rest_s: float, attempt_s: float) -> float:

@@ -7,7 +7,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 from kvraft_client.errors import InvalidRequest
 
 RECENT_MAX = 1_000
-"""Number of recent prefixes that a client remembers even if their recipe objects are gone. The
+"""Number of recent recipes whose prefixes a client remembers even if the objects are gone. The
 limit bounds the memory of a program that creates a recipe for each user or order.
 """
 
@@ -22,18 +22,21 @@ class _Level:
     """The whole prefix of the first recipe at or below this level."""
 
 
-_of_clients: WeakKeyDictionary[object, tuple[WeakValueDictionary[str, _Level], deque[_Level]]] = (
+type _Levels = WeakValueDictionary[str, _Level]
+_of_clients: WeakKeyDictionary[object, tuple[_Levels, deque[list[_Level | None]]]] = (
     WeakKeyDictionary()
 )
 
 
-def claim_prefix(kv: object, kind: str, prefix: str) -> object:
-    """Refuse a recipe whose prefix nests with that of another recipe of the same client.
+def claim_prefix(kv: object, kind: str, prefix: str, *parts: str) -> object:
+    """Refuse a recipe whose keys nest with those of another recipe of the same client.
 
     Args:
         kv: The client.
         kind: The recipe's name. Recipes of the same kind may share a prefix.
         prefix: The recipe's prefix, to which its keys add a slash.
+        *parts: What follows that slash, if the recipe leaves the rest of its prefix free: a key's
+            name, or a name with a final slash for the keys below it.
 
     Returns:
         An object that the recipe keeps, so that the client remembers the prefix.
@@ -42,7 +45,8 @@ def claim_prefix(kv: object, kind: str, prefix: str) -> object:
         InvalidRequest: The prefix contains or is within another recipe's prefix, or belongs to a
             recipe of another kind.
     """
-    return _claim(kv, kind, f"{prefix}", f"{prefix}/")
+    starts = [f"{prefix}/{part}" for part in parts or [""]]
+    return _claim(kv, kind, {start.removesuffix("/"): start for start in starts})
 
 
 def claim_key(kv: object, kind: str, key: str) -> object:
@@ -53,11 +57,17 @@ def claim_key(kv: object, kind: str, key: str) -> object:
         kind: The recipe's name.
         key: The recipe's key.
     """
-    return _claim(kv, kind, f"{key}", f"{key}")
+    return _claim(kv, kind, {f"{key}": f"{key}"})
 
 
-def _claim(kv: object, kind: str, whole: str, start_of_keys: str) -> _Level | None:
+def _claim(kv: object, kind: str, starts_of_keys: dict[str, str]) -> list[_Level | None]:
     levels, recent = _of_clients.setdefault(kv, (WeakValueDictionary(), deque(maxlen=RECENT_MAX)))
+    claimed = [_deepest_level(levels, kind, *each) for each in starts_of_keys.items()]
+    recent.append(claimed)
+    return claimed
+
+
+def _deepest_level(levels: _Levels, kind: str, whole: str, start_of_keys: str) -> _Level | None:
     parent = None
     for end in (at for at, char in enumerate(start_of_keys) if char == "/"):
         path = whole[:end]
@@ -68,6 +78,4 @@ def _claim(kv: object, kind: str, whole: str, start_of_keys: str) -> _Level | No
                 "other's keys, because one prefix contains the other: give them separate "
                 "prefixes, such as 'mail' and 'mail-sms'"
             )
-    if parent is not None:
-        recent.append(parent)
     return parent

@@ -3,6 +3,7 @@
 
 import logging
 from contextlib import closing, suppress
+from datetime import timedelta
 from types import TracebackType
 from typing import Self
 
@@ -199,7 +200,7 @@ class AnnouncementMethods(KeyMethods, WatchMethods):
 
     _keeper: LeaseKeeper
 
-    def announce(self, key: Data, value: Data, *, ttl: float) -> Announcement:
+    def announce(self, key: Data, value: Data, *, ttl: float | timedelta) -> Announcement:
         """Create a key that exists for the duration of a `with` block, for service discovery.
 
         If the key already exists, the client overwrites it and logs a warning. This can happen when

@@ -9,6 +9,8 @@ from kvraft_client.recipes.toolkit import CheckedSeconds, as_bytes
 
 PAUSE_MIN_S, PAUSE_MAX_S = 1.0, 86_400.0
 """Bounds of the retry delay. The delay is implemented as a key's TTL, so it must be a valid TTL."""
+PARTS = "ready/", "away/", "held/", "dead/", "errors/"
+"""What follows a queue's prefix and a slash in its keys."""
 
 
 @dataclass(frozen=True, slots=True)

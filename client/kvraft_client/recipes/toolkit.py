@@ -17,7 +17,7 @@ from kvraft_client._process.recipe_prefixes import claim_key, claim_prefix
 from kvraft_client._wire.fences import OneFence, fences_of, tell_stale
 from kvraft_client._wire.requests import as_bytes, as_counter, clauses_of
 from kvraft_client.conditions import Condition
-from kvraft_client.operations import Operation, _RequiredOperation
+from kvraft_client.operations import Operation, _FinalOperation, _RequiredOperation
 
 __all__ = [
     "DEFAULT_TIMEOUT_S",
@@ -35,6 +35,7 @@ __all__ = [
     "fences_of",
     "new_id",
     "now",
+    "preferred",
     "random",
     "random_id",
     "required",
@@ -60,7 +61,21 @@ def required(when: Condition, then: Iterable[Operation]) -> Operation:
         when: The condition.
         then: The operations to apply.
     """
-    return _RequiredOperation(operations.txn(when=when, then=then).message)
+    nested = operations.txn(when=when, then=then)
+    return _RequiredOperation(nested.message, nested._plain_puts)  # noqa: SLF001 - same package
+
+
+def preferred(when: Condition, then: Iterable[Operation], orelse: Iterable[Operation]) -> Operation:
+    """Return a conditional operation on a recipe's own keys whose `orelse` is always safe. A
+    `Transaction` applies it last, so that the later writes stay readable. It also takes `orelse` if
+    it writes a key of `then` itself.
+
+    Args:
+        when: The condition.
+        then: One or more puts to apply if possible.
+        orelse: The operations to apply otherwise.
+    """
+    return _FinalOperation(operations.txn(when=when, then=then, orelse=orelse).message)
 
 
 def clause_count(condition: Condition) -> int:

@@ -21,7 +21,32 @@ OPTIONS = {
 }
 
 
-@pytest.mark.parametrize("kind", OPTIONS)
+PARTS = {
+    "Accounts": ["balances/", "transfers/"],
+    "Partitions": ["members/", "locks/"],
+    "Queue": ["ready/", "away/", "held/", "dead/", "errors/"],
+    "Quota": ["shares/", "spent/"],
+    "Seats": ["guests/"],
+    "TokenPool": ["free/", "sold/", "orders/"],
+}
+"""The recipes that leave the rest of their prefix free, with the prefixes that they use."""
+
+
+@pytest.mark.parametrize("kind", PARTS)
+def test_a_recipe_claims_only_the_keys_that_it_uses(kv, kind):
+    for prefix in "bank", "bank", "bank/eu":
+        getattr(recipes, kind)(kv, prefix, **OPTIONS[kind])
+    recipes.Outbox(kv, "bank/outbox")
+    for part in "", *PARTS[kind]:
+        for prefix in f"bank/{part}".removesuffix("/"), *([f"bank/{part}x"] if part else []):
+            with pytest.raises(InvalidRequest, match="could take each other's keys"):
+                recipes.Outbox(kv, prefix)
+    recipes.Outbox(kv, "mail")
+    with pytest.raises(InvalidRequest, match="could take each other's keys"):
+        getattr(recipes, kind)(kv, "mail", **OPTIONS[kind])
+
+
+@pytest.mark.parametrize("kind", [each for each in OPTIONS if each not in PARTS])
 @pytest.mark.parametrize("other", ["mail", "mail/sms/eu/7", "mail/sms/"])
 def test_a_nested_prefix_is_refused(store, connect, kind, other):
     kv = connect(store).kv
@@ -37,7 +62,7 @@ def test_a_nested_prefix_is_refused(store, connect, kind, other):
 
 def test_recipes_of_different_kinds_do_not_share_a_prefix(kv):
     recipes.Queue(kv, "show")
-    with pytest.raises(InvalidRequest, match="the Reservations 'show' and the Queue 'show'"):
+    with pytest.raises(InvalidRequest, match="the Reservations 'show' and the Queue 'show/ready'"):
         recipes.Reservations(kv, "show", 1)
 
 
@@ -54,11 +79,11 @@ def test_a_saga_is_not_stored_among_the_keys_of_another_recipe(kv):
 
 def test_a_client_forgets_only_old_recipes_that_are_gone(kv, monkeypatch):
     monkeypatch.setattr("kvraft_client._process.recipe_prefixes.RECENT_MAX", 2)
-    kept = recipes.Seats(kv, "kept/1")
+    kept = recipes.Outbox(kv, "kept/1")
     for prefix in "gone/1", "a", "b":
-        recipes.Seats(kv, prefix)
+        recipes.Outbox(kv, prefix)
 
-    recipes.Seats(kv, "gone")
+    recipes.Outbox(kv, "gone")
     with pytest.raises(InvalidRequest):
-        recipes.Seats(kv, "kept")
+        recipes.Outbox(kv, "kept")
     del kept

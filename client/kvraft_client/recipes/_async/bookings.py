@@ -1,5 +1,7 @@
 """All-or-nothing booking of several identical seats in one order."""
 
+from datetime import timedelta
+
 from kvraft_client import AsyncClient, operations
 from kvraft_client.conditions import All, count, exists
 from kvraft_client.errors import InvalidRequest, KeyReused
@@ -27,7 +29,7 @@ class AsyncBookings:
         self._prefix, self._capacity = prefix, capacity
         self._prefix_claim = claim_prefix(kv, "Bookings", prefix)
 
-    async def hold(self, order: str, places: int, *, ttl: float) -> bool:
+    async def hold(self, order: str, places: int, *, ttl: float | timedelta) -> bool:
         """Hold seats for an order temporarily. The order gets all requested seats or none.
 
         Args:

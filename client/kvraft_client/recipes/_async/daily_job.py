@@ -1,6 +1,7 @@
 """A daily job that many processes schedule, but only one process runs."""
 
 from collections.abc import Awaitable, Callable
+from datetime import timedelta
 
 from kvraft_client import AsyncClient, AsyncOnce
 from kvraft_client.errors import LockTimeout
@@ -29,7 +30,7 @@ class AsyncDailyJob:
     """
 
     def __init__(
-        self, kv: AsyncClient, name: str, *, ttl: float = 10.0, retry: bool = False
+        self, kv: AsyncClient, name: str, *, ttl: float | timedelta = 10.0, retry: bool = False
     ) -> None:
         self._kv = checked_client(kv, AsyncClient, "DailyJob")
         self._name, self._ttl, self._retry = name, ttl, retry

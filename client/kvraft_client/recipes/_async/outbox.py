@@ -48,7 +48,7 @@ class AsyncOutbox:
         self._has_nested_ids = as_switch("nested_ids", nested_ids)
         self._blockers = Blockers(self._kv)
 
-    def message(self, body: bytes, message_id: str | None = None) -> Operation:
+    def message(self, body: str | bytes, message_id: str | None = None) -> Operation:
         """Return the operation that adds a message, for use in your own transaction.
 
         Args:

@@ -30,7 +30,7 @@ class AsyncQuota:
         if chunk < 1:
             raise InvalidRequest(f"chunk must be at least 1, not {chunk}")
         self._kv = checked_client(kv, AsyncClient, "Quota")
-        self._prefix_claim = claim_prefix(kv, "Quota", prefix)
+        self._prefix_claim = claim_prefix(kv, "Quota", prefix, "pool", "shares/", "spent/")
         self._chunk = chunk
         self._pool = f"{prefix}/pool"
         self._share, self._spent = f"{prefix}/shares/{region}", f"{prefix}/spent/{region}"

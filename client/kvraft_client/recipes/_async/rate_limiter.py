@@ -2,6 +2,7 @@
 
 import threading
 from collections import deque
+from datetime import timedelta
 
 from kvraft_client import AsyncClient, operations
 from kvraft_client.conditions import count
@@ -53,7 +54,7 @@ class AsyncRateLimiter:
         prefix: str,
         *,
         limit: int,
-        window: float,
+        window: float | timedelta,
         batch: int = 1,
         spend_within: float = 1.0,
     ) -> None:

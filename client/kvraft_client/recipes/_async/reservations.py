@@ -1,5 +1,7 @@
 """Reservations that expire unless they are confirmed in time."""
 
+from datetime import timedelta
+
 from kvraft_client import AsyncClient, operations
 from kvraft_client.conditions import count, exists, value
 from kvraft_client.errors import ConditionFailed
@@ -26,7 +28,7 @@ class AsyncReservations:
         self._orders = f"{prefix}/"
         self._capacity = capacity
 
-    async def hold(self, order: str, ttl: float) -> bool:
+    async def hold(self, order: str, ttl: float | timedelta) -> bool:
         """Hold a slot for an order temporarily.
 
         Args:

@@ -18,7 +18,7 @@ class AsyncSeats:
 
     def __init__(self, kv: AsyncClient, prefix: str) -> None:
         self._kv = checked_client(kv, AsyncClient, "Seats")
-        self._prefix_claim = claim_prefix(kv, "Seats", prefix)
+        self._prefix_claim = claim_prefix(kv, "Seats", prefix, "free", "guests/")
         self._free = f"{prefix}/free"
         self._guests = f"{prefix}/guests/"
 

@@ -40,7 +40,7 @@ class AsyncTokenPool:
 
     def __init__(self, kv: AsyncClient, prefix: str) -> None:
         self._kv = checked_client(kv, AsyncClient, "TokenPool")
-        self._prefix_claim = claim_prefix(kv, "TokenPool", prefix)
+        self._prefix_claim = claim_prefix(kv, "TokenPool", prefix, "free/", "sold/", "orders/")
         self._free, self._sold = f"{prefix}/free/", f"{prefix}/sold/"
         self._orders = f"{prefix}/orders/"
         self._lock = threading.RLock()

@@ -4,6 +4,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from datetime import timedelta
 
 from kvraft_client import AsyncClient, AsyncLock, Entry, operations
 from kvraft_client.conditions import mod_revision
@@ -47,7 +48,12 @@ class AsyncWorkQueue:
     """
 
     def __init__(
-        self, kv: AsyncClient, prefix: str, *, ttl: float = 10.0, nested_ids: bool = False
+        self,
+        kv: AsyncClient,
+        prefix: str,
+        *,
+        ttl: float | timedelta = 10.0,
+        nested_ids: bool = False,
     ) -> None:
         self._kv = checked_client(kv, AsyncClient, "WorkQueue")
         self._items, self._ttl = f"{prefix}/", ttl
@@ -55,7 +61,7 @@ class AsyncWorkQueue:
         self._has_nested_ids = as_switch("nested_ids", nested_ids)
         self._blockers = Blockers(self._kv)
 
-    def item(self, key: str, body: bytes, item_id: str | None = None) -> Operation:
+    def item(self, key: str, body: str | bytes, item_id: str | None = None) -> Operation:
         """Return the operation that adds an item, for use in your own transaction.
 
         Args:
@@ -77,7 +83,7 @@ class AsyncWorkQueue:
             check_new_id("item_id", item_id)
         return operations.put(f"{self._items}{key}/{item_id or new_id()}", body)
 
-    async def add(self, key: str, body: bytes, item_id: str | None = None) -> None:
+    async def add(self, key: str, body: str | bytes, item_id: str | None = None) -> None:
         """Add an item after the other items of its key.
 
         Args:

@@ -1,6 +1,8 @@
 # Generated from _async/bookings.py by scripts/generate_sync_client.py: do not edit.
 """All-or-nothing booking of several identical seats in one order."""
 
+from datetime import timedelta
+
 from kvraft_client import Client, operations
 from kvraft_client.conditions import All, count, exists
 from kvraft_client.errors import InvalidRequest, KeyReused
@@ -28,7 +30,7 @@ class Bookings:
         self._prefix, self._capacity = prefix, capacity
         self._prefix_claim = claim_prefix(kv, "Bookings", prefix)
 
-    def hold(self, order: str, places: int, *, ttl: float) -> bool:
+    def hold(self, order: str, places: int, *, ttl: float | timedelta) -> bool:
         """Hold seats for an order temporarily. The order gets all requested seats or none.
 
         Args:

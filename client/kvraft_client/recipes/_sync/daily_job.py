@@ -2,6 +2,7 @@
 """A daily job that many processes schedule, but only one process runs."""
 
 from collections.abc import Callable
+from datetime import timedelta
 
 from kvraft_client import Client, Once
 from kvraft_client.errors import LockTimeout
@@ -30,7 +31,7 @@ class DailyJob:
     """
 
     def __init__(
-        self, kv: Client, name: str, *, ttl: float = 10.0, retry: bool = False
+        self, kv: Client, name: str, *, ttl: float | timedelta = 10.0, retry: bool = False
     ) -> None:
         self._kv = checked_client(kv, Client, "DailyJob")
         self._name, self._ttl, self._retry = name, ttl, retry

@@ -49,7 +49,7 @@ class Outbox:
         self._has_nested_ids = as_switch("nested_ids", nested_ids)
         self._blockers = Blockers(self._kv)
 
-    def message(self, body: bytes, message_id: str | None = None) -> Operation:
+    def message(self, body: str | bytes, message_id: str | None = None) -> Operation:
         """Return the operation that adds a message, for use in your own transaction.
 
         Args:

@@ -27,6 +27,10 @@ SWEPT_PER_S = 1_000
 """Number of delayed items that a worker lists per second on average. More items lengthen the
 interval between two sweeps.
 """
+FRONT_PAGE = 64
+"""Number of delayed items that a worker lists at a time between two full sweeps. It begins with the
+smallest IDs, because the default IDs sort by the end of their delay.
+"""
 SWEEP_SHARE, SLOWDOWN_MAX = 0.05, 5
 """On a busy machine, a long interval grows until listing takes this share of a worker's time, but
 by no more than this factor.
@@ -51,7 +55,7 @@ class Backlog:
         self._paused: dict[str, float] = {}
         """The end of the retry delay by item ID, for failures that the store could not record."""
         self._swept_at, self._sweep_interval_s = -inf, SWEEP_INTERVAL_S
-        self._full_until = -inf
+        self._front_swept_at = self._full_until = -inf
 
     @property
     def is_full(self) -> bool:
@@ -118,12 +122,35 @@ class Backlog:
 
     def sweep_if_due(self) -> bool:
         """Sweep unless the last sweep is recent. Return whether an item may have become ready."""
-        is_recent = 0 <= now(self._kv) - self._swept_at < self._sweep_interval_s
-        return not is_recent and self._sweep()
+        at = now(self._kv)
+        if not 0 <= at - self._swept_at < self._sweep_interval_s:
+            return self._sweep()
+        is_recent = 0 <= at - max(self._swept_at, self._front_swept_at) < SWEEP_INTERVAL_S
+        return not is_recent and self._sweep_front()
 
     def sweep_if_cheap(self) -> bool:
-        """Sweep unless many items are delayed. Return whether an item may have become ready."""
-        return self._sweep_interval_s == SWEEP_INTERVAL_S and self._sweep()
+        """Sweep all items, or the first of many. Return whether an item may have become ready."""
+        is_cheap = self._sweep_interval_s == SWEEP_INTERVAL_S
+        return (self._sweep() if is_cheap else self._sweep_front())
+
+    def _sweep_front(self) -> bool:
+        """Requeue the due items with the smallest IDs, up to the first page that has none."""
+        self._front_swept_at, kv, layout = now(self._kv), self._kv, self._layout
+        due: list[bytes] = []
+        after = None
+        while True:
+            away = kv.list(f"{layout.prefix}/away/", keys_only=True, limit=FRONT_PAGE, after=after)
+            page = {each.key: layout.held(parse_key(each.key)[0]).encode() for each in away}
+            if not page:
+                break
+            first, last = min(page.values()), max(page.values())
+            held = {it.key for it in kv.list(start=first, end=last + b"\0", keys_only=True)}
+            if not (found := [key for key, marker in page.items() if marker not in held]):
+                break
+            due, after = due + found, max(page)
+        has_requeued = self._requeue(due)
+        self._front_swept_at = now(self._kv)
+        return has_requeued
 
     def _sweep(self) -> bool:
         """Requeue items whose retry delay has passed or whose worker's lease has expired."""
@@ -136,12 +163,7 @@ class Backlog:
             held = {each.key.decode().rpartition("/")[2] for each in markers}
         self._sweep_interval_s = _sweep_interval_s(len(away), now(self._kv) - started)
         has_unskipped = self._unskip(held)
-        due = [key for key in away if parse_key(key)[0] not in held]
-        if len(due) > 1:
-            # An item that was completed between the two listings has no marker either.
-            again = self._kv.list(start=due[0], end=due[-1] + b"\0", keys_only=True)
-            due = sorted({each.key for each in again}.intersection(due))
-        has_requeued = self._requeue(due)
+        has_requeued = self._requeue([key for key in away if parse_key(key)[0] not in held])
         self._swept_at = now(self._kv)
         return has_requeued or has_unskipped
 
@@ -156,6 +178,10 @@ class Backlog:
 
     def _requeue(self, due: list[bytes]) -> bool:
         """Move items out of `PREFIX/away/`, and return whether a worker can take any of them."""
+        if len(due) > 1:
+            # An item that was completed between the two listings has no marker either.
+            again = self._kv.list(start=due[0], end=due[-1] + b"\0", keys_only=True)
+            due = sorted({each.key for each in again}.intersection(due))
         found = False
         for index, key in enumerate(due):
             try:

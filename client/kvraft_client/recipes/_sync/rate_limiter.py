@@ -3,6 +3,7 @@
 
 import threading
 from collections import deque
+from datetime import timedelta
 
 from kvraft_client import Client, operations
 from kvraft_client.conditions import count
@@ -54,7 +55,7 @@ class RateLimiter:
         prefix: str,
         *,
         limit: int,
-        window: float,
+        window: float | timedelta,
         batch: int = 1,
         spend_within: float = 1.0,
     ) -> None:

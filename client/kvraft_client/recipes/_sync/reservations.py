@@ -1,6 +1,8 @@
 # Generated from _async/reservations.py by scripts/generate_sync_client.py: do not edit.
 """Reservations that expire unless they are confirmed in time."""
 
+from datetime import timedelta
+
 from kvraft_client import Client, operations
 from kvraft_client.conditions import count, exists, value
 from kvraft_client.errors import ConditionFailed
@@ -27,7 +29,7 @@ class Reservations:
         self._orders = f"{prefix}/"
         self._capacity = capacity
 
-    def hold(self, order: str, ttl: float) -> bool:
+    def hold(self, order: str, ttl: float | timedelta) -> bool:
         """Hold a slot for an order temporarily.
 
         Args:

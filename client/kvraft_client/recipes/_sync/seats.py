@@ -19,7 +19,7 @@ class Seats:
 
     def __init__(self, kv: Client, prefix: str) -> None:
         self._kv = checked_client(kv, Client, "Seats")
-        self._prefix_claim = claim_prefix(kv, "Seats", prefix)
+        self._prefix_claim = claim_prefix(kv, "Seats", prefix, "free", "guests/")
         self._free = f"{prefix}/free"
         self._guests = f"{prefix}/guests/"
 

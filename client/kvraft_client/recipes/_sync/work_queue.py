@@ -5,6 +5,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import timedelta
 
 from kvraft_client import Client, Lock, Entry, operations
 from kvraft_client.conditions import mod_revision
@@ -48,7 +49,12 @@ class WorkQueue:
     """
 
     def __init__(
-        self, kv: Client, prefix: str, *, ttl: float = 10.0, nested_ids: bool = False
+        self,
+        kv: Client,
+        prefix: str,
+        *,
+        ttl: float | timedelta = 10.0,
+        nested_ids: bool = False,
     ) -> None:
         self._kv = checked_client(kv, Client, "WorkQueue")
         self._items, self._ttl = f"{prefix}/", ttl
@@ -56,7 +62,7 @@ class WorkQueue:
         self._has_nested_ids = as_switch("nested_ids", nested_ids)
         self._blockers = Blockers(self._kv)
 
-    def item(self, key: str, body: bytes, item_id: str | None = None) -> Operation:
+    def item(self, key: str, body: str | bytes, item_id: str | None = None) -> Operation:
         """Return the operation that adds an item, for use in your own transaction.
 
         Args:
@@ -78,7 +84,7 @@ class WorkQueue:
             check_new_id("item_id", item_id)
         return operations.put(f"{self._items}{key}/{item_id or new_id()}", body)
 
-    def add(self, key: str, body: bytes, item_id: str | None = None) -> None:
+    def add(self, key: str, body: str | bytes, item_id: str | None = None) -> None:
         """Add an item after the other items of its key.
 
         Args:
