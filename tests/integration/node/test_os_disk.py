@@ -94,15 +94,18 @@ def test_a_parent_without_permission_is_not_synced(disk, tmp_path, monkeypatch):
 
 
 def test_nodes_that_start_together_may_make_the_same_parent(disk, tmp_path, monkeypatch):
-    mkdir = Path.mkdir
+    mkdir, raced = Path.mkdir, []
 
     def second(path, *arguments, **options):
         if not path.exists():
             mkdir(path)
+            raced.append(path.name)
         mkdir(path, *arguments, **options)
 
     monkeypatch.setattr(Path, "mkdir", second)
     disk.makedirs(str(tmp_path / "nodes" / "n1"))
+
+    assert raced == ["nodes", "n1"]
 
 
 def test_a_file_in_a_folder_that_may_not_be_searched_neither_exists_nor_is_absent(

@@ -132,6 +132,8 @@ def test_one_file_may_hold_the_key_and_the_certificate(tmp_path):
 def test_without_files_in_memory_the_pair_is_checked_all_the_same(monkeypatch, tmp_path):
     monkeypatch.delattr("os.memfd_create", raising=False)  # some builds of Python lack it
     Client("a:1", cert=CERT, key=KEY).close()
+    with pytest.raises(InvalidRequest, match="do not match"):
+        Client("a:1", cert=CERT, key=TWO.issue_cert("a").private_key_pem.bytes())
 
 
 def test_key_types_known_only_to_openssl_are_accepted(tmp_path):

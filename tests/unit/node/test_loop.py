@@ -5,6 +5,7 @@ import logging
 import os
 import select
 import sys
+import time
 from threading import Thread
 
 import pytest
@@ -82,9 +83,11 @@ def test_the_load_is_that_of_the_last_minute():
 @pytest.mark.parametrize("scheduler", [loop.SCHEDULER, "/there/is/none"])
 def test_the_processor_time_of_a_thread_is_measured(monkeypatch, scheduler):
     monkeypatch.setattr(loop, "SCHEDULER", scheduler)
-    before = busy_seconds()
-    while busy_seconds() - before < 0.01:
+    before, started = busy_seconds(), time.thread_time()
+    while time.thread_time() - started < 0.03:
         pass
+
+    assert busy_seconds() - before > 0.01  # the kernel's figure can lag by a tick
 
 
 def test_an_unread_log_does_not_block_the_node():

@@ -199,10 +199,11 @@ async def test_a_reused_id_ends_the_stream(node: ScriptedNode, pipe: Pipe) -> No
     assert len(node.submitted) == 2
 
 
-async def test_an_id_is_free_once_it_is_answered(pipe: Pipe) -> None:
+async def test_an_id_is_free_once_it_is_answered(node: ScriptedNode, pipe: Pipe) -> None:
     for _ in range(3):
         await pipe.send(put(1))
         await pipe.receive(1)
+    assert len(node.submitted) == 3
 
 
 async def test_a_malformed_message_ends_the_stream(node: ScriptedNode, wire: Wire) -> None:
