@@ -28,8 +28,8 @@ if _version_not_supported:
 class AccessServiceStub:
     """Manages users, roles, tokens, quotas and the access mode. A caller sends its token as the metadata
     `authorization: Bearer TOKEN`, or presents a client certificate. While access control is on, the methods
-    need the right `admin` unless their description says otherwise. Changes need a cluster version
-    (`StatusResponse.command_version`) of at least 5. No response contains a hash or a salt.
+    need the right `admin` unless their description says otherwise. No response contains a hash or
+    a salt.
     """
 
     def __init__(self, channel):
@@ -148,8 +148,8 @@ class AccessServiceStub:
 class AccessServiceServicer:
     """Manages users, roles, tokens, quotas and the access mode. A caller sends its token as the metadata
     `authorization: Bearer TOKEN`, or presents a client certificate. While access control is on, the methods
-    need the right `admin` unless their description says otherwise. Changes need a cluster version
-    (`StatusResponse.command_version`) of at least 5. No response contains a hash or a salt.
+    need the right `admin` unless their description says otherwise. No response contains a hash or
+    a salt.
     """
 
     def Login(self, request, context):
@@ -422,8 +422,8 @@ def add_AccessServiceServicer_to_server(servicer, server):
 class AccessService:
     """Manages users, roles, tokens, quotas and the access mode. A caller sends its token as the metadata
     `authorization: Bearer TOKEN`, or presents a client certificate. While access control is on, the methods
-    need the right `admin` unless their description says otherwise. Changes need a cluster version
-    (`StatusResponse.command_version`) of at least 5. No response contains a hash or a salt.
+    need the right `admin` unless their description says otherwise. No response contains a hash or
+    a salt.
     """
 
     @staticmethod

@@ -170,16 +170,14 @@ class ClusterServiceServicer:
 
     def AddMembers(self, request, context):
         """Adds members as learners. The leader promotes each learner to voter once it has caught up. An
-        existing member with the same name and address is left unchanged. The cluster version
-        (`StatusResponse.command_version`) must be at least 4.
+        existing member with the same name and address is left unchanged.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveMember(self, request, context):
-        """Removes a voter or a learner. If that member is the leader, it transfers leadership first. The
-        cluster version (`StatusResponse.command_version`) must be at least 4.
+        """Removes a voter or a learner. If that member is the leader, it transfers leadership first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -187,8 +185,7 @@ class ClusterServiceServicer:
 
     def ReplaceMember(self, request, context):
         """Records the replacement of a member by a new node, and returns. The leader then adds the node, promotes it
-        and removes the old member. The call can be repeated. To cancel the replacement, remove the new member. The
-        cluster version (`StatusResponse.command_version`) must be at least 5.
+        and removes the old member. The call can be repeated. To cancel the replacement, remove the new member.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -284,8 +281,7 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SetLimits(self, request, context):
-        """Changes limits for the whole cluster. The cluster version
-        (`StatusResponse.command_version`) must be at least 3.
+        """Changes limits for the whole cluster.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -301,8 +297,7 @@ class ClusterServiceServicer:
 
     def RaiseRevision(self, request, context):
         """Raises the store's revision, so that it issues no revision that clients remember from another store. The
-        call changes no key, and can be repeated. The cluster version (`StatusResponse.command_version`)
-        must be at least 6.
+        call changes no key, and can be repeated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
