@@ -6,7 +6,7 @@ import hashlib
 import logging
 import secrets
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
@@ -120,16 +120,9 @@ def open_disk(config: ServerConfig) -> OpenDisk:
             _discard_unfinished_restore(disk, directory, config)
         if config.rejoin:
             prepare_rejoin(disk, directory)
-        try:
-            opened = open_contents(disk, directory)
-        except DiskFull:
-            if not directory.release_after_enospc():
-                raise
-            logger.warning(
-                "the disk of %s is full: deleted the reserve file so that the node can start", path
-            )
-            opened = open_contents(disk, directory)
-        directory.detect_copy(is_disposable=config.disposable_data)
+        opened = _using_reserve(directory, lambda: open_contents(disk, directory))
+        is_disposable = config.disposable_data
+        _using_reserve(directory, lambda: directory.detect_copy(is_disposable=is_disposable))
         if config.restore is not None:
             restore(opened, str(config.restore), config.restore_offset_s)
         directory.end_restore()
@@ -137,6 +130,20 @@ def open_disk(config: ServerConfig) -> OpenDisk:
             logger.warning("not enough free disk space to create the reserve file in %s", path)
         on_failure.pop_all()
     return opened
+
+
+def _using_reserve[T](directory: DataDirectory, step: Callable[[], T]) -> T:
+    """Run a step of the startup. If the disk is full, delete the reserve file, and repeat it."""
+    try:
+        return step()
+    except DiskFull:
+        if not directory.release_after_enospc():
+            raise
+    logger.warning(
+        "the disk of %s is full: deleted the reserve file so that the node can start",
+        directory.path,
+    )
+    return step()
 
 
 def _discard_unfinished_restore(disk: Disk, directory: DataDirectory, config: ServerConfig) -> None:

@@ -12,6 +12,7 @@ from typing import Final
 
 from kvraft.storage.disk import TEMPORARY, Disk
 from kvraft.storage.errors import NEWER_ADVICE, DamagedFile
+from kvraft.storage.location import Location
 from kvraft.storage.record import decode, framed, write_new
 from kvraft.storage.small_file import SmallFile, require_content
 
@@ -19,12 +20,12 @@ _METADATA: Final = "standing"
 _METADATA_KIND: Final = 0x53
 _OLD: Final = ("members", "origin", "stopped")
 """The fields that are always written. The others are omitted when empty."""
-_COMMITTED: Final = "committed"
+COMMITTED: Final = "committed"
 _COMMITTED_KIND: Final = 0x43
 _COMMIT_RECORD: Final = Struct(">QQQQ")  # disk ID, entry index, entry term, node's current term
 _TERM_STARTS: Final = "terms"
 _TERM_STARTS_KIND: Final = 0x54
-METADATA_FILES: Final = (_METADATA, _COMMITTED, _TERM_STARTS)
+METADATA_FILES: Final = (_METADATA, COMMITTED, _TERM_STARTS)
 _SLOT_BYTES: Final = 512
 """The commit index is stored twice, in separate sectors, so a torn write leaves one copy intact."""
 
@@ -112,10 +113,10 @@ def _parsed(file: SmallFile) -> NodeMetadata:
 class MetadataFiles:
     """Reads and writes a data directory's node metadata, commit index and term history files."""
 
-    def __init__(self, disk: Disk, path: str, disk_id: int) -> None:
+    def __init__(self, disk: Disk, path: str, disk_id: int, location: Location) -> None:
         self._metadata = SmallFile(disk, path, _METADATA, _METADATA_KIND)
         self.metadata = _parsed(self._metadata)
-        self._commit_index = CommitIndexFile(disk, path, disk_id)
+        self._commit_index = CommitIndexFile(disk, path, disk_id, location)
         self.committed = self._commit_index.newest
         self._terms = SmallFile(disk, path, _TERM_STARTS, _TERM_STARTS_KIND)
         self.term_starts = [(a, b, c) for a, b, c in json.loads(self._terms.payload or b"[]")]
@@ -143,17 +144,22 @@ class MetadataFiles:
 
 
 class CommitIndexFile:
-    """The file that stores the commit index, in two slots that are overwritten alternately."""
+    """The file that stores the commit index, in two slots that are overwritten alternately.
 
-    def __init__(self, disk: Disk, directory: str, disk_id: int) -> None:
+    The file thus keeps its file ID, which `location` stores, while its content changes often.
+    """
+
+    def __init__(self, disk: Disk, directory: str, disk_id: int, location: Location) -> None:
         self._disk = disk
+        self._location = location
         self._directory = directory
-        self._path = f"{directory}/{_COMMITTED}"
+        self._path = f"{directory}/{COMMITTED}"
         self._disk_id = disk_id
         self._content = bytearray(2 * _SLOT_BYTES)
         if disk.exists(self._path) and disk.size(self._path) == len(self._content):
             self._content[:] = disk.read(self._path)
         else:
+            location.forget_file()
             write_new(disk, self._path, bytes(self._content))
             disk.sync_dir(directory)
         newest, self._slot = max(_commit_records(bytes(self._content), disk_id), default=(None, 0))
@@ -179,13 +185,15 @@ class CommitIndexFile:
     def restore(self) -> None:
         """Rewrite the file from memory."""
         write_new(self._disk, self._path + TEMPORARY, bytes(self._content))
+        self._location.forget_file()
         self._disk.rename(self._path + TEMPORARY, self._path)
         self._disk.sync_dir(self._directory)
+        self._location.save()
 
 
 def committed_index(disk: Disk, path: str, disk_id: int | None) -> int:
     """Return the highest commit index recorded in a data directory, or 0. Writes nothing."""
-    file = f"{path}/{_COMMITTED}"
+    file = f"{path}/{COMMITTED}"
     records = _commit_records(disk.read(file), disk_id) if disk.exists(file) else ()
     return max((record[0] for record, _ in records), default=0)
 

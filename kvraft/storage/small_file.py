@@ -27,6 +27,15 @@ class SmallFile:
             replace_file(self._disk, self._directory, self._name, kind=self._kind, payload=payload)
             self.payload = payload
 
+    def remove(self) -> None:
+        """Remove the file durably, if it is known to exist."""
+        with self._lock:
+            if self.payload is not None:
+                if self._disk.exists(self.path):
+                    self._disk.remove(self.path)
+                self._disk.sync_dir(self._directory)
+                self.payload = None
+
     def check(self) -> None:
         """Raise StorageError if the file on disk differs from the copy in memory."""
         with self._lock:

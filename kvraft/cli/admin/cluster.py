@@ -155,7 +155,7 @@ def _reporting_stopped(cluster: LocalCluster) -> Iterator[None]:
 def _start(
     cluster: LocalCluster, backup: Path | None, rejoin: Sequence[str], *, proxied: bool
 ) -> tuple[LocalCluster, list[LocalProcess], list[str]]:
-    """Start the cluster. Return it, the started processes, and warnings about broken links."""
+    """Start the cluster. Return it, the started processes, and the warnings for the user."""
     warnings: list[str] = []
     old_proxy = cluster.proxy.pid()
     with ExitStack() as stack:
@@ -185,8 +185,11 @@ def _start(
             started = local_cluster.restore(cluster, backup, http=True)
         if warnings:
             readiness.wait_until_responding(cluster, started)
-        else:
-            readiness.wait_until_ready(cluster, started)
+        elif copies := readiness.wait_until_ready(cluster, started):
+            warnings.append(
+                f"confirmed that {', '.join(copies)} may run on copied data; if the copy is older "
+                "than its source, revisions and fencing tokens will repeat"
+            )
     proxies = [] if cluster.proxy.pid() == old_proxy else [cluster.proxy]
     return cluster, [*started, *proxies], warnings
 

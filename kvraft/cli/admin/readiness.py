@@ -39,18 +39,19 @@ another MiB from its peers. Heartbeats alone amount to less. A growing log index
 
 def wait_until_ready(
     cluster: LocalCluster, started: list[LocalNode], timeout_s: float = START_WAIT_S
-) -> None:
+) -> list[str]:
     """Wait until all nodes have a quorum and a linearizable read succeeds, or raise ClusterError.
 
     The timeout restarts whenever a node makes progress. Nodes that fail to become ready are
-    stopped. If the cluster cannot work without them, all nodes in `started` are stopped.
+    stopped. If the cluster cannot work without them, all nodes in `started` are stopped. Return the
+    names of the nodes whose copied data directories were confirmed.
     """
-    patience = ProgressTimeout(timeout_s)
+    patience, copies = ProgressTimeout(timeout_s), set[str]()
     with stopped_on_failure(started):
         while True:
             answers = dict(zip(cluster.nodes, statuses(cluster), strict=True))
             _bootstrap_single(cluster, answers[cluster.nodes[0]])
-            _confirm_moves(answers)
+            copies.update(_confirm_moves(answers))
             lacking = [node for node, answer in answers.items() if not is_ready(answer)]
             late = patience.is_over({node: answers[node] for node in lacking})
             starting = any(answers[node].error and node.pid() for node in lacking)
@@ -70,6 +71,7 @@ def wait_until_ready(
         stop([node for node in failed if node in started])
         raise ClusterError(_partial_failure(cluster, failed, lost))
     forget_restore(cluster.directory)
+    return sorted(copies)
 
 
 def wait_until_responding(cluster: LocalCluster, started: list[LocalNode]) -> None:
@@ -125,18 +127,21 @@ def _bootstrap_single(cluster: LocalCluster, answer: NodeStatus) -> None:
             client.begin_cluster(timeout=PROBE_S)
 
 
-def _confirm_moves(answers: Mapping[LocalNode, NodeStatus]) -> None:
+def _confirm_moves(answers: Mapping[LocalNode, NodeStatus]) -> list[str]:
     """Let the nodes vote again if the whole cluster directory is a copy of another one.
 
     Nodes on copied data directories wait for this confirmation. The copy and the original use the
     same loopback ports, so their nodes cannot form one cluster. An old copy repeats revisions and
-    fencing tokens, which is accepted, because a local cluster holds test data.
+    fencing tokens, which is accepted, because a local cluster holds test data. Return the names of
+    the nodes that were asked.
     """
     code = Code.MOVE_UNCONFIRMED.name
-    if all(any(each.code == code for each in answer.warnings) for answer in answers.values()):
-        for node in answers:
-            with Client(node.endpoint, sessions=False) as client, suppress(KvraftError):
-                client.confirm_move(node.name, timeout=START_WAIT_S)
+    if not all(any(each.code == code for each in answer.warnings) for answer in answers.values()):
+        return []
+    for node in answers:
+        with Client(node.endpoint, sessions=False) as client, suppress(KvraftError):
+            client.confirm_move(node.name, timeout=START_WAIT_S)
+    return [node.name for node in answers]
 
 
 def is_ready(answer: NodeStatus) -> bool:

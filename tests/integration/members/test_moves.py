@@ -147,11 +147,12 @@ def test_renamed_directories_are_no_copies(machines):
 
 
 @contextmanager
-def running(directory, nodes, port):
+def running(directory, nodes, port, *, is_copy=False):
     options = ("--dir", str(directory))
     started = kvraft("cluster", "start", *options, "--nodes", str(nodes), "--base-port", str(port))
     try:
         assert started.exit_code == 0, started.stderr
+        assert ("may run on copied data" in started.stderr) == is_copy
         with Client(f"127.0.0.1:{port}", timeout=LIMIT_S) as kv:
             yield kv
     finally:
@@ -164,5 +165,5 @@ def test_a_copy_of_a_local_cluster_starts_unattended(tmp_path, nodes):
     with running(source, nodes, port) as kv:
         kv.put("k", "v")
     shutil.copytree(source, copy)
-    with running(copy, nodes, port) as kv:
+    with running(copy, nodes, port, is_copy=True) as kv:
         assert kv.get("k").value == b"v"

@@ -1,6 +1,7 @@
 """A single node without a peer listener starts on a copy of its data directory."""
 
 import shutil
+import subprocess
 
 import pytest
 
@@ -78,3 +79,17 @@ def test_an_old_copy_that_has_waited_can_be_restored(node, tmp_path):
     start(node, "--restore", backup)
 
     assert new_token(node) > newest
+
+
+def test_an_archive_that_is_unpacked_over_the_directory_is_a_copy(node, tmp_path):
+    new_token(node)
+    node.stop()
+    subprocess.run(["tar", "cf", tmp_path / "backup.tar", "-C", node.data, "."], check=True)
+    start(node)
+    new_token(node)
+    node.stop()
+    subprocess.run(["tar", "xf", tmp_path / "backup.tar", "-C", node.data], check=True)
+    start(node)
+
+    with node.client() as kv:
+        until(lambda: any(it.code == "MOVE_UNCONFIRMED" for it in kv.status()[0].warnings))

@@ -3,6 +3,7 @@
 import shutil
 from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -49,6 +50,37 @@ def test_a_waiting_copy_that_is_declared_disposable_stops_waiting(tmp_path, has_
     assert start(copy, is_disposable=True) == move
 
 
+def replace_like_tar(file):
+    """Write the same content to a new file, which cannot get the old file's inode number."""
+    Path(shutil.copy(file, f"{file}.new")).replace(file)
+
+
+def test_files_that_are_replaced_in_their_directory_are_a_copy(tmp_path):
+    assert [start(tmp_path), start(tmp_path)] == [Move.NONE] * 2
+    replace_like_tar(tmp_path / "committed")
+
+    assert start(tmp_path) == Move.UNCONFIRMED
+
+
+def test_an_upgrade_is_no_copy_and_detects_an_archive_from_before_it(tmp_path):
+    start(tmp_path)
+    (tmp_path / "snapshots/file-location").unlink()
+
+    assert start(tmp_path) == Move.NONE
+    replace_like_tar(tmp_path / "committed")
+    assert start(tmp_path) == Move.UNCONFIRMED
+
+
+def test_a_move_that_release_2_0_has_handled_is_not_detected_again(tmp_path):
+    start(tmp_path / "source")
+    moved = shutil.copytree(tmp_path / "source", tmp_path / "moved")
+    outdated = (moved / "snapshots/file-location").read_bytes()
+    start(moved, is_disposable=True)
+    (moved / "snapshots/file-location").write_bytes(outdated)
+
+    assert start(moved) == Move.NONE
+
+
 def test_a_renamed_directory_with_new_permissions_is_no_copy(tmp_path):
     start(tmp_path / "old")
     new = (tmp_path / "old").rename(tmp_path / "new")
@@ -60,7 +92,8 @@ def test_a_renamed_directory_with_new_permissions_is_no_copy(tmp_path):
 
 def test_a_directory_of_an_earlier_release_is_adopted_where_it_is(tmp_path):
     start(tmp_path / "source")
-    (tmp_path / "source/snapshots/location").unlink()
+    for name in ("location", "file-location"):
+        (tmp_path / "source/snapshots" / name).unlink()
     old = shutil.copytree(tmp_path / "source", tmp_path / "old")
 
     assert start(old) == Move.NONE
