@@ -7,6 +7,7 @@ time in seconds, and answers each with a line of JSON. All callers share one cli
 import asyncio
 import json
 import os
+import random
 import sys
 from dataclasses import asdict
 from itertools import count
@@ -27,6 +28,8 @@ TIMEOUT_S = 60.0
 LOCK_TTL_S = 10
 PREFIX = f"{os.getpid()}/"
 SHARED = f"{PREFIX}shared".encode()
+SPREAD = [b"spread/%d" % each for each in range(20)]
+"""The keys of a mild contention, which all processes share."""
 VALUES = map(value_of, count())
 
 
@@ -37,14 +40,19 @@ def _key(caller: int) -> bytes:
 def _library(endpoint: str) -> dict[str, Operation]:
     client = AsyncClient(endpoint, timeout=TIMEOUT_S)
 
-    async def modify(_caller: int) -> None:
-        await client.modify(SHARED, lambda old: b"%d" % (int(old or b"0") + 1))
+    async def modify(key: bytes) -> None:
+        await client.modify(key, lambda old: b"%d" % (int(old or b"0") + 1))
 
     async def handover(_caller: int) -> None:
         async with client.lock(SHARED):
             pass
 
-    return {**Workloads(client, PREFIX).operations, "modify": modify, "handover": handover}
+    return {
+        **Workloads(client, PREFIX).operations,
+        "modify": lambda _caller: modify(SHARED),
+        "spread": lambda _caller: modify(random.choice(SPREAD)),
+        "handover": handover,
+    }
 
 
 def _unary(endpoint: str) -> dict[str, Operation]:
@@ -86,10 +94,10 @@ def _etcd(endpoint: str) -> dict[str, Operation]:
         assert response.succeeded, "unexpected conflict on a key that has only one writer"
         revisions[caller] = response.header.revision
 
-    async def increment(_caller: int) -> None:
+    async def increment(key: bytes) -> None:
         while True:
-            value, revision = await get(SHARED)
-            if (await swap(SHARED, b"%d" % (int(value) + 1), revision)).succeeded:
+            value, revision = await get(key)
+            if (await swap(key, b"%d" % (int(value) + 1), revision)).succeeded:
                 return
 
     async def lock(name: bytes) -> None:
@@ -103,8 +111,9 @@ def _etcd(endpoint: str) -> dict[str, Operation]:
         "put": put,
         "cas": cas,
         "read": lambda caller: get(_key(caller)),
-        "update": increment,
-        "modify": increment,
+        "update": lambda _caller: increment(SHARED),
+        "modify": lambda _caller: increment(SHARED),
+        "spread": lambda _caller: increment(random.choice(SPREAD)),
         "lock": lambda caller: lock(_key(caller)),
         "handover": lambda _caller: lock(SHARED),
     }

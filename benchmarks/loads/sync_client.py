@@ -23,7 +23,15 @@ from kvraft.etcd import kv_pb2, lease_pb2, lock_pb2
 from kvraft.etcd.kv_pb2_grpc import KVStub
 from kvraft.etcd.lease_pb2_grpc import LeaseStub
 from kvraft.etcd.lock_pb2_grpc import LockStub
-from kvraft_client import Client, Conflict, LockTimeout, OutcomeUnknown, Unavailable, actions
+from kvraft_client import (
+    Client,
+    Conflict,
+    LockTimeout,
+    OutcomeUnknown,
+    Transaction,
+    Unavailable,
+    actions,
+)
 from kvraft_client._policy.contention import conflict_pause
 
 TIMEOUT_S = 60.0
@@ -31,6 +39,7 @@ TIMEOUT_S = 60.0
 WORK_S = 0.003
 SESSION_TTL_S = 86_400
 OWN, COUNTER, LOCK = b"own/%d" % os.getpid(), b"counter", b"lock"
+ORDER = OWN + b"/order"
 VALUES = map(value_of, count())
 GAVE_UP = Conflict, LockTimeout, OutcomeUnknown, Unavailable, TimeoutError
 CALLS: Counter[str] = Counter()
@@ -64,6 +73,13 @@ class Kvraft:
     def modify_own(self, _limit_s: float) -> None:
         self._kv.modify(OWN, lambda _: next(VALUES))
 
+    def transact(self, _limit_s: float) -> None:
+        def order(t: Transaction) -> None:
+            t.put(COUNTER, _incremented(t.get(COUNTER).value))
+            t.put(ORDER, next(VALUES))
+
+        self._kv.run_transaction(order)
+
     def locked(self, limit_s: float, work_s: float = 0.0) -> None:
         with self._kv.lock(LOCK, wait=limit_s) as lock:
             self._kv.put(COUNTER, _incremented(self._kv.get(COUNTER).value, work_s), fence=lock)
@@ -83,7 +99,7 @@ class Etcd:
         self.cas(TIMEOUT_S)
 
     def cas(self, _limit_s: float) -> None:
-        response = self._swap(OWN, next(VALUES), self._revision)
+        response = self._put_if(_unchanged(OWN, self._revision), OWN, next(VALUES))
         assert response.succeeded, "unexpected conflict on a key that has only one writer"
         self._revision = response.header.revision
 
@@ -91,12 +107,15 @@ class Etcd:
         with self._holding(OWN, limit_s):
             pass
 
-    def modify(self, limit_s: float) -> None:
+    def modify(self, limit_s: float, also: Callable[[], list[Any]] = list) -> None:
         """Retry like `Client.modify`: first at once, and then after a pause and a new read."""
         deadline, entry, conflicts = time.monotonic() + limit_s, self._counter(), 0
         read = kv_pb2.RequestOp(request_range=kv_pb2.RangeRequest(key=COUNTER))
         while time.monotonic() < deadline:
-            response = self._swap(COUNTER, _incremented(entry.value), entry.mod_revision, read)
+            unchanged = _unchanged(COUNTER, entry.mod_revision)
+            puts = [_put(COUNTER, _incremented(entry.value)), *also()]
+            request = kv_pb2.TxnRequest(compare=[unchanged], success=puts, failure=[read])
+            response = self._kv.Txn(request, TIMEOUT_S)
             if response.succeeded:
                 return
             (entry,) = response.responses[0].response_range.kvs
@@ -108,6 +127,10 @@ class Etcd:
         raise TimeoutError
 
     update = modify  # etcd cannot compute a value
+
+    def transact(self, limit_s: float) -> None:
+        """The same retry loop, whose transaction also writes an order."""
+        self.modify(limit_s, lambda: [_put(ORDER, next(VALUES))])
 
     def locked(self, limit_s: float, work_s: float = 0.0) -> None:
         with self._holding(LOCK, limit_s) as key:
@@ -121,7 +144,7 @@ class Etcd:
         """Save steps by hand: read without a quorum, and delete the lock's key in the write."""
         key = self._acquire(LOCK, limit_s)
         value = _incremented(self._counter(serializable=True).value, work_s)
-        put = kv_pb2.RequestOp(request_put=kv_pb2.PutRequest(key=COUNTER, value=value))
+        put = _put(COUNTER, value)
         unlock = kv_pb2.RequestOp(request_delete_range=kv_pb2.DeleteRangeRequest(key=key))
         fence = kv_pb2.Compare(target=kv_pb2.Compare.VERSION, key=key, version=1)
         response = self._kv.Txn(
@@ -153,14 +176,17 @@ class Etcd:
         request = kv_pb2.RangeRequest(key=COUNTER, serializable=serializable)
         return self._kv.Range(request, TIMEOUT_S).kvs[0]
 
-    def _swap(self, key: bytes, value: bytes, revision: int, *otherwise: Any) -> Any:
-        unchanged = kv_pb2.Compare(target=kv_pb2.Compare.MOD, key=key, mod_revision=revision)
-        return self._put_if(unchanged, key, value, *otherwise)
-
-    def _put_if(self, test: kv_pb2.Compare, key: bytes, value: bytes, *otherwise: Any) -> Any:
-        put = kv_pb2.RequestOp(request_put=kv_pb2.PutRequest(key=key, value=value))
-        request = kv_pb2.TxnRequest(compare=[test], success=[put], failure=otherwise)
+    def _put_if(self, test: kv_pb2.Compare, key: bytes, value: bytes) -> Any:
+        request = kv_pb2.TxnRequest(compare=[test], success=[_put(key, value)])
         return self._kv.Txn(request, TIMEOUT_S)
+
+
+def _unchanged(key: bytes, revision: int) -> kv_pb2.Compare:
+    return kv_pb2.Compare(target=kv_pb2.Compare.MOD, key=key, mod_revision=revision)
+
+
+def _put(key: bytes, value: bytes) -> kv_pb2.RequestOp:
+    return kv_pb2.RequestOp(request_put=kv_pb2.PutRequest(key=key, value=value))
 
 
 def repeat(operation: Callable[[], None], warm_s: float, seconds: float) -> dict[str, Any]:
@@ -196,6 +222,7 @@ def main(kind: str, endpoint: str) -> None:
         "lock": store.lock,
         "update": store.update,
         "modify": store.modify,
+        "transact": store.transact,
         "locked": store.locked,
         "locked-work": partial(store.locked, work_s=WORK_S),
         "modify-locked": store.modify_locked,

@@ -31,13 +31,13 @@ class Case(NamedTuple):
     """Whether all processes increment one counter. The case then runs for `shared_seconds`."""
     is_hot: bool = False
     """Whether calls give up after `limit_s`."""
-    has_lock_option: bool = False
-    """Whether kvraft is called with `lock=`. On a hot key, such a call has the default timeout."""
+    is_patient: bool = False
+    """Whether a call on a hot key has the default timeout instead."""
     round_trip_ms: int = 0
     """The delay that a relay adds between the nodes."""
 
 
-_WITH_LOCK = partial(Case, processes=16, increments=True, has_lock_option=True)
+_WITH_LOCK = partial(Case, processes=16, increments=True, is_patient=True)
 _CHANGE = "`modify(lock=)` and 3 ms of work"
 CASES = {
     "CAS, 1 sync client": Case("cas", 1),
@@ -54,6 +54,9 @@ CASES = {
     ),
     "hot key by update, 16 sync clients": Case("update", 16, increments=True, is_hot=True),
     "hot key by modify, 16 sync clients": Case("modify", 16, increments=True, is_hot=True),
+    "hot key by run_transaction, 16 sync clients": Case(
+        "transact", 16, increments=True, is_hot=True, is_patient=True
+    ),
     "hot key by `with kv.lock()`, 16 sync clients": Case(
         "locked", 16, increments=True, is_hot=True
     ),
@@ -83,7 +86,7 @@ def _measure_case(name: str, trial: Trial) -> Iterator[Figure]:
         running[case.round_trip_ms] = _start(trial, case.round_trip_ms)
     cluster, programs, kv = running[case.round_trip_ms]
     programs, reports = programs[: case.processes], []
-    hot_limit_s = DEFAULT_TIMEOUT_S if case.has_lock_option else trial.sizes["limit_s"]
+    hot_limit_s = DEFAULT_TIMEOUT_S if case.is_patient else trial.sizes["limit_s"]
     words = case.workload, hot_limit_s if case.is_hot else TIMEOUT_S
 
     async def loop(seconds: float, **options: Any) -> Measured:
@@ -105,7 +108,7 @@ def _measure_case(name: str, trial: Trial) -> Iterator[Figure]:
     if case.is_hot:
         yield Figure(f"{name}: calls that gave up, %", 100 * gave_up / (gave_up + sum(successes)))
         yield Figure(f"{name}: slowest call, ms", max(each["slowest_ms"] for each in reports))
-    if case.is_hot and case.workload.startswith("modify"):
+    if case.is_hot and case.workload.startswith(("modify", "transact")):
         runs = sum(each["runs"] for each in reports)
         yield Figure(f"{name}: runs of the function per commit", runs / sum(successes))
         yield Figure(f"{name}: share of the least served client", details[FAIRNESS])

@@ -46,6 +46,7 @@ CONTENTION_CASES = {
     # On etcd, both increments are a loop that reads, compares and puts.
     "increment of one key by update, 64 callers": Callers(PYTHON, "update", 64),
     "increment of one key by modify, 64 callers": Callers(PYTHON, "modify", 64),
+    "increment of 20 keys by modify, 40 callers in 4 processes": Callers(PYTHON, "spread", 10, 4),
 }
 
 

@@ -56,15 +56,15 @@ class WriteSet:
             [*self.required], {**self.by_key}, [*self.opaque], self.final, self.refusals
         )
         for each in changes:
-            if type(each) is Operation:
-                both._add(each.message)
+            if isinstance(each, _RequiredOperation):
+                both._require(each)
             elif isinstance(each, _FinalOperation):
                 both.final |= {_key_of(each.message.txn.then[0]): each.message}
             else:
-                both._require(each)
+                both._add(each.message)
         return both
 
-    def _require(self, given: Operation) -> None:
+    def _require(self, given: _RequiredOperation) -> None:
         """Add a required operation, which may follow others on the same counters."""
         for part in _conjuncts(given.message.txn.condition):
             if (rebased := self._before_additions(part)) is None:

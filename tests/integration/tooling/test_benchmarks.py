@@ -38,7 +38,7 @@ ROWS = {
     **{name: len(PARTS[name].cases) for name in ("throughput", "contention")},
     "distance": 14, "access": 3, "growth": 2, "failover": 13, "startup": 3, "outage": 4,
     "memory": 3, "mixed": 3, "checker": 8, "watches": 16, "leases": 9, "busy": 7, "overload": 19,
-    "large-store": 13, "churn": 11, "fleet": 20, "events": 14, "pairs": 8, "sync": 21,
+    "large-store": 13, "churn": 11, "fleet": 20, "events": 14, "pairs": 8, "sync": 26,
     "patient": 15, "crowded-key": 12, "large-values": 3,
 }  # fmt: skip
 
