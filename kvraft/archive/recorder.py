@@ -73,6 +73,7 @@ class Recorder:
 
         A response with nothing but a slightly later time is dropped, unless `end_file` is set.
         """
+        assert page.header.cluster_id == self.cluster_id, "a timeline has one cluster"
         revision = page.header.revision if page.is_complete else 0
         batch = Batch(page.after_index, list(page.entries), page.unix_ms, revision)
         is_jump = batch.after != self.index

@@ -77,12 +77,12 @@ def encoded(change: Change, *, previous: bool) -> bytes:
     if (cached := change.encoded[previous]) is not None:
         return cached
     response = watch_pb2.WatchResponse()
-    _fill_event(response.events.add(), change, previous=previous)
+    fill_event(response.events.add(), change, previous=previous)
     data = change.encoded[previous] = response.SerializeToString()
     return data
 
 
-def _fill_event(
+def fill_event(
     event: watch_pb2.Event, change: Change, *, previous: bool, value_bytes: float = inf
 ) -> None:
     """Copy a change into a response, without the values that are larger than `value_bytes`."""
@@ -169,7 +169,7 @@ class WatchService:
                     response.next.revision, response.next.key = last.mod_revision, last.key
                     return response
                 change = Change(revision, event, user, unix_ms)
-                _fill_event(events.add(), change, previous=True, value_bytes=value_bytes)
+                fill_event(events.add(), change, previous=True, value_bytes=value_bytes)
                 size += events[-1].ByteSize()
             if rest is not None:
                 response.next.revision = rest

@@ -93,6 +93,10 @@ class _Failures:
         self.count, self._kind = 0, None
 
 
+def _may_pass(error: KvraftError) -> bool:
+    return isinstance(error, Unavailable | Exhausted) or error.reason == OLDER_NODE
+
+
 def _cause(error: Exception) -> str:
     if isinstance(error, DiskFull | DamagedFile):  # their advice is for a node
         return error.fact
@@ -111,7 +115,7 @@ class Archiver:
         self._bases: Bases | None = None
         self._recorder: Recorder | None = None
         self._on_damage: Callable[[str], None] = cache(lambda it: print_stderr(f"warning: {it}"))
-        self._cluster_ms = 0
+        self._cluster_id = self._cluster_ms = 0
         """The time of the last page that agreed with the timeline; 0 before the first."""
 
     def run(self) -> None:
@@ -136,13 +140,15 @@ class Archiver:
                 try:
                     page = self._read(reading.count)
                     reading.succeeded()
+                    if page.header.cluster_id != self._cluster_id:  # the client has switched
+                        return
                     self._store(page, is_last=is_last)
                     writing.succeeded()
                     pause_s = POLL_S if page.is_complete else 0.0
                 except KvraftError as error:
                     if self._stopping.is_set() or self._is_replaced(error):
                         return
-                    if self._is_new() and not isinstance(error, Unavailable | Exhausted):
+                    if self._is_new() and not _may_pass(error):
                         raise  # the credential or an option is wrong
                     reading.failed(error)
                 except (DiskFull, DiskFailed, DamagedFile, _DivergedError) as error:
@@ -156,7 +162,8 @@ class Archiver:
 
     def _read(self, failures: int) -> ReadLogResponse:
         if self._recorder is None:
-            self._open(self._call(ReadLogRequest(), failures).header.cluster_id)
+            self._cluster_id = self._call(ReadLogRequest(), failures).header.cluster_id
+            self._open(self._cluster_id)
         recorder, bases = self._recorder, self._bases
         assert recorder is not None
         assert bases is not None
@@ -216,7 +223,7 @@ class Archiver:
         if error.reason != OTHER_CLUSTER or self._recorder is None:
             return False
         responding = {node.cluster_id for node in self._kv.status() if node.cluster_id}
-        return bool(responding) and self._recorder.cluster_id not in responding
+        return bool(responding) and self._cluster_id not in responding
 
     # -- the bases
 

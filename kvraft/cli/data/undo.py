@@ -2,12 +2,14 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 import click
 from click.exceptions import Exit
 
+from kvraft.cli.admin.archive import archive_errors
 from kvraft.cli.data.undo_report import print_result, result_json
-from kvraft.cli.ui.arguments import bytes_of, fences_in, fences_option
+from kvraft.cli.ui.arguments import bytes_of, fences_in, fences_option, path_of
 from kvraft.cli.ui.exit_status import note, printing_result, shell_word
 from kvraft.cli.ui.moments import moment_option
 from kvraft.cli.ui.options import Commands, Settings
@@ -16,6 +18,7 @@ from kvraft.cli.ui.progress import progress
 from kvraft_client._records.period import check_period, follows, too_short
 from kvraft_client._text.moments import Moment, moment_text
 from kvraft_client.errors import KvraftError
+lazy from kvraft.cli.data.undo_archive import archived_history, timeline_of
 lazy from kvraft_client import Client, Event, History, UndoResult
 
 app = Commands()
@@ -27,6 +30,12 @@ app = Commands()
 @moment_option("--until", "Select the changes up to this moment. Default: now.")
 @click.option("--by", metavar="USER", help="Select only this user's changes.")
 @click.option("--apply", is_flag=True, help="Write the keys. Needs --until or --by.")
+@click.option(
+    "--archive",
+    type=path_of,
+    metavar="DIR",
+    help="Read the changes that the history has dropped from this archive.",
+)
 @fences_option
 def undo(
     settings: Settings,
@@ -36,6 +45,7 @@ def undo(
     until: Moment | None,
     by: str | None,
     apply: bool,
+    archive: Path | None,
     fence: tuple[str, ...],
 ) -> None:
     """Reverse mistaken changes, and keep all other writes.
@@ -55,7 +65,7 @@ def undo(
     fences = fences_in(fence)
     with settings.client() as kv:
         with spinner("reading the history"):
-            history = _changes(kv, prefix, since)
+            history = _changes(kv, prefix, since, archive)
         last = _last_revision(history, until)
 
         def is_selected(event: Event) -> bool:
@@ -67,7 +77,7 @@ def undo(
             )
     if by is not None and not result.selected:
         _note_users([each for each in history.events if each.revision <= last], by)
-    command = None if apply else _command(settings, prefix, result, by, fence)
+    command = None if apply else _command(settings, prefix, result, by, fence, archive=archive)
     with printing_result("the undo has ended" if apply else "nothing was written"):
         if settings.as_json:
             print_json(result_json(result, command, applied=apply))
@@ -77,15 +87,19 @@ def undo(
         raise Exit(2)
 
 
-def _changes(kv: Client, prefix: str, since: Moment) -> History:
+def _changes(kv: Client, prefix: str, since: Moment, archive: Path | None) -> History:
     """Return all changes of a prefix since a moment."""
     history = kv.history(prefix=prefix, since=moment_text(since))
+    if archive is not None:
+        with archive_errors():
+            timeline = timeline_of(archive, history.cluster_id)
+            return history if history.complete else archived_history(timeline, history, since)
     if not history.complete:
         raise too_short(
             history,
             f"nothing was written. If the mistake is newer, pass --since "
-            f"rev:{history.oldest_revision}; otherwise, import the keys from a backup with "
-            "'kvraft import'",
+            f"rev:{history.oldest_revision}; otherwise, pass --archive, or import the keys from "
+            "a backup with 'kvraft import'",
         )
     return history
 
@@ -126,7 +140,13 @@ def _note_users(events: Sequence[Event], by: str) -> None:
 
 
 def _command(
-    settings: Settings, prefix: str, result: UndoResult, by: str | None, fences: Sequence[str]
+    settings: Settings,
+    prefix: str,
+    result: UndoResult,
+    by: str | None,
+    fences: Sequence[str],
+    *,
+    archive: Path | None,
 ) -> str | None:
     """Return the command that applies a report, or None if no change is selected."""
     if not result.selected:
@@ -135,6 +155,7 @@ def _command(
     options = ["--since", f"rev:{first}", "--until", f"rev:{last}"]
     options += [] if by is None else ["--by", by]
     options += [word for each in fences for word in ("--fence", each)]
+    options += [] if archive is None else ["--archive", str(archive)]
     words = " ".join(shell_word(bytes_of(each)) for each in options)
     keys = shell_word(bytes_of(prefix))
     if prefix.startswith("-"):

@@ -1,18 +1,23 @@
 """`kvraft archive` against real nodes."""
 
 import json
+import shlex
 import shutil
 import stat
 import time
 from datetime import datetime
 
+import grpc
 import pytest
 
+from kvraft.etcd.maintenance_pb2 import DefragmentRequest
+from kvraft.etcd.maintenance_pb2_grpc import MaintenanceStub
 from kvraft.v1.cluster_pb2 import SnapshotRequest
-from kvraft_client import Unavailable
+from kvraft_client import KvraftError
+from kvraft_client import operations as op
 from kvraft_client._sync.backups import download_backup
 from tests.harness.cluster import Cluster
-from tests.harness.waiting import until
+from tests.harness.waiting import LIMIT_S, until
 from tests.support.processes.archiver import ArchiverProcess
 from tests.support.processes.command_line import kvraft
 from tests.support.processes.upgrades import install
@@ -85,14 +90,10 @@ def test_an_archiver_holds_back_no_log_and_records_the_gap(single):
         archiver.kill()
         kv.put("k", "missed")
         missed = f"@{time.time():.3f}"
-        for _ in range(60):
+        for _ in range(20):  # more than the node retains behind a snapshot
             kv.put("large", bytes(1_000_000))
-        until(
-            lambda: (
-                single[0].metric("kvraft_snapshots_total") >= 2
-                or not kv.put("large", bytes(1_000_000))
-            )
-        )
+        with grpc.insecure_channel(single.endpoints) as channel:
+            MaintenanceStub(channel).Defragment(DefragmentRequest(), timeout=LIMIT_S)
         archiver.start()
         kv.put("k", "after")
         archiver.catch_up()
@@ -117,6 +118,7 @@ def test_a_store_that_was_bootstrapped_by_mistake_gets_its_own_timeline(single):
         shutil.rmtree(single[0].data)
         single.start()
         put(single, "k", "mistake")
+        until(lambda: len(archiver.timelines()) == 2)
         archiver.catch_up()
         (mistake,) = set(archiver.timelines()) - {real}
         (oldest, *_) = sorted(mistake.glob("*.base"))
@@ -161,7 +163,7 @@ def test_an_archiver_skips_older_nodes_and_outlasts_a_rollback(tmp_path):
     with Cluster(tmp_path, release="2.0") as cluster, ArchiverProcess(cluster.start()) as archiver:
         put(cluster, "k", "1")
         until(lambda: "needs a node of kvraft 2.1" in archiver.log)
-        with cluster.client() as kv, pytest.raises(Unavailable, match="history"):
+        with cluster.client() as kv, pytest.raises(KvraftError, match="history"):
             download_backup(kv._caller, SnapshotRequest(with_history=True), tmp_path / "base", 5, 5)
         assert (archiver.timelines(), (tmp_path / "base").exists()) == ([], False)
 
@@ -193,3 +195,42 @@ def test_a_backup_tells_its_time_and_the_last_release_restores_it(single):
     single.wait_ready([old])
     with old.client() as kv:
         assert kv.get("k").value == b"1"
+
+
+@pytest.mark.tier("release")
+def test_undo_joins_the_archive_with_the_history(single):
+    with ArchiverProcess(single) as archiver, single.client() as kv:
+        archiver.catch_up()
+        kv.set_limits({"history_bytes": 1 << 20})
+        for name in "abc":
+            kv.put(f"app/{name}", "good")
+        since = f"rev:{kv.get('app/c').mod_revision + 1}"
+        mistake = kv.txn(then=[*(op.delete(f"app/{it}") for it in "abc"), op.put("z", "")])
+        kv.put("app/b", "archived")
+        for _ in range(8):
+            kv.put("large", bytes(300_000))
+        words = [
+            "undo",
+            "app/",
+            "--since",
+            since,
+            "--until",
+            f"rev:{mistake.revision}",
+            "--endpoints",
+            single.endpoints,
+        ]
+        assert "--archive" in kvraft(*words).stderr
+        archiver.catch_up()
+        archiver.stop()
+        kv.put("app/c", "live")
+
+        report = kvraft(*words, "--archive", archiver.directory)
+        assert report.exit_code == 2, report.output
+        applied = kvraft(*shlex.split(report.stdout.splitlines()[-1])[1:])
+        assert applied.exit_code == 2, applied.output
+        assert [it.value for it in kv.list("app/")] == [b"good", b"archived", b"live"]
+
+        for _ in range(8):
+            kv.put("large", bytes(300_000))
+        hole = kvraft(*words, "--archive", archiver.directory, "--apply")
+        assert (hole.exit_code, "the archive ends at" in hole.stderr) == (1, True)

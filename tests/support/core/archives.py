@@ -68,7 +68,7 @@ class Archived:
         page = ReadLogResponse(
             after_index=after, entries=entries, is_complete=True, unix_ms=self.now_ms
         )
-        page.header.revision = self.store.revision
+        page.header.revision, page.header.cluster_id = self.store.revision, self.store.cluster_id
         self.recorder.add(page, end_file=end_file)
 
     def take_base(self, *, has_history=True):
