@@ -16,7 +16,9 @@ is possible.
 WITHOUT_SUBJECT = {}
 """These tests do not run, because they need deleted code or an older library."""
 
-OF_INTERNALS = {}
+OF_INTERNALS = {
+    "*::test_a_bounded_search_says_whether_it_was_complete": "the wording of `str(search)`",
+}
 """Patterns of the tests that must fail only because they depend on an undocumented detail, which
 `public_tests.py` cannot recognize by its name. Each has a reason, and needs no upgrade step.
 """

@@ -13,7 +13,6 @@ from decimal import Decimal
 from functools import lru_cache
 from time import time as wall_time
 from typing import Any
-from uuid import UUID
 
 from kvraft_client.idempotency.fingerprints import is_model, is_same_value
 from kvraft_client.idempotency.typed_json import parts_of, walk
@@ -54,12 +53,12 @@ class FactoryField:
 
     def varies(self) -> bool:
         """Return whether the factory gives differing values."""
-        if self.is_untouched and _is_time_or_id(self.value):
+        if self.is_untouched and _is_time(self.value):
             return True
         siblings = [dict(self.model)] if self.is_derived else []
         try:
             first, *others = (self.factory(*siblings) for _ in range(_PROBES))
-            return _is_time_or_id(first) or not all(is_same_value(first, it) for it in others)
+            return _is_time(first) or not all(is_same_value(first, it) for it in others)
         except Exception:  # noqa: BLE001 - a default factory can raise anything
             return False
 
@@ -108,13 +107,13 @@ def _is_immutable(value: Any) -> bool:
     return all(map(_is_immutable, (parts_of(value) or {}).values()))
 
 
-def _is_time_or_id(value: object) -> bool:
-    """Return whether a value is a UUID or a time. Repeated calls cannot reveal a coarse clock, such
-    as `date.today` or `int(time.time())`, so its values are recognized by their form.
+def _is_time(value: object) -> bool:
+    """Return whether a value is a time. Repeated calls cannot reveal a coarse clock, such as
+    `date.today` or `int(time.time())`, so its values are recognized by their form.
     """
     if isinstance(value, str):
-        return re.search(r"(?<!\d)20\d\d-?[01]\d-?[0-3]\d", value) is not None
+        return re.search(r"(?<![\da-f])20\d\d-?[01]\d-?[0-3]\d(?![a-f])", value) is not None
     if isinstance(value, int | float):
         now = wall_time()
         return any((now - _DAY_S) * unit < value < (now + _DAY_S) * unit for unit in (1, 1_000))
-    return any(isinstance(each, date | time | UUID) for each in walk(value))
+    return any(isinstance(each, date | time) for each in walk(value))

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import ExitStack, closing, suppress
+from runpy import run_path
 
 import pytest
 import starlette
@@ -172,5 +173,7 @@ def test_a_starlette_that_starts_background_tasks_early_is_refused(monkeypatch):
     monkeypatch.setattr(starlette, "__version__", "1.6.0")
     with pytest.raises(ImportError, match=r"Starlette 1\.7"):
         asgi.IdempotencyMiddleware(FastAPI(), caller=None)
+    with pytest.raises(ImportError, match=r"Starlette 1\.7"):
+        run_path(asgi.__file__)
     monkeypatch.setattr(starlette, "__version__", "1.7.0rc1")
     asgi.IdempotencyMiddleware(FastAPI(), caller=None)

@@ -8,6 +8,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from kvraft_client import AsyncClient, Client, recipes
+from kvraft_client.idempotency import AsyncRuns, Runs
 from kvraft_client.testing import MemoryStore
 
 
@@ -75,6 +76,14 @@ def test_only_builders_work_with_the_wrong_client(name, kind, other):
                     call(getattr(recipe, each))
         assert kv.metrics().calls == 0
         call(kv.close)
+
+
+def test_runs_refuse_the_wrong_client():
+    with MemoryStore() as store, Client(store.endpoints) as kv:
+        with pytest.raises(TypeError, match="use Runs,"):
+            asyncio.run(AsyncRuns(kv).begin("charge", "17"))
+        with pytest.raises(TypeError, match="use AsyncRuns,"):
+            list(Runs(AsyncClient(store.endpoints)).list())
 
 
 def test_a_mock_can_replace_the_client():
