@@ -195,13 +195,16 @@ export function outcomeOf(problem, done) {
 
 const OWN = { consistency: "CONSISTENCY_SERIALIZABLE" };
 
-/** Read a key. Returns the store's revision and the entry, which is null if absent. */
-export async function read(key, signal) {
-  const request = { key: toBase64(decode(key)) };
-  const { header, entry } = await readable(
-    (isOwn) => call("KVService/Get", isOwn ? { ...request, ...OWN } : request, signal),
+/** Call `KVService/Get` or `KVService/List`. Without a quorum, the response has the node's local state. */
+export const callRead = (method, request, signal) =>
+  readable(
+    (isOwn) => call(method, isOwn ? { ...request, ...OWN } : request, signal),
     (answer) => answer.header.ageMs && Number(answer.header.ageMs),
   );
+
+/** Read a key. Returns the store's revision and the entry, which is null if absent. */
+export async function read(key, signal) {
+  const { header, entry } = await callRead("KVService/Get", { key: toBase64(decode(key)) }, signal);
   return { at: header.revision, entry: entry ? ofRpc(entry) : null };
 }
 

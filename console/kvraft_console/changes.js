@@ -5,7 +5,7 @@ import { h, name, show } from "./dom.js";
 import { ofPrefix, withoutOwn } from "./ranges.js";
 import { count, decode, encode } from "./text.js";
 import { CAUSES, Timeline, timeOf } from "./timeline.js";
-import { preview } from "./values.js";
+import { previewOfChange } from "./values.js";
 import { filter, isStale, linkToKey, more, onStaleness, ownSwitch, refresh, showsOwn } from "./view.js";
 
 const EVERY_MS = 1000;
@@ -65,7 +65,7 @@ const list = (shown) =>
     ? h("ol.events", { key: "rows" }, shown.map(line))
     : h("p.empty", { key: "none" }, "No changes yet. New changes appear here automatically.");
 
-const previewOf = ({ value, isOmitted }) => (isOmitted ? "a large value" : preview(value));
+const previewOf = ({ value, isOmitted }, other) => (isOmitted ? "a large value" : previewOfChange(other?.value, value));
 
 function line(change) {
   const { id, key, revision, user, cause, entry, previous } = change;
@@ -78,8 +78,8 @@ function line(change) {
     h(
       "span.what",
       null,
-      previous && h("span.soft", null, previewOf(previous), " → "),
-      entry ? previewOf(entry) : h("b", null, "deleted"),
+      previous && h("span.soft", null, previewOf(previous, entry), " → "),
+      entry ? previewOf(entry, previous) : h("b", null, "deleted"),
       CAUSES[cause] && h("span.soft", null, ` (${CAUSES[cause]})`),
     ),
     h("span.soft.revision", { title: "Revision" }, count(revision)),

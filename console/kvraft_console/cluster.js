@@ -3,14 +3,21 @@
 import { ask, call } from "./api.js";
 import { h, show, table } from "./dom.js";
 import { graphs, record } from "./graphs.js";
+import { readableBacklog } from "./runs.js";
 import { count, duration, number, percent, size } from "./text.js";
-import { linkTo, refresh } from "./view.js";
+import { isFailing, linkTo, onStaleness, refresh } from "./view.js";
 
 const EVERY_MS = 2000;
 const SLOW_SHOWN = 10;
 
 export function cluster(view, _given, signal) {
-  refresh(signal, EVERY_MS, load, (data) => show(view, draw(data)));
+  let latest, wasFailing;
+  const redraw = (data) => {
+    [latest, wasFailing] = [data, isFailing()];
+    show(view, draw(data));
+  };
+  onStaleness(signal, () => latest && isFailing() !== wasFailing && redraw(latest));
+  refresh(signal, EVERY_MS, load, redraw);
 }
 
 async function load(signal) {
@@ -21,10 +28,11 @@ async function load(signal) {
     ask("/v1/activity", { signal }),
   ]);
   record(activity);
-  return { status, members: membersOf(status, known.members ?? []), slow, activity };
+  const waiting = await readableBacklog(activity, status.quorumReachable, signal);
+  return { status, members: membersOf(status, known.members ?? []), slow, activity, waiting };
 }
 
-function draw({ status, members, slow, activity }) {
+function draw({ status, members, slow, activity, waiting }) {
   const { leader, upgradeWaitsFor = [] } = status;
   const said = [
     ...problemsOf(status),
@@ -33,15 +41,15 @@ function draw({ status, members, slow, activity }) {
   ];
   const note = "Only the leader reports the lag of the other nodes.";
   return [
-    withoutVote(status) ?? headline(status, members),
-    backlog(activity),
+    isFailing() ? unknown() : (withoutVote(status) ?? headline(status, members)),
+    backlog(waiting),
     h(
       "section",
       { key: "nodes" },
       h("h2", null, "Nodes"),
       table(
         ["Node", "Role", "Contact", "Lag", "Format", "Address"],
-        members.map((member) => row(member, status.quorumReachable)),
+        members.map((member) => row(member, status.quorumReachable && !isFailing())),
       ),
       leader && leader !== status.header.node && h("p.note", null, note),
     ),
@@ -57,16 +65,16 @@ function draw({ status, members, slow, activity }) {
         ),
       ),
     h("section", { key: "activity" }, h("h2", null, "Activity of the cluster"), graphs()),
-    h("section", { key: "store" }, h("h2", null, "Store"), h("dl.tiles", null, tiles(status))),
+    h("section", { key: "store" }, h("h2", null, "Store"), h("dl.tiles", null, tiles(status, activity))),
     slow.length > 0 && slowRequests(slow),
   ];
 }
 
 /** Point to the Runs view if runs or dead letters are waiting for an operator. */
-function backlog({ unfinished_runs: runs, dead_letters: letters }) {
-  const parts = [runs > 0 && count(runs, "unfinished run"), letters > 0 && count(letters, "dead letter")];
-  const text = parts.filter(Boolean).join(" and ");
-  const verb = runs + letters === 1 ? " needs" : " need";
+function backlog({ runs, letters }) {
+  const part = ({ number: found, isCut }, what) => found > 0 && `${count(found, what)}${isCut ? " or more" : ""}`;
+  const text = [part(runs, "unfinished run"), part(letters, "dead letter")].filter(Boolean).join(" and ");
+  const verb = runs.number + letters.number === 1 ? " needs" : " need";
   return text ? h("p.backlog", { key: "backlog" }, h("a", { href: linkTo("runs") }, text), verb, " attention.") : null;
 }
 
@@ -80,6 +88,8 @@ const evenVoters = ({ voters: { length } = [] }) =>
   length && length % 2 === 0
     ? [`${length} voters tolerate no more failures than ${length - 1}: add or remove a member`]
     : [];
+
+const unknown = () => verdict("bad", "State unknown", "This page gets no current status from the node.");
 
 /** Return the headline for a non-voting node, which cannot judge the quorum. Returns null for a voter. */
 function withoutVote({ header: { node }, role, voters = [], learners = [] }) {
@@ -144,7 +154,7 @@ function row({ name, role, contact, lag, format, endpoint, isUp, wrong }, isSure
   };
 }
 
-function tiles(status) {
+function tiles(status, { leases }) {
   const { counters = {}, header } = status;
   const ends = status.certificateEndS && number(status.certificateEndS) * 1000 - Date.now();
   return [
@@ -152,7 +162,7 @@ function tiles(status) {
     memoryTile(counters),
     status.diskFreeBytes != null &&
       tile("Disk free", size(status.diskFreeBytes), `on ${header.node}`),
-    tile("Keys", count(status.keys), count(status.leases, "lease")),
+    tile("Keys", count(status.keys), leases !== undefined && count(leases, "lease")),
     tile("Revision", count(header.revision), `term ${count(header.raftTerm)}`),
     tile("Version", status.version, `format ${status.commandVersion}`),
     ends &&

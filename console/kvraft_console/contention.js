@@ -26,7 +26,7 @@ export function contention(view, given, signal) {
       h(
         "div.tools",
         { key: "tools" },
-        h("p.soft", null, `Statistics collected by ${header.node} since it started.`),
+        h("p.soft", null, `Statistics collected by ${header.node} since it started, from each first conflict or wait.`),
         ownSwitch("contention", given, "records and locks"),
       ),
       partial("SEE", EVERYTHING, "names"),
@@ -87,7 +87,7 @@ function lock(row) {
     cells: [
       [h("a", { href: linkTo("locks", { prefix: encode(bytes) }) }, name(bytes)), late],
       count(row.grants),
-      [count(row.waits), left],
+      [count(number(row.waits) + number(row.queueLength)), left],
       usual(row.waitMs),
       usual(row.holdMs),
       count(row.queueLength),

@@ -21,7 +21,7 @@ export function difference(before, after) {
     return said(`A binary value of ${size(before?.length)} becomes ${size(after?.length)}.`);
   const pretty = texts.map((text) => indented(text) ?? text);
   const [old, fresh] = (pretty[0] === pretty[1] ? texts : pretty).map((text) => (text ? text.split("\n") : []));
-  const lines = nearChanges(edits(old, fresh));
+  const lines = nearChanges(alignLines(old, fresh));
   const line = ([sign, text]) =>
     h(TAGS[sign], null, `${sign} ${text.slice(0, LINE_LENGTH)}${text.length > LINE_LENGTH ? "…" : ""}\n`);
   return h(
@@ -33,7 +33,7 @@ export function difference(before, after) {
 }
 
 /** Return all lines as `[sign, text]`, where the sign is "-", "+" or " ". */
-function edits(old, fresh) {
+export function alignLines(old, fresh) {
   const shorter = Math.min(old.length, fresh.length);
   let [head, tail] = [0, 0];
   while (head < shorter && old[head] === fresh[head]) head += 1;

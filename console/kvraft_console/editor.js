@@ -1,11 +1,15 @@
 // Draws an edit (edits.js): the editor of a value, with both versions after a conflict, and the form for a new key.
 
 import { mayChangeKey, session } from "./access.js";
+import { alignLines } from "./diff.js";
 import { directionOf, h } from "./dom.js";
 import { INVALID, cancel, isJoined, jsonProblem, keyOf, replaced, save, saveAnyway, type } from "./edits.js";
-import { count, decode, duration } from "./text.js";
+import { bytesOf, count, decode, duration } from "./text.js";
 import { linkTo, linkToKey } from "./view.js";
 import { writeOf } from "./writes.js";
+
+/** The store's limit for the length of a key. */
+const KEY_BYTES = 2048;
 
 const note = (key, text) => text && h("p.soft", { key }, text);
 const button = (kind, key, onclick, text, disabled) => h(kind, { key, type: "button", onclick, disabled }, text);
@@ -84,17 +88,27 @@ function outdatedNote(seen, entry) {
   return seen.lease ? "This key has just expired or been deleted." : "Somebody has just deleted this key.";
 }
 
-/** Render the conflicting version, and highlight the lines that are new since the editor was opened. */
-function theirs({ base, conflict: { theirs: { revision, text } } }, isOutdated) {
-  const opened = new Set(base?.text.split("\n"));
-  const line = (each, index) => [index > 0 && "\n", opened.has(each) ? each : h("mark", null, each)];
+/** The aligned lines of each conflict, which are cached because every keystroke redraws the editor. */
+const alignments = new WeakMap();
+
+/** Render the conflicting version, and mark the lines that were added or removed since the editor was opened. */
+function theirs({ base, conflict }, isOutdated) {
+  const { revision, text } = conflict.theirs;
+  const split = (each) => (each ? each.split("\n") : []);
+  if (!alignments.has(conflict)) alignments.set(conflict, text ? alignLines(split(base?.text), split(text)) : []);
+  const lines = alignments.get(conflict);
+  const line = ([sign, each], index) => [
+    index > 0 && lines[index - 1][0] !== "-" && "\n",
+    sign === " " ? each : sign === "+" ? h("mark", null, each) : h("del", null, each, "\n"),
+  ];
   return h(
     "section.theirs",
     { key: "theirs" },
     h("h3", null, `${isOutdated ? "Stored earlier" : "Stored now"}, revision ${count(revision)}`),
     text
-      ? h("pre.value", { tabindex: 0 }, text.split("\n").map(line))
+      ? h("pre.value", { tabindex: 0 }, lines.map(line))
       : h("p.empty", null, text === "" ? "The value is empty." : "The value is binary. “Keep theirs” shows it."),
+    lines.some(([sign]) => sign === "-") && note("removed", "The other write has removed the struck-out lines."),
     text !== undefined && text === base?.text && note("same", "The value is the same as when you opened it."),
   );
 }
@@ -103,8 +117,16 @@ function theirs({ base, conflict: { theirs: { revision, text } } }, isOutdated) 
 export function creation(edit) {
   const { name, folder, isSaving, isTaken } = edit;
   const error = jsonProblem(edit);
-  const disabled = isSaving || !name || !mayChangeKey(decode(keyOf(edit)));
+  const { length } = bytesOf(name);
+  const disabled = isSaving || !name || length > KEY_BYTES || !mayChangeKey(decode(keyOf(edit)));
   const create = () => saveAnyway(edit);
+  /** Enter in the name creates the key if the form is complete, and otherwise goes on to the value. */
+  const onkeydown = (event) => {
+    if (event.key !== "Enter" || event.isComposing) return;
+    event.preventDefault();
+    if (edit.text && !disabled && !error) create();
+    else document.getElementById("mine").focus();
+  };
   return [
     h("h2", { key: "title" }, "New key"),
     h("label", { key: "for name", for: "name" }, "Name"),
@@ -117,7 +139,10 @@ export function creation(edit) {
       readonly: isSaving,
       value: name,
       oninput: ({ target }) => type(edit, { name: target.value }),
+      onkeydown,
     }),
+    length > KEY_BYTES &&
+      h("p.wrong", { key: "long" }, `The name has ${count(length, "byte")}, but the limit is ${count(KEY_BYTES)}.`),
     /^\s|\s$/.test(name) && note("blank", "The name starts or ends with whitespace."),
     name !== "" && rightNote(edit),
     h("label", { key: "for value", for: "mine" }, "Value"),

@@ -56,6 +56,10 @@ export function jsonProblem({ text, base }) {
 
 const isChanged = ({ text, base }) => text !== (base?.text ?? "");
 
+/** Return the name with which the form for a new key opens. A text field has one line. */
+const nameIn = (folder) => (textOf(decode(folder)) ?? "").replace(/[\r\n]/g, "");
+const isNamed = ({ name, folder }) => name !== undefined && name !== nameIn(folder);
+
 // -- Finding and starting edits
 
 const editsOf = (key) => mine("edit").filter((each) => each.key === key);
@@ -63,6 +67,9 @@ export const openEditOf = (key) => editsOf(key).find(({ isOpen }) => isOpen);
 export const keptEditsOf = (key) => editsOf(key).filter(({ isOpen }) => !isOpen);
 
 export const hasUnsavedText = () => mine("edit").some(isChanged);
+/** Return the edits in which the user has typed a text or a name, and that are not being saved. */
+export const unsavedEdits = () =>
+  mine("edit").filter((each) => !each.isSaving && (isChanged(each) || isNamed(each)));
 export const isEditing = () => all("edit").some((each) => each.isOpen && isChanged(each));
 
 /** Start to edit the entry that the page shows, which is null for an absent key. Kept edits stay as they are. */
@@ -73,9 +80,8 @@ export function startEdit(key, entry) {
 
 /** Return the edit of a new key in a folder, which continues an earlier edit in the same folder. */
 export function startCreation(folder) {
-  const name = (textOf(decode(folder)) ?? "").replace(/[\r\n]/g, ""); // a text field has one line
   const earlier = mine("edit").find((each) => each.folder === folder);
-  const edit = earlier ?? keep("edit", { folder, name, base: null, text: "" });
+  const edit = earlier ?? keep("edit", { folder, name: nameIn(folder), base: null, text: "" });
   reopen(edit);
   return edit;
 }
@@ -95,6 +101,12 @@ export function cancel(edit) {
   dismissOutcome(edit);
   if (isChanged(edit) || edit.isSaving) amend(edit, { isOpen: false });
   else discard(edit);
+}
+
+/** Close an editor that the user has left without typing or saving, because it would hide the key's current value. */
+export function closeUntouched(key) {
+  const edit = openEditOf(key);
+  if (edit && !isChanged(edit) && !edit.write) discard(edit);
 }
 
 function dismissOutcome(edit) {

@@ -6,7 +6,7 @@ import { afterEvent, follow, read } from "./api.js";
 import { choose, h, name, show } from "./dom.js";
 import { discard, onChange } from "./drafts.js";
 import { creation, editor } from "./editor.js";
-import { keptEditsOf, keyOf, openEditOf, reopen, startCreation, startEdit } from "./edits.js";
+import { closeUntouched, keptEditsOf, keyOf, openEditOf, reopen, startCreation, startEdit } from "./edits.js";
 import { describe } from "./leases.js";
 import { remove } from "./mutations.js";
 import { ofKey } from "./ranges.js";
@@ -25,6 +25,7 @@ export function openEntry(panel, key, signal, listed) {
     show(panel, titleOf(key), h("p.empty", { key: "none" }, `${session.user} may not read this key.`));
     return;
   }
+  if (!panel.firstChild) closeUntouched(key);
   /** `entry` is the key as of the revision `at`, and `removal` is the write of the Delete button. */
   const state = { entry: undefined, at: 0n, isWatched: false, lease: null, removal: null };
   const redraw = () => !signal.aborted && show(panel, draw(key, state, actions, values, versions));
@@ -78,10 +79,11 @@ export function openEntry(panel, key, signal, listed) {
       const heard = (news) => (state.isWatched = typeof news === "string");
       follow(`key=${key}`, stored.at, { signal, changed: (event) => accept(afterEvent(event)), state: heard });
     }
-    // Without a quorum, the panel still shows the value.
-    await versions.update(signal).catch((problem) => problem.reason === "NO_QUORUM" || Promise.reject(problem));
+    await versions.update(signal);
     if (BigInt(versions.latest) > state.at) accept(await read(key, signal)); // the watch lags or is interrupted
-    return describe(state.entry?.lease, signal);
+    // Without a quorum, the panel still shows the value.
+    const withoutQuorum = (problem) => (problem.reason === "NO_QUORUM" ? null : Promise.reject(problem));
+    return describe(state.entry?.lease, signal).catch(withoutQuorum);
   };
   // A panel that already shows the key stays as it is until the key is read again.
   if (!panel.firstChild || openEditOf(key)) redraw();

@@ -4,11 +4,14 @@ import { granted, mayChange, partial, session } from "./access.js";
 import { equals, perform } from "./actions.js";
 import { Problem, call } from "./api.js";
 import { h, name, reveal, show } from "./dom.js";
+import { onChange } from "./drafts.js";
+import { unsavedEdits } from "./edits.js";
 import { openCreation, openEntry } from "./entry.js";
 import { listFolder, search } from "./listing.js";
 import { rpc } from "./mutations.js";
 import { isOwn, ofPrefix, withoutOwn } from "./ranges.js";
 import { count, decode, encode, fromBase64, plain, textOf, toBase64 } from "./text.js";
+import { unsaved } from "./unsaved.js";
 import { filter, linkTo, ownSwitch, refresh, showsOwn } from "./view.js";
 
 const EVERY_MS = 5000;
@@ -34,6 +37,7 @@ export function keys(view, given, signal) {
   const remove = () => removeFolder(prefix).then(again);
   const redraw = () => show(view, draw(given, place, panel, { more, remove }));
   redraw();
+  onChange(signal, (record) => record.kind === "edit" && !isInPanel(record, given) && redraw());
   if (!key && opened && document.activeElement.type !== "search")
     linkIn(view, linkTo("keys", { ...place, key: opened }))?.focus();
   opened = key;
@@ -64,6 +68,9 @@ async function load(given, pages, signal) {
   return { rows: rows.filter(({ bytes }) => showsOwn(given) || !isOwn(bytes)), isCut };
 }
 
+const isInPanel = (edit, { prefix = "", key, new: isNew }) =>
+  isNew ? edit.folder === prefix : key !== undefined && edit.key === key;
+
 const linkIn = (view, href) =>
   [...view.querySelectorAll(".names a")].find((each) => each.getAttribute("href") === href);
 
@@ -92,6 +99,7 @@ function draw(given, place, panel, { more, remove }) {
         granted("WRITE", granted("READ", wanted)).length > 0 &&
           h("a.button", { href: linkTo("keys", { prefix, new: "1" }) }, "New key"),
       ),
+      unsaved(unsavedEdits().filter((edit) => !isInPanel(edit, given))),
       crumbs(folder),
       filter("keys", given, "search", folder ? "Search key names in this folder" : "Search key names"),
       partial("READ", wanted, "keys"),
@@ -118,7 +126,7 @@ function crumbs(folder) {
   const parts = folder.split("/").slice(0, -1);
   return h(
     "nav.crumbs",
-    { "aria-label": "Folder" },
+    { key: "crumbs", "aria-label": "Folder" },
     h("a", { href: linkTo("keys") }, "All keys"),
     parts.map((part, index) => {
       const path = `${parts.slice(0, index + 1).join("/")}/`;

@@ -3,7 +3,7 @@
 // Each function returns `{ rows, isCut }`, where a row is `{ bytes, isFolder, hasLease }`.
 
 import { granted, may } from "./access.js";
-import { ask, call, dataOf, readable } from "./api.js";
+import { ask, callRead, dataOf, readable } from "./api.js";
 import { boundOf, bytesAt, endOf, keyRange, ofPrefix, startingAt } from "./ranges.js";
 import { decode, fromBase64, plain, textOf } from "./text.js";
 import { loadPages } from "./view.js";
@@ -50,7 +50,7 @@ function rowsOf({ keys: entries, folders }) {
 /** Read the first keys of a set. Returns their rows, and the rest of the set. */
 async function firstKeys([range, ...others], limit, signal) {
   const request = { range: keyRange(range), keysOnly: true, limit };
-  const { entries = [], more } = await call("KVService/List", request, signal);
+  const { entries = [], more } = await callRead("KVService/List", request, signal);
   const rows = entries.map(({ key, leaseId }) => ({ bytes: fromBase64(key), hasLease: Boolean(leaseId) }));
   return { rows, rest: more ? startingAt([range, ...others], `${boundOf(rows.at(-1).bytes)}\0`) : others };
 }

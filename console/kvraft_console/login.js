@@ -5,6 +5,7 @@ import { Problem, call, outcomeOf, setToken, token } from "./api.js";
 import { choose, h, show } from "./dom.js";
 import { discardAll, mine } from "./drafts.js";
 import { hasUnsavedText } from "./edits.js";
+import { forgetUser } from "./logouts.js";
 import { hasPendingWrites } from "./writes.js";
 
 /** The prefix of a login that a logout ends. A token that the user has pasted remains valid. */
@@ -101,5 +102,5 @@ export async function logout() {
   if (!(await endLogin())) return;
   discardAll();
   setToken("");
-  location.reload();
+  forgetUser();
 }

@@ -11,6 +11,7 @@ import { keys } from "./keys.js";
 import { leases } from "./leases.js";
 import { locks } from "./locks.js";
 import { login, logout } from "./login.js";
+import { claimUrl } from "./logouts.js";
 import { runs } from "./runs.js";
 import { decode, plain } from "./text.js";
 import { linkTo, placeOf, refresh } from "./view.js";
@@ -33,6 +34,7 @@ const offered = () =>
 
 /** Open the view named in the URL. If that view is already open for this user, its DOM elements are reused. */
 function go() {
+  claimUrl();
   const place = placeOf(location.hash);
   const views = offered();
   const wantsLogin = needsLogin() || (place.view === "login" && !session.user && !token());
@@ -114,6 +116,7 @@ function draw(status) {
   drawFrame();
 }
 
+claimUrl();
 view.replaceChildren();
 connection.addEventListener("change", drawSilence);
 document.getElementById("skip").onclick = () => view.focus();

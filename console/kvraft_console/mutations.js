@@ -36,9 +36,14 @@ const identityOf = (id) => ({ idempotencyKey: toBase64(bytesOf(id)) });
 /** A mutating RPC, such as `LeaseService/Revoke`. */
 export const rpc = (method, request) => (id) => call(method, { ...request, identity: identityOf(id) });
 
-/** A put that keeps the key's lease, if the key still has the revision of `entry`, or is absent if that is null. */
-export const put = (key, entry, body) =>
-  conditional(`/v1/kv?key=${key}${entry ? "&keep_lease=true" : ""}`, entry, { method: "PUT", body });
+export const KEEP_LEASE = "keep_lease=true";
+
+/**
+ * A put, if the key still has the revision of `entry`, or is absent if that is null. `lease` is the query parameter
+ * that chooses the key's lease, or "" for none. By default, the key keeps its lease.
+ */
+export const put = (key, entry, body, lease = entry ? KEEP_LEASE : "") =>
+  conditional(`/v1/kv?key=${key}${lease && `&${lease}`}`, entry, { method: "PUT", body });
 
 /** A delete, if the key still has the revision of `entry`. */
 export const remove = (key, entry) => conditional(`/v1/kv?key=${key}`, entry, { method: "DELETE" });

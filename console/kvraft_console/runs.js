@@ -19,19 +19,39 @@ const ALL_RECORDS = ofPrefix(bytesOf(RECORDS));
 /** How long the store keeps the record of a resolved run that is not permanent, as with `kvraft runs`. */
 const KEEP_MS = 86_400_000;
 
+/** The method that returns each list, and the keys that the list covers. */
+const LISTS = { runs: ["ListRuns", ALL_RECORDS], letters: ["ListDeadLetters", EVERYTHING] };
+
+/** Load the part of a list that the user may read. */
+function list(field, pages, signal) {
+  const [method, wanted] = LISTS[field];
+  const ranges = granted("READ", wanted);
+  return loadPages(ranges.length ? pages : 0, async (after) => {
+    const request = { ranges: ranges.map(keyRange), after, limit: PAGE };
+    const answer = await call(`BacklogService/${method}`, request, signal);
+    return { rows: answer[field] ?? [], next: answer.next };
+  });
+}
+
+/**
+ * Return the `runs` and `letters` that this view would show, each as `{ number, isCut }`. The numbers in `activity` cover
+ * all keys, so a user with fewer rights needs a listing, and sees no number if that fails.
+ */
+export async function readableBacklog(activity, hasQuorum, signal) {
+  const counted = async (field, total) => {
+    if (!total || may("READ", LISTS[field][1])) return { number: total ?? 0 };
+    const { rows, next } = await list(field, hasQuorum ? 1 : 0, signal).catch(() => ({ rows: [] }));
+    return { number: rows.length, isCut: next !== undefined };
+  };
+  return {
+    runs: await counted("runs", activity.unfinished_runs),
+    letters: await counted("letters", activity.dead_letters),
+  };
+}
+
 export function runs(view, _given, signal) {
   const pages = { runs: 1, letters: 1 };
-  const list = (method, field, ranges) =>
-    loadPages(ranges.length ? pages[field] : 0, async (after) => {
-      const request = { ranges: ranges.map(keyRange), after, limit: PAGE };
-      const answer = await call(`BacklogService/${method}`, request, signal);
-      return { rows: answer[field] ?? [], next: answer.next };
-    });
-  const load = () =>
-    Promise.all([
-      list("ListRuns", "runs", granted("READ", ALL_RECORDS)),
-      list("ListDeadLetters", "letters", granted("READ")),
-    ]);
+  const load = () => Promise.all(Object.keys(LISTS).map((field) => list(field, pages[field], signal)));
   const section = (title, field, { rows, next }, render, ...notes) =>
     h(
       "section.stack",

@@ -124,14 +124,32 @@ export function preview(bytes) {
   return text ? shortened(looksLikeJson(text) ? unindented(text) : text, isCut) : size(bytes.length);
 }
 
-/** Return a preview that begins at the first changed line, so that the versions of a long value look different. */
-export function previewOfChange(previous, bytes) {
-  const [before, after] = [previous, bytes].map((each) => (each && each.length <= SHOWN ? textOf(each) : null));
-  if (!before || !after || unindented(after).length <= NARROW) return preview(bytes);
+/** The latest result of `fromChange` for each value, because the lists of changes are redrawn every second. */
+const excerpts = new WeakMap();
+
+/** Return a preview that begins where a value differs from `other`, so that long versions look different. */
+export function previewOfChange(other, bytes) {
+  if (!excerpts.has(bytes) || excerpts.get(bytes).other !== other)
+    excerpts.set(bytes, { other, text: fromChange(other, bytes) });
+  const { text } = excerpts.get(bytes);
+  return text ? ["… ", ...shortened(text)] : preview(bytes);
+}
+
+/** Return a value's text from its first change on, or null if the value's beginning is the better preview. */
+function fromChange(other, bytes) {
+  const [before, after] = [other, bytes].map((each) => (each && each.length <= SHOWN ? textOf(each) : null));
+  if (!before || !after || unindented(after).length <= NARROW) return null;
   const [old, lines] = [before, after].map((text) => (indented(text) ?? text).trimEnd().split("\n"));
   const bare = (line) => line?.replace(/,$/, "");
-  const first = lines.findIndex((line, index) => bare(line) !== bare(old[index]));
-  return first > 0 ? ["… ", ...shortened(unindented(lines.slice(first).join("\n")))] : preview(bytes);
+  const changed = lines.findIndex((line, index) => bare(line) !== bare(old[index]));
+  if (changed < 0 && lines.length === old.length) return null;
+  // If one value only continues the other, both previews begin with the last common line.
+  const first = Math.min(changed < 0 ? lines.length - 1 : changed, old.length - 1);
+  const [oldRest, rest] = [old, lines].map((each) => Array.from(unindented(each.slice(first).join("\n"))));
+  let common = 0;
+  while (common < rest.length && rest[common] === oldRest[common]) common += 1;
+  const skipped = common > NARROW ? common - NARROW / 2 : 0;
+  return first || skipped ? rest.slice(skipped, skipped + PREVIEW + 1).join("").trimStart() : null;
 }
 
 /** Render a value in the given format. Long values are truncated unless `all` is true. */

@@ -1,11 +1,9 @@
-// A key's versions: who changed the key and when, what each change did, and restoring a version.
+// A key's versions: who changed the key and when, and what each change did.
 
-import { perform } from "./actions.js";
-import { read } from "./api.js";
 import { difference } from "./diff.js";
-import { h, name } from "./dom.js";
-import { put } from "./mutations.js";
+import { h } from "./dom.js";
 import { ofKey } from "./ranges.js";
+import { restore } from "./restore.js";
 import { count, decode, equal } from "./text.js";
 import { CAUSES, Timeline, timeOf } from "./timeline.js";
 import { previewOfChange } from "./values.js";
@@ -17,8 +15,9 @@ export class Versions {
   #key;
   #timeline;
   #hooks;
-  /** The open version and its rendered difference, which is cached because values may be large. */
+  /** The open `change` and its rendered `diff`, which is cached because values may be large. */
   #open = {};
+  #lacksQuorum = false;
 
   /** `hooks` has the functions `redraw` and `reload`. */
   constructor(key, hooks) {
@@ -27,8 +26,15 @@ export class Versions {
     this.#hooks = hooks;
   }
 
-  update(signal) {
-    return this.#timeline.update(signal);
+  /** Load the new changes. Without a quorum, the list says why they are missing. */
+  async update(signal) {
+    try {
+      await this.#timeline.update(signal);
+      this.#lacksQuorum = false;
+    } catch (problem) {
+      if (problem.reason !== "NO_QUORUM") throw problem;
+      this.#lacksQuorum = true;
+    }
   }
 
   /** The revision of the key's latest change that the history has shown. */
@@ -49,15 +55,24 @@ export class Versions {
       this.#hooks.reload();
     };
     return (
-      timeline.isLoaded &&
+      (timeline.isLoaded || this.#lacksQuorum) &&
       h(
         "section.history",
         { key: "history" },
         h("h3", null, "Versions"),
-        h("ol.versions", null, this.#all().map((each) => this.#line(each, current, mayRestore))),
-        timeline.next ? more(timeline.next, older) : h("p.note", { key: "end" }, timeline.end),
+        this.#lacksQuorum && h("p.note", { key: "quorum" }, "The node cannot load versions without a quorum."),
+        timeline.isLoaded && [
+          h("ol.versions", { key: "list" }, this.#shown().map((each) => this.#line(each, current, mayRestore))),
+          timeline.next ? more(timeline.next, older) : h("p.note", { key: "end" }, timeline.end),
+        ],
       )
     );
+  }
+
+  /** Return the versions to list. The open version stays, even if newer ones have pushed it off the list. */
+  #shown() {
+    const [all, { change }] = [this.#all(), this.#open];
+    return change && !all.some(({ id }) => id === change.id) ? [...all, { ...change, isApart: true }] : all;
   }
 
   /** Return the changes, followed by the version that the oldest change replaced. */
@@ -69,18 +84,20 @@ export class Versions {
 
   #line(change, current, mayRestore) {
     const { id, revision, user, cause, entry } = change;
-    const isOpen = this.#open.id === id;
+    const isOpen = this.#open.change?.id === id;
     const toggle = () => {
       const diff = difference(change.previous?.value ?? null, entry?.value ?? null);
-      this.#open = isOpen ? {} : { id, diff };
+      this.#open = isOpen ? {} : { change, diff };
       this.#hooks.redraw();
       document.querySelector(".versions .opened")?.scrollIntoView({ block: "nearest" });
     };
     const what = entry ? previewOfChange(change.previous?.value, entry.value) : h("b", null, "deleted");
-    const canRestore = mayRestore && entry && !(current && equal(current.value, entry.value));
+    const isSame = current && entry && equal(current.value, entry.value) && current.lease === entry.lease;
+    const canRestore = mayRestore && entry && !isSame;
     return h(
       isOpen ? "li.opened" : "li",
       { key: id },
+      change.isApart && h("p.note.apart", { key: "apart" }, "The versions in between are not shown."),
       h(
         "button.version",
         { key: "summary", type: "button", "aria-expanded": String(isOpen), onclick: toggle },
@@ -98,24 +115,8 @@ export class Versions {
     );
   }
 
-  /** Write an earlier value again, if the key does not change after the user has seen the difference. */
-  async #restore({ value, revision }) {
-    const key = this.#key;
-    let current;
-    const prepare = async () => {
-      current = (await read(key)).entry;
-      const text = current ? "replaces the current value" : "creates the key again, without a lease";
-      return [
-        h("p", { key: "text" }, `The value of revision ${count(revision)} ${text}:`),
-        difference(current?.value ?? null, value),
-      ];
-    };
-    const act = async (send) => {
-      await send(put(key, current, value));
-      return "The version is restored.";
-    };
-    const about = { verbs: ["Restore", "Restoring", "restored"], conflict: () => "somebody has just changed the key" };
-    await perform(name(decode(key)), about, prepare, act);
+  async #restore(entry) {
+    await restore(this.#key, entry);
     this.#hooks.reload();
   }
 }

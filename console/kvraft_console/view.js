@@ -70,8 +70,11 @@ async function run(loop, signal, ms, load, draw) {
 
 const staleness = new EventTarget();
 
+/** Return whether the node does not respond, or refuses a refresh. */
+export const isFailing = () => Boolean(connection.lostAt || failures.size);
+
 /** Return whether the open view may show stale data. */
-export const isStale = () => Boolean(connection.lostAt || connection.old || failures.size);
+export const isStale = () => isFailing() || Boolean(connection.old);
 
 /** Call `listener` whenever `isStale` may have changed, until `signal` aborts. */
 export const onStaleness = (signal, listener) => staleness.addEventListener("change", listener, { signal });

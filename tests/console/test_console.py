@@ -481,7 +481,7 @@ def test_a_node_without_a_vote_does_not_tell_of_a_lost_majority(console, cluster
 
 
 def test_without_a_majority_the_page_does_not_claim_that_nothing_changed(console, cluster, kv):
-    kv.put("config/majority", "1")
+    kv.put("config/majority", "1", ttl=600)
     first, *others = cluster.nodes
     with first.client() as at_first:
         assert at_first.get("config/majority").value == b"1"  # it may be the last to have it
@@ -497,11 +497,23 @@ def test_without_a_majority_the_page_does_not_claim_that_nothing_changed(console
     console.page.tell("location.hash = 'keys?prefix=config/&key=config/majority'")
     console.shows("majority", selector=".names")
     console.shows("1", selector=".value")
+    console.shows("cannot load versions without a quorum", selector=".history")
+    console.shows("Showing its local data, as of", selector="#notice")
+    console.go("keys?search=MAJOR")
+    console.page.until("document.querySelector('.names .name')?.innerText === 'config/majority'")
     console.shows("Showing its local data, as of", selector="#notice")
     console.click("Changes")
     cluster.start()
     console.shows("Live", "config/majority")
+    kv.delete("config/majority")
     console.page.complaints.clear()  # requests were refused
+
+
+def is_dimmed(console, selector):
+    return console.page.tell(
+        f"(function dim(it) {{ return !!it && (getComputedStyle(it).opacity < 1"
+        f" || dim(it.parentElement)) }})(document.querySelector('{selector}'))"
+    )
 
 
 def test_writes_at_an_isolated_node_end_with_their_true_outcome(console, cluster, kv):
@@ -527,6 +539,7 @@ def test_writes_at_an_isolated_node_end_with_their_true_outcome(console, cluster
     console.edit("new")
     console.click("Save")
     console.shows("Still saving: no majority", selector=".entry")
+    assert (is_dimmed(console, ".list"), is_dimmed(console, ".editor p")) == (True, False)
     console.go("keys?key=isolated/deleted")
     console.shows("isolated/deleted", selector=".entry h2")
     console.click("Delete", ".entry")
@@ -559,6 +572,18 @@ def test_the_node_goes_away_and_comes_back(console, cluster, kv):
     console.click("Save")
     console.shows("Edit")
     assert kv.get("config/away").value == b"new"
+    console.page.complaints.clear()  # the browser reports each attempt
+
+
+def test_a_stopped_node_is_not_called_healthy(console, cluster, tmp_path):
+    console.open("cluster")
+    console.shows("in contact", selector=".verdict")
+    console.node.kill()
+    console.shows("State unknown", selector=".verdict")
+    assert not console.page.tell("!!document.querySelector('#view .dot.good')")
+    console.page.picture(tmp_path / "stopped.png")
+    cluster.start()
+    console.shows("in contact", selector=".verdict")
     console.page.complaints.clear()  # the browser reports each attempt
 
 

@@ -11,10 +11,15 @@ from tests.support.console.console_page import (  # noqa: F401 - a fixture
     NEEDS_BROWSER,
     ODD_KEYS,
     expect_complaint,
-    script_errors,
     tab,
 )
-from tests.support.console.site import ALL_KEYS, FRONTS, Visitor, site_behind
+from tests.support.console.site import (  # noqa: F401 - fixtures
+    ALL_KEYS,
+    FRONTS,
+    console,
+    kv,
+    site_behind,
+)
 
 pytestmark = NEEDS_BROWSER
 
@@ -23,20 +28,6 @@ pytestmark = NEEDS_BROWSER
 def site(request, tmp_path_factory):
     with site_behind(request.param, tmp_path_factory.mktemp("site")) as site:
         yield site
-
-
-@pytest.fixture
-def kv(site):
-    return site.kv
-
-
-@pytest.fixture
-def console(tab, site):
-    site.kv.access.set_role("alice", ALL_KEYS)
-    tab.complaints.clear()
-    tab.size(1280, 800)
-    yield Visitor(tab, site)
-    assert script_errors(tab) == []
 
 
 def editing(console, key, stored, typed, **options):

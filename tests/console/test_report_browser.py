@@ -1,12 +1,15 @@
 """timeline.html in a real browser: it draws, zooms, filters and shows the contradiction."""
 
 import json
+from random import Random
 
 import pytest
 
 from kvraft_chaos.checkers.probes import PREFIX
 from kvraft_chaos.history.events import load
 from kvraft_chaos.report import write_timeline
+from kvraft_chaos.run.probes import ProbeScripts
+from kvraft_chaos.workloads.script import Answer
 from tests.support.chaos.report_samples import Sample, recorded
 from tests.support.console import browser
 
@@ -90,6 +93,25 @@ def test_the_header_counts_probes_apart_like_the_findings(page, tmp_path):
     page.open(write_timeline(directory))
     facts = page.tell("document.getElementById('facts').innerText")
     assert "300 operations2 failed2 unknown (0.7 %)plus 1 probe (0 failed, 1 unknown)" in facts
+
+
+def test_each_call_of_a_probe_is_in_the_lane_of_that_probe(page, tmp_path):
+    directory = Sample(tmp_path, operations=10).write()
+    events = [json.loads(line) for line in directory.history.read_text().splitlines()]
+    answer = Answer("ok", {"token": 1, "released": False})
+    for script in ProbeScripts().for_node("n2", Random(1)):
+        for call in [next(script), *(script.send(answer) for _ in range(4))]:
+            process = 100 + len(events)  # as after an unknown outcome
+            for kind in ("invoke", "fail"):
+                probe = {"index": len(events), "process": process, "type": kind, "f": call.f}
+                events.append(events[-1] | probe | {"key": call.key, "value": None, "node": "n2"})
+    directory.history.write_text("".join(f"{json.dumps(each)}\n" for each in events))
+    page.open(write_timeline(directory))
+    assert page.drawn["probes"] == "n2 cas: 5, n2 lease: 5, n2 lock: 5, n2 read: 5"
+    page.tell("document.getElementById('help').click()")
+    guide = page.tell("document.getElementById('guide').innerText")
+    assert ("Probes, which" in guide, "A sweep, which" in guide) == (True, True)
+    page.picture(tmp_path / "help.png")
 
 
 def test_an_outcome_that_is_switched_off_is_not_drawn(page, tmp_path):

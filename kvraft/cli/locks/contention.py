@@ -23,7 +23,7 @@ INTERVAL_S = 1.0
 SHARES = {"p50": 0.5, "p99": 0.99}
 KEY_COLUMNS = ("key", "attempts", "conflicts", "rate")
 LOCK_COLUMNS = (
-    "lock", "grants", "waited", "abandoned", "wait p50", "wait p99", "hold p50", "hold p99",
+    "lock", "grants", "waits", "abandoned", "wait p50", "wait p99", "hold p50", "hold p99",
     "queue",
 )  # fmt: skip
 HOLDER_COLUMNS = ("lock", "holders", "blocked")
@@ -52,8 +52,9 @@ def contention(settings: Settings, *, once: bool, limit: int, interval: float) -
     """Show the keys with the most conflicts, and the most contended locks.
 
     Locks with waiters or many recent refusals come first, and then those with the longest waits.
-    The current leader has collected these figures since it started. On a terminal, the tables
-    refresh until Ctrl-C; otherwise they are printed once.
+    The current leader has collected these figures since it started, from each first conflict or
+    wait. The table's `waits` includes the requests that are still in the queue. On a terminal, the
+    tables refresh until Ctrl-C; otherwise they are printed once.
     """
     with settings.client() as kv:
         if settings.as_json:
@@ -104,7 +105,7 @@ def _lock_row(lock: LockContention) -> Sequence[Any]:
     return (
         printable(lock.name),
         lock.grants,
-        lock.waits,
+        lock.waits + lock.queue_length,
         lock.abandoned,
         *(_shown(lock.wait_ms, share) for share in SHARES.values()),
         *(_shown(lock.hold_ms, share) for share in SHARES.values()),

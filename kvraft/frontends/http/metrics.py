@@ -909,7 +909,8 @@ class Metrics:
         """Serve `GET /v1/activity`: the few metrics that the console draws, as JSON."""
         query.end()
         services = self._services
-        timings, backlog = services.figures().timings, services.backlog.counts()
+        figures, backlog = services.figures(), services.backlog.counts()
+        timings = figures.timings
         totals = services.traffic.totals()
         found = {
             "at": totals.seconds,
@@ -917,6 +918,7 @@ class Metrics:
             "errors": totals.errors,
             "commits": {"count": totals.commits, "seconds": totals.commit_seconds},
             "fsyncs": {"count": sum(timings.write.counts), "seconds": timings.write.sum},
+            "leases": figures.amounts.leases,
             "unfinished_runs": backlog and backlog.failed_runs + backlog.crashed_runs,
             "dead_letters": backlog and backlog.dead_letters,
             "cluster": [each._asdict() for each in services.traffic.activity.history],

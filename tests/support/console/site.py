@@ -6,13 +6,15 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
+
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
 from tests.harness import releases
 from tests.harness.cluster import Cluster
 from tests.harness.commands import captured
 from tests.harness.paths import ROOT
-from tests.support.console.console_page import OPENINGS, Console
+from tests.support.console.console_page import OPENINGS, Console, script_errors
 from tests.support.net import nginx, proxy_settings
 from tests.support.net.certificate_files import certificates
 from tests.support.processes.closable import wait_until_closable
@@ -141,3 +143,24 @@ class Visitor(Console):
         """Return all text of the page, including that in fields."""
         fields = "[...document.querySelectorAll('input, textarea')].map((it) => it.value)"
         return self.page.tell(f"[document.body.innerText, ...{fields}].join()")
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    with site_behind("direct", tmp_path_factory.mktemp("site")) as site:
+        yield site
+
+
+@pytest.fixture
+def kv(site):
+    return site.kv
+
+
+@pytest.fixture
+def console(tab, site):
+    """The console of a site on which alice may read and write all keys."""
+    site.kv.access.set_role("alice", ALL_KEYS)
+    tab.complaints.clear()
+    tab.size(1280, 800)
+    yield Visitor(tab, site)
+    assert script_errors(tab) == []

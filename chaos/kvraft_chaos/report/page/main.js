@@ -17,6 +17,7 @@ function changed() {
 
 function report(drawn, took) {
   Object.assign(document.body.dataset, {
+    probes: layout.lanes.filter((lane) => lane.probe).map((lane) => `${lane.probe}: ${lane.rows.length}`).join(", "),
     ready: "true",
     operations: run.count,
     lanes: layout.lanes.length,

@@ -35,7 +35,12 @@ const errorOf = (row) => text("error", run.error[row]);
 
 // The name of the probe that made a call, such as "n1 cas", or "" for a call of the workload.
 const PROBES = { get: "read", cas: "cas", grant: "lease", acquire: "lock", release: "lock" };
-const probeOf = (row) => (keyOf(row)?.startsWith(run.probePrefix) ? `${nodeOf(row) ?? "?"} ${PROBES[nameOf(row)] ?? "sweep"}` : "");
+function probeOf(row) {
+  if (!keyOf(row)?.startsWith(run.probePrefix)) return "";
+  // The lock probe also reads and writes, but only keys that have a further slash.
+  const isLocked = keyOf(row).includes("/", run.probePrefix.length);
+  return `${nodeOf(row) ?? "?"} ${isSweep(row) ? "sweep" : isLocked ? "lock" : PROBES[nameOf(row)]}`;
+}
 const isOfWorkload = (row) => !probeOf(row) && nameOf(row) !== run.stateHash;
 const isSweep = (row) => Boolean(keyOf(row)?.startsWith(run.sweepPrefix));
 

@@ -243,11 +243,11 @@ async def test_where_callers_collide(wire: Wire) -> None:
     assert (by_name[b"l"].overheld, by_name[b"m"].overheld) == (1, 0)
     assert [each.owner for each in by_name[b"l"].holders] == [b"ann"]
     assert by_name[b"l"].holders[0].age_ms == 300
-    assert by_name[b"l"].queue_length == 1
+    assert (by_name[b"l"].grants, by_name[b"l"].queue_length) == (1, 1)
     wire.node.apply(Release(key=b"1"))
     awaited, heaviest = (await contention(wire)).locks
     assert awaited.name == b"m"
-    assert (heaviest.name, heaviest.waits, heaviest.grants) == (b"l", 1, 1)
+    assert (heaviest.name, heaviest.waits, heaviest.grants) == (b"l", 1, 2)
     assert heaviest.wait_ms.sum == 300
     assert heaviest.hold_ms.sum == 300
     assert len(heaviest.wait_ms.counts) == len(heaviest.wait_ms.bounds) + 1
