@@ -5,6 +5,7 @@ Linux kills a process without warning if it exceeds the memory of its cgroup or 
 
 import ctypes
 import os
+import re
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -48,6 +49,13 @@ SHRINK_SHARE = 32
 RETURNS = 2
 """Number of times that they are then returned, because old records are freed gradually."""
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # parameter numbers of mallopt(3)
+_MADV_COLLAPSE = 25
+_HEAP = re.compile(rb"(?m)^(\w+)-(\w+) rw-p \w+ 00:00 0 +(?:\[heap])?\n(?:.*\n)*?Rss: +(\d+) kB")
+"""Finds the start, end and resident size of each heap or anonymous mapping in /proc/self/smaps."""
+UNUSED_SHARE = 8
+"""A mapping moves to huge pages only if at most 1/8 of it is unused, because all of it becomes
+resident. This rule leaves out the stacks of threads.
+"""
 
 
 def return_what_is_free(factor: int = 1) -> None:
@@ -69,6 +77,21 @@ def return_gaps() -> None:
     """
     with suppress(OSError, AttributeError):
         ctypes.CDLL(None).malloc_trim(0)
+
+
+def use_huge_pages() -> None:
+    """Move the present heap to huge pages, if the kernel can (Linux 6.1). Call this once, before
+    the node loads its data.
+
+    A lone write touches objects all over the heap, so much of its time goes into TLB misses. Later
+    allocations get ordinary pages, so that the data's memory can still be returned page by page.
+    """
+    with suppress(OSError, AttributeError):
+        advise = ctypes.CDLL(None).madvise
+        for low, high, resident_kib in _HEAP.findall(Path("/proc/self/smaps").read_bytes()):
+            start, size = int(low, 16), int(high, 16) - int(low, 16)
+            if size - (int(resident_kib) << 10) <= size // UNUSED_SHARE:
+                advise(ctypes.c_void_p(start), ctypes.c_size_t(size), _MADV_COLLAPSE)
 
 
 class Allocator:

@@ -11,6 +11,7 @@ from tests.harness.dependencies import has_test_extra
 ALLOWED_SKIPS = {
     "*/test_compose.py::test_compose_reads_the_file_*": "CI does not require Docker.",
     "*/test_tcp.py::test_a_lost_packet_is_sent_*": "Linux has the socket option only since 6.15.",
+    "*/test_memory.py::test_huge_pages_*": "The result depends on the kernel and its settings.",
     "*/test_jepsen_verdicts.py::*": "The public histories are not part of the repository.",
 }
 """Patterns of the IDs of the tests that CI may skip, each with the reason."""

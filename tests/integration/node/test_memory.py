@@ -5,6 +5,7 @@ import resource
 import subprocess
 import sys
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -245,3 +246,43 @@ def test_a_node_that_would_be_killed_while_it_loads_ends_by_itself(monkeypatch, 
 
     assert is_over == (share == 1)
     assert all("more memory than the 300 MiB that this node may use" in each for each in reasons)
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="the program asks glibc and Linux")
+def test_huge_pages_cover_the_heap_but_neither_sparse_mappings_nor_later_data():
+    program = """
+import ctypes, mmap
+from pathlib import Path
+
+def huge_mib():
+    return memory._field(Path("/proc/self/smaps_rollup"), "AnonHugePages:") >> 20
+
+control = mmap.mmap(-1, 4 * MIB, flags=mmap.MAP_PRIVATE)
+control.write(b"x" * len(control))
+try:
+    control.madvise(memory._MADV_COLLAPSE)
+except OSError:
+    raise SystemExit from None
+control.close()
+pieces = [b"x" * 10_000 + bytes([number % 256]) for number in range(3_000)]
+sparse = mmap.mmap(-1, 64 * MIB, flags=mmap.MAP_PRIVATE)
+sparse.madvise(mmap.MADV_DONTFORK)  # keeps the mapping apart from its neighbors
+for offset in range(0, len(sparse), 2 * mmap.PAGESIZE):
+    sparse[offset] = 1
+before = memory.resident_bytes()
+memory.use_huge_pages()
+moved = huge_mib()
+print(moved, memory.resident_bytes() - before >> 20)
+later = [b"x" * 10_000 + bytes([number % 256]) for number in range(3_000)]
+print(huge_mib() - moved)
+"""
+    mode = Path("/sys/kernel/mm/transparent_hugepage/enabled")
+    if mode.exists() and "[always]" in mode.read_text():
+        pytest.skip("the kernel gives every mapping huge pages")
+    if not (printed := printed_with_allocator(program)):
+        pytest.skip("the kernel cannot make huge pages")
+    moved_mib, grown_mib, later_mib = printed
+
+    assert moved_mib >= 20
+    assert grown_mib <= 2
+    assert later_mib == 0
