@@ -109,7 +109,10 @@ class Selection:
     def __init__(self, space: Workspace, request: _Range, point: HistoryPoint) -> None:
         self._space, self._request = space, request
         self._batch_keys = space.limits.range_batch_keys
-        self._read = RangeRead(request.key, request.range_end, point)
+        self._is_by_key = request.sort_target == _Range.KEY
+        """Whether the store yields the keys in the requested order, so that no sort is needed."""
+        reverse = self._is_by_key and request.sort_order == _Range.DESCEND
+        self._read = RangeRead(request.key, request.range_end, point, reverse=reverse)
         self._left = request.limit if request.limit > 0 else sys.maxsize
         self.more = False
         """Whether keys were left out at the end."""
@@ -127,7 +130,7 @@ class Selection:
 
     def batches(self) -> Iterator[list[Row]]:
         """Yield the keys up to the limit. The caller may pause after any batch, even if empty."""
-        for rows in self._scanned() if is_in_key_order(self._request) else self._sorted():
+        for rows in self._scanned() if self._is_by_key else self._sorted():
             if len(rows) > self._left:
                 self.more = True
                 yield rows[: self._left]
@@ -138,9 +141,12 @@ class Selection:
     def _scanned(self) -> Iterator[list[Row]]:
         request, read = self._request, self._read
         is_filtered = has_filters(request)
-        ignores_values = request.keys_only and request.sort_target != _Range.VALUE
+        # A sort by another field only refers to the values, and `_merged` makes its own batches.
+        ignores_values = (
+            request.keys_only if self._is_by_key else request.sort_target != _Range.VALUE
+        )
         size = 0 if request.count_only else self._batch_keys
-        if is_in_key_order(request) and not is_filtered:
+        if self._is_by_key and not is_filtered:
             size = min(size, self._left + 1)
         while not read.is_done if size else read.count is None:
             rows = self._space.store.read_range(read, size)

@@ -11,8 +11,9 @@ import pytest
 from kvraft.api.common.limits import ServiceLimits, service_limits
 from kvraft.api.etcd import ranges
 from kvraft.api.execution.long_responses import LongResponse
-from kvraft.core.format.commands import Entry, Put
+from kvraft.core.format.commands import Delete, Entry, Put
 from kvraft.core.format.etcd_commands import EtcdDelete
+from kvraft.core.view import StoreView
 from kvraft.etcd.kv_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse
 from kvraft.etcd.kv_pb2_grpc import KVStub
 from kvraft.frontends.grpc.grpcio_server import GrpcioServer
@@ -126,6 +127,25 @@ async def test_sorted_runs_are_merged_and_pruned_in_order(etcd, kv, monkeypatch,
             RangeRequest(**ALL, limit=limit, sort_target=target, sort_order=order)
         )
         assert (keys_of(read), read.more) == (expected[: limit or None], limit > 0)
+
+
+@pytest.mark.parametrize("limits", [ServiceLimits(range_batch_keys=8)])
+@pytest.mark.parametrize("limit", [0, 1, 8, 20])
+async def test_the_last_keys_are_read_backwards_also_in_the_past(etcd, kv, monkeypatch, limit):
+    keys, revision = sorted(fill(etcd, 100, 1), reverse=True), etcd.node.store.revision
+    for key in (keys[0], keys[8], keys[9]):
+        apply(etcd, Delete(key), Put(key + b"-later", b""))
+    scanned, read_range = [], StoreView.read_range
+
+    def counting(*given):
+        scanned.extend(rows := read_range(*given))
+        return rows
+
+    monkeypatch.setattr(StoreView, "read_range", counting)
+    read = await kv.Range(RangeRequest(**ALL, limit=limit, sort_order="DESCEND", revision=revision))
+
+    assert (keys_of(read), read.count, read.more) == (keys[: limit or None], 100, limit > 0)
+    assert 0 < len(scanned) <= (limit or 100) + 8
 
 
 async def test_a_read_starts_again_if_its_history_is_trimmed(etcd, kv, monkeypatch):
