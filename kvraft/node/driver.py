@@ -131,6 +131,7 @@ class Driver:
         self.scheduler = Scheduler(time.monotonic, loop.call_soon, loop.call_later)
         self._tick_s = tick_ms / 1000
         self._awake = False
+        self._postponed: asyncio.TimerHandle | None = None
         self._stopped = False
         self._frozen: StateMachine | None = None
         self._load = LoopLoad()
@@ -168,6 +169,11 @@ class Driver:
 
     def wake_in(self, seconds: float) -> None:
         self._loop.call_later(seconds, self._wake_at, self.now() + seconds)
+
+    def postpone_wake(self, seconds: float) -> None:
+        if self._postponed is not None:
+            self._postponed.cancel()
+        self._postponed = self._loop.call_later(seconds, self._wake_at, self.now() + seconds)
 
     def _wake_at(self, due: float) -> None:
         if self.now() < due:  # the loop's timers can fire early
