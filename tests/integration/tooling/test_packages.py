@@ -28,6 +28,7 @@ def test_the_source_package_has_no_tests_and_builds_the_whole_wheel(tmp_path):
 
     files = checksums(build("wheel", source, tmp_path / "indirect"))
     assert "kvraft_client/py.typed" in files
+    assert [name for name in files if "kvraft_sim" in name] == []
     protos = {str(it.relative_to(ROOT / "protos")) for it in ROOT.glob("protos/**/*.proto")}
     assert {"kvraft/v1/kv.proto", "kvraft/v1/kv_pb2.py", *protos} <= files.keys()
     assert files == checksums(build("wheel", ROOT, tmp_path / "direct"))
