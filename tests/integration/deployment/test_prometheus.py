@@ -1,13 +1,15 @@
 """The real Prometheus scrapes three real nodes, and raises the alarm when one dies."""
 
 import json
+import os
 import re
 import shutil
 import ssl
 import subprocess
 import time
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -26,6 +28,7 @@ from tests.harness.cluster import Cluster, Node
 from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.waiting import LIMIT_S, until
+from tests.support.manual.guide import Page, Shell
 
 MANUAL = (ROOT / "docs/monitoring.md").read_text()
 
@@ -64,23 +67,29 @@ def hasty_rules() -> str:
     return hasty
 
 
-def configuration(cluster: Cluster) -> str:
-    """Return what the manual shows, for this cluster and in a hurry."""
-    (shown,) = re.findall(r"^```yaml\n(rule_files.*?)^```", MANUAL, re.MULTILINE | re.DOTALL)
-    for number, node in enumerate(cluster.nodes, 1):
-        assert f"10.0.0.{number}:4381" in shown
-        shown = shown.replace(f"10.0.0.{number}:4381", node.http)
-    return yaml.safe_dump(
-        {"global": {"scrape_interval": "1s", "evaluation_interval": "1s"}, **yaml.safe_load(shown)}
-    )
+def configuration(nodes: Iterable[Node], *, has_tls: bool) -> str:
+    """Return what the manual shows, for these nodes and in a hurry."""
+    (text,) = re.findall(r"^```yaml\n(rule_files.*?)^```", MANUAL, re.MULTILINE | re.DOTALL)
+    shown = yaml.safe_load(text if has_tls else re.sub(r".*omit these two lines\n.*\n", "", text))
+    (job,) = shown["scrape_configs"]
+    assert job["static_configs"] == [{"targets": [f"10.0.0.{it}:4381" for it in "123"]}]
+    job["static_configs"] = [{"targets": [node.http for node in nodes]}]
+    job["scrape_interval"] = "1s"
+    return yaml.safe_dump({"global": {"evaluation_interval": "1s"}, **shown})
 
 
 @pytest.fixture
 def prometheus(observed: Cluster, tmp_path: Path) -> Iterator[str]:
-    """Prometheus, set up as the manual says; returns its address."""
+    with running_prometheus(configuration(observed.nodes, has_tls=False), tmp_path) as address:
+        yield address
+
+
+@contextmanager
+def running_prometheus(settings: str, tmp_path: Path) -> Iterator[str]:
+    """Run Prometheus with the manual's alerts, and yield its address."""
     (port,) = free_ports(1)
     (tmp_path / "alerts.yml").write_text(hasty_rules())
-    (tmp_path / "prometheus.yml").write_text(configuration(observed))
+    (tmp_path / "prometheus.yml").write_text(settings)
     address, log = f"127.0.0.1:{port}", (tmp_path / "prometheus.log").open("w")
     options = {
         "config.file": tmp_path / "prometheus.yml",
@@ -171,6 +180,39 @@ def test_a_node_without_a_majority_reports_when_certificates_end(machines, tmp_p
 
     assert 'kvraft_certificate_expires_timestamp_seconds{use="client"} 2.2090752e+09' in text
     assert "kvraft_has_leader 0.0" in text
+
+
+@needs_prometheus
+@pytest.mark.tier("release")
+def test_a_closed_node_is_scraped_and_gets_renewed_certificates(machines, tmp_path) -> None:
+    """The node has the settings of the operations guide, except that it is the only member."""
+    node, operations = machines["n1"], Page("operations.md")
+    random, install, bootstrap, close = operations.take("A closed cluster")
+    (settings,) = operations.take("A closed cluster", ["toml"])
+    _, renew = Page("tls.md").take("Renewing certificates")
+    places = {"10.0.0.1:4379": node.endpoint, "10.0.0.1:4380": node.peer}
+    places |= {"10.0.0.1:4381": node.http, "-o kvraft": f"-o {os.getuid()}"}
+    places |= {"/etc/kvraft": tmp_path / "etc", "/var/lib/kvraft": node.data}
+    shell = Shell(tmp_path, places)
+    shell.issue_certificates()
+    shell.run(random, install)
+    (file := tmp_path / "kvraft.toml").write_text(shell.here(settings.partition("[peers]")[0]))
+    node.run("--config", str(file), "--single")
+    for line in (*shell.here(bootstrap).splitlines(), *re.findall(r"\$ (kvraft.*)", close)[:3]):
+        until(lambda line=line: shell.execute(line)[0] == 0)
+
+    def is_renewed() -> bool:
+        host, port = node.http.split(":")
+        served = ssl.get_server_certificate((host, int(port)))
+        return served.split() == (tmp_path / "n1.pem").read_text().split()
+
+    shell.issue_certificates()
+    assert not is_renewed()
+    shell.run(renew)
+    until(is_renewed)
+
+    with running_prometheus(configuration([node], has_tls=True), tmp_path) as address:
+        until(lambda: targets(address) == {node.http: "up"})
 
 
 @needs_prometheus

@@ -96,7 +96,7 @@ SERVE_FIRST, BEGIN_FIRST, GROW_FIRST = shown("From one node to three")[0].splitl
 (CERTIFICATES,) = shown("Certificates")
 TLS_SETTINGS = mutual_tls_settings()
 (WITH_TLS,) = shown("Clients")
-(EXPIRES,) = shown("Renewing certificates")
+EXPIRES, _ = shown("Renewing certificates")  # test_prometheus.py runs the renewal
 SAVE_STOPPED, RESUME = shown("Conflicting histories")
 (COMBINE,) = shown("Damaged files")
 SALVAGE, SAVE_ONE = shown("Loss of a majority")
@@ -546,6 +546,22 @@ def test_a_release_is_upgraded_and_a_machine_switches_back(site, release):
     assert "leases  50000" in site.done(LIMITS)
     assert "history_bytes  536870912" in site.done(LONG_HISTORY)
     assert "v" in site.done("kvraft get k")
+
+
+@pytest.mark.parametrize("away", ["", "peers-ca.key", "peers-ca.pem"])
+def test_the_certificate_script_never_overwrites_a_ca(tmp_path, away):
+    def contents(pattern):
+        return {each.name: each.read_bytes() for each in tmp_path.glob(pattern)}
+
+    captured(["bash", "-ec", CERTIFICATES], cwd=tmp_path, check=True)
+    if away:
+        (tmp_path / away).unlink()
+    authorities, certificate = contents("*-ca.*"), contents("n1.pem")
+
+    again = captured(["bash", "-ec", CERTIFICATES], cwd=tmp_path)
+
+    assert (again.returncode != 0, contents("*-ca.*")) == (bool(away), authorities)
+    assert contents("n1.pem") != certificate
 
 
 def test_tls_with_the_certificates_that_the_page_makes(site):
