@@ -154,6 +154,8 @@ class Certificates:
 
     def keep_apart_from(self, client: Certificates) -> None:
         """Let neither these files of the peers nor the clients' files reload with a shared CA."""
+        if not has_clients_ca(client._files, client.client_auth):
+            return
 
         def check(peers: TlsPem, clients: TlsPem) -> None:
             if shares_authority(peers, clients):
@@ -292,6 +294,11 @@ class Certificates:
 
     def __str__(self) -> str:
         return self._files.cert
+
+
+def has_clients_ca(files: TlsFiles, auth: ClientAuth) -> bool:
+    """Return False if clients have no certificates, and the node's own stands in for their CA."""
+    return auth is not ClientAuth.NONE or files.ca != files.cert
 
 
 def shares_authority(peer: TlsPem, client: TlsPem) -> bool:

@@ -8,7 +8,7 @@ serves no keys and no user names.
 from typing import Final
 
 from kvraft.config import ServerConfig
-from kvraft.net.tls import read_files, shares_authority
+from kvraft.net.tls import has_clients_ca, read_files, shares_authority
 from kvraft.net.tls_settings import ClientAuth
 from kvraft.node.listen_addresses import is_exposed
 
@@ -51,8 +51,10 @@ def peer_fault(config: ServerConfig) -> str | None:
         fault = "has no TLS, so set --peer-tls-ca, --peer-tls-cert and --peer-tls-key on every node"
     elif config.peer_tls_optional:
         fault = "also accepts connections without TLS, so remove --peer-tls-optional"
-    elif config.client_tls and shares_authority(
-        read_files(config.peer_tls), read_files(config.client_tls)
+    elif (
+        config.client_tls
+        and has_clients_ca(config.client_tls, config.client_tls_auth)
+        and shares_authority(read_files(config.peer_tls), read_files(config.client_tls))
     ):
         fault = "accepts clients' certificates, so give --peer-tls-ca a root CA of its own"
     else:

@@ -18,7 +18,14 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from kvraft.net.tls import Certificates, TlsError, TlsFiles, handshake_error, shares_authority
+from kvraft.net.tls import (
+    Certificates,
+    ClientAuth,
+    TlsError,
+    TlsFiles,
+    handshake_error,
+    shares_authority,
+)
 
 
 def write(authority: trustme.CA, directory: Path, prefix: str, **more: datetime) -> TlsFiles:
@@ -143,6 +150,21 @@ def test_a_reload_does_not_make_the_peers_share_a_ca(files, tmp_path, changed):
 
     bundle.write_bytes(old.ca + trustme.CA().cert_pem.bytes())
     assert [used.refresh(), used.refresh()] == [False, True]
+
+
+def test_a_chain_under_the_peers_root_reloads_if_clients_have_no_ca(tmp_path):
+    root, chain = trustme.CA(), str(tmp_path / "chain.pem")
+
+    def issue():
+        issued = root.create_child_ca().issue_cert("127.0.0.1")
+        issued.private_key_and_cert_chain_pem.write_to_path(chain)
+
+    issue()
+    client = Certificates(TlsFiles(chain, chain, chain), client_auth=ClientAuth.NONE)
+    Certificates(write(root, tmp_path, "a")).keep_apart_from(client)
+    issue()
+
+    assert [client.refresh(), client.refresh()] == [False, True]
 
 
 def test_files_that_changed_are_read_once_they_stay_the_same(files, tmp_path):

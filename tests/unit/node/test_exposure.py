@@ -3,6 +3,7 @@
 import socket
 
 import pytest
+import trustme
 
 from kvraft.config import load
 from kvraft.node.exposure import UnprotectedError, require_protection
@@ -69,3 +70,17 @@ def test_one_refusal_names_every_unprotected_listener_but_not_the_metrics():
 
     assert [port for port in range(4379, 4383) if f"{HOST}:{port}" in told] == [4379, 4380, 4381]
     assert not refusal(metrics)
+
+
+def test_clients_without_certificates_have_no_ca_to_share_with_the_peers(tmp_path):
+    root = trustme.CA()
+    root.cert_pem.write_to_path(ca := tmp_path / "root.pem")
+    issued = root.create_child_ca().issue_cert(HOST)
+    issued.private_key_and_cert_chain_pem.write_to_path(chain := tmp_path / "chain.pem")
+    options = [f"--listen={HOST}:4379", f"--peer-listen={HOST}:4380", f"--peer-tls-ca={ca}"]
+    options += [f"--{a}-tls-{b}={chain}" for a in ("client", "peer") for b in ("cert", "key")]
+    options.append("--require-access-control")
+
+    assert not refusal(*options, "--client-tls-auth=none")
+    for more in (f"--client-tls-ca={chain}",), (f"--client-tls-ca={ca}", "--client-tls-auth=none"):
+        assert "accepts clients' certificates" in refusal(*options, *more)
