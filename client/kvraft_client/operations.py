@@ -24,6 +24,7 @@ from kvraft_client._wire.requests import (
     as_prefix,
     attach,
     detach,
+    keys_in,
     parsed_actions,
     when_proto,
 )
@@ -180,7 +181,7 @@ def update(
     """
     wanted = kv_pb2.OperationUpdate(key=as_key(key))
     if actions or keep_lease:
-        wanted.actions.extend(action_protos(parsed_actions(actions, values)))
+        wanted.actions.extend(action_protos(parsed_actions(wanted.key, actions, values)))
     if not as_switch("keep_lease", keep_lease, usual=True):
         detach(wanted, lease, ttl)
     attach(wanted, lease, ttl)
@@ -210,7 +211,7 @@ def txn(
     """
     then, orelse = _checked(then), _checked(orelse)
     wanted = kv_pb2.OperationTxn(
-        condition=when_proto(when, None, values),
+        condition=when_proto(when, None, values, keys_in(it.message for it in (*then, *orelse))),
         then=_messages(then),
         otherwise=_messages(orelse),
     )

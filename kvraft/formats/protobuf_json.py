@@ -9,7 +9,7 @@ from typing import Any, Final
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
-BASE64: Final = re.compile(r"[A-Za-z0-9+/_\s-]*+={0,2}\s*+")
+BASE64: Final = re.compile(r"[A-Za-z0-9+/_\r\n-]*+(?:=[\r\n]*+){0,2}")
 """Base64 with optional line breaks. The possessive `*+` prevents catastrophic backtracking."""
 
 

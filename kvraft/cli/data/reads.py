@@ -1,7 +1,7 @@
 """`kvraft get` and `kvraft list`."""
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -26,7 +26,7 @@ from kvraft.cli.ui.arguments import (
 )
 from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.moments import moment_option
-from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
 from kvraft.cli.ui.output import entry_json, print_entries, print_json, print_lines, tell_if_old
 from kvraft.formats.printable import printable
 from kvraft_client._results.keys import Entry
@@ -175,7 +175,7 @@ def list_entries(
     """List all keys, or the keys with a prefix or in a range.
 
     Keys are sorted and come from a single revision. `-o json` prints {"entries": [...]}, or with
-    --count {"count": N}.
+    --count {"count": N}. With --limit, the field "more" says whether keys were left out.
     """
     under = one_prefix(first, prefix) or ""
     if under and (start, end) != (None, None):
@@ -209,12 +209,18 @@ def list_entries(
             else:
                 click.echo(number)
             return
-        entries = kv.list(
-            under, after=after, limit=limit, reverse=reverse, keys_only=keys_only, **options
-        )
+        listing = partial(kv.list, under, after=after, reverse=reverse, keys_only=keys_only)
         if settings.as_json:
-            print_json({"entries": [entry_json(entry) for entry in entries]})
+            print_json(_listing_json(partial(listing, **options), limit))
         elif keys_only:
-            print_lines(printable(entry.key) for entry in entries)
+            print_lines(printable(entry.key) for entry in listing(limit=limit, **options))
         else:
-            print_entries(entries)
+            print_entries(listing(limit=limit, **options))
+
+
+def _listing_json(listing: Callable[..., Iterator[Entry]], limit: int | None) -> dict[str, Any]:
+    """Return a listing as JSON. With a limit, `more` tells an import that keys are missing."""
+    if limit is None:
+        return {"entries": [*map(entry_json, listing())]}
+    entries = [*listing(limit=min(limit + 1, INT64_MAX))]
+    return {"entries": [*map(entry_json, entries[:limit])], "more": len(entries) > limit}

@@ -15,7 +15,7 @@ from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.options import INT64_MAX
 from kvraft.platforms import END_OF_INPUT
-from kvraft_client._text.named_values import NamedValues
+from kvraft_client._text.named_values import NamedValues, refuse_placeholders
 from kvraft_client.errors import InvalidRequest
 lazy from kvraft_client._config.connection import MESSAGE_MAX_BYTES
 lazy from kvraft_client._operands.json_numbers import decimal_of
@@ -187,8 +187,13 @@ def one_target(
 
 
 @contextmanager
-def named_values(texts: Sequence[str], numbers: Sequence[str]) -> Iterator[NamedValues]:
-    """Yield the values given by `--text` and `--number`. Fail if the command never uses one."""
+def named_values(
+    texts: Sequence[str], numbers: Sequence[str], *keys: str | None
+) -> Iterator[NamedValues]:
+    """Yield the values given by `--text` and `--number`.
+
+    Fail if the command never uses one, or if one's `:name` is inside the arguments `keys`.
+    """
     found: dict[str, str | int | Decimal] = {}
     for option, given in (*product(["--text"], texts), *product(["--number"], numbers)):
         name, sign, value = given.partition("=")
@@ -198,6 +203,7 @@ def named_values(texts: Sequence[str], numbers: Sequence[str]) -> Iterator[Named
             raise click.BadParameter(f"{option}: {name} is given twice")
         found[name] = value if option == "--text" else _number(value)
     named = NamedValues(found)
+    refuse_placeholders((bytes_of(key) for key in keys if key), named)
     yield named
     named.check_used()
 

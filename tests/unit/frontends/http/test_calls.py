@@ -1,7 +1,7 @@
 """HTTP and gRPC requests lead to the same handlers and the same answers."""
 
 import json
-from base64 import encodebytes
+from base64 import b64encode, encodebytes
 
 import grpc
 import grpc.aio
@@ -282,6 +282,12 @@ async def test_a_key_for_each_request_applies_changes_once(http):
     resolve = {"identity": own}
     told = await http.json("SessionService/Resolve", resolve, Idempotency_Key="unknown")
     assert "put" in str(told.json).lower(), told
+
+
+@pytest.mark.parametrize("text", ["hello world", "YQ== ", " YQ==", "YW\tJj", "YW\u00a0Jj"])
+async def test_base64_has_no_spaces(http, text):
+    told = await http.json("KVService/Put", {"key": "YQ==", "value": text})
+    assert (told.status, b64encode(text.encode()).decode() in told.json["detail"]) == (400, True)
 
 
 async def test_base64_may_have_line_ends(http):
