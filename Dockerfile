@@ -30,7 +30,8 @@ RUN groupadd --system --gid 10001 kvraft \
     && useradd --system --uid 10001 --gid kvraft --no-create-home --shell /usr/sbin/nologin kvraft \
     && install -d -o kvraft -g kvraft -m 0750 /var/lib/kvraft
 # A new volume takes the owner of its mount point. These are the mount points of deploy/compose.
-RUN mkdir /etc/kvraft && cd /etc/kvraft && install -d -o kvraft -g kvraft ca client-tls peer-tls setup backup private
+RUN mkdir /etc/kvraft && cd /etc/kvraft && install -d -o kvraft -g kvraft ca client-tls peer-tls setup backup private \
+    && install -d -o kvraft -g kvraft -m 0700 /archive
 COPY --from=build /opt/kvraft /opt/kvraft
 ENV PATH=/opt/kvraft/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 USER 10001:10001

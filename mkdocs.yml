@@ -89,6 +89,7 @@ nav:
           - reference/diagnostics.md
           - reference/node-behavior.md
           - reference/recovery-details.md
+          - reference/archive.md
           - reference/access-control.md
           - reference/helm-chart.md
           - reference/etcd-compatibility.md

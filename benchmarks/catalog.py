@@ -2,7 +2,17 @@
 
 from typing import Any
 
-from benchmarks.size import churn, fleet, large_store, leases, overload, pairs, patient, watches
+from benchmarks.size import (
+    archive,
+    churn,
+    fleet,
+    large_store,
+    leases,
+    overload,
+    pairs,
+    patient,
+    watches,
+)
 from benchmarks.speed import (
     access,
     checker,
@@ -47,6 +57,8 @@ _SIZE = {
     "pairs": pairs.PART,
     "large-store": large_store.PART,
     "churn": churn.PART,
+    "archive": archive.PART,
+    "archive-restore": archive.RESTORE,
 }
 PARTS = _SPEED | _SIZE
 """The parts that run in rounds."""

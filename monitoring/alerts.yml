@@ -456,3 +456,31 @@ groups:
           summary: "The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
           description: "Check the backup job, and take a backup now with `kvraft snapshot save`."
           manual: 'docs/backup.md, section "Scheduling backups"'
+
+  - name: kvraft-archive
+    rules:
+      # Only the node that an archiver reads knows these times, and a restart resets them.
+      - record: job:kvraft_last_archive_timestamp_seconds:max
+        expr: >-
+          max by (job) (
+            max_over_time(kvraft_last_archive_timestamp_seconds[1h])
+            or max_over_time(job:kvraft_last_archive_timestamp_seconds:max[1h])
+          )
+          and on (job) last_over_time(kvraft_last_archive_timestamp_seconds[1h])
+
+      - alert: KvraftArchiveLags
+        expr: time() - (job:kvraft_last_archive_timestamp_seconds:max > 0) > 120
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.job }} ends {{ $value | humanizeDuration }} ago, and lacks all later writes."
+          description: "Check that `kvraft archive run` is running, and read its log."
+          manual: 'docs/reference/archive.md, section "Monitoring"'
+
+      - alert: KvraftArchiveGap
+        expr: time() - (max by (job) (max_over_time(kvraft_last_archive_gap_timestamp_seconds[1h])) > 0) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.job }} has a new gap, whose times cannot be restored."
+          description: "The archiver was stopped or too slow. `kvraft archive check` shows the periods that remain."
+          manual: 'docs/reference/archive.md, section "Monitoring"'

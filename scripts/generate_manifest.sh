@@ -25,7 +25,7 @@ text=$(manifest)
 if [[ ${1:-} == --check ]]; then
     status=0
     helm lint --strict --quiet deploy/chart || status=1
-    helm lint --strict --quiet deploy/chart --set secure=false,prometheus.enabled=true,backup.schedule=@daily || status=1
+    helm lint --strict --quiet deploy/chart --set secure=false,prometheus.enabled=true,backup.schedule=@daily,archive.enabled=true || status=1
     diff -u deploy/kubernetes.yaml - <<<"$text" ||
         { echo "deploy/kubernetes.yaml is stale: run scripts/generate_manifest.sh" >&2; status=1; }
     exit "$status"

@@ -86,6 +86,19 @@ def test_only_the_setup_containers_mount_the_keys_of_the_cas_and_the_token_of_th
     assert [name for name in mounts if "private" in mounts[name]] == ["certificates", "admin"]
 
 
+def test_the_archiver_is_optional_and_its_tool_logs_no_backup():
+    services = yaml.safe_load(shown.CLOSED_PROJECT)["services"]
+    archiver, tool = services["archive"], services["archive-tool"]
+
+    assert f"COMPOSE_PROFILES={archiver['profiles'][0]} " in shown.ARCHIVE_START
+    assert archiver["environment"] == services["backup"]["environment"]
+    assert (tool["volumes"], tool["logging"]) == (
+        [f"{archiver['volumes'][-1]}:ro"],
+        {"driver": "none"},
+    )
+    assert " /archive\n" in shown.page("Dockerfile")  # a new volume takes its mount point's owner
+
+
 def test_the_commands_in_containers_exist():
     found = re.findall(r"compose exec (?:-T )?\S+ kvraft ([^|>&\n]+)", "\n".join(COMMANDS))
 

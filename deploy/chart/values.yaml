@@ -30,6 +30,12 @@ backup:
   keep: 7
   size: 4Gi # of the claim kvraft-backups, which can grow but never shrinks
 
+archive: # of every write, for a restore to any time; see docs/reference/archive.md
+  enabled: false
+  keep: 7d
+  size: 8Gi # of the claim kvraft-archive, which can grow but never shrinks
+  className: "" # of a new claim; choose storage that does not fail with the nodes' volumes; empty for storage.className
+
 restore: false # if true, `helm install` waits for a backup instead of bootstrapping an empty cluster
 
 apiServer: "" # HOST:PORT of the Kubernetes API, if its certificate lacks the address of the service `kubernetes`

@@ -116,6 +116,23 @@ services:
     logging: {driver: none} # the output is the backup
     environment: {<<: *client, KVRAFT_TOKEN_FILE: /etc/kvraft/backup/token}
     volumes: ["ca:/etc/kvraft/ca:ro", "backup-token:/etc/kvraft/backup:ro"]
+  archive: # copies every write; see docs/reference/archive.md
+    <<: *container
+    profiles: [archive]
+    command: [archive, run, /archive, --keep, "${ARCHIVE_KEEP:-7d}"]
+    restart: unless-stopped
+    healthcheck: {disable: true} # the image's check is for nodes
+    environment: {<<: *client, KVRAFT_TOKEN_FILE: /etc/kvraft/backup/token}
+    volumes: ["ca:/etc/kvraft/ca:ro", "backup-token:/etc/kvraft/backup:ro", "${ARCHIVE_DIR:-archive}:/archive"]
+    depends_on:
+      admin: {condition: service_healthy} # which has created the token
+  archive-tool: # for `docker compose run`; checks and restores the archive without a cluster
+    <<: *container
+    profiles: [tools]
+    entrypoint: [kvraft, archive]
+    network_mode: none
+    logging: {driver: none} # the output is a backup
+    volumes: ["${ARCHIVE_DIR:-archive}:/archive:ro"]
 
 volumes:
   n1:
@@ -129,3 +146,4 @@ volumes:
   peer-tls:
   setup: # the recovery token, until the first administrator exists
   backup-token:
+  archive: # unless ARCHIVE_DIR names a directory

@@ -5,6 +5,7 @@ chart, so every value that chart 0.5 lacks can be missing.
 {{- define "kvraft.values" -}}
 {{- $values := deepCopy (omit .Values "global") -}}
 {{- $_ := merge $values.tls (dict "lifetimeSeconds" 31536000 "clientAuth" "none") -}}
+{{- $_ := set $values "archive" (merge ($values.archive | default dict) (dict "enabled" false "keep" "7d" "size" "8Gi" "className" "")) -}}
 {{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
 {{- if not $values.valuesVersion -}}
 {{- $context = merge $context (dict "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001) -}}
@@ -155,9 +156,6 @@ resources:
 {{- if .Values.secure }}
 - {name: client, mountPath: /etc/kvraft/client}
 {{- end }}
-{{- if .Values.backup.schedule }}
-- {name: backups, mountPath: /backups}
-{{- end }}
 {{- end -}}
 
 {{/* The volumes of a client. The arguments are the root context and the Secret with the token. */}}
@@ -171,9 +169,6 @@ resources:
     sources:
       - secret: {name: {{ include "kvraft.caSecret" $root | quote }}, items: [{key: ca.crt, path: ca.crt}]}
       - secret: {name: {{ last . }}, optional: true} # filled after the bootstrap
-{{- end }}
-{{- if $root.Values.backup.schedule }}
-- {name: backups, persistentVolumeClaim: {claimName: kvraft-backups}}
 {{- end }}
 {{- end -}}
 

@@ -49,6 +49,8 @@ spec:
                 {{- include "kvraft.clientEnv" . | nindent 16 }}
               volumeMounts:
                 {{- include "kvraft.clientMounts" . | nindent 16 }}
+                - {name: backups, mountPath: /backups}
           volumes:
             {{- include "kvraft.clientVolumes" (list . "kvraft-backup") | nindent 12 }}
+            - {name: backups, persistentVolumeClaim: {claimName: kvraft-backups}}
 {{- end }}

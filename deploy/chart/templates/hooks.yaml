@@ -26,7 +26,7 @@ rules:
   - {apiGroups: [""], resources: [secrets], resourceNames: [{{ quote . }}], verbs: [get]}
   {{- end }}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, create]}
-  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [kvraft-backups], verbs: [patch]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [kvraft-backups, kvraft-archive], verbs: [patch]}
   - {apiGroups: [""], resources: [services], resourceNames: [kvraft], verbs: [get]}
   - {apiGroups: [""], resources: [pods], verbs: [patch]} # delivers the token to the admin pod, whose name is random
   - {apiGroups: [apps], resources: [deployments], resourceNames: [kvraft-admin], verbs: [get]}

@@ -58,7 +58,7 @@ class Site(ABC):
     | `client-ca`, `peer-ca` | `ca.pem`, `next.pem`, `trusted.crt` | the steps |
     | `client-tls`, `peer-tls` | `ca.crt`, `tls.key`, `tls.crt` | nodes |
     | `ca` | `ca.crt` | applications |
-    | `admin`, `backup` | `token` | administrators; backup jobs |
+    | `admin`, `backup` | `token` | administrators; backup jobs and the archiver |
     | `setup`, until the setup ends | see setup.py | the first node |
     """
 

@@ -201,14 +201,15 @@ def test_a_backup_tells_its_time_and_the_last_release_restores_it(single):
 def test_undo_joins_the_archive_with_the_history(single):
     with ArchiverProcess(single) as archiver, single.client() as kv:
         archiver.catch_up()
-        kv.set_limits({"history_bytes": 1 << 20})
+        kv.set_limits({"history_bytes": 16 << 20})
         for name in "abc":
             kv.put(f"app/{name}", "good")
         since = f"rev:{kv.get('app/c').mod_revision + 1}"
         mistake = kv.txn(then=[*(op.delete(f"app/{it}") for it in "abc"), op.put("z", "")])
         kv.put("app/b", "archived")
-        for _ in range(8):
-            kv.put("large", bytes(300_000))
+        for _ in range(20):
+            kv.put("large", bytes(1_000_000))
+            archiver.catch_up()
         words = [
             "undo",
             "app/",
@@ -230,7 +231,7 @@ def test_undo_joins_the_archive_with_the_history(single):
         assert applied.exit_code == 2, applied.output
         assert [it.value for it in kv.list("app/")] == [b"good", b"archived", b"live"]
 
-        for _ in range(8):
-            kv.put("large", bytes(300_000))
+        for _ in range(20):
+            kv.put("large", bytes(1_000_000))
         hole = kvraft(*words, "--archive", archiver.directory, "--apply")
         assert (hole.exit_code, "the archive ends at" in hole.stderr) == (1, True)

@@ -35,6 +35,7 @@ PLATFORM = SCHEDULING | {
     "cpuLimit": 2,
     "settings": {"login_ttl_s": 31536000},
     "backup": {"schedule": "@daily"},
+    "archive": {"enabled": True, "keep": "30d"},
     "prometheus": {"enabled": True},
 }
 
@@ -92,6 +93,24 @@ def test_only_the_open_chart_is_insecure_and_no_chart_lifts_a_network_policy(obj
     assert "NetworkPolicy" not in {each["kind"] for each in (*objects, *opened)}
 
 
+def test_the_archiver_is_optional_and_has_only_its_own_claim_and_the_token_for_backups(objects):
+    def claims(name):
+        volumes = pods(objects)[name]["spec"]["volumes"]
+        return [
+            it["persistentVolumeClaim"]["claimName"]
+            for it in volumes
+            if "persistentVolumeClaim" in it
+        ]
+
+    archiver = json.dumps(pods(objects)["kvraft-archive"])
+    assert "kvraft-archive" not in pods(render({}))
+    assert [claims(f"kvraft-{it}") for it in ("archive", "admin", "backup")] == [
+        ["kvraft-archive"], ["kvraft-backups"], ["kvraft-backups"],
+    ]  # fmt: skip
+    assert ("--keep 30d" in archiver, '"kvraft-backup"' in archiver) == (True, True)
+    assert "kvraft-admin" not in archiver
+
+
 def test_tls_ports_declare_their_protocol(objects):
     ports = [port for it in objects if it["kind"] == "Service" for port in it["spec"]["ports"]]
 
@@ -123,6 +142,7 @@ def test_permanent_roles_change_only_named_objects(objects):
         ({"settings": {"insecure": True}}, "settings.insecure"),
         ({"podLabels": {"app.kubernetes.io/name": "shop"}}, "podLabels"),
         ({"extraHosts": ["a\n- b"]}, "extraHosts"),
+        ({"archive": {"keep": "7d; id"}}, "keep"),
         ({"apiServer": "https://api.example:6443"}, "apiServer"),
         ({"tls": {"clientCaSecret": "users"}}, "tls.clientAuth"),
         ({"tls": {"clientAuth": "optional", "clientCrl": True}}, "tls.clientCaSecret"),
@@ -146,5 +166,7 @@ def test_the_reused_values_of_0_5_get_the_new_defaults(tmp_path):
     chart = shutil.copytree(CHART, tmp_path / "chart")
     (chart / "values.yaml").write_text(text_of("0.5", "deploy/chart/values.yaml"))
     values = {"backup": {"schedule": "@daily"}, "podSecurityContext": {"runAsUser": 5}}
+    values["archive"] = {"enabled": True}
 
-    assert pods(render(values, chart))["kvraft"] == pods(render(values))["kvraft"]
+    for name in ("kvraft", "kvraft-archive"):
+        assert pods(render(values, chart))[name] == pods(render(values))[name]

@@ -260,6 +260,16 @@ CASES: dict[str, tuple[dict[str, str], str, str]] = {
         "26h",
         "28h",
     ),
+    "KvraftArchiveLags": (  # the archiver stops after ten minutes, and then its node restarts
+        {'kvraft_last_archive_timestamp_seconds{job="kv",instance="a"}': "0+60x10 0x170"},
+        "14m",
+        "170m",
+    ),
+    "KvraftArchiveGap": (
+        {'kvraft_last_archive_gap_timestamp_seconds{job="kv",instance="a"}': "0x10 660x100"},
+        "10m",
+        "12m",
+    ),
 }
 STEP = {"KvraftNoBackup": "10m"}
 ALSO = {
@@ -273,6 +283,12 @@ ALSO = {
 QUIET: dict[str, dict[str, str]] = {
     "an import, and then the usual growth": gauge("state_limit_bytes", 536_870_912)
     | {'kvraft_state_bytes{job="kv",instance="a"}': "160000000+0x60 240000000+9000x120"},
+    "an archiver moves to another node": {
+        'kvraft_last_archive_timestamp_seconds{job="kv",instance="a"}': "0+60x10 600x170",
+        'kvraft_last_archive_timestamp_seconds{job="kv",instance="b"}': "0x10 660+60x170",
+    },
+    "a cluster without an archive": gauge("last_archive_timestamp_seconds", 0)
+    | gauge("last_archive_gap_timestamp_seconds", 0),
     "a small store on a small disk": gauge("disk_free_bytes", 1 << 29)
     | gauge("disk_recommended_bytes", 300 << 20),
     "three voters become five": told("quorum_reachable", {"a": 1})

@@ -41,8 +41,23 @@ class ClaimApi:
 
 def provide(api, size):
     backup = {"schedule": "@daily", "size": size}
-    backup_claim.provide(api, {"backup": backup, "storage": {"className": ""}})
+    values = {"backup": backup, "archive": {"enabled": False}, "storage": {"className": ""}}
+    backup_claim.provide(api, values)
     return api.size
+
+
+def test_the_archive_gets_a_claim_of_its_own_class():
+    api, archive = ClaimApi(), {"enabled": True, "size": "4Gi", "className": "remote"}
+    values = {"backup": {"schedule": ""}, "archive": archive, "storage": {"className": "local"}}
+
+    backup_claim.provide(api, values)
+    assert (api.claim["metadata"]["name"], api.claim["spec"]["storageClassName"]) == (
+        "kvraft-archive",
+        "remote",
+    )
+    api.claim["status"]["phase"], archive["size"] = "Bound", "8Gi"
+    backup_claim.provide(api, values)
+    assert (api.size, api.pods) == ("8Gi", [])
 
 
 def test_the_claim_is_bound_once_and_only_grows():
@@ -122,6 +137,18 @@ def test_the_chart_alerts_if_backups_fail_or_never_run(tmp_path):
         "no kube-state-metrics": ({}, {14: None, 16: late}),
     }
     assert_alerts(rules, cases, tmp_path)
+
+
+def test_the_chart_alerts_if_its_archiver_never_reports(tmp_path):
+    options = "--namespace shop --kube-version 1.34.0 --show-only templates/archive.yaml"
+    values = "--set=prometheus.enabled=true,archive.enabled=true"
+    command = [require("helm"), "template", ROOT / "deploy/chart", *options.split(), values]
+    *_, rule = yaml.safe_load_all(subprocess.check_output(command))
+    (rules := tmp_path / "rules.yml").write_text(json.dumps(rule["spec"]))
+    metric = 'kvraft_last_archive_timestamp_seconds{{namespace="shop",instance="{}"}}'.format
+    series = {metric("a"): "0x60", metric("b"): "0x20 1260+60x40"}
+
+    assert_alerts(rules, {"late": (series, {14: None, 16: "KvraftNoArchive", 22: None})}, tmp_path)
 
 
 def test_a_job_of_the_user_alerts_until_it_records_a_checked_backup(tmp_path):

@@ -40,3 +40,6 @@ ON_A_MACHINE = only(blocks(page(INSTALL), "sh"), "docker run")
 TRIAL = inline(INSTALL)
 WITH_PROXIES = inline("docs/chaos.md")
 CHAOS_RUN = only(blocks(page("docs/chaos.md"), "console"), "docker").removeprefix("$ ")
+
+ARCHIVING = blocks(page("docs/reference/archive.md"), "sh")
+ARCHIVE_START, ARCHIVE_RESTORE = only(ARCHIVING, "compose up"), only(ARCHIVING, "archive-tool")

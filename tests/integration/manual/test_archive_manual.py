@@ -1,0 +1,54 @@
+"""Follows the manual's commands and the systemd unit of the archive."""
+
+import re
+import shlex
+import shutil
+import sys
+import time
+
+import pytest
+
+from kvraft.formats.printable import time_text
+from tests.harness.cluster import Cluster
+from tests.harness.commands import captured
+from tests.support.manual.guide import Page, Shell
+from tests.support.processes.archiver import ArchiverProcess
+from tests.support.processes.command_line import kvraft
+
+RUN, RESTORE = Page("backup.md").take("Continuous archive")
+(UNIT,) = re.findall(r"```ini\n(.*?)```", Page("reference/archive.md").text, re.DOTALL)
+
+
+@pytest.mark.tier("release")
+def test_an_archive_is_checked_and_restored(tmp_path):
+    assert RUN.split()[-3:] == ["archive", "run", "archive"]
+    with Cluster(tmp_path, 1) as cluster, ArchiverProcess(cluster.start()) as archiver:
+        archiver.catch_up()
+        with cluster.client() as kv:
+            kv.put("seat", "alice")
+            moment = time_text(int(time.time() * 1000) + 1)
+            archiver.catch_up()
+            kv.put("seat", "mistake")
+        archiver.stop()
+
+    Shell(tmp_path, {"2027-01-09T14:02+01:00": moment}).run(RESTORE)
+    assert kvraft("snapshot", "read", tmp_path / "backup.kvraft", "seat").stdout == "alice"
+
+
+def test_the_command_of_the_guide_and_of_the_unit_exists():
+    (command,) = re.findall(r"^ExecStart=/opt/kvraft/bin/kvraft (.*)", UNIT, re.MULTILINE)
+
+    for words in (shlex.split(command), shlex.split(RUN)[1:]):
+        assert kvraft(*words, "--help").exit_code == 0
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd")
+def test_systemd_finds_no_mistake_in_the_unit(tmp_path):
+    unit = tmp_path / "kvraft-archive.service"
+    unit.write_text(
+        UNIT.replace("# Assert", "Assert").replace("/opt/kvraft/bin/kvraft", sys.executable)
+    )
+
+    found = captured(["systemd-analyze", "verify", str(unit)])
+
+    assert (found.returncode, found.stdout + found.stderr) == (0, "")
