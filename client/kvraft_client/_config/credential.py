@@ -28,6 +28,8 @@ CLEARTEXT_VARIABLE = "KVRAFT_ALLOW_CLEARTEXT"
 SECRET_BYTES = 4_096
 """Maximum size of a token, a password, or a file that contains either."""
 _TOKEN = re.compile(r"[!-~]+")
+_QUOTED_TOKEN = re.compile(r"""(["'])(?P<token>kvr_\w+)\1""")
+"""An issued token as `docker --env-file` passes it on, with the quotes of the file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,6 +196,8 @@ def _checked(token: str) -> str:
     gRPC would also reject a malformed token, but its error message would reveal the token.
     """
     token = bare_token(token)
+    if quoted := _QUOTED_TOKEN.fullmatch(token):
+        token = quoted["token"]
     if len(token) > SECRET_BYTES or not _TOKEN.fullmatch(token):
         raise InvalidRequest(
             "the token is malformed: it must be one word of ASCII characters, exactly as "

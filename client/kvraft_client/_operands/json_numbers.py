@@ -71,10 +71,10 @@ def exact_float(number: int | Decimal) -> float | None:
 
 def json_text(given: object, depth: int = 0) -> str:
     """Like a compact `json.dumps`, but write an exact number with all its digits."""
-    if isinstance(given, (dict, list, tuple)):
+    if isinstance(given, (dict, frozendict, list, tuple)):
         if depth == DEPTH:
             raise InvalidRequest(f"the JSON value is nested more than {DEPTH} levels deep")
-        if not isinstance(given, dict):
+        if isinstance(given, (list, tuple)):
             return f"[{','.join([json_text(each, depth + 1) for each in given])}]"
         members = [_name(name) + json_text(each, depth + 1) for name, each in given.items()]
         return f"{{{','.join(members)}}}"

@@ -40,9 +40,11 @@ class Source(Enum):
     """A question about a silent node. It neither attracts calls nor starts an outage."""
 
 
-def _without_quorum(address: str) -> Failure:
+def _without_quorum(address: str, cluster_id: int) -> Failure:
     """Return the failure for a node whose status shows that it has no quorum."""
     text = "the node cannot reach a majority of the cluster"
+    if not cluster_id:
+        text += "; if the cluster is new, start all its nodes and run `kvraft bootstrap`"
     return Failure("UNAVAILABLE", text, address, sent=False, reason="NO_QUORUM")
 
 
@@ -130,7 +132,7 @@ class EndpointMonitor:
                 endpoints.redials(address).trust()
                 self.recovery.served()
             else:
-                self.failed(_without_quorum(address), source)
+                self.failed(_without_quorum(address, header.cluster_id), source)
             endpoints.pace(address).measured(sent_at, now)
             endpoints.links.measured(address, now - sent_at)
             endpoints.leader_is(status.leader or None, header.raft_term, status.leader_endpoint)

@@ -113,6 +113,15 @@ def test_clear_text_beyond_loopback_needs_consent(given, monkeypatch):
     Client(ELSEWHERE, **given).close()
 
 
+@pytest.mark.parametrize(
+    ("given", "token"), [('"kvr_1"', "kvr_1"), ("'kvr_1'", "kvr_1"), ('"own"', '"own"')]
+)
+def test_an_issued_token_may_be_in_quotes(monkeypatch, given, token):
+    monkeypatch.setenv("KVRAFT_TOKEN", given)
+
+    assert credential_of().token == token
+
+
 def test_an_advertised_address_gets_no_token_in_clear_text():
     config = configure("127.0.0.1:1", credential=credential_of(token=SECRET))
 

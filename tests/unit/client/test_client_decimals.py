@@ -141,3 +141,7 @@ def test_a_program_can_withdraw_the_sum_that_it_has_read(connect, store, amount)
     emptied = kv.update("usage", "value./n -= :n", when="value./n = :n", values=read)
 
     assert emptied.entry.value == b'{"n":0.0}'
+
+
+def test_a_frozendict_keeps_the_digits_of_its_decimals():
+    assert actions.json_set("/n", frozendict(price=Decimal("0.10"))).operand == '{"price":0.10}'
