@@ -19,8 +19,6 @@ x-node: &node
   command: [serve]
   restart: unless-stopped
   stop_grace_period: 20s
-  healthcheck: # asks /livez on the port for probes, which has no TLS
-    test: [CMD, env, -u, KVRAFT_HTTP_LISTEN, bash, /opt/kvraft/healthcheck.sh]
   depends_on:
     certificates: {condition: service_completed_successfully}
 

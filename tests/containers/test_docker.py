@@ -489,6 +489,21 @@ def test_the_image_runs_a_trial_store_on_the_volume_of_1_0(sandbox, released):
     assert [count_start(shown.TRIAL) for _ in range(2)] == [2, 3]
 
 
+def test_the_health_check_detects_a_frozen_node(sandbox, image):
+    def health():
+        return sandbox.run(f"docker inspect -f {{{{.State.Health.Status}}}} {sandbox.name}").strip()
+
+    sandbox.type(f"docker run --detach --name kvraft --env KVRAFT_INSECURE=true {image}")
+    until(lambda: health() == "healthy", LIMIT_S)
+
+    sandbox.run(f"docker kill --signal STOP {sandbox.name}")
+    until(lambda: health() == "unhealthy", LIMIT_S)
+    assert "does not respond" in sandbox.run(f"docker inspect {sandbox.name}")
+
+    sandbox.run(f"docker kill --signal CONT {sandbox.name}")
+    until(lambda: health() == "healthy", LIMIT_S)
+
+
 def test_a_node_and_a_command_of_the_image_compile_no_module(sandbox, image):
     variables = "--env PYTHONVERBOSE=1 --env KVRAFT_INSECURE=true"
     sandbox.type(f"docker run --detach --name kvraft {variables} {image}")

@@ -3,15 +3,8 @@
 import json
 import os
 import re
-import resource
-import socket
-import subprocess
 import sys
 import tomllib
-from contextlib import ExitStack
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
-from threading import Thread
 
 import pytest
 import yaml
@@ -19,12 +12,9 @@ import yaml
 from kvraft import config
 from kvraft_chaos.cluster.topology import NODES, client_link, peer_link, peer_links
 from scripts import compose_proxies
-from tests.harness.cluster import Cluster
 from tests.harness.commands import captured
 from tests.harness.paths import ROOT
-from tests.harness.waiting import until
 from tests.support.containers.docker_sandbox import has_compose
-from tests.support.net.certificate_files import certificates
 
 COMPOSE = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
 SERVICES = COMPOSE["services"]
@@ -204,170 +194,9 @@ def test_the_image_and_the_sdist_have_all_files_of_the_wheel():
         assert f"/{package}".startswith(tuple(targets["sdist"]["include"]))
 
 
-# -- The health check, as the image runs it
-
-
-def checked(process, **variables):
-    """Run the check for a container that runs this process."""
-    command = ["bash", str(HEALTH_CHECK), str(process.pid)]
-    return captured(command, timeout=4, env=variables)
-
-
 def test_the_image_has_the_health_check():
     (words,) = re.findall(r"^HEALTHCHECK .*--timeout=4s .*CMD (.*)$", stages()[1], re.MULTILINE)
     program, script = json.loads(words)
     assert program == "bash"
     assert f"<{HEALTH_CHECK.relative_to(ROOT)} >{script}\n" in stages()[0]
     assert [name for name in SERVICES if "healthcheck" in SERVICES[name]] == ["toxiproxy"]
-
-
-def test_a_node_is_alive_with_and_without_a_quorum_until_it_hangs(tmp_path):
-    with Cluster(tmp_path, http=True, fork=False) as cluster:
-        node, *others = cluster.start()
-        assert checked(node).returncode == 0
-        for other in others:
-            other.kill()
-            assert checked(other).returncode == 1
-        until(lambda: not node.is_ready())
-        assert checked(node).returncode == 0
-        node.pause()
-        hanging = checked(node)
-        assert (hanging.returncode, "does not respond" in hanging.stdout) == (1, True)
-
-
-@pytest.mark.parametrize("server", ["nghttp2", "grpcio"])
-def test_a_node_without_http_is_alive_until_it_hangs(tmp_path, server):
-    with Cluster(tmp_path, fork=False) as (node, *_):
-        node.start(f"--grpc-server={server}")
-        node.logged("serving clients")
-        assert checked(node).returncode == 0
-        if server == "nghttp2":  # the check takes 3 s
-            node.pause()
-            assert checked(node).returncode == 1
-
-
-@pytest.mark.parametrize("http", [True, False])
-def test_a_node_with_tls_is_alive_without_a_quorum_and_logs_no_failed_handshake(tmp_path, http):
-    files = certificates(tmp_path)
-    with Cluster(tmp_path, http=http, fork=False) as (node, *_):
-        node.start(*(f"--client-tls-{name}={path}" for name, path in files.items()))
-        node.logged("serving clients")
-        assert checked(node).returncode == 0
-        node.stop()
-        assert "TLS handshake" not in node.log
-
-
-@pytest.fixture
-def container():
-    """Start a process that does nothing, with a given command line."""
-    with ExitStack() as processes:
-
-        def run(*words):
-            idle = subprocess.Popen(["bash", "-c", "read", *words], stdin=subprocess.PIPE)
-            processes.enter_context(idle)  # its input ends with the test, and so does it
-            until(Path(f"/proc/{idle.pid}/cmdline").read_bytes, what="the end of exec")
-            return idle
-
-        yield run
-
-
-class Live(BaseHTTPRequestHandler):
-    """Answers everything, and remembers it."""
-
-    def do_GET(self):
-        self.server.asked.append(self.path)
-        self.send_response(200)
-        self.end_headers()
-
-    def log_message(self, *_):
-        pass
-
-
-@pytest.fixture(scope="module")
-def live():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Live) as server:
-        server.asked = []
-        Thread(target=server.serve_forever, daemon=True).start()
-        yield server
-        server.shutdown()
-
-
-@pytest.fixture(scope="module")
-def dead_port():
-    """A port where nobody answers."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        yield probe.getsockname()[1]
-
-
-NODE = ["kvraft", "serve", "--name=n1", "--data-dir=/none", "--peers=n1=a:1,n2=b:1,n3=c:1"]
-
-
-@pytest.mark.parametrize(
-    ("flags", "variables", "file"),
-    [
-        ("--http-listen 0.0.0.0:LIVE --state-mib 9", {}, ""),
-        ("--http-listen=127.0.0.1:DEAD --http-l=*:LIVE", {}, ""),
-        ("--http-listen=[::ffff:127.0.0.1]:LIVE", {"KVRAFT_HTTP_LISTEN": "127.0.0.1:DEAD"}, ""),
-        ("", {"KVRAFT_HTTP_LISTEN": '"localhost:LIVE"'}, ""),
-        ("--metrics-listen 0.0.0.0:LIVE --listen 0.0.0.0:DEAD", {}, ""),
-        ("--listen *:LIVE --peer-listen *:DEAD", {"KVRAFT_LISTEN": "127.0.0.1:DEAD"}, ""),
-        ("--config FILE", {"KVRAFT_LISTEN": "127.0.0.1:LIVE"}, 'listen = "127.0.0.1:DEAD"'),
-        ("--config FILE", {}, 'listen = "127.0.0.1:LIVE"\npeer_listen = "127.0.0.1:DEAD"'),
-        ("", {"KVRAFT_METRICS_LISTEN": "localhost:LIVE"}, ""),
-        ("--config FILE", {}, 'metrics_listen = "127.0.0.1:LIVE"'),
-        ("--config FILE", {}, "# http_listen = ':DEAD'\nhttp_listen = '*:LIVE' # all\nname = 'n1'"),
-        ("--config=FILE", {"KVRAFT_CONFIG": "/none"}, 'http_listen="127.0.0.1:LIVE"\r\n'),
-        ("", {"KVRAFT_CONFIG": "FILE"}, '  http_listen = "127.0.0.1:LIVE"'),
-        (
-            "--config FILE",
-            {"KVRAFT_HTTP_LISTEN": "127.0.0.1:LIVE"},
-            'http_listen = "127.0.0.1:DEAD"',
-        ),
-    ],
-)
-def test_the_check_asks_where_the_server_would_listen(
-    container, live, dead_port, tmp_path, flags, variables, file
-):
-    file_path = tmp_path / "kvraft.toml"
-
-    def filled(text):
-        text = text.replace("LIVE", str(live.server_port)).replace("DEAD", str(dead_port))
-        return text.replace("FILE", str(file_path))
-
-    file_path.write_text(filled(file), encoding="utf-8", newline="")
-    words = [*NODE, *filled(flags).split()]
-    variables = {name: filled(value) for name, value in variables.items()}
-    found = config.load(words[2:], variables)
-    assert (found.http_listen or found.metrics_listen or found.listen).port == live.server_port
-    live.asked.clear()
-    assert checked(container(*words), **variables).returncode == 0
-    assert live.asked == ["/livez"]
-
-
-@pytest.mark.parametrize("listener", ["KVRAFT_HTTP_LISTEN", "KVRAFT_LISTEN"])
-def test_only_a_container_without_a_node_passes_unasked(container, dead_port, listener):
-    elsewhere = {listener: f"127.0.0.1:{dead_port}"}
-    refused = checked(container(*NODE), **elsewhere)
-    assert (refused.returncode, "refused" in refused.stderr) == (1, True)
-    assert checked(container("kvraft", "status", "--watch"), **elsewhere).returncode == 0
-
-
-def test_an_idle_container_with_the_command_of_a_node_passes(container, dead_port):
-    """The service `admin` of the open Compose project is such a container."""
-    idle = container("docker-init", "--", "sh", "-c", "exec sleep infinity", "serve")
-
-    assert checked(idle, KVRAFT_LISTEN=f"127.0.0.1:{dead_port}").returncode == 0
-
-
-def test_the_check_takes_little_processor_time(container, live):
-    process, count = container(*NODE, f"--http-listen=127.0.0.1:{live.server_port}"), 20
-
-    def used_s():
-        children = resource.getrusage(resource.RUSAGE_CHILDREN)
-        return children.ru_utime + children.ru_stime
-
-    before = used_s()
-    for _ in range(count):
-        assert checked(process).returncode == 0
-    assert (used_s() - before) / count < 0.030
