@@ -26,6 +26,11 @@ def socket_name() -> str:
     return f"\0kvraft/liveness/{PID_NAMESPACE.stat().st_ino}/{os.getpid()}"
 
 
+def _has_namespaces() -> bool:
+    """Return whether this is Linux with /proc. Other systems also lack abstract sockets."""
+    return PID_NAMESPACE.exists()
+
+
 class _Answer(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         cast("asyncio.Transport", transport).write(ANSWER)
@@ -36,7 +41,7 @@ class _Answer(asyncio.Protocol):
 async def answering_health_checks() -> AsyncIterator[None]:
     """Listen during the block. A failure is only logged, because any user can take the name."""
     async with AsyncExitStack() as stack:
-        if PID_NAMESPACE.exists():  # only Linux has this file, and abstract sockets
+        if _has_namespaces():
             try:
                 server = await asyncio.get_running_loop().create_unix_server(_Answer, socket_name())
             except OSError as error:
