@@ -24,8 +24,10 @@ PRIVATE_PATH = re.compile(r"kvraft_client[\w.]*\.(_[a-z]|_?$)")
 """The path of a private module, or the beginning of a formatted string with one."""
 PRIVATE_METHOD = re.compile(r"_[A-Z]\w*\.\w+")
 """The qualified name of a private class's method, by which a test can recognize a frame."""
-SERVER_PATH = re.compile(r"kvraft\.(?!(v1|etcd|pytest_plugin)\b)")
-"""A path in the server's package, except for the gRPC stubs and the pytest plugin."""
+SERVER_PATH = re.compile(
+    r"kvraft\.(?!(v1|etcd|pytest_plugin)\b)|kvraft_(sim|chaos\.(simulation|model))\b"
+)
+"""A path in the simulator or the server, except for the gRPC stubs and the pytest plugin."""
 OUTDATED_ERRORS = (AttributeError, ImportError, NameError, TypeError)
 """The errors that a changed name or signature causes."""
 
