@@ -293,15 +293,12 @@ def test_a_model_is_returned_as_the_annotation_says(node):
     assert [plain("a"), plain("a")] == [[{"no": 7, "day": "2026-12-22"}]] * 2
 
 
-def test_a_model_that_does_not_read_what_it_writes_is_not_kept(node):
+def test_a_model_that_does_not_read_what_it_writes_is_stored_by_field_name(node):
     def order(order) -> OneWay:
         return OneWay(number=7)
 
     ordered = idempotent("order", key="order")(order)
-    with pytest.warns(MisleadingUse, match="OneWay changes when it is converted"):
-        assert ordered("a").number == 7
-    with pytest.raises(AnswerNotKept):
-        ordered("a")
+    assert [ordered("a"), ordered("a")] == [OneWay(number=7)] * 2
 
 
 @pytest.mark.filterwarnings("ignore:coroutine")
