@@ -1,4 +1,4 @@
-"""The events of the audit log: administration, refusals, logins and backups.
+"""The events of the audit log: administration, range deletes, refusals, logins and backups.
 
 The node that has received a request records it, and `apply` records nothing. Each event therefore
 appears on one node, and a node that replays its log repeats no line.
@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from enum import StrEnum
 from typing import Final, Protocol
 
+from kvraft.api.access.range_deletes import executed, requested
 from kvraft.api.access.refusals import DeniedRequest
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
@@ -33,12 +34,14 @@ from kvraft.core.format.access_commands import (
 )
 from kvraft.core.format.commands import (
     Command,
+    DeleteRange,
     GuardPrefix,
     LeaseRevoke,
     Outcome,
     RaiseRevision,
     Reason,
     Release,
+    Request,
     SetInvariant,
     SetLimits,
 )
@@ -86,7 +89,9 @@ TEXT_CHARACTERS: Final = 256
 
 class Event(StrEnum):
     CHANGE = "change"
-    """A request that administers the cluster, or that ends another user's lease or lock."""
+    """A request that administers the cluster, deletes a range of keys, or ends another user's lease
+    or lock.
+    """
     REFUSAL = "refusal"
     """A request that lacks a valid credential or a required permission."""
     LOGIN = "login"
@@ -171,8 +176,9 @@ class Audit:
                 "method": context.method,
                 "change": change,
             }
-            # Anybody can send a change that fails, and must not fill a disk that way.
-            is_frequent = outcome != OK and not (caller is not None and caller.is_admin)
+            # Anybody can send a change that fails or deletes nothing, and must not fill a disk so.
+            is_idle = outcome != OK or details.get("count") == 0
+            is_frequent = is_idle and not (caller is not None and caller.is_admin)
             self._put(Event.CHANGE, outcome, given | dict(details), is_frequent=is_frequent)
 
         return record
@@ -223,11 +229,44 @@ class Audit:
                 elif not isinstance(result, Conditional) or has_succeeded(outcome.result):
                     record(OK, details)
             else:
-                is_unknown = outcome.outcome is Outcome.UNKNOWN
-                record(Outcome.UNKNOWN.value if is_unknown else outcome.reason.value, details)
+                record(_outcome_of_failure(outcome), details)
             done(outcome)
 
         return on_outcome
+
+    def recording_range_deletes(
+        self, context: RequestContext, rights: GetRights, command: Command, done: Done
+    ) -> Done:
+        """Return a callback that records each range delete of a command, and calls `done`."""
+        request = command if isinstance(command, Request) else None
+        mutation = command if request is None else request.mutation
+        releases = request is not None and request.release is not None
+        record = self._recorder(context, rights, DeleteRange.__name__)
+
+        def on_outcome(outcome: Answer | RequestFailure) -> None:
+            deletes, more = requested(mutation), dict[str, Value]()
+            if isinstance(outcome, Answer):
+                applied = outcome.result if isinstance(outcome.result, Replayed) else outcome
+                more["replayed"] = None if applied is outcome else True
+                if isinstance(applied.result, Refused):
+                    verdict = applied.result.reason.value
+                else:
+                    verdict, deletes = OK, executed(mutation, applied.result)
+                    # A lock's release takes the revision after that of the write.
+                    more["revision"] = applied.revision - (
+                        releases and has_succeeded(outcome.result)
+                    )
+            else:
+                verdict = _outcome_of_failure(outcome)
+            for start, end, count in deletes:
+                record(verdict, {"key": start, "end": end, "count": count, **more})
+            done(outcome)
+
+        return on_outcome
+
+
+def _outcome_of_failure(failure: RequestFailure) -> str:
+    return Outcome.UNKNOWN.value if failure.outcome is Outcome.UNKNOWN else failure.reason.value
 
 
 def outcome_of(error: BaseException) -> str:
