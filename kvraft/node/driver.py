@@ -212,6 +212,8 @@ class Driver:
             "disk_needed_bytes": self.replica.disk.needed_bytes,
             "disk_recommended_bytes": self.replica.disk.recommended_bytes,
             "store_used_permille": int(self.replica.space.fullness(store) * 1000),
+            "history_oldest_revision": store.history.compacted_revision + 1,
+            "history_oldest_unix_ms": store.history.oldest_unix_ms(),
             **self._transport.counters,
             "fsyncs": self._writer.fsyncs,
             "log_bytes": self._writer.bytes,

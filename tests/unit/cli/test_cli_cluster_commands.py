@@ -4,6 +4,7 @@ import json
 import re
 import socket
 import sys
+import time
 from unittest.mock import Mock
 
 import click
@@ -135,6 +136,19 @@ def test_status_shows_room_and_certificates(kvraft, node):
     assert max(map(len, shown.splitlines())) <= 100
     (status,) = json.loads(kvraft("status", "-o", "json").stdout)["nodes"]
     assert status == status | told
+
+
+@pytest.mark.parametrize(("age_s", "cell"), [(5 * 3_600 + 60, " 5h"), (None, " rev:7")])
+def test_status_shows_how_far_back_the_history_reaches(kvraft, node, age_s, cell):
+    oldest_ms = 0 if age_s is None else int((time.time() - age_s) * 1_000)
+    counters = {"history_oldest_revision": 7, "history_oldest_unix_ms": oldest_ms}
+    answer = cluster_pb2.StatusResponse(header=node.header(), counters=counters)
+    node.script["Status"] = [lambda *_: answer] * 2
+
+    assert cell in kvraft("status").stdout
+    (status,) = json.loads(kvraft("status", "-o", "json").stdout)["nodes"]
+    assert status["history_oldest_revision"] == 7
+    assert (status["history_oldest_time"] is None) == (age_s is None)
 
 
 def test_status_as_json_has_the_warning_that_the_manual_shows(kvraft, node):
