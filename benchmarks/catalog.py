@@ -21,6 +21,7 @@ from benchmarks.speed import (
     events,
     failover,
     growth,
+    history,
     large_values,
     memory,
     mixed,
@@ -40,6 +41,7 @@ _SPEED = {
     "events": events.PART,
     "access": access.PART,
     "growth": growth.PART,
+    "history": history.PART,
     "failover": failover.PART,
     "startup": startup.PART,
     "outage": outage.PART,
@@ -64,6 +66,7 @@ PARTS = _SPEED | _SIZE
 """The parts that run in rounds."""
 TESTS = {
     "large-delete": "tests/compat/test_large_delete.py",
+    "undo": "tests/integration/client/test_undo_at_scale.py",
     "kubernetes": "tests/compat/test_kubernetes_scale.py",
 }
 """The parts that are long tests, which print their own figures."""

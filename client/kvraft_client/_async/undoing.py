@@ -92,9 +92,7 @@ class Undo:
         self._without_room: list[Run] = []
         self._lease_obstacles: dict[int, str | None] = {}
 
-    async def run(
-        self, progress: Callable[[int, int], object] | None, *, dry_run: bool
-    ) -> UndoResult:
+    async def run(self, progress: Callable[[int, int], object], *, dry_run: bool) -> UndoResult:
         plan = self._plan
         if not plan.selected:
             return UndoResult((), (), (), (), (), {}, partial_complete=True, revisions=())
@@ -102,10 +100,16 @@ class Undo:
         rights = await self._kv.access.whoami(timeout=self._timeout)
         outside, is_complete = await self._changes_outside(rights)
         await self._find_revivals(rights)
-        for run in plan.pending():
-            await self._check_lease(run, rights)
+        pending, finished = plan.pending(), 0
+        progress(finished, len(pending))
+        for batch in _batches(pending):
+            for run in batch:
+                await self._check_lease(run, rights)
+            if not dry_run:
+                await self._settle(batch)
+            progress(finished := finished + len(batch), len(pending))
         if not dry_run:
-            await self._write_all(progress or (lambda _done, _total: None))
+            await self._finish()
         done = [run for run in plan.runs.values() if run.is_reversed]
         unchanged = {run for run in done if not (run.is_undone or run.needs_write)}
         deleted = {run for run in done if run.earlier is None and run not in unchanged}
@@ -168,7 +172,7 @@ class Undo:
 
     async def _check_lease(self, run: Run, rights: CallerRights) -> None:
         """Keep a key whose earlier lease cannot return."""
-        if not (lease_id := run.lease_to_attach):
+        if not (run.needs_write and (lease_id := run.lease_to_attach)):
             return
         if lease_id not in self._lease_obstacles:
             self._lease_obstacles[lease_id] = await self._lease_obstacle(run, rights)
@@ -221,13 +225,8 @@ class Undo:
 
     # -- writing
 
-    async def _write_all(self, progress: Callable[[int, int], object]) -> None:
-        pending = self._plan.pending()
-        progress(0, len(pending))
-        done = 0
-        for batch in _batches(pending):
-            await self._settle(batch)
-            progress(done := done + len(batch), len(pending))
+    async def _finish(self) -> None:
+        """Retry the keys for which later writes may have made room, and remove the marker."""
         again, self._without_room = self._without_room, []
         if self._revisions:
             for run in again:

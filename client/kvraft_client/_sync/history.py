@@ -11,12 +11,12 @@ from kvraft_client._sync.caller import Caller
 from kvraft_client._results.base import set_cluster_id
 from kvraft_client._wire.access_messages import time_from
 from kvraft_client._wire.requests import Data, as_key, as_limit, as_prefix, as_range
-from kvraft_client._wire.responses import event_from
 from kvraft_client._wire.rpc import HISTORY
 from kvraft_client.errors import InvalidRequest
 lazy from kvraft_client._records.period import check_period, follows, precedes, reaches, too_short
 lazy from kvraft_client._results.events import Event, History
 lazy from kvraft_client._text.moments import Moment, as_moment
+lazy from kvraft_client._wire.events import past_events_from
 lazy from kvraft_client.access import prefix_end
 
 DEFAULT_LIMIT = 100
@@ -115,7 +115,7 @@ def read_period(
             revision = revision or min(
                 header.revision, request.position.revision or header.revision
             )
-            for event in [event_from(each, header.cluster_id) for each in page.events]:
+            for event in past_events_from(page):
                 if has_begun := since is not None and precedes(event, since):
                     break
                 if not events and until is not None and follows(event, until):

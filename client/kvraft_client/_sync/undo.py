@@ -48,8 +48,8 @@ class UndoMethods(TransactionMethods):
                 refusals by rights to keys, invariants, guards or quotas.
             fence: A lock that you hold, a `(name, token)` pair, or a list of these. Unless all of
                 these locks are still held at each write, the call raises `LockLost`.
-            progress: A function that is called before the first transaction and after each one,
-                with the number of finished keys and the number of all keys to write.
+            progress: A function that is called at the start and after each batch of keys, with
+                the number of finished keys and the number of all keys to write.
             timeout: Time limit in seconds for each request. Defaults to the client's `timeout`.
 
         Returns:
@@ -80,4 +80,5 @@ class UndoMethods(TransactionMethods):
         undo = Undo(
             self, self._caller, history, UndoPlan(history, where), fence=fence, timeout=timeout
         )
-        return undo.run(progress, dry_run=as_switch("dry_run", dry_run))
+        report = progress or (lambda _finished, _total: None)
+        return undo.run(report, dry_run=as_switch("dry_run", dry_run))

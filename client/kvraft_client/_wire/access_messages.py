@@ -55,10 +55,13 @@ def role_from(message: access_pb2.AccessRole) -> Role:
     return Role(message.name, grants_from(message), message.built_in)
 
 
+_EPOCH, _MILLISECOND = datetime.fromtimestamp(0, UTC), timedelta(milliseconds=1)
+
+
 @lru_cache(maxsize=1)  # Consecutive events often have the same time.
 def time_from(unix_ms: int) -> datetime | None:
     """Convert a Unix time in milliseconds, where 0 means unknown."""
-    return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=unix_ms) if unix_ms else None
+    return _EPOCH + unix_ms * _MILLISECOND if unix_ms else None
 
 
 def token_from(message: access_pb2.TokenSummary) -> Token:

@@ -13,7 +13,7 @@ from kvraft.api.common.buffers import SMALL_BYTES
 from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import invalid, require
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.api.common.requests import least, page_limit
+from kvraft.api.common.requests import LINEARIZABLE, ReadOptions, least, page_limit
 from kvraft.api.common.response_gate import ResponseGate
 from kvraft.api.execution.calls import Calls, Send
 from kvraft.api.native.heartbeats import Heartbeats
@@ -22,7 +22,7 @@ from kvraft.api.native.keys import span_of
 from kvraft.core.checks.field_checks import name_refusal
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.tables.history import Cause
-from kvraft.core.tables.history_search import search
+from kvraft.core.tables.history_search import PastChange, search
 from kvraft.core.tables.keyspace import Record
 from kvraft.core.view import StoreView
 from kvraft.replica.streams.topics import Change, Kind, WatchSpec
@@ -30,8 +30,13 @@ from kvraft.replica.streams.watcher import Message
 from kvraft.scheduling.scheduler import Priority
 from kvraft.v1 import kv_pb2, watch_pb2
 
-HISTORY_PAGE_MAX: Final = 200
-"""Maximum number of events in a page of the history. Encoding them takes about 2 ms."""
+HISTORY_PAGE_MAX: Final = 1_000
+"""Maximum number of events in a page of the history."""
+HISTORY_STEP_EVENTS: Final = 250
+"""Number of events that one time slice adds to such a page. Encoding them takes about 1.5 ms."""
+EVENT_FIELD_BYTES: Final = 128
+"""Upper bound of the numbers and tags in an encoded event."""
+_LOCAL: Final = ReadOptions(serializable=True)
 CAUSES: Final = {
     Cause.REQUEST: watch_pb2.CAUSE_REQUEST,
     Cause.EXPIRED: watch_pb2.CAUSE_EXPIRED,
@@ -77,37 +82,45 @@ def encoded(change: Change, *, previous: bool) -> bytes:
     if (cached := change.encoded[previous]) is not None:
         return cached
     response = watch_pb2.WatchResponse()
-    fill_event(response.events.add(), change, previous=previous)
+    fields = change.revision, change.event, (change.user, change.unix_ms)
+    fill_event(response.events.add(), fields, previous=previous)
     data = change.encoded[previous] = response.SerializeToString()
     return data
 
 
 def fill_event(
-    event: watch_pb2.Event, change: Change, *, previous: bool, value_bytes: float = inf
-) -> None:
-    """Copy a change into a response, without the values that are larger than `value_bytes`."""
-    key, record, before, cause = change.event
-    event.cause, event.time_ms, event.user = CAUSES[cause], change.unix_ms, change.user
+    event: watch_pb2.Event, change: PastChange, *, previous: bool, value_bytes: float = inf
+) -> int:
+    """Copy a change into a response, without the values that are larger than `value_bytes`.
+
+    Return an upper bound of the event's encoded size.
+    """
+    revision, (key, record, before, cause), (user, event.time_ms) = change
+    event.cause, size = CAUSES[cause], EVENT_FIELD_BYTES + 2 * len(key)
+    if user:
+        event.user, size = user, size + 4 * len(user)
     if record is None:
         event.type = watch_pb2.EVENT_TYPE_DELETE
-        event.entry.key, event.entry.mod_revision = key, change.revision
+        event.entry.key, event.entry.mod_revision = key, revision
     else:
         event.type = watch_pb2.EVENT_TYPE_PUT
-        _fill_record(event.entry, key, record, value_bytes)
+        size += _fill_record(event.entry, key, record, value_bytes)
     if previous and before is not None:
-        _fill_record(event.previous, key, before, value_bytes)
+        size += _fill_record(event.previous, key, before, value_bytes)
+    return size
 
 
-def _fill_record(entry: kv_pb2.Entry, key: bytes, record: Record, value_bytes: float) -> None:
-    """Like `fill_entry`, but without the cost of a `KeyValue`."""
+def _fill_record(entry: kv_pb2.Entry, key: bytes, record: Record, value_bytes: float) -> int:
+    """Like `fill_entry`, but without the cost of a `KeyValue`. Return the copied value's size."""
     entry.key = key
     value, entry.create_revision, entry.mod_revision, entry.version, lease_id = record
-    if len(value) <= value_bytes:
-        entry.value = value
-    else:
-        entry.value_omitted = True
     if lease_id:
         entry.lease_id = lease_id
+    if (size := len(value)) <= value_bytes:
+        entry.value = value
+        return size
+    entry.value_omitted = True
+    return 0
 
 
 class WatchService:
@@ -154,28 +167,40 @@ class WatchService:
         most = least("max_value_bytes", request.max_value_bytes, 0)
         value_bytes = most if has("max_value_bytes") else inf
 
-        def page(store: StoreView) -> watch_pb2.HistoryResponse:
-            response = watch_pb2.HistoryResponse(
-                oldest_revision=store.history.compacted_revision + 1,
-                oldest_time_ms=store.history.oldest_unix_ms(),
-            )
-            self._gateway.fill_header(response.header, store.revision)
-            newest, before = start or store.revision, request.position.key
-            found, rest = search(store.history, wanted.edges, after, newest, before)
-            events, size = response.events, 0
-            for revision, _, (event,), user, unix_ms in found:
-                if len(events) == limit or size >= self.calls.requests.page_bytes:
-                    last = events[-1].entry
-                    response.next.revision, response.next.key = last.mod_revision, last.key
-                    return response
-                change = Change(revision, event, user, unix_ms)
-                fill_event(events.add(), change, previous=True, value_bytes=value_bytes)
-                size += events[-1].ByteSize()
-            if rest is not None:
-                response.next.revision = rest
-            return response
+        response, size = watch_pb2.HistoryResponse(), 0
+        events, position = response.events, response.next
+        page_bytes = self.calls.requests.page_bytes
+        position.revision, position.key = start, request.position.key
 
-        return await self.calls.view(context, page, requirement=wanted.requirement)
+        def step(store: StoreView) -> bool:
+            """Add events from `position` on, and return whether the page has room for more."""
+            nonlocal size
+            history = store.history
+            if not response.HasField("header"):
+                self._gateway.fill_header(response.header, store.revision)
+            response.oldest_revision = history.compacted_revision + 1
+            response.oldest_time_ms = history.oldest_unix_ms()
+            newest = position.revision or store.revision
+            found, rest = search(history, wanted.edges, after, newest, position.key)
+            room, add = min(limit - len(events), HISTORY_STEP_EVENTS), events.add
+            for change in found:
+                if not room or size >= page_bytes:
+                    last = events[-1].entry
+                    position.revision, position.key = last.mod_revision, last.key
+                    return len(events) < limit and size < page_bytes
+                size += fill_event(add(), change, previous=True, value_bytes=value_bytes)
+                room -= 1
+            if rest is None:
+                response.ClearField("next")
+            else:
+                position.revision, position.key = rest, b""
+            return False
+
+        options = LINEARIZABLE  # later steps see a state that is at least as new as the first's
+        while await self.calls.view(context, step, options, requirement=wanted.requirement):
+            await self._gateway.scheduler.pause(Priority.BULK)
+            options = _LOCAL
+        return response
 
     def _response(self, message: Message, *, previous: bool) -> bytes:
         end = watch_pb2.WatchResponse(revision=message.revision)

@@ -71,7 +71,7 @@ def undo(
         def is_selected(event: Event) -> bool:
             return event.revision <= last and by in (None, event.user)
 
-        with _writing() as advance:
+        with _progress(apply=apply) as advance:
             result = kv.undo(
                 history, where=is_selected, dry_run=not apply, fence=fences, progress=advance
             )
@@ -111,14 +111,14 @@ def _last_revision(history: History, until: Moment | None) -> int:
 
 
 @contextmanager
-def _writing() -> Iterator[Callable[[int, int], None]]:
+def _progress(*, apply: bool) -> Iterator[Callable[[int, int], None]]:
     """Yield the function that shows the progress. Advise a repetition after an interruption."""
     with ExitStack() as stack:
-        advance, shown = None, 0
+        advance, shown, label = None, 0, "undoing" if apply else "checking"
 
         def show(done: int, total: int) -> None:
             nonlocal advance, shown
-            advance = advance or stack.enter_context(progress("undoing", total))
+            advance = advance or stack.enter_context(progress(label, total))
             for _ in range(shown, done):
                 advance()
             shown = done
@@ -126,7 +126,7 @@ def _writing() -> Iterator[Callable[[int, int], None]]:
         try:
             yield show
         except KvraftError, KeyboardInterrupt:
-            if advance is not None:
+            if apply and advance is not None:
                 note("the undo is unfinished, and may have written keys: repeat it to finish it")
             raise
 

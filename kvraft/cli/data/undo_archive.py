@@ -8,7 +8,6 @@ from kvraft.archive.changes import read_changes
 from kvraft.archive.timeline import Base, Timeline, timeline_paths
 from kvraft.cli.ui.exit_status import print_stderr
 from kvraft.core.tables.history import Revision
-from kvraft.replica.streams.topics import Change
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import StorageError
 from kvraft.v1 import watch_pb2
@@ -16,7 +15,7 @@ from kvraft_client import Event, History
 from kvraft_client._records.period import reaches
 from kvraft_client._text.moments import Moment, moment_text, unix_ms_of
 from kvraft_client._wire.access_messages import time_from
-from kvraft_client._wire.responses import event_from
+from kvraft_client._wire.events import event_from
 
 
 def timeline_of(directory: Path, cluster_id: int) -> Timeline:
@@ -85,7 +84,7 @@ def _events(revision: Revision, cluster_id: int) -> list[Event]:
     events = []
     for event in revision.events:
         message = watch_pb2.Event()
-        change = Change(revision.revision, event, revision.user, revision.unix_ms)
+        change = revision.revision, event, (revision.user, revision.unix_ms)
         fill_event(message, change, previous=True)
         events.append(event_from(message, cluster_id))
     return events

@@ -41,7 +41,7 @@ class Cause(IntEnum):
     """The key was changed by a request that carried a lock's fencing token."""
 
 
-_CAUSES = {cause.value: cause for cause in Cause}
+CAUSES = {cause.value: cause for cause in Cause}
 """The causes by their numbers. Calling the enum would be a tenth of the cost of a past event."""
 
 
@@ -233,7 +233,7 @@ class Chunk:
             self.keys[offset],
             self.records[offset],
             self.befores[offset],
-            _CAUSES[self.causes[offset]],
+            CAUSES[self.causes[offset]],
         )
 
     def replacements(

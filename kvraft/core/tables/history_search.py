@@ -7,7 +7,7 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from kvraft.core.format.limits import LARGE_EVENTS
-from kvraft.core.tables.history import Chunk, Event, History, Revision
+from kvraft.core.tables.history import CAUSES, Chunk, Event, EventFields, History, Origin, Revision
 from kvraft.core.tables.large_events import LargeEvents, Part
 
 SEARCHED_EVENTS: Final = 16_384
@@ -83,13 +83,15 @@ def _matching(
 # -- Backwards, for a page of past changes
 
 
+type PastChange = tuple[int, EventFields, Origin]
+"""An event with its revision and origin. Plain tuples are cheaper to create than named ones."""
+
+
 class Search(NamedTuple):
     """The result of one step of a backward search through the history."""
 
-    changes: Iterator[Revision]
-    """The matching events, newest first, each as a revision of its own. The iterator must be used
-    before the state changes.
-    """
+    changes: Iterator[PastChange]
+    """The matching events, newest first. The iterator must be used before the state changes."""
     rest: int | None
     """The newest revision that remains to be searched, or None if the search is complete."""
 
@@ -117,7 +119,7 @@ def search(
 
 def _changes(
     history: History, edges: Sequence[bytes], after: int, newest: int, before: bytes
-) -> Iterator[Revision]:
+) -> Iterator[PastChange]:
     for chunk in reversed(history.behind(after)[0]):
         keys, revisions = chunk.keys, chunk.revisions
         end = bisect_right(revisions, newest)
@@ -128,6 +130,8 @@ def _changes(
             except ValueError:
                 end = first
         offsets = range(bisect_right(revisions, after), end)
-        for at in [at for at in reversed(offsets) if bisect_right(edges, keys[at]) & 1]:
-            events = (chunk.event(at),)
-            yield Revision(revisions[at], chunk.times[at], events, *chunk.origin(at))
+        records, befores, causes = chunk.records, chunk.befores, chunk.causes
+        for at in reversed(offsets):
+            if bisect_right(edges, keys[at]) & 1:
+                event = keys[at], records[at], befores[at], CAUSES[causes[at]]
+                yield revisions[at], event, chunk.origin(at)

@@ -6,7 +6,7 @@ from kvraft.cli.data.undo_archive import archived_history
 from kvraft.core.format.commands import Delete, Put
 from kvraft.storage.errors import StorageError
 from kvraft_client import History
-from kvraft_client._wire.responses import time_from
+from kvraft_client._wire.access_messages import time_from
 from tests.support.core.archives import Archived
 from tests.support.core.states import bootstrapped
 

@@ -39,7 +39,7 @@ def searched(machine, edges, newest, before=b""):
     found = []
     while newest is not None:
         changes, newest = search(machine.store.history, edges, 0, newest, before)
-        found, before = found + flat(changes), b""
+        found, before = found + [change[:2] for change in changes], b""
     return found[::-1]
 
 

@@ -56,6 +56,18 @@ async def test_every_change_is_returned_once_whatever_the_page_size(node, limit)
     assert changes(await pages(node, ranges, after_revision=3)) == [(5, b"a"), (5, b"c")]
 
 
+@pytest.mark.parametrize("limit", [4, 5, 0])
+async def test_a_page_is_built_in_steps(node, monkeypatch, limit):
+    monkeypatch.setattr("kvraft.api.native.watches.HISTORY_STEP_EVENTS", 2)
+    for _ in range(3):
+        put_all(node, b"a", b"b", b"c")
+
+    found = await pages(node, limit=limit)
+
+    assert changes(found) == [(number, key) for number in (4, 3, 2) for key in (b"c", b"b", b"a")]
+    assert len(found[0].events) == (limit or 9)
+
+
 async def test_a_call_searches_a_bounded_part_of_a_long_history(node, monkeypatch):
     monkeypatch.setattr(history_search, "SEARCHED_EVENTS", 50)
     monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_EVENTS", 50)
@@ -124,9 +136,11 @@ async def test_the_response_says_where_the_history_ends(node: ScriptedNode):
 async def test_a_search_returns_the_user_and_the_time():
     history = History()
     event = Event(b"a", (b"", 2, 2, 1, 0), None, Cause.REQUEST)
-    history.append(written := Revision(2, 7, (event,), "alice", 1234))
+    history.append(Revision(2, 7, (event,), "alice", 1234))
 
-    assert list(history_search.search(history, [b""], 0, 2).changes) == [written]
+    assert list(history_search.search(history, [b""], 0, 2).changes) == [
+        (2, event, ("alice", 1234))
+    ]
 
 
 async def test_a_request_without_a_range_is_rejected(wire):
