@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import ssl
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import ExitStack, closing, suppress
@@ -28,7 +29,9 @@ class Relay:
     `relay.endpoint` is the first of them. The relay runs on its own thread.
     """
 
-    def __init__(self, targets: str) -> None:
+    def __init__(self, targets: str, *, tls: ssl.SSLContext | None = None) -> None:
+        """With `tls`, the relay terminates TLS."""
+        self._tls = tls
         self.silent: set[str] = set()
         """The targets whose traffic is dropped in both directions, and collected in `dropped`."""
         self.dropped = b""
@@ -55,7 +58,9 @@ class Relay:
     def __enter__(self) -> Self:
         self._thread.start()
         self._servers = [
-            self._run(asyncio.start_server(partial(self._accept, route), "127.0.0.1", 0))
+            self._run(
+                asyncio.start_server(partial(self._accept, route), "127.0.0.1", 0, ssl=self._tls)
+            )
             for route in range(len(self._routes))
         ]
         found = [f"127.0.0.1:{each.sockets[0].getsockname()[1]}" for each in self._servers]

@@ -31,13 +31,13 @@ class Access:
     http: bool = False
     """Whether asyncio clients connect to the nodes' HTTP listeners instead of using gRPC."""
     responders: Responders | None = None
-    """Tracks the node that last responded to a client."""
+    """Tracks the node that last responded to an asyncio client."""
 
     def client(self, endpoints: str | Sequence[str], **more: Any) -> Client:
         """Create a blocking client."""
-        return Client(
-            endpoints, network=self._watched(self._dials(grpc)), **self._arguments, **more
-        )
+        # With a network function, the client's pipeline would not use its own socket.
+        network = self._dials(grpc) if self.hosts and self._has_tls else None
+        return Client(endpoints, network=network, **self._arguments, **more)
 
     def async_client(self, endpoints: str | Sequence[str], **more: Any) -> AsyncClient:
         """Create an asyncio client."""
@@ -79,6 +79,10 @@ class Access:
     @property
     def _arguments(self) -> dict[str, Any]:
         return {"token": "", **self.given}
+
+    @property
+    def _has_tls(self) -> bool:
+        return any(self.given.get(name) is not None for name in ("ca", "cert", "key"))
 
     def _credentials(self, address: str) -> Credentials:
         tls: dict[str, Any] = {name: self.given.get(name) for name in ("ca", "cert", "key")}

@@ -19,14 +19,15 @@ class Responders:
 
     def watched(self, dial: Callable[..., Any]) -> Callable[..., Any]:
         """Return a replacement for the client's function that opens a channel."""
-        return lambda address, *more: _Channel(dial(address, *more), partial(self._note, address))
+        return lambda address, *more: _Channel(dial(address, *more), partial(self.note, address))
 
     def take(self) -> str | None:
         """Return the node of the latest response since the last `take`, if there was one."""
         node, self._last = self._last, None
         return node
 
-    def _note(self, address: str) -> None:
+    def note(self, address: str) -> None:
+        """Record a response from an endpoint."""
         self._last = self._nodes[address]
 
 

@@ -45,6 +45,11 @@ class ChannelHealth:
             self._lost_at = self._now()
 
     @property
+    def is_failing(self) -> bool:
+        """Whether the connection has failed, and no response has arrived since."""
+        return self._lost_at is not None
+
+    @property
     def is_lost(self) -> bool:
         """Whether the channel has been failing for `RENEW_S` seconds and should be replaced."""
         return self._lost_at is not None and self._now() - self._lost_at >= RENEW_S

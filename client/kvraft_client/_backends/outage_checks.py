@@ -39,5 +39,5 @@ def turns_for(config: ClientConfig, outage: Outage) -> SharedTurns:
     made = SharedTurns(outage)
     if config.clock is not boot_time:  # The times of different clocks cannot be compared.
         return made
-    route = (frozenset(config.endpoints), id(config.network), config.credentials is None)
+    route = (frozenset(config.endpoints), id(config.network), config.tls is None)
     return _shared.setdefault(route, made)

@@ -9,7 +9,6 @@ from kvraft_client._config.connection import (
     MEMORY,
     ClientConfig,
     Network,
-    Pem,
     Random,
     parse_endpoints,
     usable_endpoints,
@@ -17,6 +16,7 @@ from kvraft_client._config.connection import (
 from kvraft_client._config.credential import File
 from kvraft_client._config.endpoint_list import scheme_of
 from kvraft_client._config.redirection import redirected
+from kvraft_client._config.tls_files import Pem
 from kvraft_client.errors import InvalidRequest
 
 VARIABLES = {

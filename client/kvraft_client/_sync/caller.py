@@ -79,7 +79,8 @@ class Caller(ClientState):
         self.liveness = Liveness(self.monitor)
         self.channels.on_overdue = WeakMethod(self.liveness.check)
         self._spare: Caller | None = None
-        self._served_by = ""  # The endpoint that answered the last call.
+        self.served_by = ""
+        """The endpoint that answered the last successful call."""
         self._budget = RetryBudget()
         self._reads, self._others = Admission(), Admission()
         self._local_reads = Admission()
@@ -224,7 +225,7 @@ class Caller(ClientState):
             except AttemptError as error:
                 failed = error
             else:
-                if address != self._served_by:
+                if address != self.served_by:
                     self._note_failover(address)
                 return Answered(result, begun)
             attempts = self._attempts_since(effect, begun, limit_s, settings)
@@ -472,7 +473,7 @@ class Caller(ClientState):
             raise attempt_failed(error, address) from error
         if isinstance(header := getattr(result, "header", None), kv_pb2.ResponseHeader):
             self.monitor.learn(address, header)
-        if address != self._served_by:
+        if address != self.served_by:
             self._note_failover(address)
         if attempts.effect is _IDENTIFIED and attempts.maybe_applied_at is not None:
             # The mutation may already have been applied by an earlier attempt, so report the send
@@ -481,7 +482,7 @@ class Caller(ClientState):
         return Answered(result, sent_at, attempts.maybe_applied_at is not None)
 
     def _note_failover(self, address: str) -> None:
-        before, self._served_by = self._served_by, address
+        before, self.served_by = self.served_by, address
         if before:
             _LOG.debug("failover: calls now go to %s instead of %s", address, before)
 

@@ -112,7 +112,10 @@ class Liveness:
         """
         with self._state.lock:
             self._pinned[address] += 1
+            pipeline = self._routes.pipeline(address) if self._is_enabled() else None
         try:
+            if pipeline is not None:
+                pipeline.verify(backend.QUIET_S)
             yield
         finally:
             with self._state.lock:
@@ -125,6 +128,7 @@ class Liveness:
         state, routes = self._state, self._routes
         with state.lock:
             pipeline = routes.pipeline(address)
+            self._note_node_of(pipeline, address)
             route = routes.of(address, pipeline.origin if pipeline else None)
             if route in self._doubts:
                 self._doubts[route].stretch, self._doubts[route].needed_at = 1.0, state.now()
@@ -135,7 +139,9 @@ class Liveness:
         self._tasks.start()
 
     def call_failed(self, failure: Failure) -> None:
-        """Keep the retries of a call out of a pipeline that a proxy has routed to an unfit node."""
+        """Keep the retries of a call out of a pipeline that leads to an unfit node, although the
+        endpoint's probes may succeed: behind a proxy, or on a connection of its own.
+        """
         state, address = self._state, failure.endpoint
         if not (failure.sent and failure.is_node_unavailable and self._is_enabled()):
             return
@@ -143,13 +149,20 @@ class Liveness:
             pipeline = self._routes.pipeline(address)
             if pipeline is None:
                 return
+            self._note_node_of(pipeline, address)
             is_shared, origin = state.endpoints.is_shared(address), pipeline.origin
-            is_unfit = origin.pulse.heard_at == -inf if failure.reason is None else is_shared
+            is_silent = origin.pulse.heard_at == -inf or pipeline.is_silent
+            is_unfit = is_silent if failure.reason is None else is_shared
             if is_unfit and state.now() >= origin.opened_at + OVERDUE_S:
                 self._retire(pipeline, drains=True)
         if failure.reason is None and is_shared:  # The timeout may be shorter than `OVERDUE_S`.
             self.check(address)
         self._tasks.start()
+
+    def _note_node_of(self, pipeline: backend.PipelineStream | None, address: str) -> None:
+        """Record a pipeline's node, which no probe reveals if it has its own connection."""
+        if pipeline is not None and pipeline.has_own_connection and pipeline.origin.pulse.node:
+            self._state.endpoints.reached(address, pipeline.origin.pulse.node)
 
     def stop(self) -> None:
         """Wait briefly for the tasks of a closed client to exit."""
@@ -242,7 +255,12 @@ class Liveness:
         # During an outage, `Recovery` checks the endpoints for the calls, at a limited rate.
         if self._monitor.recovery.outage.is_on(state.addresses) and not streams.followed:
             return
-        if (doubt := state.endpoints.doubt(*route, streams.pulse.term, state.now())) is None:
+        node, channel = route.node, self._channels.main.get(route.address)
+        if not node and streams.followed and channel is not None:
+            node = channel.node_beside_socket  # The endpoint's latest node may be the pipeline's.
+        if (
+            doubt := state.endpoints.doubt(route.address, node, streams.pulse.term, state.now())
+        ) is None:
             return
         doubt.stretch = stretch
         if not state.endpoints.is_shared(route.address):
@@ -455,7 +473,8 @@ class Liveness:
         def end() -> None:
             # The first pause covers a call that has chosen the stream, but has not entered it yet.
             while drains and self._tasks.sleep(OVERDUE_S) and pipeline.is_in_use:
-                pass
+                if pipeline.is_silent and not pipeline.has_calls:
+                    break  # Its queued lock requests must resume elsewhere.
             pipeline.abort()
 
         pipeline.is_retired = True

@@ -38,7 +38,7 @@ def isolated(endpoints: str, replaced: Iterable[str]) -> Iterator[None]:
             return config
         config = _for_cluster(config) if store is None else _for_store(config, store)
         return replace(
-            config, endpoints=own, is_redirected=True, network=None, credentials=None, cluster=""
+            config, endpoints=own, is_redirected=True, network=None, tls=None, cluster=""
         )
 
     shared.close()

@@ -108,9 +108,9 @@ class Settings:
             import_lazily("grpc", "google.protobuf.any_pb2")
             create = Client  # the first use of this name imports the client
         # A command writes only once, so opening and closing a session would waste two log entries.
-        return _closing(
-            create(self._endpoints(), sessions=False, discover=discover, **self._reached())
-        )
+        client = create(self._endpoints(), sessions=False, discover=discover, **self._reached())
+        client._caller.serve_command()
+        return _closing(client)
 
     def async_client(self) -> AsyncClient:
         """Create a client for many concurrent calls. The caller must close it."""

@@ -10,6 +10,9 @@ from kvraft_client import (
     OutcomeUnknown,
 )
 from tests.harness.waiting import own_time
+from tests.support.client.fixtures import connect_on_both_streams
+
+connect = connect_on_both_streams("release")
 
 
 @pytest.mark.usefixtures("patient")

@@ -1,7 +1,11 @@
 """A signal handler's exception, or the cancellation of all tasks, leaves the client sound."""
 
 import asyncio
+import random
+import signal
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -9,10 +13,10 @@ from unittest import mock
 
 import pytest
 
-from kvraft_client import AsyncClient, Client, KvraftError
+from kvraft_client import AsyncClient, Client, KvraftError, actions
 from kvraft_client._backends import standby
 from kvraft_client._sync.admission import Admission
-from tests.harness.waiting import until
+from tests.harness.waiting import LIMIT_S, until
 
 STARTERS = {"leases.py", "standby.py"}
 """The modules that hand a lease to a background thread."""
@@ -109,6 +113,88 @@ def test_a_client_connects_wherever_its_first_probe_was_interrupted(start):
         if not hit:
             break
     assert point > 3
+
+
+PIPELINE_MODULES = {
+    "thread_pipeline.py",
+    "socket_stream.py",
+    "socket_link.py",
+    "http2.py",
+    "pipeline.py",
+}
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize(
+    "is_connected", [True, pytest.param(False, marks=pytest.mark.tier("release"))]
+)
+def test_an_interrupted_pipeline_leaves_no_hang_and_no_leak(start, stream_kind, is_connected):
+    node, before = start(), set(threading.enumerate())
+
+    def pipelines():
+        return [it for it in {*threading.enumerate()} - before if it.name == "kvraft pipeline"]
+
+    with Client(node.endpoint, timeout=LIMIT_S) as kv:
+        for point in count():
+            for _ in range(3):  # The caller gets its turn.
+                kv.update("done", actions.add(1))
+            if not is_connected:
+                kv._caller.channels.main[node.endpoint].pipeline_stream.abort()
+            with interrupted(point, PIPELINE_MODULES) as hit:
+                kv.get("k")
+            if not hit:
+                break
+        assert kv.get("done").version == 3 * (point + 1)
+        until(lambda: len(pipelines()) == 1)
+    until(lambda: not pipelines())
+    assert point > 8, stream_kind
+
+
+class AlarmError(TimeoutError):
+    """An OSError, which the stream must not take for an error of its socket."""
+
+
+@pytest.mark.timeout(method="thread")
+@pytest.mark.parametrize("interruptions", [60, pytest.param(1_000, marks=pytest.mark.long)])
+def test_signals_never_change_the_outcome_of_another_thread(start, interruptions):
+    """The other thread's writes have no request ID, so a lost reply would be an unknown outcome."""
+    node, done, chance = start(), threading.Event(), random.Random()
+    is_armed, raised, caught, written = False, 0, 0, 0
+
+    def handler(_number, frame):
+        nonlocal is_armed, raised
+        if is_armed and Path(frame.f_code.co_filename).name in {*PIPELINE_MODULES, "mailbox.py"}:
+            is_armed, raised = False, raised + 1
+            raise AlarmError
+
+    def write():
+        writes = 0
+        while not done.wait(chance.uniform(0, 0.15)) or not writes:  # Pauses allow a turn.
+            kv.update("other", actions.add(1))
+            writes += 1
+        return writes
+
+    with ExitStack() as stack:
+        kv = stack.enter_context(Client(node.endpoint, timeout=LIMIT_S, exactly_once=False))
+        other = stack.enter_context(ThreadPoolExecutor()).submit(write)
+        stack.callback(done.set)
+        stack.callback(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, handler))
+        stack.callback(signal.setitimer, signal.ITIMER_REAL, 0)
+        while caught < interruptions:
+            kv.update("own", actions.add(1))
+            written += 1
+            try:
+                is_armed = True
+                signal.setitimer(signal.ITIMER_REAL, chance.uniform(1e-6, 1e-3))
+                kv.update("own", actions.add(1))
+                written, is_armed = written + 1, False
+            except AlarmError:
+                caught += 1
+        done.set()
+
+        assert other.result() == kv.get("other").version
+        assert written <= kv.get("own").version <= written + caught
+        assert raised == caught
 
 
 @pytest.mark.parametrize("must_wait", [False, True])

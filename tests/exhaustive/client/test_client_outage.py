@@ -22,6 +22,9 @@ from kvraft_client._sync.attempts import AttemptError
 from tests.harness.relay import Relay
 from tests.harness.waiting import until
 from tests.support.client.fake_node import NO_QUORUM, FakeNode
+from tests.support.client.fixtures import connect_on_both_streams
+
+connect = connect_on_both_streams("release")
 
 
 @pytest.fixture(autouse=True)

@@ -16,7 +16,9 @@ from tests.harness.relay import Relay
 from tests.harness.waiting import until
 from tests.support.client.fake_members import FakeCluster
 from tests.support.client.fake_node import NO_QUORUM
-from tests.support.client.fixtures import idle_until
+from tests.support.client.fixtures import connect_on_both_streams, idle_until
+
+connect = connect_on_both_streams("release")
 
 
 @pytest.fixture
@@ -118,7 +120,7 @@ def test_a_connection_is_kept_while_no_node_is_better(nodes, shared, connect):
     n1, n2 = nodes
     kv = connect(shared, timeout=30)
     kv.put("k", "1")
-    (first,) = shared.open
+    first = set(shared.open)
     for each in nodes:
         each.cut_off()
     shared.offer(n2.endpoint)
@@ -130,7 +132,7 @@ def test_a_connection_is_kept_while_no_node_is_better(nodes, shared, connect):
 
     until(has_tried_twice)
 
-    idle_until(kv, lambda: gc.collect() >= 0 and list(shared.open) == [first])
+    idle_until(kv, lambda: gc.collect() >= 0 and set() < set(shared.open) <= first)
     assert n1.streams == 1
 
 

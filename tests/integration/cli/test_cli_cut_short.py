@@ -111,6 +111,7 @@ def ended(error, plain=pipeline.ended):
 
 pipeline.ended, threads.EXIT_WAIT_S = ended, 30.0
 with Client(sys.argv[1], sessions=False) as kv:
+    kv._caller.serve_command()  # keeps the pipeline on grpcio
     kv.put("k", "v")
 """
 

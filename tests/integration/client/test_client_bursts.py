@@ -57,7 +57,7 @@ async def test_a_client_whose_admission_stays_full_leaves_a_frozen_node(cluster,
                 await kv.get("k")
             except Unavailable:
                 continue
-            served_by.append(kv._caller._served_by)
+            served_by.append(kv._caller.served_by)
 
     async with AsyncClient(cluster.endpoints, timeout=limit_s) as kv, asyncio.TaskGroup() as group:
         await kv.put("k", "v", timeout=LIMIT_S)

@@ -10,6 +10,7 @@ import pytest
 from kvraft_client import Client, ClientClosed, KvraftError, LockLost, NotApplied, OutcomeUnknown
 from tests.harness.commands import run_python
 from tests.harness.waiting import until
+from tests.support.client.fixtures import use_grpcio
 
 
 class Interrupting:
@@ -106,8 +107,9 @@ def test_a_nested_write_is_possible_on_the_threads_of_the_client(start, pipeline
 
 
 @pytest.mark.parametrize("pipeline", [True, False])
-def test_a_nested_write_is_possible_before_grpc_threads_have_started_working(start, pipeline):
+def test_a_nested_write_is_possible_before_grpc_threads_are_known(start, pipeline, monkeypatch):
     """The client does not know its connection yet."""
+    use_grpcio(monkeypatch)
     node = start(pipeline=pipeline)
     begun = []
 
@@ -126,13 +128,14 @@ def test_a_nested_write_is_possible_before_grpc_threads_have_started_working(sta
     assert len(node.named("Delete")) == len(begun) > 2
 
 
+@pytest.mark.usefixtures("stream_kind")
 def test_a_nested_write_is_possible_before_a_stream_is_asked_for_its_first_message(start):
     """That message opens the session, for which the nested write must not wait."""
     node = start()
     begun = []
 
     def profile(frame, event, argument):
-        is_asked = frame.f_code.co_qualname == "PipelineStream.__next__" and event == "call"
+        is_asked = frame.f_code.co_qualname == "PipelineStream._next_message" and event == "call"
         if is_asked and not begun:
             begun.append(threading.get_ident())
             kv.delete("inner", timeout=5.0)

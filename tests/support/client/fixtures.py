@@ -58,13 +58,42 @@ class AsyncDriver:
         self.runner.close()
 
 
+@pytest.fixture(params=["socket", "grpcio"])
+def stream_kind(request, monkeypatch):
+    """Run a test with each of the sync client's pipeline streams."""
+    if request.param == "grpcio":
+        use_grpcio(monkeypatch)
+    return request.param
+
+
+def use_grpcio(monkeypatch):
+    """Keep the pipelines of new sync clients on grpcio, as on a platform without ngh2."""
+    monkeypatch.setattr("kvraft_client._config.stream_choice.find_spec", lambda _: None)
+
+
 @pytest.fixture(params=["sync", "async"])
-def connect(request):
-    """Make clients that are closed with the test."""
+def connect(request, monkeypatch):
+    """Make clients that are closed with the test. The sync client uses its own socket."""
+    yield from _clients(request, monkeypatch)
+
+
+def connect_on_both_streams(tier):
+    """Return a module's replacement for `connect`, which adds a sync client on grpcio's stream."""
+
+    @pytest.fixture(params=["sync", pytest.param("grpcio", marks=pytest.mark.tier(tier)), "async"])
+    def connect(request, monkeypatch):
+        yield from _clients(request, monkeypatch)
+
+    return connect
+
+
+def _clients(request, monkeypatch):
     made = []
+    if request.param == "grpcio":
+        use_grpcio(monkeypatch)
 
     def make(*nodes, **options):
-        kind = SyncDriver if request.param == "sync" else AsyncDriver
+        kind = AsyncDriver if request.param == "async" else SyncDriver
         if isinstance(nodes[0], MemoryStore):
             endpoints = nodes[0].endpoints
         else:

@@ -33,8 +33,10 @@ from kvraft_client._wire.rpc import GET
 from kvraft_client.conditions import value
 from tests.harness.waiting import LIMIT_S, eventually
 from tests.support.client.fake_node import NO_QUORUM, FakeNode, FakeStore, bare, deny, lost
+from tests.support.client.fixtures import connect_on_both_streams
 from tests.support.steady_calls import most_overtaken
 
+connect = connect_on_both_streams("slow")
 Code = grpc.StatusCode
 LOST = bare(Code.UNAVAILABLE)
 UNKNOWN_RESULT = deny(Code.UNAVAILABLE, "UNKNOWN_RESULT", "UNKNOWN")

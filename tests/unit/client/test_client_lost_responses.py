@@ -24,7 +24,9 @@ from kvraft_client.conditions import version
 from kvraft_client.recipes import TokenPool
 from kvraft_client.testing import MemoryStore
 from tests.support.client.fake_node import bare, lost
+from tests.support.client.fixtures import connect_on_both_streams
 
+connect = connect_on_both_streams("slow")
 LOST = lost(bare(grpc.StatusCode.UNAVAILABLE))
 FALSE = version("k") == 7
 OTHER = operations.put("other", "v")

@@ -14,7 +14,9 @@ from kvraft_client._config.connection import ClientConfig
 from kvraft_client._wire.rpc import GET
 from tests.harness.waiting import eventually, own_time, until
 from tests.support.client.fake_node import NO_QUORUM, bare, deny, lost
+from tests.support.client.fixtures import connect_on_both_streams
 
+connect = connect_on_both_streams("slow")
 Code = grpc.StatusCode
 
 
@@ -257,8 +259,8 @@ def test_a_stream_closed_before_its_tasks_began_ends_its_calls():
 
 def test_a_channel_closed_under_a_call_is_an_error_of_grpc():
     connection = threads.Connection("127.0.0.1:1", ClientConfig(("127.0.0.1:1",)), lambda: None)
-    made = threads.Pipeline(lambda: connection)
-    connection.channel.close()
+    made = threads.Pipeline(lambda: connection.new_stream(threads.Nesting()))
+    connection.close()
     with pytest.raises(grpc.RpcError, match="closed"):
         made.call("get", kv_pb2.GetRequest(key=b"a"), 5)
 

@@ -33,7 +33,9 @@ def test_no_reply_is_skipped_on_threads():
 
             return begin
 
-    replies = threads.Pipeline(Connection).follow("acquire", REQUEST, 5.0)
+    replies = threads.Pipeline(
+        lambda: threads.GrpcioStream(Connection(), threads.Nesting())
+    ).follow("acquire", REQUEST, 5.0)
     found = [replies.read()]
     until(lambda: not replies._call.has_more)
     assert replies.has_more

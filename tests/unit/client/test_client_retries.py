@@ -25,8 +25,10 @@ from kvraft_client._policy.retry import Attempts, RetrySettings
 from kvraft_client._wire.rpc import transmittable
 from tests.harness.waiting import own_time
 from tests.support.client.fake_node import NO_QUORUM, bare, deny
+from tests.support.client.fixtures import connect_on_both_streams
 from tests.support.client.moved_clock import Clock
 
+connect = connect_on_both_streams("slow")
 Code = grpc.StatusCode
 
 

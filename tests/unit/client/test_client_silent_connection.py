@@ -70,4 +70,4 @@ def test_a_connection_that_drops_all_data_is_noticed_within_a_call(start):
     node = start(1)
     with Client(node.endpoint) as kv:
         kv.put("k", "v")
-        assert unacknowledged_ms(node.endpoint) == [3_000]
+        assert set(unacknowledged_ms(node.endpoint)) == {3_000}

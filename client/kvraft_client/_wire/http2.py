@@ -1,0 +1,214 @@
+"""The gRPC protocol of a pipeline and its status requests on an HTTP/2 connection, without I/O.
+
+libnghttp2 keeps the state of the connection. Only this module of the client imports its binding.
+"""
+
+from binascii import a2b_base64
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+from urllib.parse import unquote
+
+import grpc
+import ngh2
+from google.protobuf.message import DecodeError, Message
+
+from kvraft.v1 import cluster_pb2, kv_pb2
+from kvraft_client._wire.pipeline import DETAILS_KEY, CallFailed, ended
+from kvraft_client._wire.rpc import PIPELINE, STATUS, Method
+
+_WINDOW = (1 << 31) - 1
+"""Replies are parsed as they arrive, so flow control would save no memory."""
+_FRAME_BYTES = 1 << 20
+_PREFIX_BYTES = 5
+"""A gRPC message begins with one byte of flags, which are zero, and four bytes of length."""
+_CODES = {b"%d" % code.value[0]: code for code in grpc.StatusCode}
+_HTTP_CODES = {
+    b"400": grpc.StatusCode.INTERNAL,
+    b"401": grpc.StatusCode.UNAUTHENTICATED,
+    b"403": grpc.StatusCode.PERMISSION_DENIED,
+    b"404": grpc.StatusCode.UNIMPLEMENTED,
+    **dict.fromkeys((b"429", b"502", b"503", b"504"), grpc.StatusCode.UNAVAILABLE),
+}
+"""gRPC's mapping for a response without a gRPC status, as from a proxy."""
+
+
+Deliver = Callable[[Any], None]
+
+
+class _Responses:
+    """Parses the responses on one HTTP/2 stream."""
+
+    def __init__(self, method: Method[Any, Any], deliver: Deliver, max_bytes: int) -> None:
+        self._parse, self.deliver, self._max_bytes = method.response.FromString, deliver, max_bytes
+        self._received = bytearray()
+
+    def handle(self, event: ngh2.Event) -> None:
+        """Deliver each message that an event completes. Raises CallFailed at the stream's end."""
+        match event:
+            case ngh2.DataReceived():
+                self._on_data(event.data)
+            case ngh2.ResponseReceived() | ngh2.TrailersReceived():
+                _check_status(dict(event.headers))
+            case ngh2.StreamClosed():
+                text = f"the stream ended with HTTP/2 error code {event.error_code}"
+                is_refused = event.error_code == ngh2.ErrorCode.REFUSED_STREAM
+                raise CallFailed(grpc.StatusCode.UNAVAILABLE, text, sent=not is_refused)
+
+    def _on_data(self, data: bytes) -> None:
+        received = self._received
+        received += data
+        while len(received) >= _PREFIX_BYTES:
+            end = _PREFIX_BYTES + int.from_bytes(received[:_PREFIX_BYTES])
+            if end > _PREFIX_BYTES + self._max_bytes:
+                text = f"a response is compressed, or larger than {self._max_bytes} bytes"
+                raise CallFailed(grpc.StatusCode.RESOURCE_EXHAUSTED, text)
+            if len(received) < end:
+                return
+            del received[:_PREFIX_BYTES]
+            try:
+                message = self._parse(received.take_bytes(end - _PREFIX_BYTES))
+            except DecodeError as error:
+                raise CallFailed(grpc.StatusCode.INTERNAL, f"invalid response: {error}") from None
+            self.deliver(message)
+
+
+class Http2Pipeline:
+    """Converts between messages and the bytes of a connection. Not thread-safe.
+
+    The methods raise CallFailed if the connection or the pipeline's stream has ended.
+    """
+
+    def __init__(
+        self, authority: str, metadata: Sequence[tuple[str, str]], max_bytes: int, *, tls: bool
+    ) -> None:
+        """Begin a connection. The pipeline itself starts with `open`."""
+        self._max_bytes = max_bytes
+        self._headers = [
+            (":method", "POST"),
+            (":scheme", "https" if tls else "http"),
+            (":authority", authority),
+            ("content-type", "application/grpc"),
+            ("te", "trailers"),
+            *metadata,
+        ]
+        self._session = session = ngh2.Connection(ngh2.Role.CLIENT)
+        session.initiate_connection(
+            {
+                ngh2.Setting.ENABLE_PUSH: 0,
+                ngh2.Setting.INITIAL_WINDOW_SIZE: _WINDOW,
+                ngh2.Setting.MAX_FRAME_SIZE: _FRAME_BYTES,
+            }
+        )
+        session.set_local_window_size(_WINDOW)
+        self._id = 0
+        self._streams: dict[int, _Responses] = {}
+        self.is_greeted = False
+        """Whether the server's settings have arrived, which shows that its process is running."""
+
+    def open(self, deliver: Deliver) -> None:
+        """Start the pipeline's stream. `deliver` gets each of its messages."""
+        self._id = self._start(PIPELINE, deliver)
+
+    def ask_status(self, request: cluster_pb2.StatusRequest, deliver: Deliver) -> int:
+        """Start a status request, and return its ID for `cancel`.
+
+        `deliver` gets the response, if there is one, and then a CallFailed for the end of the call.
+        """
+        stream_id = self._start(STATUS, deliver)
+        self._session.send_data(stream_id, _framed(request), end_stream=True)
+        return stream_id
+
+    def cancel(self, stream_id: int) -> None:
+        """End a status request, unless it has already ended."""
+        if self._streams.pop(stream_id, None) is not None:
+            with suppress(ngh2.NGH2Error):  # The stream may have closed in the same read.
+                self._session.reset_stream(stream_id)
+
+    def _start(self, method: Method[Any, Any], deliver: Deliver) -> int:
+        headers = ((":path", method.path), *self._headers)
+        try:
+            stream_id = self._session.send_request([(a.encode(), b.encode()) for a, b in headers])
+        except ngh2.NGH2Error as error:
+            raise _broken(error) from None
+        self._streams[stream_id] = _Responses(method, deliver, self._max_bytes)
+        return stream_id
+
+    @property
+    def accepts_requests(self) -> bool:
+        """False once the server has announced its shutdown. The open pipeline continues."""
+        return self._session.can_send_request
+
+    @property
+    def has_room(self) -> bool:
+        """Whether flow control has let all earlier messages pass."""
+        return not self._session.queued_body_size()
+
+    def send(self, message: kv_pb2.PipelineRequest) -> None:
+        """Queue a message for `output`."""
+        try:
+            self._session.send_data(self._id, _framed(message))
+        except ngh2.NGH2Error as error:
+            raise _broken(error) from None
+
+    def ping(self) -> None:
+        """Queue a keepalive ping."""
+        self._session.ping()
+
+    def ask_for_acknowledgement(self) -> None:
+        """Queue a frame that the server must acknowledge. It repeats a setting, because gRPC's
+        servers disconnect a client that pings too often.
+        """
+        self._session.update_settings({ngh2.Setting.ENABLE_PUSH: 0})
+
+    def output(self) -> bytes:
+        """Return the bytes to send now."""
+        try:
+            return self._session.data_to_send()
+        except ngh2.NGH2Error as error:
+            raise _broken(error) from None
+
+    def receive(self, data: bytes) -> None:
+        """Consume received bytes, and deliver the messages that they complete."""
+        try:
+            self._session.receive_data(data)
+        except ngh2.NGH2Error as error:
+            raise _broken(error) from None
+        for event in self._session.events():
+            stream_id = getattr(event, "stream_id", 0)
+            if (stream := self._streams.get(stream_id)) is not None:
+                try:
+                    stream.handle(event)
+                except CallFailed as end:
+                    if stream_id == self._id:
+                        raise
+                    del self._streams[stream_id]
+                    stream.deliver(end)
+            elif isinstance(event, ngh2.SettingsReceived):
+                self.is_greeted = True
+            elif isinstance(event, ngh2.ConnectionClosed):
+                raise _broken(f"error code {event.error_code}")
+
+
+def _framed(message: Message) -> bytes:
+    data = message.SerializeToString()
+    return len(data).to_bytes(_PREFIX_BYTES) + data
+
+
+def _check_status(fields: dict[bytes, bytes]) -> None:
+    """Raise CallFailed if a block of headers ends the stream."""
+    if (status := fields.get(b"grpc-status")) == b"0":
+        raise ended(None)
+    if status is not None:
+        code, text = _CODES.get(status, grpc.StatusCode.UNKNOWN), fields.get(b"grpc-message")
+        details = fields.get(DETAILS_KEY.encode())
+        # gRPC omits the padding.
+        trailer = [(DETAILS_KEY, a2b_base64(details + b"=="))] if details else []
+        raise CallFailed(code, unquote(text or str(code)), trailer)
+    if (status := fields.get(b":status", b"200")) != b"200":
+        code = _HTTP_CODES.get(status, grpc.StatusCode.UNKNOWN)
+        raise CallFailed(code, f"the server responded with HTTP status {status.decode()}")
+
+
+def _broken(error: object) -> CallFailed:
+    return CallFailed(grpc.StatusCode.UNAVAILABLE, f"the HTTP/2 connection failed: {error}")
