@@ -6,7 +6,7 @@ from types import ModuleType
 
 import pytest
 
-OF_TEST_EXTRA = ("hypothesis", "time_machine", "trustme", "yaml")
+OF_TEST_EXTRA = ("hypothesis", "trustme", "yaml")
 """The modules that tests/ needs beyond the extra `chaos`, which is enough for chaos/."""
 INSTALL = "scripts/bootstrap.sh dev"
 
