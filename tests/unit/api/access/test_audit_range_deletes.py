@@ -4,8 +4,9 @@ import pytest
 
 from kvraft.api.access.audit import Audit
 from kvraft.api.access.range_deletes import RangeDelete, executed
-from kvraft.core.format.commands import DeleteRange, Txn
+from kvraft.core.format.commands import DeleteRange, Outcome, Reason, Txn
 from kvraft.core.format.results import TxnResult
+from kvraft.replica.outcomes import RequestFailure
 from tests.support.nodes.closed_node import closed_node
 
 pytestmark = pytest.mark.asyncio
@@ -110,6 +111,18 @@ async def test_a_refused_delete_is_recorded_with_its_reason():
         lines = Deletes(closed)
         await closed.call("nghttp2", KV + "Delete", {"prefix": b"d/"}, "admin")
         assert lines == [line(outcome="INVARIANT")]
+
+
+async def test_an_unknown_outcome_names_the_ranges_of_all_branches():
+    async with closed_node() as closed:
+        lines, answers = Deletes(closed), []
+        txn = Txn(None, (DeleteRange(b"a", b"b"),), (DeleteRange(b"c", None),))
+        lost = RequestFailure(Reason.DEADLINE, Outcome.UNKNOWN, "")
+        context = closed.services.gateway.context("test", None, None)
+        audit = closed.services.access_controller.audit
+        audit.recording_range_deletes(context, lambda: None, txn, answers.append)(lost)
+        found = [(each["outcome"], each["key"], each.get("end")) for each in lines]
+        assert (found, answers) == ([("UNKNOWN", "a", "b"), ("UNKNOWN", "c", None)], [lost])
 
 
 async def test_a_stored_result_without_counts_still_names_the_range():
