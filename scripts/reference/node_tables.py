@@ -33,7 +33,7 @@ def settings() -> Iterator[str]:
     yield (
         "`kvraft serve` reads settings from command-line flags, environment variables and the TOML "
         "file given with `--config`. A flag overrides an environment variable, and an environment "
-        "variable overrides the file."
+        "variable overrides the file. An empty variable is refused if the file has its setting."
     )
     header = ["Flag", "Variable and TOML key", "Description", "Default"]
     yield table(header, map(_setting_row, SETTINGS.values()))

@@ -567,3 +567,18 @@ def test_http_is_optional():
     assert load([*words, "--http-listen", "*:9"], {}).http_listen.port == 9
     assert load([*words, "--metrics-listen", "*:9"], {}).metrics_listen.port == 9
     assert load(words, {"KVRAFT_HTTP_LISTEN": ""}).http_listen is None
+
+
+@pytest.mark.parametrize("empty", ["", " ", '""'])
+@pytest.mark.parametrize(
+    ("name", "value"), [("audit_log", '"a.log"'), ("listen", '"127.0.0.1:9"'), ("rejoin", "false")]
+)
+def test_an_empty_variable_does_not_erase_a_setting_of_the_file(tmp_path, name, value, empty):
+    (file := tmp_path / "node.toml").write_text(f"{name} = {value}")
+    words, variable = ["--single", "--data-dir=d"], f"KVRAFT_{name.upper()}"
+    flag = f"--{name.replace('_', '-')}={value}"
+
+    with pytest.raises(ConfigError, match=f"{variable} is empty, .* {name} in .*node.toml"):
+        load([*words, f"--config={file}"], {variable: empty})
+    assert load([*words, f"--config={file}", flag], {variable: empty}) == load([*words, flag], {})
+    assert load(words, {variable: empty}) == load(words, {})
