@@ -7,6 +7,7 @@ import asyncio
 import logging
 import random
 import secrets
+import sys
 import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
@@ -54,6 +55,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import EntryResult
+from kvraft.core.tables.history import HistoryPoint
 from kvraft.frontends.in_process import InProcessCall
 from kvraft.node.iteration import LoopIteration
 from kvraft.replica.limits import ReplicaLimits
@@ -329,6 +331,10 @@ class MemoryNode(Replica):
     def lose_answer(self, skip: int = 0) -> None:
         """Apply the write that follows `skip` other writes, but report its outcome as unknown."""
         self._unanswered.add(self._writes + skip + 1)
+
+    def keys_changed(self, after: int) -> set[bytes]:
+        """Return the keys that were written or deleted after a revision."""
+        return set(self.store.changed_keys(HistoryPoint(after), sys.maxsize)[0])
 
     def end_lease(self, lease_id: int) -> None:
         """Revoke a lease, which deletes its keys and releases its locks."""

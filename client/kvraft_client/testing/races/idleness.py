@@ -6,9 +6,9 @@ A worker that polls never stops making calls, so only the absence of changes sho
 from collections import Counter
 from collections.abc import Sequence
 from math import inf
+from typing import Protocol
 
 from kvraft_client.testing.races.store import Store
-lazy from kvraft_client.testing.races.steps import Racer
 
 QUIET_S = 3.0
 """Simulated seconds without a change after which polling workers are idle. A `Queue` looks for due
@@ -22,10 +22,27 @@ SPINS_MAX = 50
 """Number of turns without a change or a sleep after which a worker counts as idle."""
 
 
+class Worker(Protocol):
+    """The part of a `Racer` that shows whether it is idle."""
+
+    has_started: bool
+    has_ended: bool
+    leases: set[int]
+    timers: dict[object, float]
+
+    @property
+    def pending(self) -> Sequence[object]:
+        """The steps that wait for their turn."""
+
+    @property
+    def wake_at(self) -> float:
+        """The time at which the next sleep or timeout ends."""
+
+
 class Idleness:
     """Observes the workers of one race between its turns."""
 
-    def __init__(self, store: Store, workers: Sequence[Racer]) -> None:
+    def __init__(self, store: Store, workers: Sequence[Worker]) -> None:
         self._store, self._workers = store, workers
         self._revision = store.revision
         self._changes = Counter[bytes]()
@@ -38,7 +55,7 @@ class Idleness:
         """Note the effects of the last turn, which a function or a worker has taken."""
         if after_function:
             self._changes.clear()
-        keys, self._revision = set(self._store.keys_changed(self._revision)), self._store.revision
+        keys, self._revision = self._store.keys_changed(self._revision), self._store.revision
         self._changes.update(keys)
         self._spins, self._now = (self._spins + 1) * (now == self._now), now
         if after_function or any(self._changes[each] <= ROUTINE_CHANGES for each in keys):

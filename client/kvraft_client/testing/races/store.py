@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from kvraft.core.tables.history import HistoryPoint
 from kvraft.node.in_memory import MemoryNode, SimulatedEnvironment
 from kvraft.v1 import lock_pb2, watch_pb2
 from kvraft_client._backends import runtime
@@ -229,9 +228,9 @@ class Store:
         """The store's current revision."""
         return self._node.store.revision
 
-    def keys_changed(self, after: int) -> Iterable[bytes]:
+    def keys_changed(self, after: int) -> set[bytes]:
         """Return the keys that were written or deleted after a revision."""
-        return self._node.store.changed_keys(HistoryPoint(after), maxsize)[0]
+        return self._node.keys_changed(after)
 
     def keys_text(self, lease_id: int) -> str:
         """Name a lease by its keys."""
