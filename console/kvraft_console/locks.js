@@ -70,7 +70,7 @@ const hotKeys = ({ rows, hasMore }) =>
     "section",
     { key: "turns" },
     h("h2", null, "Turns on hot keys"),
-    h("p.soft", null, "Clients of modify take turns on these keys. A turn lasts at most a second, and blocks no write."),
+    h("p.soft", null, "Writers take turns on these keys. A turn lasts at most a second, and blocks no write."),
     h(
       "ul.locks.turns",
       null,

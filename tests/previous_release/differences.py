@@ -17,6 +17,11 @@ WITHOUT_SUBJECT = {}
 """These tests do not run, because they need deleted code or an older library."""
 
 OF_INTERNALS = {
+    **{
+        f"*::test_a_nested_prefix_is_refused*-{kind}*": "a refusal of keys that cannot overlap"
+        for kind in ("Accounts", "Partitions", "Queue", "Quota", "Seats", "TokenPool")
+    },
+    "*::test_recipes_of_different_kinds_do_not_share_a_prefix": "the wording of the refusal",
     "*::test_a_bounded_search_says_whether_it_was_complete": "the wording of `str(search)`",
     "*::test_a_model_that_does_not_read_what_it_writes_is_not_kept": "a wider stored form",
 }

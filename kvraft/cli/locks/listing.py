@@ -20,7 +20,7 @@ app = Commands()
 def locks(settings: Settings, *, prefix: str, limit: int | None) -> None:
     """List the locks in use, with their holders and waiters.
 
-    Rows with the mode `turn` are hot keys, on which the clients of `modify` take turns. `-o json`
+    Rows with the mode `turn` are hot keys, on which `modify` and transactions take turns. `-o json`
     prints {"locks": [...], "turns": [...]}.
     """
     with settings.client() as kv:

@@ -49,6 +49,6 @@ def _changed(pattern, replacement):
 
 CONTROL = _changed(r"t\.get\(", "kv().get(")
 """A faulty `payments.py`, which reads the balance outside the transaction."""
-WITH_MOVE = _changed(r"source, target = .*actions.add\(cents\)\)", HOT_PAYER).replace(
+WITH_MOVE = _changed(r"balance = t.get.*actions.add\(cents\)\)", HOT_PAYER).replace(
     "import Outbox", "import Accounts, Outbox"
 )

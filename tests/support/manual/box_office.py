@@ -1,4 +1,4 @@
-"""The booking service of the guide on modelling data."""
+"""The ticket shop of the guide on modelling data."""
 
 from types import ModuleType
 
@@ -7,11 +7,11 @@ from tests.harness.paths import ROOT
 EXAMPLE = ROOT / "docs/examples/box_office.py"
 
 
-def box_office(*, checks_hold=True):
-    """Return the service as a new module, if desired without the payment's check of the hold."""
+def box_office(*, checks_state=True):
+    """Return the shop as a new module, if desired with an expiry that ignores the order's state."""
     source, module = EXAMPLE.read_text(), ModuleType("box_office")
-    if not checks_hold:
-        before, after = source.split("if load(Order, held) != order:")
-        source = f"{before}if False:{after}"
+    if not checks_state:
+        before, after = source.split('if order is not None and order.state == "held":')
+        source = f"{before}if order is not None:{after}"
     exec(compile(source, EXAMPLE, "exec"), vars(module))
     return module

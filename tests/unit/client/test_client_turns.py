@@ -10,6 +10,7 @@ from kvraft.v1 import lock_pb2
 from kvraft_client import AsyncClient, Client
 from kvraft_client._policy import turns
 from kvraft_client._policy.turns import HotKeys, Turn, rival_pause_s, turn_patience_s, turn_wait_s
+from kvraft_client._sync import modifying
 from tests.harness.waiting import eventually
 from tests.support.client.fake_node import deny
 from tests.support.client.fixtures import idle_until
@@ -198,6 +199,34 @@ def test_a_client_that_misses_most_turns_on_a_key_races_for_a_while_on_that_key_
     assert not is_hot_after(True, True, True, True)
     assert is_hot_after(key=b"other")
     assert is_hot_after(False, now=turns.REFUSED_S)
+
+
+def test_a_function_that_has_outlasted_a_turn_takes_none_in_the_next_call(node, monkeypatch):
+    def slow(value):
+        now[0] += 1.5
+        return increment(value)
+
+    now = [0.0]
+    monkeypatch.setattr(modifying, "TURN_S", 1.0)
+    occupy(node)
+    with Client(node.endpoint, clock=lambda: now[0], timeout=60) as kv:
+        for _ in range(2):
+            kv.modify("n", slow)
+    assert node.named("Acquire") == []
+
+
+@pytest.mark.parametrize(
+    ("keys", "is_useful", "is_mild"), [(20, False, True), (20, True, False), (1, False, False)]
+)
+def test_contention_is_mild_if_turns_change_keys_and_find_few_callers(keys, is_useful, is_mild):
+    hot = HotKeys()
+    for number in range(10):
+        hot.heat(key := b"%d" % (number % keys), 0.0)
+        goes_on = hot.granted(key, is_useful=is_useful)
+    usual = goes_on, hot.is_hot(key, 0.0), hot.is_contended(turns.HOT_LOSSES), hot.joins(0.5)
+    assert usual == (not is_mild,) * 4
+    assert (hot.is_contended(turns.STARVING_LOSSES), hot.joins(0.0)) == (True, True)
+    assert [hot.granted(b"hot", is_useful=True) for _ in range(5)][-1]
 
 
 def test_a_turn_allows_one_retry_and_is_passed_on_in_time():
