@@ -31,6 +31,7 @@ def _measure(trial: Trial) -> Iterator[Figure]:
     with trial.store.cluster(metrics=True) as cluster, ArchiverProcess(cluster.start()) as archiver:
         archiver.catch_up()
         yield from _sustained(cluster, archiver, callers, trial.sizes["seconds"])
+        yield _catching_up(cluster, archiver, callers, trial.sizes["pair_seconds"])
         yield from _pairs(cluster, archiver, callers, trial)
 
 
@@ -75,6 +76,20 @@ def _base_s(cluster: Cluster) -> float:
         before_s, request = _nodes_s(cluster), SnapshotRequest(with_history=True)
         download_backup(kv._caller, request, cluster.folder / "base", BASE_S, BASE_S)
         return _nodes_s(cluster) - before_s
+
+
+def _catching_up(
+    cluster: Cluster, archiver: ArchiverProcess, callers: Callers, seconds: float
+) -> Figure:
+    """Separate the writes from the reading of their log, which is less noisy than `_pairs`."""
+    archiver.process.send_signal(signal.SIGSTOP)
+    before_s = _nodes_s(cluster)
+    callers.measure(cluster, seconds)
+    written_s = _nodes_s(cluster)
+    archiver.process.send_signal(signal.SIGCONT)
+    archiver.catch_up()
+    share = (_nodes_s(cluster) - written_s) / (written_s - before_s)
+    return Figure("reading the log afterwards, % of the writes' CPU time", 100 * share)
 
 
 def _pairs(

@@ -168,7 +168,7 @@ class Site:
 
     def partition_leader(self):
         """The leader receives nothing from its peers."""
-        (relay := self.relays[self.cluster.leader()]).cut(Cut.DROP)
+        (relay := self.relays[self.cluster.leader()]).cut(Cut.RESET)
         self.go_on()
         self.archiver.catch_up()
         relay.cut(None)

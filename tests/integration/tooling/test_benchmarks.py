@@ -40,7 +40,7 @@ ROWS = {
     "memory": 3, "mixed": 3, "checker": 8, "watches": 16, "leases": 9, "busy": 7, "overload": 19,
     "large-store": 13, "churn": 11, "fleet": 20, "events": 14, "pairs": 8, "sync": 26,
     "patient": 15, "crowded-key": 12, "large-values": 3, "history": 1,
-    "archive": 10, "archive-restore": 4,
+    "archive": 11, "archive-restore": 4,
 }  # fmt: skip
 
 
