@@ -25,6 +25,7 @@ from kvraft.consensus.interface import (
     Applied,
     BarrierDone,
     ConsensusStatus,
+    EntriesGoneError,
     Failure,
     Hello,
     LinkListener,
@@ -315,7 +316,7 @@ class PlainEngine:
         """Do nothing."""
 
     def log_reader(self) -> LogReader:
-        raise NotImplementedError("these nodes serve no archive")
+        raise EntriesGoneError("PySyncObj manages its own log")
 
     def keep_log(self, limit_bytes: int) -> None:
         """Do nothing, because PySyncObj manages its own log."""

@@ -108,7 +108,7 @@ class Archiving:
                     return entries
                 entries.append(entry)
             if more:
-                await gateway.scheduler.pause(Priority.BULK)
+                await gateway.scheduler.pause()  # as bulk work, it would wait behind a base
             elif gateway.now() < deadline:
                 await asyncio.sleep(DISK_POLL_S)
             elif entries:

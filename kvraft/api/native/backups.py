@@ -113,7 +113,8 @@ class Backups:
             is_incomplete=response.is_incomplete,
         )
         response.index, response.revision = view.index, view.revision
-        response.total_bytes = await stream.measure()
+        if not response.has_history:  # measuring would encode the history a second time
+            response.total_bytes = await stream.measure()
         async with aclosing(stream.chunks(limits.backup_chunk_bytes)) as chunks:
             async for chunk in chunks:
                 # A revocation ends the backup.

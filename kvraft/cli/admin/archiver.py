@@ -31,7 +31,7 @@ from kvraft_client._sync.backups import download_backup
 from kvraft_client._wire.rpc import READ_LOG
 from kvraft_client.errors import Exhausted, KvraftError, Unavailable
 
-POLL_S: Final = 0.2
+POLL_S: Final = 0.25
 """Pause after a read that has reached the end of the log. It bounds the loss in a disaster."""
 RETRY_S: Final = 0.5
 """Pause after a failed read or write of the log."""
