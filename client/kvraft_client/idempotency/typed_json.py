@@ -28,7 +28,7 @@ from typing import (
 from uuid import UUID
 
 from kvraft_client._arguments.conversions import plain_json
-from kvraft_client.idempotency.fingerprints import fields_of, is_model
+from kvraft_client.idempotency.fingerprints import is_model
 
 _MICROSECOND = timedelta(microseconds=1)
 _AS_TEXT: dict[Any, tuple[Callable[[Any], str], Callable[[Any, str], object]]] = {
@@ -245,7 +245,10 @@ def _load_items(kind: Any, arguments: tuple[Any, ...], data: list[Any]) -> Any:
 def parts_of(value: Any) -> dict[Any, Any] | None:
     """Return the items or fields of a container, dataclass or model; None for any other value."""
     if is_model(value):
-        return fields_of(value) | (value.__pydantic_private__ or {})
+        # An extra can have the name of a declared field that is read under an alias.
+        declared = {name: getattr(value, name, None) for name in type(value).model_fields}
+        extras = {f"{name} (extra)": each for name, each in (value.model_extra or {}).items()}
+        return declared | extras | (value.__pydantic_private__ or {})
     if is_dataclass(type(value)):
         return {each.name: getattr(value, each.name) for each in fields(value)}
     if isinstance(value, (list, tuple)):

@@ -249,6 +249,12 @@ class Crossed(BaseModel):
     right: int = Field(serialization_alias="left")
 
 
+class Open(BaseModel, extra="allow"):
+    """Takes its own output for an extra."""
+
+    cents: int = Field(0, validation_alias="amount")
+
+
 @pydantic_dataclass(config=ConfigDict(strict=True, extra="forbid"))
 class Receipt:
     receipt_id: UUID = Field(alias="receiptId")
@@ -261,9 +267,10 @@ class Receipt:
         (Paid | Refunded, Refunded(payment_id=7)),
         (dict[int, Paid], {1: Paid(payment_id=7)}),
         (Crossed, Crossed(left=1, right=2)),
+        (Open, Open(amount=5)),
         (Receipt, Receipt(receiptId=UUID(int=1))),
     ],
-    ids=["union", "dictionary", "crossed aliases", "dataclass"],
+    ids=["union", "dictionary", "crossed aliases", "extra", "dataclass"],
 )
 def test_a_result_with_aliases_is_replayed(annotation, result, typed):
     call = returning(result, annotation, typed=typed)
