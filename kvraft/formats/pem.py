@@ -11,7 +11,6 @@ import ssl
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
-from tempfile import TemporaryDirectory
 
 from kvraft.formats.text_file import text_in
 
@@ -131,6 +130,8 @@ def _as_file(data: bytes) -> Iterator[str]:
             memory.flush()
             yield f"/proc/self/fd/{memory.fileno()}"
         return
+    from tempfile import TemporaryDirectory  # noqa: PLC0415 - slow, and Linux never needs it
+
     with TemporaryDirectory(prefix="kvraft-") as directory:
         path = os.path.join(directory, "pair.pem")  # noqa: PTH118 - no Path
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

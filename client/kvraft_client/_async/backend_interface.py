@@ -133,6 +133,7 @@ class Backend(Protocol):
 
     QUIET_S: float
     CHANGES_MAX: int
+    LATE_IMPORTS: tuple[str, ...]
     INTERRUPTS: type[BaseException]
 
     def open_channel(

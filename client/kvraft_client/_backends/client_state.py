@@ -1,7 +1,6 @@
 """The state that all parts of one client share."""
 
 import threading
-from dataclasses import replace
 from math import inf
 from sys import is_finalizing
 
@@ -30,11 +29,6 @@ class ClientState:
         """Protects the state that concurrent calls share, here and in the rest of the client."""
         self.endpoints = Endpoints(config.endpoints, quiet_s)
         self.is_closed = False
-
-    def serve_command(self) -> None:
-        """Prefer a quick start to quick calls. The CLI calls this method before its first call."""
-        self.own_config = replace(self.own_config, is_for_command=True)
-        self.config = replace(self.config, is_for_command=True)
 
     @property
     def checks_in_background(self) -> bool:

@@ -1,18 +1,58 @@
-"""Completes the client's lazy imports before a fork.
+"""Completes the client's lazy imports when a program creates a client, and before a fork.
+
+An import fails at the limit on open files, after the removal of a release's directory, at exit, and
+in a signal handler or finaliser that has interrupted the same import. A call must not depend on
+one, least of all after its write was applied. No call can interrupt the creation of its client.
 
 If another thread is importing a module during a fork, the child inherits that module's import lock
 without the thread that would release it. The child's first use of the module would then hang.
 """
 
+import gc
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from importlib import import_module
 from types import LazyImportType
 
-_INTERNALS = ("kvraft_client._", "kvraft_client.errors", "kvraft.formats.")
+_PUBLIC = ("access", "actions", "conditions", "errors", "operations")
+_INTERNALS = ("kvraft_client._", "kvraft.formats.", *(f"kvraft_client.{it}" for it in _PUBLIC))
 _OPTIONAL = ("kvraft_client._process.telemetry", "kvraft_client._scheduling.")
 """The modules that import optional libraries, which only the application may decide to load."""
+_OF_LIBRARIES = (
+    "grpc._channel",  # the first channel
+    "encodings.idna",  # the host name of a port check
+)
+"""The modules that gRPC and the standard library would import during a call."""
 
 _completed: set[str] = set()
+_modules_when_prepared: object = None
+is_for_command = ContextVar("is_for_command", default=False)
+
+
+@contextmanager
+def for_command() -> Iterator[None]:
+    """Make the clients that the block creates start quickly, for a command of the CLI."""
+    with is_for_command.set(True):
+        yield
+
+
+def prepare_calls(*of_backend: str) -> None:
+    """Load every module that a call may need, except for the text parser and telemetry."""
+    global _modules_when_prepared  # noqa: PLW0603 - a property of the process
+    if _modules_when_prepared == (of_backend, len(sys.modules)):
+        return  # Some programs create a client for each request.
+    was_collecting = gc.isenabled()
+    try:
+        gc.disable()  # Imports create many objects but hardly any garbage.
+        complete_lazy_imports()
+        for name in (*_OF_LIBRARIES, *of_backend):
+            import_module(name)
+    finally:
+        if was_collecting:
+            gc.enable()
+    _modules_when_prepared = of_backend, len(sys.modules)
 
 
 def complete_lazy_imports() -> None:
@@ -26,5 +66,13 @@ def complete_lazy_imports() -> None:
             module = import_module(name)
             for attribute, value in vars(module).copy().items():
                 if isinstance(value, LazyImportType):
-                    getattr(module, attribute)
+                    _resolve(module, attribute)
             _completed.add(name)
+
+
+def _resolve(module: object, attribute: str) -> None:
+    try:
+        getattr(module, attribute)
+    except ModuleNotFoundError as error:
+        if error.name != "ngh2":  # Without it, the pipeline uses grpcio.
+            raise

@@ -27,6 +27,7 @@ from kvraft_client._config.endpoint_list import check_scheme
 from kvraft_client.errors import DeadlineExceeded, Unreachable
 lazy from kvraft_client import AsyncClient, Client, NodeStatus
 lazy from kvraft_client._config.connection import DEFAULT_TIMEOUT_S
+lazy from kvraft_client._process.lazy_imports import for_command
 
 CLUSTER_VARIABLE = "KVRAFT_CLUSTER"
 AROUND = " \t\r\n\"'"
@@ -108,8 +109,8 @@ class Settings:
             import_lazily("grpc", "google.protobuf.any_pb2")
             create = Client  # the first use of this name imports the client
         # A command writes only once, so opening and closing a session would waste two log entries.
-        client = create(self._endpoints(), sessions=False, discover=discover, **self._reached())
-        client._caller.serve_command()
+        with for_command():
+            client = create(self._endpoints(), sessions=False, discover=discover, **self._reached())
         return _closing(client)
 
     def async_client(self) -> AsyncClient:
@@ -117,7 +118,8 @@ class Settings:
         self._require_listener()
         with importing():
             create = AsyncClient
-        return create(self._endpoints(), **self._reached())
+        with for_command():
+            return create(self._endpoints(), **self._reached())
 
     def statuses(self, kv: Client) -> list[NodeStatus]:
         """Return each endpoint's status. Without --timeout, an endpoint gets one second."""

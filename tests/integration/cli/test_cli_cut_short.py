@@ -103,6 +103,7 @@ SLOW_THREAD = """
 import sys, time
 from kvraft_client import Client
 from kvraft_client._backends import thread_pipeline as pipeline, threads
+from kvraft_client._process.lazy_imports import for_command
 
 def ended(error, plain=pipeline.ended):
     time.sleep(0.05)
@@ -110,8 +111,7 @@ def ended(error, plain=pipeline.ended):
     return plain(error)
 
 pipeline.ended, threads.EXIT_WAIT_S = ended, 30.0
-with Client(sys.argv[1], sessions=False) as kv:
-    kv._caller.serve_command()  # keeps the pipeline on grpcio
+with for_command(), Client(sys.argv[1], sessions=False) as kv:  # keeps the pipeline on grpcio
     kv.put("k", "v")
 """
 

@@ -1,5 +1,6 @@
 """What `import kvraft_client` loads, and says."""
 
+import json
 import os
 import subprocess
 import sys
@@ -8,6 +9,7 @@ import tomllib
 import pytest
 
 from kvraft.installation import extra_advice
+from tests.harness.cluster import Cluster
 from tests.harness.commands import run_python
 from tests.harness.paths import ROOT
 from tests.harness.releases import LAST_RELEASE, environment_of, folder_of
@@ -31,11 +33,35 @@ def test_a_program_loads_only_the_client_that_it_uses(used, unused):
     assert not [each for each in run(program).split() if each.startswith(f"kvraft_client.{unused}")]
 
 
-def test_reads_and_writes_load_no_classes_of_other_features():
-    """Each dataclass adds almost a millisecond to the start of a program."""
+@pytest.mark.parametrize("kind", ["Client", "AsyncClient"])
+def test_no_method_of_a_client_needs_an_import(tmp_path, kind):
+    with Cluster(tmp_path, size=1) as cluster:
+        program = ROOT / "tests/support/client/without_imports.py"
+        ended = run_python(str(program), kind, cluster.start().endpoints, timeout=120)
+
+    assert ended.returncode == 0, ended.stderr
+    wanted, results = json.loads(ended.stdout).values()
+    assert wanted == []
+    succeeded = {name for name, result in results.items() if result == "ok"}
+    assert {"Client.cas", "Client.undo", "Client.transaction", "Transaction.require"} <= succeeded
+    assert {"Lock.release", "Lease.check", "Once.stale", "Watch.next"} <= succeeded
+
+
+def test_a_program_without_ngh2_can_create_a_client():
+    program = """
+import sys; sys.modules["ngh2"] = None
+from kvraft_client import Client
+print(Client("127.0.0.1:1").status()[0].error is not None)
+"""
+    assert run(program) == "True\n"
+
+
+def test_the_reads_and_writes_of_a_command_load_no_classes_of_other_features():
+    """Each dataclass adds almost a millisecond to the start of a command."""
     program = """
 import sys, kvraft_client
-with kvraft_client.Client("127.0.0.1:1", timeout=0.01) as kv:
+from kvraft_client._process.lazy_imports import for_command
+with for_command(), kvraft_client.Client("127.0.0.1:1", timeout=0.01) as kv:
     for call in lambda: kv.get("k"), lambda: kv.put("k", "v"):
         try: call()
         except kvraft_client.Unavailable: pass
@@ -44,7 +70,7 @@ print(*sys.modules)
     loaded = {each.removeprefix("kvraft_client.") for each in run(program).split()}
 
     assert "_results.keys" in loaded
-    assert not loaded & {"_policy.locks", "_policy.holds", "_sync.commit_lock"}
+    assert not loaded & {"_policy.locks", "_policy.holds", "_sync.commit_lock", "ngh2"}
     assert not loaded & {"actions", "conditions", "operations", "fractions", "hashlib", "json"}
     assert not loaded & {f"_results.{each}" for each in LAZY_RESULTS}
 
@@ -68,7 +94,6 @@ def test_a_forked_child_can_use_a_module_that_another_thread_was_loading():
 import os, signal, sys, threading, warnings
 import kvraft_client
 from kvraft_client import Client
-Client("127.0.0.1:1")
 loading, forking = threading.Event(), threading.Event()
 class Slow:
     def find_spec(self, name, *_):

@@ -203,19 +203,10 @@ def test_digests(verdicts, tmp_path, digest, is_accepted):
     ca, served = Issued(is_ca=True, key="RSA 2048"), leaf()
     (tmp_path / "ca").write_bytes(ca.cert + ca.key)
     (tmp_path / "key").write_bytes(served.key)
-    words = (
-        "-x509",
-        "-subj",
-        f"/CN={HOST}",
-        "-key",
-        "key",
-        "-CA",
-        "ca",
-        "-CAkey",
-        "ca",
-        f"-{digest}",
-    )
-    served.cert = captured(["openssl", "req", *words], cwd=tmp_path, check=True).stdout.encode()
+    request = ["openssl", "req", "-new", "-subj", f"/CN={HOST}", "-key", "key", "-out", "request"]
+    captured(request, cwd=tmp_path, check=True)
+    sign = ["openssl", "x509", "-req", "-in", "request", "-CA", "ca", "-CAkey", "ca", f"-{digest}"]
+    served.cert = captured(sign, cwd=tmp_path, check=True).stdout.encode()
 
     assert verdicts(served, ca=ca) == (is_accepted, is_accepted)
 
