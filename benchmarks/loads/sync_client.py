@@ -1,7 +1,8 @@
-"""One synchronous caller, as in a web worker: `sync_client kvraft|etcd ENDPOINT`.
+"""One synchronous caller, as in a web worker: `sync_client kvraft|etcd ENDPOINT [CA CERT KEY]`.
 
 The program prints a line when it is ready. It then reads lines with a warm-up time, a measuring
-time, a workload and the time limit of a call, and answers each with a line of JSON.
+time, a workload, the time limit of a call and optionally a number of threads that share the
+client. It answers each with a line of JSON.
 """
 
 import json
@@ -11,9 +12,11 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from itertools import count
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -54,11 +57,11 @@ def _incremented(value: bytes, work_s: float = 0.0) -> bytes:
 
 
 class Kvraft:
-    def __init__(self, client: Client) -> None:
-        self._kv, self._entry = client, client.put(OWN, next(VALUES))
+    def __init__(self, client: Client, own: bytes = OWN) -> None:
+        self._kv, self._own, self._entry = client, own, client.put(own, next(VALUES))
 
     def cas(self, _limit_s: float) -> None:
-        self._entry = self._kv.cas(OWN, next(VALUES), expect=self._entry)
+        self._entry = self._kv.cas(self._own, next(VALUES), expect=self._entry)
 
     def lock(self, _limit_s: float) -> None:
         with self._kv.lock(OWN):
@@ -93,13 +96,14 @@ class Kvraft:
 class Etcd:
     """Blocking stubs. All locks share a lease, so a lock cycle has two commits, as on kvraft."""
 
-    def __init__(self, channel: grpc.Channel) -> None:
+    def __init__(self, channel: grpc.Channel, own: bytes = OWN) -> None:
+        self._own = own
         self._kv, self._leases, self._locks = KVStub(channel), LeaseStub(channel), LockStub(channel)
         self._lease, self._revision = self._grant(), 0
         self.cas(TIMEOUT_S)
 
     def cas(self, _limit_s: float) -> None:
-        response = self._put_if(_unchanged(OWN, self._revision), OWN, next(VALUES))
+        response = self._put_if(_unchanged(self._own, self._revision), self._own, next(VALUES))
         assert response.succeeded, "unexpected conflict on a key that has only one writer"
         self._revision = response.header.revision
 
@@ -212,11 +216,32 @@ def repeat(operation: Callable[[], None], warm_s: float, seconds: float) -> dict
     return {"took_ms": took_ms, "slowest_ms": slowest_ms, **counts}
 
 
-def main(kind: str, endpoint: str) -> None:
-    if kind == "etcd":
-        store = Etcd(grpc.insecure_channel(endpoint))
-    else:
-        store = Kvraft(Client(endpoint, timeout=TIMEOUT_S))
+def repeat_in_threads(operations: list[Callable[[], None]], *times: float) -> dict[str, Any]:
+    """Like `repeat`, with one thread for each operation."""
+    with ThreadPoolExecutor(len(operations)) as pool:
+        reports = list(pool.map(lambda operation: repeat(operation, *times), operations))
+    counts = ("succeeded", "gave_up", "unknown")
+    return {
+        "took_ms": [each for report in reports for each in report["took_ms"]],
+        "slowest_ms": max(report["slowest_ms"] for report in reports),
+        **{name: sum(report[name] for report in reports) for name in counts},
+    }
+
+
+def _connect(kind: str, endpoint: str, files: tuple[str, ...]) -> Callable[..., Any]:
+    """Return a function that makes a caller with its own key, on one shared connection."""
+    if kind != "etcd":
+        tls = dict(zip(("ca", "cert", "key"), files, strict=False))
+        return partial(Kvraft, Client(endpoint, timeout=TIMEOUT_S, **tls))
+    if not files:
+        return partial(Etcd, grpc.insecure_channel(endpoint))
+    ca, cert, key = (Path(each).read_bytes() for each in files)
+    return partial(Etcd, grpc.secure_channel(endpoint, grpc.ssl_channel_credentials(ca, key, cert)))
+
+
+def main(kind: str, endpoint: str, *files: str) -> None:
+    new_caller = _connect(kind, endpoint, files)
+    store, callers = new_caller(), []
     operations = {
         "cas": store.cas,
         "lock": store.lock,
@@ -230,9 +255,16 @@ def main(kind: str, endpoint: str) -> None:
         "shortest-work": partial(store.shortest, work_s=WORK_S),
     }
     print(json.dumps("ready"), flush=True)
-    for warm_s, seconds, workload, limit_s in map(str.split, sys.stdin):
-        operation = partial(operations[workload], float(limit_s))
-        print(json.dumps(repeat(operation, float(warm_s), float(seconds))), flush=True)
+    for warm_s, seconds, workload, limit_s, *more in map(str.split, sys.stdin):
+        threads = int(more[0]) if more else 1
+        times = float(warm_s), float(seconds)
+        if threads == 1:
+            report = repeat(partial(operations[workload], float(limit_s)), *times)
+        else:
+            callers += [new_caller(b"%s/%d" % (OWN, it)) for it in range(len(callers), threads)]
+            calls = [partial(getattr(each, workload), float(limit_s)) for each in callers]
+            report = repeat_in_threads(calls, *times)
+        print(json.dumps(report), flush=True)
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ One case instead measures how long idle clients wait for a call, a lock and a wa
 import asyncio
 import random
 import signal
+import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -16,6 +17,7 @@ import grpc.aio
 from benchmarks import one_loop
 from benchmarks.loads.bystanders import WATCHED, Waits, etcd_clients, python_clients
 from benchmarks.loads.keys import VALUE
+from benchmarks.loads.programs import started
 from benchmarks.part import Figure, Part, Trial
 from kvraft.etcd.kv_pb2 import PutRequest
 from kvraft.etcd.kv_pb2_grpc import KVStub
@@ -53,6 +55,7 @@ OWN_CLIENT = "Python client"
 AT_A_FOLLOWER = "etcd's API at a follower"
 CASES = {AT_A_FOLLOWER: _at_a_follower, OWN_CLIENT: _by_the_client}
 IDLE = "idle clients"
+SYNC_CLIENT = "1 sync client"
 
 
 def _measure(trial: Trial) -> Iterator[Figure]:
@@ -60,7 +63,7 @@ def _measure(trial: Trial) -> Iterator[Figure]:
         for case in trial.cases:
             if case == IDLE:
                 yield from _idle_failovers(cluster, trial)
-            elif not (case == OWN_CLIENT and trial.store.etcd):
+            elif not (case in (OWN_CLIENT, SYNC_CLIENT) and trial.store.etcd):
                 yield from _failovers(cluster, case, trial)
 
 
@@ -72,7 +75,10 @@ def _failovers(cluster: Cluster, case: str, trial: Trial) -> Iterator[Figure]:
     ):
         while remaining:
             leader = cluster.start().leader()
-            took_s = one_loop.run(_failover_s(cluster, case, leader, number, settle_s))
+            if case == SYNC_CLIENT:
+                took_s = _sync_failover_s(cluster, leader, number, settle_s)
+            else:
+                took_s = one_loop.run(_failover_s(cluster, case, leader, number, settle_s))
             clean_up(leader)
             if took_s is not None:
                 remaining -= 1  # noqa: PLW2901
@@ -108,6 +114,19 @@ async def _failover_s(
         served = await eventually(lambda: [done for sent, done in writes if sent >= failed])
         writer.cancel()
     return min(served) - failed if was_leader else None
+
+
+def _sync_failover_s(cluster: Cluster, leader: Node, number: int, settle_s: float) -> float | None:
+    """Like `_failover_s`, for the release's own `Client`, which makes one write at a time."""
+    command = [sys.executable, "-m", "benchmarks.loads.steady_writer", cluster.endpoints]
+    with started(cluster, command) as writer:
+        writer.receive()
+        time.sleep(settle_s)
+        was_leader, failed = leader.is_leader(), time.monotonic()
+        leader.send_signal(number)
+        while (write := writer.receive())[0] < failed:
+            pass
+    return write[1] - failed if was_leader else None
 
 
 def _idle_failovers(cluster: Cluster, trial: Trial) -> Iterator[Figure]:
@@ -172,4 +191,4 @@ async def _until_success(call: Put) -> None:
 
 
 SIZES = {"kills": (4, 1), "pauses": (1, 1), "idle_pauses": (5, 1), "settle_s": (1.0, 0.1)}
-PART = Part(_measure, SIZES, [*CASES, IDLE])
+PART = Part(_measure, SIZES, [*CASES, SYNC_CLIENT, IDLE])

@@ -1,8 +1,8 @@
 """Measures gets and puts of a large value, and long listings, by one synchronous client."""
 
-import os
+import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -10,19 +10,15 @@ import grpc
 
 from benchmarks.loads.callers import meter
 from benchmarks.loads.keys import VALUE, key
+from benchmarks.loads.programs import started
 from benchmarks.part import READY_S, Figure, Part, Trial
 from benchmarks.process import CLIENT_CPU, CPU
-from kvraft.core.format.prefixes import prefix_end
-from kvraft.etcd.kv_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvraft.etcd.kv_pb2 import PutRequest, RequestOp, TxnRequest
 from kvraft.etcd.kv_pb2_grpc import KVStub
 from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS
-from kvraft_client import Client
 
-LARGE_KEY, LARGE_BYTES = b"large", 1_000_000
-PREFIX = b"bench/"
 TXN_KEYS, FILLERS = 125, 4
 """etcd allows 128 operations in a transaction."""
-OPTIONS = tuple((dict(CHANNEL_OPTIONS) | {"grpc.max_receive_message_length": -1}).items())
 GET, LIST, PUT = CASES = (
     "get of 1 MB, 1 sync client",
     "listing of 100,000 keys, 1 sync client",
@@ -30,27 +26,7 @@ GET, LIST, PUT = CASES = (
 )
 """The puts come last, because their snapshots would slow down the other cases."""
 CALLS = {GET: "gets", LIST: "listings", PUT: "puts"}
-"""The size that sets the number of each case's calls."""
-
-Calls = dict[str, Callable[[], bool]]
-"""Each case's call, which returns whether its response is correct."""
-
-
-def _kvraft_calls(kv: Client, value: bytes, keys: int) -> Calls:
-    return {
-        GET: lambda: (entry := kv.get(LARGE_KEY)) is not None and entry.value == value,
-        LIST: lambda: len({each.key: each.value for each in kv.list(PREFIX)}) == keys,
-        PUT: lambda: kv.put(LARGE_KEY, value).mod_revision > 0,
-    }
-
-
-def _etcd_calls(kv: KVStub, value: bytes, keys: int) -> Calls:
-    listing = RangeRequest(key=PREFIX, range_end=prefix_end(PREFIX))
-    return {
-        GET: lambda: kv.Range(RangeRequest(key=LARGE_KEY), READY_S).kvs[0].value == value,
-        LIST: lambda: len({it.key: it.value for it in kv.Range(listing, READY_S).kvs}) == keys,
-        PUT: lambda: kv.Put(PutRequest(key=LARGE_KEY, value=value), READY_S).header.revision > 0,
-    }
+"""Each case's kind of call, which is also the size that sets their number."""
 
 
 def _fill(kv: KVStub, keys: int, first: int) -> None:
@@ -60,25 +36,27 @@ def _fill(kv: KVStub, keys: int, first: int) -> None:
 
 
 def _measure(trial: Trial) -> Iterator[Figure]:
-    keys, value = trial.sizes["keys"], os.urandom(LARGE_BYTES)
+    keys = trial.sizes["keys"]
     with trial.store.cluster() as cluster:
         endpoint = cluster.start().leader().endpoint
-        with grpc.insecure_channel(endpoint, OPTIONS) as channel, Client(endpoint) as client:
-            stub = KVStub(channel)
-            with ThreadPoolExecutor(FILLERS) as pool:
-                list(pool.map(partial(_fill, stub, keys), range(0, keys, TXN_KEYS)))
-            calls = _etcd_calls(stub, value, keys)
-            calls[PUT]()
-            if not cluster.is_etcd:
-                calls = _kvraft_calls(client, value, keys)
+        with (
+            grpc.insecure_channel(endpoint, CHANNEL_OPTIONS) as channel,
+            ThreadPoolExecutor(FILLERS) as pool,
+        ):
+            list(pool.map(partial(_fill, KVStub(channel), keys), range(0, keys, TXN_KEYS)))
+        words = "etcd" if cluster.is_etcd else "kvraft", endpoint, keys
+        with started(
+            cluster, [sys.executable, "-m", "benchmarks.loads.large_client", *words]
+        ) as client:
+            client.receive()
             time.sleep(trial.sizes["pause_s"])
             for name in trial.cases:
-                call, count, used = calls[name], trial.sizes[CALLS[name]], meter(cluster)
-                call()
+                count, used = trial.sizes[CALLS[name]], meter(cluster, [client.pid])
+                client.send(CALLS[name], 1)
+                client.receive()
                 used.mark()
-                begun = time.monotonic()
-                assert all(call() for _ in range(count)), f"{name}: a response is wrong"
-                rate = count / (time.monotonic() - begun)
+                client.send(CALLS[name], count)
+                rate = count / client.receive()
                 used.mark()
                 yield Figure(name, rate, used.of_each(count))
 

@@ -19,7 +19,8 @@ from kvraft.etcd.kv_pb2 import PutRequest, RangeRequest
 from kvraft.etcd.kv_pb2_grpc import KVStub
 from kvraft_chaos.cluster.observer import CHANNEL_OPTIONS
 from kvraft_client._config.connection import DEFAULT_TIMEOUT_S
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import Cluster, Tls
+from tests.support.net.certificate_files import certificates
 
 FAIRNESS = "fairness"
 
@@ -35,6 +36,13 @@ class Case(NamedTuple):
     """Whether a call on a hot key has the default timeout instead."""
     round_trip_ms: int = 0
     """The delay that a relay adds between the nodes."""
+    threads: int = 1
+    has_tls: bool = False
+
+    @property
+    def setup(self) -> tuple[int, bool]:
+        """The cases with the same setup share their nodes and clients."""
+        return self.round_trip_ms, self.has_tls
 
 
 _WITH_LOCK = partial(Case, processes=16, increments=True, is_patient=True)
@@ -42,6 +50,8 @@ _CHANGE = "`modify(lock=)` and 3 ms of work"
 CASES = {
     "CAS, 1 sync client": Case("cas", 1),
     "CAS, 16 sync clients": Case("cas", 16),
+    "CAS by 16 threads of one client": Case("cas", 1, threads=16),
+    "CAS with mutual TLS": Case("cas", 1, has_tls=True),
     "lock and unlock, 1 sync client": Case("lock", 1),
     "`with kv.lock()` and 3 ms of work, 16 sync clients": Case("locked-work", 16, increments=True),
     f"{_CHANGE}, 16 sync clients": _WITH_LOCK("modify-locked-work"),
@@ -64,16 +74,20 @@ CASES = {
 }
 
 
-def _start(trial: Trial, round_trip_ms: int) -> tuple[Cluster, list[Program], KVStub]:
+def _start(trial: Trial, case: Case) -> tuple[Cluster, list[Program], KVStub]:
     """Start the nodes and clients for all rounds, because that takes longer than a round."""
     keep = trial.kept.enter_context
-    cluster = keep(trial.store.cluster())
-    if round_trip_ms:
-        keep(relayed(cluster, f"{round_trip_ms / 2}ms"))
+    cluster, files = keep(trial.store.cluster(metrics=case.has_tls)), []
+    if case.has_tls:
+        cluster.tls = tls = Tls(**certificates(cluster.folder))
+        files = [tls.ca, tls.cert, tls.key]
+    if case.round_trip_ms:
+        keep(relayed(cluster, f"{case.round_trip_ms / 2}ms"))
     cluster.start()
     kind, endpoint = "etcd" if cluster.is_etcd else "kvraft", cluster.leader().endpoint
-    command = [sys.executable, "-m", "benchmarks.loads.sync_client", kind, endpoint]
-    count = min(max(CASES[name].processes for name in trial.cases), trial.sizes["max_callers"])
+    command = [sys.executable, "-m", "benchmarks.loads.sync_client", kind, endpoint, *files]
+    alike = [CASES[name] for name in trial.cases if CASES[name].setup == case.setup]
+    count = min(max(each.processes for each in alike), trial.sizes["max_callers"])
     programs = [keep(started(cluster, command)) for _ in range(count)]
     for program in programs:
         program.receive()
@@ -82,15 +96,16 @@ def _start(trial: Trial, round_trip_ms: int) -> tuple[Cluster, list[Program], KV
 
 def _measure_case(name: str, trial: Trial) -> Iterator[Figure]:
     case, running = CASES[name], trial.kept.value
-    if case.round_trip_ms not in running:
-        running[case.round_trip_ms] = _start(trial, case.round_trip_ms)
-    cluster, programs, kv = running[case.round_trip_ms]
+    if case.setup not in running:
+        running[case.setup] = _start(trial, case)
+    cluster, programs, kv = running[case.setup]
     programs, reports = programs[: case.processes], []
     hot_limit_s = DEFAULT_TIMEOUT_S if case.is_patient else trial.sizes["limit_s"]
-    words = case.workload, hot_limit_s if case.is_hot else TIMEOUT_S
+    words = case.workload, hot_limit_s if case.is_hot else TIMEOUT_S, case.threads
 
     async def loop(seconds: float, **options: Any) -> Measured:
-        kv.Put(PutRequest(key=COUNTER, value=b"0"), TIMEOUT_S)
+        if case.increments:
+            kv.Put(PutRequest(key=COUNTER, value=b"0"), TIMEOUT_S)
         reports[:] = await reports_of(programs, seconds, *words, **options)
         return added([Measured(seconds, each["took_ms"]) for each in reports])
 

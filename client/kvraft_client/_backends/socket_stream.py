@@ -25,7 +25,7 @@ from kvraft_client._backends.base import BaseConnection
 from kvraft_client._backends.mailbox import Mailbox
 from kvraft_client._backends.nesting import Nesting
 from kvraft_client._backends.socket_link import NO_SIGNAL, Link
-from kvraft_client._backends.thread_pipeline import PipelineStream
+from kvraft_client._backends.thread_pipeline import PipelineStream, StatusSender
 from kvraft_client._config.connection import KEEPALIVE_MS, PING_TIMEOUT_MS
 from kvraft_client._policy.silence import OVERDUE_S, STATUS_DUE_S
 from kvraft_client._process.clocks import boot_time
@@ -96,10 +96,10 @@ class SocketStream(PipelineStream):
         return not all(each.is_over for each in self._statuses.copy())
 
     @property
-    def takes_status(self) -> bool:
-        return self._link is not None and self._accepts_requests
+    def status_sender(self) -> StatusSender | None:
+        return self._status if self._link is not None and self._accepts_requests else None
 
-    def status(self, request: cluster_pb2.StatusRequest, timeout_s: float) -> Any:
+    def _status(self, request: cluster_pb2.StatusRequest, timeout_s: float) -> Any:
         asked, until = _StatusRequest(request), boot_time() + timeout_s
         try:
             with self._lock:

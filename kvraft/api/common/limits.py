@@ -123,7 +123,7 @@ class ServiceLimits:
     """
     health_ms: int = 100
     """Interval between health checks while a client watches the node's health."""
-    connections: int = 1 << 16
+    connections: int = 1 << 17
     """Maximum number of client connections, including idle ones. Further connections are closed at
     once. A node lowers this limit to fit its limit on open files.
     """

@@ -180,8 +180,8 @@ def test_clients_do_not_use_up_the_files_that_a_node_needs(dev_cluster) -> None:
         (1_024, 1, 896),
         (1_024, 2, 448),
         (200, 1, 100),
-        (1 << 20, 1, 65_408),
-        (resource.RLIM_INFINITY, 1, 65_408),
+        (1 << 20, 1, 130_944),
+        (resource.RLIM_INFINITY, 1, 130_944),
     ],
 )
 def test_some_file_descriptors_are_reserved_for_the_node(
