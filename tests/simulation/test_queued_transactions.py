@@ -6,7 +6,7 @@ A round trip takes 20 ms. A client without a `TurnTaker` only backs off, as rele
 import asyncio
 from collections import defaultdict
 from contextlib import contextmanager
-from itertools import count, pairwise
+from itertools import count
 
 import pytest
 
@@ -31,6 +31,8 @@ class Load:
         self.processes, self._tasks, self._is_over = {}, {}, False
         self.calls = defaultdict(list)
         """The end, duration and number of runs of each process's committed calls."""
+        self.holders = []
+        """The start and the process of each run in a turn."""
         self.failures = self._added = 0
         self._orders = count()
 
@@ -62,6 +64,8 @@ class Load:
 
         async def change(t):
             next(numbers)
+            if t._seen.turn:
+                self.holders.append((self.world.now, process.name))
             await asyncio.sleep(lead_s)
             if lists:
                 await t.list("k/")
@@ -166,16 +170,14 @@ def test_a_burst_of_idempotent_calls_takes_two_runs_and_one_round_trip_each():
 @pytest.mark.parametrize("fault", ["frozen", "killed"])
 def test_a_stopped_holder_delays_the_others_by_one_turn(load, fault):
     for number in range(5):
-        load.start(f"c{number}", work_s=0.02)
-    load.world.run(1.0)
-    begun = load.world.now
-    load.world.until(lambda: load.since(begun, "c0"))
-    stopped = "c0", "c1", "c2"
+        load.start(f"c{number}", work_s=0.05)
+    load.world.until(lambda: len(load.holders) >= 10)
+    granted_at, holder = load.holders[-1]
+    stopped = holder, *[name for name in load.processes if name != holder][:2]
     for name in stopped:
         (load.processes[name].loop.pause if fault == "frozen" else load.processes[name].kill)()
-    begun = load.world.now
     load.world.run(1.5)
-    times = [begun, *(each[0] for each in load.since(begun)), load.world.now]
+    following = min(time for time, _ in load.holders if time > granted_at)
     load.finish(*stopped)
 
-    assert 0.9 < max(later - time for time, later in pairwise(times)) <= 1.2
+    assert 0.9 < following - granted_at <= 1.2
