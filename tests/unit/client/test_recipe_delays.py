@@ -107,3 +107,17 @@ def test_among_many_delayed_items_the_due_ones_are_found_without_a_full_sweep(
     kv.txn(then=[queue.item("near", delay=60) for _ in range(5)])
     kv.txn(then=[operations.put("q/away/z/0", "behind the front")])
     assert after(61) == [b"near"] * 5
+
+
+def test_an_idle_worker_lists_many_delayed_items_only_if_one_is_due(kv, queue, store, monkeypatch):
+    monkeypatch.setattr(queue_backlog, "SWEPT_PER_S", 0.1)
+    kv.txn(then=[queue.item("far", delay=900) for _ in range(6)])
+    backlog, listings = queue._backlog, []
+    assert not backlog.sweep_if_due()
+    with monkeypatch.context() as patches:
+        patches.setattr(kv, "list", lambda *given, **_: listings.append(given) or [])
+        store.advance(100)
+        assert (backlog.sweep_if_due(), listings) == (False, [])
+    kv.txn(then=[operations.put("q/away/z/0", "due"), operations.put("q/held/orphan", "")])
+    store.advance(250)
+    assert backlog.sweep_if_due()

@@ -54,7 +54,7 @@ class AsyncBacklog:
         self._paused: dict[str, float] = {}
         """The end of the retry delay by item ID, for failures that the store could not record."""
         self._swept_at, self._sweep_interval_s = -inf, SWEEP_INTERVAL_S
-        self._front_swept_at = self._full_until = -inf
+        self._polled_at = self._full_until = -inf
 
     @property
     def is_full(self) -> bool:
@@ -121,11 +121,22 @@ class AsyncBacklog:
 
     async def sweep_if_due(self) -> bool:
         """Sweep unless the last sweep is recent. Return whether an item may have become ready."""
-        at = now(self._kv)
-        if not 0 <= at - self._swept_at < self._sweep_interval_s:
+        at, interval_s = now(self._kv), self._sweep_interval_s
+        if 0 <= at - max(self._swept_at, self._polled_at) < SWEEP_INTERVAL_S:
+            return False
+        # A marker whose item was deleted by hand hides a due item from the counts.
+        is_overdue = not 0 <= at - self._swept_at < interval_s * SLOWDOWN_MAX
+        if is_overdue or interval_s == SWEEP_INTERVAL_S:
             return await self._sweep()
-        is_recent = 0 <= at - max(self._swept_at, self._front_swept_at) < SWEEP_INTERVAL_S
-        return not is_recent and await self._sweep_front()
+        self._polled_at = at
+        if not (self._blocked or self._paused or await self._has_unmarked()):
+            return False
+        return await (self._sweep() if at - self._swept_at >= interval_s else self._sweep_front())
+
+    async def _has_unmarked(self) -> bool:
+        """Return whether there are more delayed items than markers, which needs no listing."""
+        prefix = self._layout.prefix
+        return await self._kv.count(f"{prefix}/away/") > await self._kv.count(f"{prefix}/held/")
 
     async def sweep_if_cheap(self) -> bool:
         """Sweep all items, or the first of many. Return whether an item may have become ready."""
@@ -134,7 +145,7 @@ class AsyncBacklog:
 
     async def _sweep_front(self) -> bool:
         """Requeue the due items with the smallest IDs, up to the first page that has none."""
-        self._front_swept_at, kv, layout = now(self._kv), self._kv, self._layout
+        self._polled_at, kv, layout = now(self._kv), self._kv, self._layout
         due: list[bytes] = []
         after = None
         while True:
@@ -148,7 +159,7 @@ class AsyncBacklog:
                 break
             due, after = due + found, max(page)
         has_requeued = await self._requeue(due)
-        self._front_swept_at = now(self._kv)
+        self._polled_at = now(self._kv)
         return has_requeued
 
     async def _sweep(self) -> bool:
