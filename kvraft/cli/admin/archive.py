@@ -19,6 +19,7 @@ from kvraft.cli.ui.exit_status import failure, print_stderr
 from kvraft.cli.ui.moments import moment_option
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import count_of_keys, print_json, spinner
+from kvraft.formats.duration import milliseconds_in
 from kvraft.formats.printable import printable, time_text
 from kvraft_client._text.moments import Moment, unix_ms_of
 lazy from kvraft.archive import replay
@@ -52,6 +53,13 @@ def archive_errors() -> Iterator[None]:
         raise failure(f"error: {error}") from error
 
 
+def _retention_s(text: str) -> float:
+    """Require a unit, because a number of days that is read as seconds would delete the archive."""
+    if milliseconds_in(text) is None:
+        raise click.BadParameter(f"{text!r} is not a time with a unit, such as 7d or 12h")
+    return at_least(1)(text)
+
+
 @app.client_command("run", "kvraft archive run /var/backups/kvraft --keep 30d", asks_each=True)
 @click.argument(
     "directory",
@@ -61,10 +69,10 @@ def archive_errors() -> Iterator[None]:
 )
 @click.option(
     "--keep",
-    type=at_least(1),
+    type=_retention_s,
     default="7d",
     metavar=TIME,
-    help="How far back a restore must reach. Older files are deleted, except for the last state "
+    help="How far back a restore must reach, with a unit. Older files are deleted, except for the last state "
     "of each cluster.",
     show_default=True,
 )
