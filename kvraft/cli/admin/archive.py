@@ -72,8 +72,8 @@ def _retention_s(text: str) -> float:
     type=_retention_s,
     default="7d",
     metavar=TIME,
-    help="How far back a restore must reach, with a unit. Older files are deleted, except for the last state "
-    "of each cluster.",
+    help="How far back a restore must reach, with a unit. Older files are deleted, except for "
+    "the last state of each cluster.",
     show_default=True,
 )
 def run(settings: Settings, directory: Path, *, keep: float) -> None:
