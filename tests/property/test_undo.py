@@ -46,6 +46,18 @@ class World:
             if before.get(key) != after.get(key):
                 self.changes[key].append((kind, before.get(key), after.get(key)))
 
+    def imitate_revival(self):
+        """Create and delete an absent key, and then give it the value that it had before."""
+        absent = [key for key in KEYS if self.changes[key] and not self.changes[key][-1][2]]
+        if absent:
+            key = self.random.choice(absent)
+            earlier = self.changes[key][-1][1][0]
+            self.kv.put(key, "good")
+            self.kv.delete(key)
+            if earlier.startswith(b"good"):
+                self.kv.put(key, earlier)
+            self.changes[key].append(("good", (earlier, 0), self.state().get(key)))
+
     def _operations(self, kind):
         if self.random.random() < 0.1:
             return [operations.delete_range(*sorted(self.random.sample(KEYS, 2)))]
@@ -97,6 +109,8 @@ def differences(seed):
             world.step(kind)
 
         def overtake():
+            if world.random.random() < 0.3:
+                world.imitate_revival()
             for _ in range(world.random.choice([0, 1, 3])):
                 world.step("good")
 

@@ -11,7 +11,7 @@ from kvraft_client import operations
 from kvraft_client._results.events import Event, History
 from kvraft_client._results.keys import Entry
 from kvraft_client._results.undo import KeptKey
-from kvraft_client.conditions import exists, mod_revision
+from kvraft_client.conditions import Condition, exists, mod_revision
 
 RESERVED = b"kvraft/"
 """The prefix of the client's own records. Undoing the record of a run would repeat the run."""
@@ -26,8 +26,6 @@ class Run:
     newest: Event
     later: int = 0
     """The number of the key's changes after `last`."""
-    was_restored: bool = False
-    """Whether a change between `last` and `newest` has given the key its earlier state."""
     is_undone: bool = False
     """Whether this undo has written the earlier state."""
     revival: Event | None = None
@@ -81,7 +79,7 @@ class Run:
     def size(self) -> int:
         """The bytes of the needed write, with the value that it moves into the history."""
         values = (len(each.value) for each in (self.wanted, self.current) if each is not None)
-        return 2 * len(self.key) + sum(values)
+        return 3 * len(self.key) + sum(values)
 
     def observe(self, event: Event, *, is_own: bool) -> None:
         """Take the key's next change that is not selected."""
@@ -92,8 +90,13 @@ class Run:
             self.is_undone = True
         elif is_own and self.revival is None:
             self.revival = event
-        self.was_restored |= self.later > 0 and self.has_earlier_state
         self.newest, self.later = event, self.later + 1
+
+    def is_unchanged(self) -> Condition:
+        """Return the condition that the key has no change after `newest`."""
+        if self.current is None:
+            return ~exists(self.key)
+        return mod_revision(self.key) == self.newest.revision
 
     def write(self) -> operations.Operation:
         """Return the needed write, on the condition that the key has no newer change."""
@@ -104,10 +107,7 @@ class Run:
             change = operations.put(key, wanted.value, lease=wanted.lease_id)
         else:
             change = operations.put(key, wanted.value, keep_lease=wanted.lease_id != 0)
-        unchanged = (
-            ~exists(key) if self.current is None else mod_revision(key) == self.newest.revision
-        )
-        return operations.txn(when=unchanged, then=[change])
+        return operations.txn(when=self.is_unchanged(), then=[change])
 
     def kept(self) -> KeptKey:
         """Explain why the key is not reversed."""
@@ -131,8 +131,6 @@ class UndoPlan:
         self.revision = history.revision
         """The revision up to which the plan has all changes."""
         self._changes = history.events
-        self._restoring: dict[int, bool] = {}
-        """For each revision that is not selected, whether it has only restored earlier states."""
         has_reserved, end = history.start.startswith(RESERVED), history.end
         for event in reversed(history.events):
             is_eligible = (
@@ -156,29 +154,25 @@ class UndoPlan:
 
     def observe(self, event: Event, *, is_own: bool = False) -> None:
         """Take the next change that is not selected. `is_own` marks a write of this undo."""
-        run, restores = self.runs.get(event.key), False
-        if run is not None:
+        if (run := self.runs.get(event.key)) is not None:
             run.observe(event, is_own=is_own)
-            restores = run.has_earlier_state
-        self._restoring[event.revision] = restores and self._restoring.get(event.revision, True)
 
     def possible_revivals(self) -> list[Run]:
         """Return the runs whose newest change looks like a revival by an interrupted undo."""
         return [
             run
             for run in self.runs.values()
-            if run.last.type == "delete"
-            and run.newest.previous is None
-            and run.later > 1
-            and run.has_earlier_state
-            and not run.was_restored
-            and self._restoring[run.newest.revision]
+            if run.later > 1 and run.newest.type == "put" and run.newest.previous is None
+            if run.has_earlier_state
         ]
 
     def pending(self) -> list[Run]:
-        """Return the runs that need a write, in the reverse order of their last changes."""
+        """Return the runs that need a write, in the reverse order of their last changes.
+
+        Revivals come first, because the store soon forgets the outcome that identifies them.
+        """
         needed = (run for run in self.runs.values() if run.needs_write)
-        return sorted(needed, key=lambda run: run.last.revision, reverse=True)
+        return sorted(needed, key=lambda run: (run.revival is None, -run.last.revision))
 
     def partial(self, outside: Mapping[int, Collection[bytes]]) -> dict[int, tuple[bytes, ...]]:
         """Return the revisions that are reversed in part, each with the keys that are not.

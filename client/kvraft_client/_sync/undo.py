@@ -77,8 +77,9 @@ class UndoMethods(TransactionMethods):
                 "the keys from a backup",
             )
         check_fence_given(fence)
-        undo = Undo(
-            self, self._caller, history, UndoPlan(history, where), fence=fence, timeout=timeout
-        )
+        is_dry_run, plan = as_switch("dry_run", dry_run), UndoPlan(history, where)
+        if not plan.selected:
+            return UndoResult((), (), (), (), (), {}, partial_complete=True, revisions=())
+        undo = Undo(self, self._caller, history, plan, fence=fence, timeout=timeout)
         report = progress or (lambda _finished, _total: None)
-        return undo.run(report, dry_run=as_switch("dry_run", dry_run))
+        return undo.run(report, dry_run=is_dry_run)

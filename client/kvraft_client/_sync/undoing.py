@@ -4,19 +4,16 @@
 The undo reads the range's new changes after each of its transactions, and so learns what its own
 writes and those of others have done. The condition "absent" also holds for a key that somebody has
 just created and deleted, so a write can revive such a key, which the undo then deletes again.
-
-If the undo is interrupted between these two writes, the history alone cannot tell the revival from
-an application's write of the same value. An undo that creates keys therefore holds a lease without
-keys, the marker, whose ID follows from the selected changes. A repeated undo looks for revivals
-only if it finds that marker.
+If the undo is interrupted between these two writes, `undo_markers` identifies the revival.
 """
 # ruff: noqa: ASYNC109 - `timeout` is the time limit of each request
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, suppress
-from hashlib import blake2b
+from contextlib import closing
+from functools import reduce
 from itertools import batched
+from operator import or_
 from typing import Protocol
 
 from kvraft.v1 import kv_pb2, watch_pb2
@@ -25,6 +22,7 @@ from kvraft_client._sync.access import AccessControl
 from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.history import history_pages, read_period
 from kvraft_client._sync.leases import Leases
+from kvraft_client._sync.undo_markers import Markers
 from kvraft_client._records.period import too_short
 from kvraft_client._records.undo_plan import Run, UndoPlan, keys_of
 from kvraft_client._results.events import History
@@ -35,22 +33,19 @@ from kvraft_client._wire.requests import NotGiven, as_range
 from kvraft_client.access import CallerRights, Grant
 from kvraft_client.conditions import Condition, exists
 from kvraft_client.errors import (
-    Exhausted,
+    Abandoned,
     InvalidRequest,
-    LeaseExists,
     LeaseNotFound,
     NotApplied,
     PermissionDenied,
 )
 
 BATCH_KEYS = 128
-"""Keys per transaction. Each takes two of the store's 256 operations."""
+"""Keys per transaction. Each takes two of the store's 256 operations and 256 clauses."""
 BATCH_BYTES = 1 << 20
 """Bytes per transaction, below the limit of a request. A larger key is written alone."""
 REQUEST_RANGES = 256
 """The store's limit for the ranges of one read of the history."""
-MARKER_TTL_S = 24 * 3_600
-"""The time for which a repeated undo finds the marker: the longest TTL that all stores allow."""
 NO_ROOM = frozenset({"NO_SPACE", "QUOTA_EXCEEDED", "LEASE_FULL"})
 """The refusals that the undo's other writes may cure."""
 OF_ONE_KEY = NO_ROOM | {
@@ -71,6 +66,7 @@ class Store(Protocol):
         when: Condition | None = ...,
         then: Iterable[operations.Operation] = ...,
         fence: FenceLike | NotGiven = ...,
+        idempotency_key: bytes | None = ...,
         timeout: float | None = ...,
     ) -> TxnResult: ...
 
@@ -89,14 +85,13 @@ class Undo:
         self._kv, self._caller, self._history, self._plan = kv, caller, history, plan
         self._fence, self._timeout = fence, timeout
         self._revisions: list[int] = []
-        self._has_marker = False
+        name = b"%d %b" % (plan.selected[0].revision, history.start)
+        self._markers = Markers(caller, kv.leases, name, timeout)
         self._without_room: list[Run] = []
         self._lease_obstacles: dict[int, str | None] = {}
 
     def run(self, progress: Callable[[int, int], object], *, dry_run: bool) -> UndoResult:
         plan = self._plan
-        if not plan.selected:
-            return UndoResult((), (), (), (), (), {}, partial_complete=True, revisions=())
         self._catch_up()
         rights = self._kv.access.whoami(timeout=self._timeout)
         outside, is_complete = self._changes_outside(rights)
@@ -198,51 +193,36 @@ class Undo:
             return f"its earlier lease cannot be used: {error}"
         return None
 
-    # -- the marker
-
-    @property
-    def _marker_id(self) -> int:
-        """A lease ID above 2**62, far from the IDs that the store chooses."""
-        name = b"%d %b" % (self._plan.selected[0].revision, self._history.start)
-        return 1 << 62 | int.from_bytes(blake2b(name, digest_size=7).digest())
-
     def _find_revivals(self, rights: CallerRights) -> None:
-        """Mark the keys that an interrupted undo has revived."""
-        with suppress(LeaseNotFound):
-            marker = self._kv.leases.describe(self._marker_id, timeout=self._timeout)
-            self._has_marker = True
-            for run in self._plan.possible_revivals():
-                if run.newest.user in (rights.user, marker.user or rights.user):
-                    run.revival = run.newest
-
-    def _set_marker(self) -> None:
-        self._has_marker = True
-        # A limit on leases must not prevent the repair, which needs the marker only if it is both
-        # overtaken and interrupted.
-        with suppress(LeaseExists, Exhausted):
-            self._kv.leases.grant(
-                MARKER_TTL_S, lease_id=self._marker_id, timeout=self._timeout
-            )
+        """Mark the keys that an interrupted undo has revived, and keep those that it may have."""
+        self._markers.find_earlier()
+        if not (runs := self._plan.possible_revivals()):
+            return
+        revisions, unknown_users = self._markers.earlier_writes(rights.user)
+        for run in runs:
+            if run.newest.revision in revisions:
+                run.revival = run.newest
+            elif run.newest.user in unknown_users:
+                run.obstacle = KeptKey(run.key, "changed", _maybe_revived(run))
 
     # -- writing
 
     def _finish(self) -> None:
-        """Retry the keys for which later writes may have made room, and remove the marker."""
+        """Retry the keys for which later writes may have made room, and remove old markers."""
         again, self._without_room = self._without_room, []
         if self._revisions:
             for run in again:
                 run.obstacle = None
             for batch in _batches(again):
                 self._settle(batch)
-        if self._has_marker:
-            with suppress(LeaseNotFound, PermissionDenied):  # another user's marker expires
-                self._kv.leases.revoke(self._marker_id, timeout=self._timeout)
+        self._markers.remove_earlier()
 
     def _settle(self, batch: Sequence[Run]) -> None:
         """Write keys until none of them needs a write. A refused batch is split."""
         parts = deque([batch])
         while parts:
-            if not (needed := [run for run in parts.popleft() if run.needs_write]):
+            needed = [run for run in parts.popleft() if run.needs_write]
+            if not needed:
                 continue
             if (refusal := self._write(needed)) is None:
                 parts.appendleft(needed)  # after an expiry or a revival, a key needs another write
@@ -250,24 +230,33 @@ class Undo:
                 parts.extendleft((needed[len(needed) // 2 :], needed[: len(needed) // 2]))
             else:
                 self._refused(needed[0], refusal)
+            if not any(run.needs_write and run.revival is not None for run in batch):
+                self._markers.remove_own()
 
     def _write(self, runs: Sequence[Run]) -> NotApplied | None:
         """Write keys in one transaction, and read what has happened. Return a key's refusal."""
-        if not self._has_marker and any(run.current is None for run in runs):
-            self._set_marker()
+        creates = any(run.current is None for run in runs)
+        idempotency_key = self._markers.add() if creates else None
         seen = [run.newest for run in runs]
         try:
+            # The outer condition shows whether the revision is this transaction's own, even if a
+            # stored result is too large to include the results of the operations.
             result = self._kv.txn(
-                then=[run.write() for run in runs], fence=self._fence, timeout=self._timeout
+                when=reduce(or_, (run.is_unchanged() for run in runs)),
+                then=[run.write() for run in runs],
+                fence=self._fence,
+                idempotency_key=idempotency_key,
+                timeout=self._timeout,
             )
+        except Abandoned:  # a concurrent repetition has asked for the outcome
+            return None
         except NotApplied as error:
             if error.reason in OF_ONE_KEY:
                 return error
             raise
-        has_written = result.results_omitted or any(result.results)
-        if has_written:
+        if result:
             self._revisions.append(result.revision)
-        self._catch_up(result.revision if has_written else 0)
+        self._catch_up(result.revision if result else 0)
         for run, newest in zip(runs, seen, strict=True):
             if run.newest is newest:
                 message = "it has a change that the given history lacks"
@@ -306,6 +295,13 @@ def _outside(grants: Iterable[Grant], start: bytes, end: bytes | None) -> Iterat
 
 def _may_write(grant: Grant, key: bytes) -> bool:
     return grant.verb == "write" and grant.start <= key and (grant.end is None or key < grant.end)
+
+
+def _maybe_revived(run: Run) -> str:
+    return (
+        f"it was deleted later, and got its earlier value at revision {run.newest.revision}, "
+        "perhaps from an interrupted undo: delete the key unless an application wrote that value"
+    )
 
 
 def _ended(lease_id: int) -> str:

@@ -11,6 +11,7 @@ from kvraft_client.operations import delete, put
 from kvraft_client.testing import MemoryStore
 from tests.support.client.undoing import (  # noqa: F401 - fixtures
     InterruptedUndoError,
+    OvertakenClient,
     interrupt,
     kv,
     next_revision,
@@ -269,6 +270,104 @@ def test_a_repeated_undo_keeps_a_key_that_an_application_toggles(kv, undoer, mis
     kv.put("online", "1")
 
     assert (mistake.undo().kept, values(kv)) == ((), {"online": "1"})
+
+
+def interrupt_undo(mistake, undoer, *, meanwhile, is_sent):
+    """Interrupt an undo before or after its first transaction, which `meanwhile` overtakes."""
+    undoer.before = once(meanwhile if is_sent else lambda: (meanwhile(), interrupt()))
+    undoer.after = once(interrupt) if is_sent else lambda: None
+    with pytest.raises(InterruptedUndoError):
+        mistake.undo(undoer)
+
+
+@pytest.mark.parametrize("is_sent", [False, True])
+@pytest.mark.parametrize("size", [1, 128])
+def test_a_repeated_undo_keeps_a_good_write_that_looks_like_a_revival(
+    kv, undoer, mistake, is_sent, size
+):
+    keys = [f"{number:0100}" for number in range(size)]  # 128 results are too large to be stored
+    kv.txn(then=[put(key, "old") for key in keys])
+    with mistake():
+        kv.delete_range("0", None)
+
+    def recreate():
+        kv.txn(then=[put(key, "good") for key in keys])
+        kv.delete_range("0", None)
+        kv.txn(then=[put(key, "old") for key in keys])
+
+    interrupt_undo(mistake, undoer, meanwhile=recreate, is_sent=is_sent)
+
+    assert (mistake.undo().kept, values(kv)) == ((), dict.fromkeys(keys, "old"))
+    assert list(kv.leases.list()) == []
+
+
+@pytest.mark.parametrize("value", ["good", "old"])
+def test_a_revival_is_deleted_beside_a_good_write_of_the_same_shape(kv, undoer, mistake, value):
+    kv.txn(then=[put("a", "old"), put("b", "old")])
+    with mistake():
+        kv.delete_range("a", None)
+
+    def overtake():
+        kv.txn(then=[put("a", value), put("b", value)])
+        kv.delete_range("a", None)
+        kv.put("b", "old")
+
+    interrupt_undo(mistake, undoer, meanwhile=overtake, is_sent=True)
+
+    assert (kept(mistake.undo()), values(kv)) == ({"a": "changed"}, {"b": "old"})
+
+
+def test_a_possible_revival_stays_and_is_named_once_the_outcome_is_forgotten(
+    kv, store, undoer, mistake
+):
+    kv.put("a", "old")
+    with mistake():
+        kv.delete("a")
+    interrupt_undo(
+        mistake, undoer, meanwhile=lambda: (kv.put("a", "good"), kv.delete("a")), is_sent=True
+    )
+    store.advance(700)
+    kv.delete("absent")
+
+    (named,) = mistake.undo().kept
+
+    assert "perhaps from an interrupted undo" in named.message
+    assert (values(kv), list(kv.leases.list())) == ({"a": "old"}, [])
+
+
+@pytest.mark.parametrize(("user", "left"), [("team", {}), ("root", {"app/a": "old"})])
+def test_only_the_same_user_can_identify_a_revival(kv, store, mistake, user, left):
+    tokens = close(kv, team=["read,write app/"])
+    with (
+        Client(store.endpoints, token=tokens["root"]) as root,
+        OvertakenClient(store.endpoints, token=tokens["team"]) as team,
+    ):
+        root.access.set_mode("on")
+        mistake.kv = root
+        root.put("app/a", "old")
+        with mistake():
+            root.delete("app/a")
+        team.before = once(lambda: (root.put("app/a", "good"), root.delete("app/a")))
+        team.after = once(interrupt)
+        with pytest.raises(InterruptedUndoError):
+            mistake.undo(team, "app/")
+
+        result = mistake.undo({"root": root, "team": team}[user], "app/")
+
+        assert (kept(result), values(root)) == ({"app/a": "changed"}, left)
+
+
+def test_a_concurrent_report_does_not_end_an_undo(kv, undoer, mistake):
+    kv.txn(then=[put("a", "old"), put("b", "old")])
+    with mistake():
+        kv.delete_range("a", None)
+    kv.put("b", "good")
+    kv.delete("b")
+    kv.put("b", "old")  # makes the report ask for the outcome of the undo's next write
+    undoer.before = once(lambda: mistake.undo(dry_run=True))
+
+    assert (mistake.undo(undoer).kept, values(kv)) == ((), {"a": "old", "b": "old"})
+    assert list(kv.leases.list()) == []
 
 
 # -- Refusals
