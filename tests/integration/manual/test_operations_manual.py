@@ -51,6 +51,7 @@ ELSEWHERE = {
     "A crash in an expiry",
     "Revoking certificates",
     "Scheduling backups",
+    "Continuous archive",
     "Local cluster",
     "Local cluster in Docker",
     "Splitting by prefix",
