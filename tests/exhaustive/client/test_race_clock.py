@@ -54,6 +54,21 @@ def test_recorded_timestamps_are_unique_and_ascend():
     assert find_races(scenario).is_complete
 
 
+def test_datetimes_ascend_with_each_call_and_each_turn():
+    def scenario(race):
+        def log():
+            for _ in range(2):
+                race.kv.put("last", "")
+                stamps.append(datetime.now(UTC))
+
+        stamps = []
+        log()
+        race.run(ann=log, bob=log)
+        assert stamps == sorted(set(stamps))
+
+    assert find_races(scenario).is_complete
+
+
 def test_every_run_starts_at_the_time_of_the_call_and_the_clock_is_restored():
     def scenario(race):
         starts.add(datetime.now(UTC))

@@ -78,6 +78,8 @@ class Scheduler:
     def __init__(self, timeout_s: float | None) -> None:
         self.now = 0.0
         self.id_clock = runtime.AscendingClock(lambda: EPOCH_NS + int(self.now * 1e9))
+        self.tick: Callable[[], None] = lambda: None
+        """Moves the time of day, before a fiber resumes and at each call to the store."""
         self.fibers: list[Fiber] = []
         self._settled: Mailbox[None] = Mailbox()
         self.error: BaseException | None = None
@@ -186,6 +188,7 @@ class Scheduler:
         """Resume the first fiber that can continue, or else the test's thread."""
         if self.is_over:
             return
+        self.tick()
         self._resumed_at = boot_time()
         if self._resumed_at > self._deadline:
             self.refuse(
