@@ -6,20 +6,22 @@ only for a retry that would otherwise be refused.
 """
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import MISSING, dataclass, fields, is_dataclass
-from datetime import date, time
+from datetime import date, time, timedelta
 from decimal import Decimal
 from functools import lru_cache
 from time import time as wall_time
 from typing import Any
 
-from kvraft_client.idempotency.fingerprints import is_model, is_same_value
+from kvraft_client.idempotency.fingerprints import ModelReader, is_model, is_same_value
 from kvraft_client.idempotency.typed_json import parts_of, walk
 
 _CONSTANT = (list, dict, set, tuple, frozenset, frozendict, str, bytes, bool, int, float, Decimal)
 """Factories that always give the same value."""
 _DAY_S = 86_400
+_ISO_TIME = re.compile(r"\d{4}-\d\d-\d\d([T ]\d\d[\d:.+Z-]*)?")
 _PROBES = 3
 """Number of values that a factory must repeat to count as constant."""
 
@@ -61,6 +63,45 @@ class FactoryField:
             return _is_time(first) or not all(is_same_value(first, it) for it in others)
         except Exception:  # noqa: BLE001 - a default factory can raise anything
             return False
+
+    def follows_from(self, others: Collection[FactoryField]) -> bool:
+        """Return whether the factory computes the value from one of the other fields."""
+        if not self.is_derived:
+            return False
+        names = {each.name for each in others if each.model is self.model}
+        models = {id(each.model) for each in others}
+        rest = {
+            name: value
+            for name, value in self.model
+            if name not in names and models.isdisjoint(map(id, walk(value)))
+        }
+        try:
+            return not is_same_value(self.factory(rest), self.factory(dict(self.model)))
+        except Exception as error:  # noqa: BLE001 - as above
+            return isinstance(error, KeyError)
+
+
+class StateReader(ModelReader):
+    """Also reads the private attributes that a computed field or a serializer prints. The usual
+    hash covers them through the model's JSON, but that JSON may also print a generated value.
+    """
+
+    def read(self, model: Any, *, only_compared: bool = False) -> dict[str, Any]:
+        """Return a model's fields, and the private attributes on which its JSON depends."""
+        found = super().read(model, only_compared=only_compared)
+        private = is_model(model) and model.__pydantic_private__
+        return found | {name: it for name, it in (private or {}).items() if _prints(model, name)}
+
+
+def _prints(model: Any, private_name: str) -> bool:
+    """Return whether a model's JSON depends on a private attribute."""
+    without = model.model_copy()
+    del without.__pydantic_private__[private_name]
+    for name in model.__class__.model_computed_fields:
+        vars(without).pop(name, None)  # a cached value
+    with suppress(Exception):  # a serializer can raise anything if the attribute is missing
+        return bool(without.model_dump(mode="json") != model.model_dump(mode="json"))
+    return True
 
 
 def factory_fields(models: Iterable[Any]) -> Iterator[FactoryField]:
@@ -104,6 +145,8 @@ def _is_immutable(value: Any) -> bool:
         return False
     if is_model(value) and not value.model_config.get("frozen"):
         return False
+    if is_dataclass(value) and type(value).__setattr__ is object.__setattr__:  # not frozen
+        return False
     return all(map(_is_immutable, (parts_of(value) or {}).values()))
 
 
@@ -112,7 +155,12 @@ def _is_time(value: object) -> bool:
     `date.today` or `int(time.time())`, so its values are recognized by their form.
     """
     if isinstance(value, str):
-        return re.search(r"(?<![\da-f])20\d\d-?[01]\d-?[0-3]\d(?![a-f])", value) is not None
+        # An ID can contain digits that look like a date, so such a date must be today's.
+        today = date.fromtimestamp(wall_time())  # noqa: DTZ012 - the range covers all time zones
+        days = [today + timedelta(each) for each in (-1, 0, 1)]
+        return _ISO_TIME.fullmatch(value) is not None or any(
+            f"{day:%Y%m%d}" in value or day.isoformat() in value for day in days
+        )
     if isinstance(value, int | float):
         now = wall_time()
         return any((now - _DAY_S) * unit < value < (now + _DAY_S) * unit for unit in (1, 1_000))

@@ -4,13 +4,21 @@ import json
 import time
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from itertools import count
 from uuid import UUID, uuid4
 
 import pytest
 import time_machine
-from pydantic import BaseModel, ConfigDict, Field, RootModel, SecretStr, create_model
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Field,
+    RootModel,
+    SecretStr,
+    computed_field,
+    create_model,
+)
 from pydantic import field_serializer as serializer
 from pydantic.dataclasses import dataclass as pydantic_dataclass
 
@@ -112,10 +120,12 @@ def order_with(**factories):
         date.today,
         lambda: int(time.time()),
         lambda: datetime.now(UTC).isoformat(timespec="minutes"),
+        lambda: f"batch-{datetime.now(UTC):%Y%m%d}",
+        lambda: str(datetime.now(UTC).date() + timedelta(30)),
         lambda: ("v1", uuid4()),
         count().__next__,
     ],
-    ids=["date", "seconds", "text", "tuple", "counter"],
+    ids=["date", "seconds", "text", "name", "due date", "tuple", "counter"],
 )
 def test_a_generated_value_may_differ_on_the_next_day(factory):
     order = order_with(made=lambda: factory())  # noqa: PLW0108 - pydantic needs its signature
@@ -128,6 +138,8 @@ def test_a_generated_value_may_differ_on_the_next_day(factory):
 def test_a_value_that_follows_from_a_generated_one_may_differ():
     order = order_with(id=uuid4, reference=lambda fields: f"R-{fields['id']}")
     assert charge(order()) == charge(order())
+    outer = order_with(order=order, text=lambda fields: fields["order"].reference.lower())
+    assert charge(outer(), "18") == charge(outer(), "18")
 
 
 def test_a_first_call_does_not_call_a_factory():
@@ -142,12 +154,26 @@ def test_a_changed_constant_factory_is_a_changed_default():
         charge(order_with(id=uuid4, currency=lambda: "USD")())
 
 
-def test_a_value_from_the_requests_context_is_compared():
+@pytest.mark.parametrize(
+    "tenants",
+    [(UUID(int=1), UUID(int=2)), ("acct-20240115-1", "acct-20240115-2"), ("20120301", "20120302")],
+    ids=["UUID", "text with a date", "number like a date"],
+)
+def test_a_value_from_the_requests_context_is_compared(tenants):
     tenant = ContextVar("tenant")
     order = order_with(id=uuid4, tenant=lambda: tenant.get())  # noqa: PLW0108 - as above
-    with tenant.set(UUID(int=1)):
+    with tenant.set(tenants[0]):
         charge(order())
-    with tenant.set(UUID(int=2)), pytest.raises(KeyReused):
+    with tenant.set(tenants[1]), pytest.raises(KeyReused):
+        charge(order())
+
+
+def test_a_value_from_the_context_is_compared_if_its_factory_takes_the_other_fields():
+    tenant = ContextVar("tenant")
+    order = order_with(id=uuid4, account=lambda fields: f"{tenant.get()}/{fields['cents']}")
+    with tenant.set("ann"):
+        assert charge(order()) == charge(order())
+    with tenant.set("bob"), pytest.raises(KeyReused):
         charge(order())
 
 
@@ -179,6 +205,59 @@ def test_a_change_in_place_is_part_of_the_request(change):
     with pytest.raises(KeyReused) as caught:
         charge(changed)
     assert "factory" not in str(caught.value)
+
+
+def test_a_value_that_follows_from_a_coarse_clock_may_differ():
+    order = order_with(day=lambda: datetime.now(UTC).date(), week=lambda it: it["day"].weekday())
+    with time_machine.travel(datetime(2030, 1, 1, 23, 59, tzinfo=UTC), tick=False) as clock:
+        first = charge(order())
+        clock.shift(120)
+        assert charge(order()) == first
+
+
+@dataclass(unsafe_hash=True)
+class Hashable:
+    id: UUID
+    note: str = ""
+
+
+def test_a_change_in_a_hashable_dataclass_is_part_of_the_request():
+    order = order_with(trace=lambda: Hashable(uuid4()))
+    charge(order())
+    (changed := order()).trace.note = "gift"
+    with pytest.raises(KeyReused):
+        charge(changed)
+
+
+class Private(Trace):
+    _cents: int = 0
+
+    def with_cents(self, cents):
+        self._cents = cents
+        return self
+
+
+class Computed(Private):
+    @computed_field
+    def total(self) -> str:
+        return f"{self._cents} for {self.id}"
+
+
+class Serialized(Private):
+    @serializer("note")
+    def with_total(self, note):
+        return f"{note} {self._cents}"
+
+
+@pytest.mark.parametrize("kind", [Computed, Serialized])
+def test_a_private_attribute_that_the_model_may_print_is_compared(kind):
+    assert charge([kind().with_cents(5)]) == charge([kind().with_cents(5)])
+    with pytest.raises(KeyReused):
+        charge([kind().with_cents(500)])
+
+
+def test_other_private_attributes_are_not_compared():
+    assert charge(Private().with_cents(5)) == charge(Private().with_cents(500))
 
 
 def test_a_secret_beside_a_generated_field_is_compared():
