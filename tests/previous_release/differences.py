@@ -29,9 +29,15 @@ OF_INTERNALS = {
 `public_tests.py` cannot recognize by its name. Each has a reason, and needs no upgrade step.
 """
 
-OF_THE_INTERPRETER = ()
-"""These tests do not run, because they assume too much about Python. They need no upgrade step, and
-this code's own tests include their corrected versions.
+OF_THE_INTERPRETER = (
+    "tests/integration/client/test_client_import.py::test_reads_and_writes_load_no_classes",
+    "tests/integration/client/test_client_import.py::test_a_forked_child_can_use_a_module",
+    "tests/integration/client/test_client_nested.py::test_a_nested_write_is_possible_before",
+    "tests/exhaustive/client/test_client_shared_address.py::test_a_connection_is_kept_while",
+    "tests/unit/client/test_client_silent_connection.py::test_a_connection_that_drops_all_data",
+)
+"""These tests do not run, because they assume too much about Python's imports or gRPC's threads and
+connections. They need no upgrade step, and this code's own tests include their corrected versions.
 """
 
 OF_THE_REPOSITORY = (
@@ -41,12 +47,7 @@ OF_THE_REPOSITORY = (
     "tests/unit/client/test_client_copied_recipes.py::test_recipes_import_only_public_names",
     "tests/integration/client/test_client_import.py::test_the_package_knows_its_release",
     "tests/integration/client/test_client_import.py::test_the_package_loads_no_more_modules",
-    "tests/integration/client/test_client_import.py::test_reads_and_writes_load_no_classes",
-    "tests/integration/client/test_client_import.py::test_a_forked_child_can_use_a_module",
-    "tests/integration/client/test_client_nested.py::test_a_nested_write_is_possible_before",
-    "tests/exhaustive/client/test_client_shared_address.py::test_a_connection_is_kept_while",
-    "tests/unit/client/test_client_silent_connection.py::test_a_connection_that_drops_all_data",
 )
-"""These tests do not run. They check the source's layout, version or manual, the number of modules or
-connections, or the time of an import, or they use internal functions. No program depends on these.
+"""These tests do not run. They check the source's layout, version, manual or number of modules, or
+call the CLI's internal functions. No program depends on these.
 """
