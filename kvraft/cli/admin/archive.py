@@ -14,7 +14,7 @@ from click.exceptions import Exit
 
 from kvraft.cli.admin.snapshots import backup_target, write_backup
 from kvraft.cli.ui.arguments import path_of
-from kvraft.cli.ui.durations import TIME, at_least
+from kvraft.cli.ui.durations import at_least
 from kvraft.cli.ui.exit_status import failure, print_stderr
 from kvraft.cli.ui.moments import moment_option
 from kvraft.cli.ui.options import Commands, Settings
@@ -71,8 +71,8 @@ def _retention_s(text: str) -> float:
     "--keep",
     type=_retention_s,
     default="7d",
-    metavar=TIME,
-    help="How far back a restore must reach, with a unit. Older files are deleted, except for "
+    metavar="AGE",
+    help="How far back a restore must reach, such as 12h. Older files are deleted, except for "
     "the last state of each cluster.",
     show_default=True,
 )
