@@ -4,8 +4,8 @@ libnghttp2 keeps the state of the connection. Only this module of the client imp
 """
 
 from binascii import a2b_base64
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any
 from urllib.parse import unquote
 
@@ -116,7 +116,8 @@ class Http2Pipeline:
         `deliver` gets the response, if there is one, and then a CallFailed for the end of the call.
         """
         stream_id = self._start(STATUS, deliver)
-        self._session.send_data(stream_id, _framed(request), end_stream=True)
+        with _failing_calls():
+            self._session.send_data(stream_id, _framed(request), end_stream=True)
         return stream_id
 
     def cancel(self, stream_id: int) -> None:
@@ -127,10 +128,8 @@ class Http2Pipeline:
 
     def _start(self, method: Method[Any, Any], deliver: Deliver) -> int:
         headers = ((":path", method.path), *self._headers)
-        try:
+        with _failing_calls():
             stream_id = self._session.send_request([(a.encode(), b.encode()) for a, b in headers])
-        except ngh2.NGH2Error as error:
-            raise _broken(error) from None
         self._streams[stream_id] = _Responses(method, deliver, self._max_bytes)
         return stream_id
 
@@ -153,13 +152,15 @@ class Http2Pipeline:
 
     def ping(self) -> None:
         """Queue a keepalive ping."""
-        self._session.ping()
+        with _failing_calls():
+            self._session.ping()
 
     def ask_for_acknowledgement(self) -> None:
         """Queue a frame that the server must acknowledge. It repeats a setting, because gRPC's
         servers disconnect a client that pings too often.
         """
-        self._session.update_settings({ngh2.Setting.ENABLE_PUSH: 0})
+        with _failing_calls():
+            self._session.update_settings({ngh2.Setting.ENABLE_PUSH: 0})
 
     def output(self) -> bytes:
         """Return the bytes to send now."""
@@ -201,13 +202,22 @@ def _check_status(fields: dict[bytes, bytes]) -> None:
         raise ended(None)
     if status is not None:
         code, text = _CODES.get(status, grpc.StatusCode.UNKNOWN), fields.get(b"grpc-message")
-        details = fields.get(DETAILS_KEY.encode())
-        # gRPC omits the padding.
-        trailer = [(DETAILS_KEY, a2b_base64(details + b"=="))] if details else []
+        trailer = []
+        with suppress(KeyError, ValueError):  # The details are missing or malformed.
+            trailer = [(DETAILS_KEY, a2b_base64(fields[DETAILS_KEY.encode()] + b"=="))]
         raise CallFailed(code, unquote(text or str(code)), trailer)
     if (status := fields.get(b":status", b"200")) != b"200":
         code = _HTTP_CODES.get(status, grpc.StatusCode.UNKNOWN)
         raise CallFailed(code, f"the server responded with HTTP status {status.decode()}")
+
+
+@contextmanager
+def _failing_calls() -> Iterator[None]:
+    """Convert the library's errors. The methods that every call passes avoid this overhead."""
+    try:
+        yield
+    except ngh2.NGH2Error as error:
+        raise _broken(error) from None
 
 
 def _broken(error: object) -> CallFailed:

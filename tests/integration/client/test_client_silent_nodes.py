@@ -3,7 +3,6 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-import grpc
 import pytest
 
 from kvraft_chaos.proxy.toxiproxy_client import ProxySpec, embedded_server
@@ -12,21 +11,21 @@ from kvraft_client._policy.retry import RetrySettings
 from tests.harness.cluster import Cluster
 from tests.harness.relay import Relay
 from tests.harness.releases import LAST_RELEASE
+from tests.harness.tiers import sampled
 from tests.harness.waiting import LIMIT_S, until
+from tests.support.client.fixtures import switch_pings_off, use_grpcio
 
 LARGE = b"v" * (1 << 20)
 
 
-def without_pings(address, _, options):
-    kept = [(name, value) for name, value in options if "keepalive" not in name]
-    return grpc.insecure_channel(address, kept)
-
-
-@pytest.fixture
-def connect(monkeypatch):
+@pytest.fixture(params=sampled(["socket", "grpcio"], "socket"))
+def connect(request, monkeypatch):
     """Make clients that have no fallback: no ping, and no time limit for one attempt."""
     monkeypatch.setattr(RetrySettings, "attempt_limit", lambda _self, _effect, left_s: left_s)
-    return lambda endpoints: Client(endpoints, timeout=LIMIT_S, network=without_pings)
+    switch_pings_off(monkeypatch)
+    if request.param == "grpcio":
+        use_grpcio(monkeypatch)
+    return lambda endpoints: Client(endpoints, timeout=LIMIT_S)
 
 
 def stream_readers():

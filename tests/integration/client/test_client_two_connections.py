@@ -1,10 +1,8 @@
 """A sync client's two connections reach different nodes behind a TCP balancer, or fail alone."""
 
-import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext
 
-import grpc
 import pytest
 
 from kvraft_client import Client
@@ -14,19 +12,14 @@ from tests.harness.relay import Cut, Relay
 from tests.harness.tiers import sampled
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.client.fake_node import NO_QUORUM
+from tests.support.client.fixtures import switch_pings_off
 from tests.support.net.peer_links import relayed_peers
 
 
 @pytest.fixture(autouse=True)
 def _without_pings(monkeypatch):
     """No keepalive ping ends a connection, so the client must leave it by its own verdict."""
-    dial = grpc.insecure_channel
-
-    def without_timers(target, options=()):
-        return dial(target, [it for it in options if not re.search("keepalive|idle", it[0])])
-
-    monkeypatch.setattr(grpc, "insecure_channel", without_timers)
-    monkeypatch.setattr("kvraft_client._backends.socket_stream.KEEPALIVE_MS", 1e7)
+    switch_pings_off(monkeypatch)
 
 
 def split_client(stack, for_grpc, for_socket, **options):

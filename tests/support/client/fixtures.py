@@ -2,9 +2,11 @@
 
 import asyncio
 import inspect
+import re
 import socket
 import threading
 
+import grpc
 import pytest
 
 from kvraft_client import AsyncClient, Client
@@ -64,6 +66,17 @@ def stream_kind(request, monkeypatch):
     if request.param == "grpcio":
         use_grpcio(monkeypatch)
     return request.param
+
+
+def switch_pings_off(monkeypatch):
+    """Let no timer end the connections of new sync clients, neither a ping nor gRPC's idle time."""
+    dial = grpc.insecure_channel
+
+    def without_timers(target, options=()):
+        return dial(target, [it for it in options if not re.search("keepalive|idle", it[0])])
+
+    monkeypatch.setattr(grpc, "insecure_channel", without_timers)
+    monkeypatch.setattr("kvraft_client._backends.socket_stream.KEEPALIVE_MS", 1e7)
 
 
 def use_grpcio(monkeypatch):
