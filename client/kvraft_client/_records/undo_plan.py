@@ -114,7 +114,7 @@ class Run:
         if self.obstacle is not None:
             return self.obstacle
         if self.revival is not None:
-            return KeptKey(self.key, "changed", "it was created and deleted during the undo")
+            return KeptKey(self.key, "changed", "it was deleted during the undo, so it ends absent")
         newest = self.newest
         how = "expired" if newest.cause == "expired" else "was changed later"
         user = "" if newest.user is None else f" by {newest.user}"
