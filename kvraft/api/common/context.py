@@ -1,6 +1,6 @@
 """The request context: caller, credential, expected cluster and deadline of a request."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from kvraft.api.common.errors import CallError
@@ -36,6 +36,8 @@ class RequestContext(NamedTuple):
     """The permission that the call's reads need unless they specify their own; see
     `kvraft.api.common.requirements`.
     """
+    on_queued: Callable[[], None] | None = None
+    """Called when etcd's `Lock` or `Campaign` has to wait for another contender."""
 
     def deadline(self, limits: ServiceLimits) -> float:
         """Return the time by which the node must respond, shortly before the client's deadline.

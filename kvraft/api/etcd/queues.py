@@ -114,6 +114,8 @@ class Queues:
             contender = await asyncio.shield(joining)
             if contender.is_first:
                 return contender, contender.header
+            if context.on_queued is not None:
+                context.on_queued()
             return contender, await self._wait(context, name, contender)
         except BaseException:
             task = asyncio.create_task(self._leave(context, name, joining))

@@ -194,15 +194,16 @@ class EtcdJsonApi:
         context = context_of(
             self._services, method, client.peer, metadata, timeout, client.certificate
         )
-        return context._replace(metadata=(*context.metadata, OVER_HTTP))
+        # A waiter that may have left gets no lock and no leadership.
+        return context._replace(
+            metadata=(*context.metadata, OVER_HTTP), on_queued=client.cancel_at_eof
+        )
 
     def _headers(self) -> Headers:
         return (*_AS_JSON, *SAFE, *FOR_DATA, *of_cluster(self._services.gateway.cluster_id))
 
     async def _unary(self, request: Request, method: Method, requests: Requests) -> Response | None:
         given, context = await _next(requests), self._context(request, method)
-        if method.waits:  # as in etcd, a caller that may have left gets no lock and no leadership
-            request.connection.cancel_at_eof()
         blocks = await self._json(
             request, method, method.encode(await method.handler(given, context))
         )

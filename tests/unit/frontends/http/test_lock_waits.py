@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
 PATIENT = HttpLimits(gone_s=3_600)
 ACQUIRE = "/kvraft.v1.LockService/Acquire", {"key": "YQ==", "names": ["bA=="], "ttlMs": 300_000}
+ETCD_WAITS = ["/v3/lock/lock", "/v3/election/campaign"]
 
 
 async def post(http, path, content):
@@ -54,19 +55,35 @@ async def test_a_free_lock_is_granted_after_a_half_close():
         await close(writer)
 
 
-async def test_the_end_of_the_input_cancels_a_lock_request_of_etcds_gateway():
+@pytest.mark.parametrize("path", ETCD_WAITS)
+@pytest.mark.parametrize("is_queued_first", [True, False])
+async def test_the_end_of_the_input_cancels_a_request_of_etcds_gateway(path, is_queued_first):
     async with serving(PATIENT, etcd=EtcdServices) as http:
 
-        async def lock(lease_id):
+        async def lock(lease_id, *, awaits_key):
             http.node.apply(LeaseGrant(300_000, lease_id))
-            opened = await post(http, "/v3/lock/lock", {"name": "bA==", "lease": lease_id})
-            await eventually(lambda: http.node.store.keys.entry(b"l/%x" % lease_id))
+            opened = await post(http, path, {"name": "bA==", "lease": lease_id})
+            if awaits_key:
+                await eventually(lambda: http.node.store.keys.entry(b"l/%x" % lease_id))
             return opened
 
-        (_, holder), (reader, waiter) = await lock(1), await lock(2)
+        _, holder = await lock(1, awaits_key=True)
+        reader, waiter = await lock(2, awaits_key=is_queued_first)
         waiter.write_eof()
 
         assert await asyncio.wait_for(reader.read(), 30) == b""
         await eventually(lambda: not http.node.store.keys.entry(b"l/2"))
         await close(holder)
         await close(waiter)
+
+
+@pytest.mark.parametrize("path", ETCD_WAITS)
+async def test_etcds_gateway_grants_a_free_lock_after_a_half_close(path):
+    async with serving(PATIENT, etcd=EtcdServices) as http:
+        http.node.apply(LeaseGrant(300_000, 1))
+        reader, writer = await post(http, path, {"name": "bA==", "lease": 1})
+        writer.write_eof()
+
+        assert (await reader.read()).startswith(b"HTTP/1.1 200 ")
+        assert http.node.store.keys.entry(b"l/1")
+        await close(writer)
