@@ -55,7 +55,7 @@ def parsed(parameter, text):
 
 
 def test_every_duration_option_takes_units():
-    every = [*parameters(app)]
+    every = [each for each in parameters(app) if each.name != "sent_at"]  # a Unix time
     times = [each for each in every if each.metavar == TIME]
 
     assert {each.metavar for each in every if parsed(each, "0.5") == 0.5} == {"SHARE", TIME}
