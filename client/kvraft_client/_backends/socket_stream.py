@@ -176,6 +176,7 @@ class SocketStream(PipelineStream):
                 return False
             self._turn_until = now + TURN_S
             self._reader = None if self._thread_reads else call
+            self._is_torn = True
             message = self._next_message()
         if message is not None:
             link.http2.send(message)
@@ -211,6 +212,7 @@ class SocketStream(PipelineStream):
         # The stream's thread ends the turn before it sends another call.
         if self._reader is not call:
             return False
+        self._is_torn = True
         link.receive()
         link.flush()
         if link.unsent:
@@ -219,7 +221,10 @@ class SocketStream(PipelineStream):
         return True
 
     def _do_own_io(self, step: Callable[[Link, PipelinedCall], bool], call: PipelinedCall) -> bool:
-        """Run a step of a turn, and return its result. Return False if the link is unavailable."""
+        """Run a step of a turn, and return its result. Return False if the link is unavailable.
+
+        A step sets `_is_torn` before its I/O, but only when it knows that no other call was sent.
+        """
         try:
             if not self._io.acquire(blocking=False):
                 return False
@@ -227,12 +232,12 @@ class SocketStream(PipelineStream):
             # A signal handler may have forked the process in the middle of this call.
             if link is None or self.is_over or self._is_torn or self._pid != os.getpid():
                 return False
-            self._is_torn = True
             try:
                 result = step(link, call)
             except BaseException as error:
                 if (end := _end_of(error)) is None:
-                    self._end_torn()
+                    if self._is_torn:
+                        self._end_torn()
                     raise
                 self._finish(end)
                 return False

@@ -150,6 +150,27 @@ def test_an_interrupted_pipeline_leaves_no_hang_and_no_leak(start, stream_kind, 
     assert point > 8, stream_kind
 
 
+@pytest.mark.usefixtures("patient", "stream_kind")
+def test_no_interruption_loses_the_reply_to_another_threads_write(start):
+    node, go = start(), threading.Event()
+    node.script["Put"] = [lambda *_: go.wait(LIMIT_S) and None]
+    with (
+        Client(node.endpoint, timeout=LIMIT_S, exactly_once=False) as kv,
+        ThreadPoolExecutor() as pool,
+    ):
+        other = pool.submit(kv.put, "other", "v")
+        until(lambda: node.named("Put"))
+        for point in count():
+            with interrupted(point, PIPELINE_MODULES) as hit:
+                kv.get("k")
+            if not hit:
+                break
+        go.set()
+
+        assert other.result().version == 1
+    assert point > 8
+
+
 class AlarmError(TimeoutError):
     """An OSError, which the stream must not take for an error of its socket."""
 
