@@ -60,6 +60,7 @@ def test_only_repeatable_methods_are_marked_as_such():
         "List",
         "History",
         "ListDeadLetters",
+        "ListRuns",
         "KeepAlive",
         "Describe",
         "Status",
