@@ -6,7 +6,6 @@ revision. The marker, a lease without keys, makes that idempotency key known to 
 high bits of its ID follow from the selected changes, and the whole ID names the idempotency key.
 """
 
-
 from contextlib import suppress
 from hashlib import blake2b
 
