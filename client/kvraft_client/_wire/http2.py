@@ -6,6 +6,7 @@ libnghttp2 keeps the state of the connection. Only this module of the client imp
 from binascii import a2b_base64
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import cache
 from typing import Any
 from urllib.parse import unquote
 
@@ -19,7 +20,7 @@ from kvraft_client._wire.rpc import PIPELINE, STATUS, Method
 
 _WINDOW = (1 << 31) - 1
 """Replies are parsed as they arrive, so flow control would save no memory."""
-_FRAME_BYTES = 1 << 20
+_FRAME_BYTES = 64 << 10
 _PREFIX_BYTES = 5
 """A gRPC message begins with one byte of flags, which are zero, and four bytes of length."""
 _CODES = {b"%d" % code.value[0]: code for code in grpc.StatusCode}
@@ -41,7 +42,10 @@ class _Responses:
 
     def __init__(self, method: Method[Any, Any], deliver: Deliver, max_bytes: int) -> None:
         self._parse, self.deliver, self._max_bytes = method.response.FromString, deliver, max_bytes
-        self._received = bytearray()
+        self._received, self._size = bytearray(), 0
+        """The first `_size` bytes begin a message. The buffer is reused, because the page faults of
+        a new one would double the cost of a large value.
+        """
 
     def handle(self, event: ngh2.Event) -> None:
         """Deliver each message that an event completes. Raises CallFailed at the stream's end."""
@@ -56,21 +60,28 @@ class _Responses:
                 raise CallFailed(grpc.StatusCode.UNAVAILABLE, text, sent=not is_refused)
 
     def _on_data(self, data: bytes) -> None:
-        received = self._received
-        received += data
-        while len(received) >= _PREFIX_BYTES:
-            end = _PREFIX_BYTES + int.from_bytes(received[:_PREFIX_BYTES])
-            if end > _PREFIX_BYTES + self._max_bytes:
-                text = f"a response is compressed, or larger than {self._max_bytes} bytes"
-                raise CallFailed(grpc.StatusCode.RESOURCE_EXHAUSTED, text)
-            if len(received) < end:
-                return
-            del received[:_PREFIX_BYTES]
-            try:
-                message = self._parse(received.take_bytes(end - _PREFIX_BYTES))
-            except DecodeError as error:
-                raise CallFailed(grpc.StatusCode.INTERNAL, f"invalid response: {error}") from None
-            self.deliver(message)
+        self._received[self._size : self._size + len(data)] = data
+        self._size += len(data)
+        begin = 0
+        with memoryview(self._received) as view:
+            while self._size - begin >= _PREFIX_BYTES:
+                body = begin + _PREFIX_BYTES
+                if (size := int.from_bytes(view[begin:body])) > self._max_bytes:
+                    text = f"a response is compressed, or larger than {self._max_bytes} bytes"
+                    raise CallFailed(grpc.StatusCode.RESOURCE_EXHAUSTED, text)
+                if body + size > self._size:
+                    _keep_freed_memory(self._max_bytes)
+                    break
+                try:
+                    message = self._parse(view[body : body + size])
+                except DecodeError as error:
+                    text = f"invalid response: {error}"
+                    raise CallFailed(grpc.StatusCode.INTERNAL, text) from None
+                begin = body + size
+                self.deliver(message)
+            self._size -= begin
+            if begin and self._size:
+                view[: self._size] = view[begin : begin + self._size]
 
 
 class Http2Pipeline:
@@ -189,6 +200,16 @@ class Http2Pipeline:
                 self.is_greeted = True
             elif isinstance(event, ngh2.ConnectionClosed):
                 raise _broken(f"error code {event.error_code}")
+
+
+@cache
+def _keep_freed_memory(size: int) -> None:
+    """Allocate and free one untouched block, once a message has exceeded a frame.
+
+    glibc keeps freed memory up to twice the largest block that it has seen. Otherwise it would
+    return the memory of each large value to the system, and fault it in again for the next one.
+    """
+    bytes(size)
 
 
 def _framed(message: Message) -> bytes:

@@ -1,8 +1,10 @@
 """The choice of the sync client's pipeline stream, and the stream on its own socket."""
 
 import logging
+import os
 import socket
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
 
@@ -100,6 +102,15 @@ def test_a_second_caller_ends_the_turn_of_the_first(start, monkeypatch):
         assert kv.put("k", "v").version == 1
         go.set()
         until(lambda: not first.is_alive())
+
+
+@pytest.mark.usefixtures("patient")
+def test_replies_of_any_size_are_reassembled(start):
+    values = {str(size): os.urandom(size) for size in (0, 70_000, 1, 300_000, 65_500)}
+    with Client(start().endpoint, timeout=LIMIT_S) as kv, ThreadPoolExecutor(5) as pool:
+        list(pool.map(kv.put, values, values.values()))
+
+        assert [each.value for each in pool.map(kv.get, [*values] * 3)] == [*values.values()] * 3
 
 
 def stream_of(kv):
