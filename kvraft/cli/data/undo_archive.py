@@ -32,10 +32,10 @@ def timeline_of(directory: Path, cluster_id: int) -> Timeline:
 
 
 def archived_history(timeline: Timeline, live: History, since: Moment) -> History:
-    """Return the changes of the keys of `live` from `since` to the archive's end.
+    """Complete `live`, the store's history from `since` on, with the older changes of the archive.
 
-    They include the other keys of their revisions, so that the report can name the transactions
-    that an undo reverses only in part. Raises StorageError unless the live history continues them.
+    Archived changes include the other keys of their revisions, so that the report can name the
+    transactions that an undo reverses only in part. Raises StorageError if a change is missing.
     """
     start, end = live.start, live.end
 
@@ -65,7 +65,7 @@ def archived_history(timeline: Timeline, live: History, since: Moment) -> Histor
             f"if the mistake is newer, pass --since rev:{found.oldest_revision}; otherwise, import "
             "the keys from `kvraft archive restore` or from a backup",
         )
-    events: list[Event] = []
+    events = [each for each in live.events if each.revision > found.revision]
     while found.kept and not precedes(revision := found.kept.pop()):
         events += reversed(_events(revision, live.cluster_id))
     return History(
@@ -75,7 +75,7 @@ def archived_history(timeline: Timeline, live: History, since: Moment) -> Histor
         oldest_time=oldest_time,
         start=start,
         end=end,
-        revision=found.revision,
+        revision=max(found.revision, live.revision),
         complete=True,
     )
 

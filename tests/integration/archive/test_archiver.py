@@ -231,6 +231,13 @@ def test_undo_joins_the_archive_with_the_history(single):
         assert applied.exit_code == 2, applied.output
         assert [it.value for it in kv.list("app/")] == [b"good", b"archived", b"live"]
 
+        kv.put("app/d", "after the archive's end")
+        until_now = f"rev:{kv.get('app/d').mod_revision}"
+        both = [*words[:5], until_now, *words[6:], "--archive", archiver.directory, "--apply"]
+        applied = kvraft(*both)
+        assert applied.exit_code == 0, applied.output
+        assert [it.value for it in kv.list("app/")] == [b"good"] * 3
+
         for _ in range(20):
             kv.put("large", bytes(1_000_000))
         hole = kvraft(*words, "--archive", archiver.directory, "--apply")

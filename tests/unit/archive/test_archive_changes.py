@@ -1,5 +1,7 @@
 """The changes that `kvraft undo --archive` reads."""
 
+from dataclasses import replace
+
 import pytest
 
 from kvraft.cli.data.undo_archive import archived_history
@@ -56,3 +58,19 @@ def test_a_gap_that_no_history_bridges_is_refused():
     assert changes(archived, 7) == [(7, b"6"), (8, b"7")]
     with pytest.raises(StorageError, match="--since rev:7"):
         changes(archived, 4)
+
+
+@pytest.mark.parametrize("oldest_live", [3, 4, 5])
+def test_the_live_history_supplies_the_changes_after_the_archives_end(oldest_live):
+    archived, stale = Archived(), Archived()
+    for each, last in ((archived, 6), (stale, 4)):
+        each.take_base()
+        for number in range(2, last + 1):
+            each.write(Put(b"app/%d" % number, b"bad"))
+    whole = archived_history(archived.timeline, History((), False, 7, None, b"app/", b"app0"), 2)
+    kept = tuple(each for each in whole.events if each.revision >= oldest_live)
+    live = replace(whole, events=kept, oldest_revision=oldest_live, complete=False)
+
+    joined = archived_history(stale.timeline, live, 2)
+
+    assert ([it.revision for it in joined.events], joined.revision) == ([6, 5, 4, 3, 2], 6)
