@@ -35,6 +35,8 @@ class Recorder:
         if logs := timeline.logs():
             self._serial = max(name.serial for name in logs)
             self._resume(logs[-1])
+            if self._checksum is None:
+                self._checksum = self._last_checksum(logs)
         else:
             self.index = max(timeline.base_indexes(), default=0)
         self.run_start = self.index
@@ -54,6 +56,15 @@ class Recorder:
                 self._advance(batch)
         except DamagedFile as damage:
             timeline.on_damage(damage.fact)
+
+    def _last_checksum(self, logs: list[LogName]) -> int | None:
+        """Find the last entry in an older file, because an idle cluster's files have no entries."""
+        for name in [each for each in logs if each.after < self.index][-1:]:
+            with suppress(DamagedFile):
+                for batch in self.timeline.open_log(name, self.cluster_id).batches(self.index - 1):
+                    if batch.entries:
+                        return zlib.crc32(batch.entries[0])
+        return None
 
     def request(self) -> ReadLogRequest:
         """Return the request for the next entries."""

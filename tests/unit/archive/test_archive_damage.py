@@ -183,3 +183,16 @@ def test_deleted_files_do_not_count_as_archived():
     assert (archived.bases.restorable_ms, archived.bases.is_due()) == (0, True)
     archived.take_base()
     assert contents(newest_state(archived.timeline).machine) == {b"k": b"lost"}
+
+
+def test_a_restart_after_idle_files_still_asks_for_the_last_entry_to_be_compared():
+    archived = Archived()
+    archived.write(Put(b"k", b"1"))
+    request = archived.recorder.request()
+    assert request.HasField("after_checksum")
+
+    for _ in range(3):
+        archived.restart()
+        assert archived.recorder.request() == request
+        archived.now_ms += 1_000
+        archived.poll()
