@@ -94,6 +94,8 @@ def prune(timeline: Timeline, unix_ms: int) -> int:
     The newest intact base up to that time stays with all later files, however old it is.
     """
     disk, indexes, logs = timeline.disk, timeline.base_indexes(), timeline.logs()
+    for path in timeline.partly_removed():
+        disk.remove(path)
     for base in reversed([each for each in timeline.bases() if each.unix_ms <= unix_ms]):
         paths = [timeline.base_path(index) for index in indexes if index < base.log_index]
         paths += [

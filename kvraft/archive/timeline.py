@@ -20,13 +20,14 @@ from kvraft.archive.log_file import ANOTHER_COPY, Batch, LogDecoder
 from kvraft.core.machine import StateMachine
 from kvraft.datadir.open_disk import load_state
 from kvraft.formats.printable import time_text
-from kvraft.storage.disk import Disk
+from kvraft.storage.disk import TEMPORARY, Disk
 from kvraft.storage.errors import DamagedFile, StorageError
 from kvraft.storage.snapshot_file import SnapshotFile, described, verify_backup
 
 _TIMELINE: Final = re.compile(r"[0-9a-f]{16}")
 _BASE: Final = re.compile(r"([0-9]{20})\.base")
 _LOG: Final = re.compile(r"([0-9]{20})-([0-9]{10})\.log")
+_REMOVED: Final = re.compile(f"({_BASE.pattern}|{_LOG.pattern}){re.escape(TEMPORARY)}")
 
 
 class Base(NamedTuple):
@@ -75,6 +76,10 @@ class Timeline:
 
     def logs(self) -> list[LogName]:
         return [LogName(int(found[1]), int(found[2])) for found in self._matching(_LOG)]
+
+    def partly_removed(self) -> list[str]:
+        """Return the paths that interrupted removals of large files have left."""
+        return [f"{self.path}/{found[0]}" for found in self._matching(_REMOVED)]
 
     def _matching(self, pattern: re.Pattern[str]) -> Iterator[re.Match[str]]:
         return filter(None, map(pattern.fullmatch, self.disk.listdir(self.path)))

@@ -6,6 +6,7 @@ from kvraft.archive import bases
 from kvraft.archive.bases import BASE_MS, prune
 from kvraft.archive.replay import newest_state, state_at_time
 from kvraft.core.format.commands import Put
+from kvraft.storage.disk import TEMPORARY
 from kvraft.storage.errors import StorageError
 from tests.support.core.archives import WEEK_MS, Archived, contents
 
@@ -63,3 +64,16 @@ def test_an_idle_cluster_collects_no_files():
 
     assert len(archived.paths()) == 2
     assert state_at_time(archived.timeline, base.unix_ms + 1).machine.store.index == base.log_index
+
+
+def test_pruning_deletes_the_rest_of_an_interrupted_removal():
+    archived = Archived()
+    old = archived.take_base()
+    archived.write(Put(b"k", b"1"))
+    archived.take_base()
+    kept = [path for path in archived.paths() if path != old.path]
+    archived.disk.rename(old.path, old.path + TEMPORARY)  # the first step for a large file
+
+    prune(archived.timeline, archived.now_ms)
+
+    assert archived.paths() == kept
