@@ -16,6 +16,7 @@ from tests.support.processes.archiver import ArchiverProcess
 from tests.support.processes.command_line import kvraft
 
 RUN, RESTORE = Page("backup.md").take("Continuous archive")
+(COPY,) = Page("reference/archive.md").take("Copying an archive")
 (UNIT,) = re.findall(r"```ini\n(.*?)```", Page("reference/archive.md").text, re.DOTALL)
 
 
@@ -33,6 +34,22 @@ def test_an_archive_is_checked_and_restored(tmp_path):
 
     Shell(tmp_path, {"2027-01-09T14:02+01:00": moment}).run(RESTORE)
     assert kvraft("snapshot", "read", tmp_path / "backup.kvraft", "seat").stdout == "alice"
+
+
+@pytest.mark.tier("release")
+@pytest.mark.skipif(shutil.which("rsync") is None, reason="no rsync")
+def test_the_copy_of_a_running_archive_is_restored(tmp_path):
+    copy, file = tmp_path / "copy", tmp_path / "backup"
+    with Cluster(tmp_path, 1) as cluster, ArchiverProcess(cluster.start()) as archiver:
+        places = {"/var/lib/kvraft-archive": archiver.directory, "/mnt/offsite/archive": copy}
+        for value in ("first", "second"):
+            with cluster.client() as kv:
+                kv.put("seat", value)
+            archiver.catch_up()
+            Shell(tmp_path, places).run(COPY)
+            assert kvraft("archive", "restore", copy, file).exit_code == 0
+            assert kvraft("snapshot", "read", file, "seat").stdout == value
+    assert [each for each in (copy, *copy.rglob("*")) if each.stat().st_mode & 0o077] == []
 
 
 def test_the_command_of_the_guide_and_of_the_unit_exists():

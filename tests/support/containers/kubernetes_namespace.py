@@ -221,7 +221,8 @@ class Namespace:
         done = self.attempt(
             "kubectl get pods,pvc -o wide\n"
             f"kubectl logs {SELECTOR} --prefix --tail 60 --ignore-errors\n"
-            "kubectl logs --selector 'app.kubernetes.io/name in (kvraft-hook, kvraft-admin)' "
+            "kubectl logs --selector "
+            "'app.kubernetes.io/name in (kvraft-hook, kvraft-admin, kvraft-archive)' "
             "--prefix --tail 30 --ignore-errors"
         )
         return done.stdout + done.stderr
