@@ -55,7 +55,7 @@ class _RequiredOperation(Operation):
 
 class _FinalOperation(Operation):
     """A recipe's operation with an `orelse` that is always safe. Its keys belong to the recipe, so
-    a transaction applies it last, and takes the `orelse` if it has written a key of `then` itself.
+    a transaction applies it last, and takes the `orelse` if it has put or updated a key of `then`.
     """
 
     __slots__ = ()

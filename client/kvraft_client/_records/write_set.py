@@ -45,9 +45,7 @@ class WriteSet:
         """The operations of the commit."""
         found = [*self.by_key.values(), *self.opaque]
         for each in self.final.values():
-            keys = map(_key_of, each.txn.then)
-            is_taken = any(_may_write(it, key, is_prefix=False) for key in keys for it in found)
-            found.extend(each.txn.otherwise if is_taken else [each])
+            found = _with_final(found, each.txn)
         return found
 
     def plus(self, changes: Iterable[Operation]) -> WriteSet:
@@ -140,6 +138,21 @@ def replaces(written: kv_pb2.Operation) -> bool:
     """Return whether a key's operation is a put, or ends with a delete."""
     actions = written.update.actions
     return actions[-1].HasField("delete") if actions else not written.HasField("update")
+
+
+def _with_final(
+    earlier: list[kv_pb2.Operation], final: kv_pb2.OperationTxn
+) -> list[kv_pb2.Operation]:
+    """Append a `_FinalOperation`. The store writes a key only once, so an earlier delete of a key
+    of `then` moves to `orelse`, and any other write of such a key rules `then` out.
+    """
+    keys = {*map(_key_of, final.then)}
+    others = [each for each in earlier if each.delete.key not in keys]
+    if any(_may_write(each, key, is_prefix=False) for key in keys for each in others):
+        return [*earlier, *final.otherwise]
+    last = kv_pb2.Operation(txn=final)
+    last.txn.otherwise.extend(each for each in earlier if each.delete.key in keys)
+    return [*others, last]
 
 
 def _conjuncts(condition: kv_pb2.Condition) -> Sequence[kv_pb2.Condition]:

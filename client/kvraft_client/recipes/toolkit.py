@@ -68,7 +68,8 @@ def required(when: Condition, then: Iterable[Operation]) -> Operation:
 def preferred(when: Condition, then: Iterable[Operation], orelse: Iterable[Operation]) -> Operation:
     """Return a conditional operation on a recipe's own keys whose `orelse` is always safe. A
     `Transaction` applies it last, so that the later writes stay readable. It also takes `orelse` if
-    it writes a key of `then` itself.
+    it puts or updates a key of `then` itself. If it deletes such a key, the condition still sees
+    the key, and only `orelse` deletes it.
 
     Args:
         when: The condition.

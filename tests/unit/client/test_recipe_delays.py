@@ -79,6 +79,44 @@ def test_a_reused_id_keeps_both_items_and_both_times(kv, queue, after, state):
     assert (after(400), after(201), keys(kv)) == ([], [b"late"], [])
 
 
+def test_an_item_that_its_handler_schedules_again_keeps_its_id(kv, queue, store):
+    ids = []
+
+    def handle(item):
+        ids.append(item.item_id)
+        return [queue.item("again", item.item_id, delay=600)]
+
+    queue.add("first", "a")
+    for seconds, handled in (0, 1), (500, 0), (101, 1), (601, 1):
+        store.advance(seconds)
+        assert (queue.work(handle, with_item=True), queue.add("twice", "a")) == (handled, False)
+    assert (ids, keys(kv)) == (["a"] * 3, [b"q/away/a/0", b"q/held/a"])
+
+
+def test_a_handler_that_schedules_its_id_again_does_not_delay_a_waiting_item(kv, queue, after):
+    def handle(_body):
+        kv.txn(then=[queue.item("waiting", "a")])
+        return [queue.item("late", "a", delay=600)]
+
+    queue.add("first", "a")
+    assert queue.work(handle, at_most=1) == 1
+    assert (after(2), after(500), after(101), keys(kv)) == ([b"waiting"], [], [b"late"], [])
+
+
+def test_an_id_gets_at_most_one_suffix(kv, queue, store):
+    ids = []
+
+    def handle(item):
+        ids.append(item.item_id)
+        kv.txn(then=[queue.item("again", item.item_id, delay=1)])
+
+    queue.add("first", "a~b")
+    for _ in range(3):
+        queue.work(handle, with_item=True)
+        store.advance(2)
+    assert [each.rpartition("~")[0] for each in ids] == ["a", "a~b", "a~b"]
+
+
 def test_a_transaction_reads_and_merges_its_writes_after_a_delayed_item(kv, queue, after):
     with kv.transaction() as t:
         t.write(queue.item("first", "a", delay=1), queue.item("second", "a", delay=600))
@@ -107,6 +145,17 @@ def test_among_many_delayed_items_the_due_ones_are_found_without_a_full_sweep(
     kv.txn(then=[queue.item("near", delay=60) for _ in range(5)])
     kv.txn(then=[operations.put("q/away/z/0", "behind the front")])
     assert after(61) == [b"near"] * 5
+
+
+def test_among_many_delayed_items_a_due_one_is_found_wherever_its_id_sorts(
+    kv, queue, after, monkeypatch
+):
+    monkeypatch.setattr(queue_backlog, "SWEPT_PER_S", 0.001)
+    monkeypatch.setattr(queue_backlog, "FRONT_PAGE", 2)
+    kv.txn(then=[queue.item("far", delay=900) for _ in range(6)])
+    assert after(0) == []
+    kv.txn(then=[queue.item(name, name, delay=s) for name, s in (("z", 60), ("y", 120))])
+    assert (after(61), after(30), after(30)) == ([b"z"], [], [b"y"])
 
 
 def test_an_idle_worker_lists_many_delayed_items_only_if_one_is_due(kv, queue, store, monkeypatch):

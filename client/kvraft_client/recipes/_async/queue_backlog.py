@@ -30,6 +30,8 @@ FRONT_PAGE = 64
 """Number of delayed items that a worker lists at a time between two full sweeps. It begins with the
 smallest IDs, because the default IDs sort by the end of their delay.
 """
+CHANGES_MAX = 1_000
+"""Number of the markers' latest changes in which a worker looks for due items with other IDs."""
 SWEEP_SHARE, SLOWDOWN_MAX = 0.05, 5
 """On a busy machine, a long interval grows until listing takes this share of a worker's time, but
 by no more than this factor.
@@ -55,6 +57,7 @@ class AsyncBacklog:
         """The end of the retry delay by item ID, for failures that the store could not record."""
         self._swept_at, self._sweep_interval_s = -inf, SWEEP_INTERVAL_S
         self._polled_at = self._full_until = -inf
+        self._changes_since: str | None = None
 
     @property
     def is_full(self) -> bool:
@@ -131,7 +134,7 @@ class AsyncBacklog:
         self._polled_at = at
         if not (self._blocked or self._paused or await self._has_unmarked()):
             return False
-        return await (self._sweep() if at - self._swept_at >= interval_s else self._sweep_front())
+        return await (self._sweep() if at - self._swept_at >= interval_s else self._sweep_some())
 
     async def _has_unmarked(self) -> bool:
         """Return whether there are more delayed items than markers, which needs no listing."""
@@ -139,9 +142,29 @@ class AsyncBacklog:
         return await self._kv.count(f"{prefix}/away/") > await self._kv.count(f"{prefix}/held/")
 
     async def sweep_if_cheap(self) -> bool:
-        """Sweep all items, or the first of many. Return whether an item may have become ready."""
+        """Sweep all items, or some of many. Return whether an item may have become ready."""
         is_cheap = self._sweep_interval_s == SWEEP_INTERVAL_S
-        return await (self._sweep() if is_cheap else self._sweep_front())
+        return await (self._sweep() if is_cheap else self._sweep_some())
+
+    async def _sweep_some(self) -> bool:
+        """Requeue the due items that can be found without listing all items."""
+        has_requeued = await self._sweep_front()
+        if await self._has_unmarked():
+            has_requeued |= await self._sweep_expired()
+        self._polled_at = now(self._kv)
+        return has_requeued
+
+    async def _sweep_expired(self) -> bool:
+        """Requeue the items whose markers have recently expired, as the store's history shows."""
+        kv, markers, has_requeued = self._kv, self._layout.held(""), False
+        changes = await kv.history(prefix=markers, since=self._changes_since, limit=CHANGES_MAX)
+        self._changes_since = f"rev:{changes.revision}"
+        for event in reversed(changes.events):
+            if event.cause == "expired":
+                away = self._layout.keys("away", event.key.decode().removeprefix(markers))
+                due = [each.key async for each in kv.list(away, keys_only=True)]
+                has_requeued |= await self._requeue(due)
+        return has_requeued
 
     async def _sweep_front(self) -> bool:
         """Requeue the due items with the smallest IDs, up to the first page that has none."""
@@ -158,9 +181,7 @@ class AsyncBacklog:
             if not (found := [key for key, marker in page.items() if marker not in held]):
                 break
             due, after = due + found, max(page)
-        has_requeued = await self._requeue(due)
-        self._polled_at = now(self._kv)
-        return has_requeued
+        return await self._requeue(due)
 
     async def _sweep(self) -> bool:
         """Requeue items whose retry delay has passed or whose worker's lease has expired."""
