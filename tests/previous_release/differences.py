@@ -2,7 +2,7 @@
 
 In `CORRECTED`, `RACING` and `WITHOUT_SUBJECT`, a key names one of the changelog's upgrade steps by
 a phrase from that step, and its value is a tuple of tests. tests/test_upgrade_table.py checks the
-phrases. After a release, empty these three, `OF_INTERNALS` and `OF_THE_INTERPRETER`.
+phrases. After a release, empty these three, `OF_INTERNALS` and `OF_THE_IMPLEMENTATION`.
 """
 
 CORRECTED = {}
@@ -29,15 +29,18 @@ OF_INTERNALS = {
 `public_tests.py` cannot recognize by its name. Each has a reason, and needs no upgrade step.
 """
 
-OF_THE_INTERPRETER = (
+OF_THE_IMPLEMENTATION = (
+    # A client now loads its modules when it is created, and these tests expect them to load later.
     "tests/integration/client/test_client_import.py::test_reads_and_writes_load_no_classes",
     "tests/integration/client/test_client_import.py::test_a_forked_child_can_use_a_module",
+    # These tests wait for internal functions of grpcio's stream, which the socket does not call.
     "tests/integration/client/test_client_nested.py::test_a_nested_write_is_possible_before",
+    # These tests expect one connection to a node, and `Client` now has up to two.
     "tests/exhaustive/client/test_client_shared_address.py::test_a_connection_is_kept_while",
     "tests/unit/client/test_client_silent_connection.py::test_a_connection_that_drops_all_data",
 )
-"""These tests do not run, because they assume too much about Python's imports or gRPC's threads and
-connections. They need no upgrade step, and this code's own tests include their corrected versions.
+"""These tests do not run, because they observe how the client works, and may hang or pass randomly
+now. No call's result differs, so they need no upgrade step. This code has their adapted versions.
 """
 
 OF_THE_REPOSITORY = (

@@ -117,7 +117,7 @@ def dial(
     *,
     repeat_s: float = inf,
 ) -> Link:
-    """Begin a link to each IP address in turn, and return the first whose server greets the client.
+    """Begin a link to each IP address, and return the first whose server greets the client.
 
     Each link gets `limit_s` seconds. While links are pending, the addresses are tried again at the
     interval `repeat_s`. Raises the OSError or CallFailed of the last attempt.

@@ -1,13 +1,13 @@
 """A pipeline stream on a socket of its own, on which a lone caller sends and reads by itself.
 
 A call on a stream of grpcio passes four threads, which takes longer than all other work of the
-client. Here, a caller whose call is the only one takes a *turn*: it sends its request, and reads
-the socket for at most `TURN_S`. The stream's thread does all other I/O: it connects, serves
+client. Here, a caller whose call is the only one does its I/O *inline*: it sends its request, and
+reads the socket for at most `INLINE_S`. The stream's thread does all other I/O: it connects, serves
 concurrent callers and long waits, and watches an idle connection.
 
-A signal handler can raise an exception at any point of a turn. While the caller waits, that does
-no harm. During its I/O, the state of the connection is lost, and the stream ends. No other call has
-been sent on the stream then, so no other thread's outcome depends on the interruption.
+A signal handler can raise an exception at any point of an inline call. While the caller waits, that
+does no harm. During its I/O, the state of the connection is lost, and the stream ends. No other
+call has been sent on the stream then, so no other thread's outcome depends on the interruption.
 """
 
 import os
@@ -31,7 +31,7 @@ from kvraft_client._policy.silence import OVERDUE_S, STATUS_DUE_S
 from kvraft_client._process.clocks import boot_time
 from kvraft_client._wire.pipeline import CallFailed, PipelinedCall, late
 
-TURN_S = 0.05
+INLINE_S = 0.05
 """Longest time for which a caller reads, and for which the stream's thread leaves that to it."""
 VERIFY_S = 1.0
 """Time within which the server must acknowledge `verify`. A probe gets the same time."""
@@ -41,7 +41,7 @@ class _StatusRequest:
     """A status request on a pipeline's connection."""
 
     def __init__(self, request: cluster_pb2.StatusRequest) -> None:
-        self.request, self.came = request, Mailbox[Any]()
+        self.request, self.mailbox = request, Mailbox[Any]()
         self.stream_id = 0
         self.is_over = False
 
@@ -65,17 +65,17 @@ class SocketStream(PipelineStream):
         """Protects the link. The stream's lock protects the other attributes."""
         self._link: Link | None = None
         self._accepts_requests = True
-        self._is_torn = False
+        self._is_inconsistent = False
         """True during a caller's I/O, and permanently if an exception has interrupted it."""
-        self._bells: tuple[socket.socket, ...] = ()
+        self._wakeup_pair: tuple[socket.socket, ...] = ()
         """A socket pair. The stream's thread polls the first end, and a caller the other."""
-        self._bell_descriptor = -1
+        self._wakeup_descriptor = -1
         self._is_woken = True
-        """Whether the stream's thread will look for work before it waits again."""
+        """Whether the stream's thread will check for work before it waits again."""
         self._thread_reads = True
         self._reader: PipelinedCall | None = None
-        """The call whose caller reads the socket, until `_turn_until` at the latest."""
-        self._turn_until = self._crowded_until = -inf
+        """The call whose caller reads the socket, until `_inline_until` at the latest."""
+        self._inline_until = self._concurrent_until = -inf
         self._asked_at = self._pinged_at = self._held_at = -inf
         """The times of the latest request for an acknowledgement, keepalive ping and `verify`."""
         self._is_question_due = False
@@ -106,15 +106,15 @@ class SocketStream(PipelineStream):
                 self._statuses.append(asked)
                 self._wake_sender()
                 if self._end is not None:
-                    asked.came.put(self._end)
-            if not asked.came.wait(min(timeout_s, OVERDUE_S)) and timeout_s > OVERDUE_S:
+                    asked.mailbox.put(self._end)
+            if not asked.mailbox.wait(min(timeout_s, OVERDUE_S)) and timeout_s > OVERDUE_S:
                 self.on_overdue()
-                asked.came.wait(until - boot_time())
+                asked.mailbox.wait(until - boot_time())
         finally:
             asked.is_over = True
             with self._lock:
                 self._wake_sender()
-        answer = asked.came.popleft() if asked.came else late(sent=True)
+        answer = asked.mailbox.popleft() if asked.mailbox else late(sent=True)
         if isinstance(answer, Exception):
             raise answer
         self._health.heard()
@@ -124,7 +124,7 @@ class SocketStream(PipelineStream):
         with self._lock:
             super()._finish(end)
             for each in self._statuses:
-                each.came.put(end)
+                each.mailbox.put(end)
 
     @property
     def is_silent(self) -> bool:
@@ -152,67 +152,67 @@ class SocketStream(PipelineStream):
                 self._wake_sender()
             return True
 
-    # -- A caller's turn
+    # -- Inline I/O on a caller's thread
 
     def _wake_sender(self) -> None:
         if not self._is_woken:
-            _ring(self._bells[1])
+            _notify(self._wakeup_pair[1])
             self._is_woken = True
 
     def _send(self, call: PipelinedCall) -> None:
         # Outside a call of the client, a signal handler's call would use this stream too.
-        if not (self._nesting.inside and self._do_own_io(self._begin_turn, call)):
+        if not (self._nesting.inside and self._run_inline(self._send_inline, call)):
             with self._lock:
                 self._wake_sender()
 
-    def _begin_turn(self, link: Link, call: PipelinedCall) -> bool:
+    def _send_inline(self, link: Link, call: PipelinedCall) -> bool:
         with self._lock:
             now = boot_time()
             if not self._window.has_only(call):
-                self._crowded_until = now + TURN_S
+                self._concurrent_until = now + INLINE_S
             # The thread sends the calls of concurrent callers together, and reads their replies.
-            is_shared = now < self._crowded_until or bool(self._statuses)
+            is_shared = now < self._concurrent_until or bool(self._statuses)
             if is_shared or self._held_at > link.heard_at or not link.has_room:
                 return False
-            self._turn_until = now + TURN_S
+            self._inline_until = now + INLINE_S
             self._reader = None if self._thread_reads else call
-            self._is_torn = True
+            self._is_inconsistent = True
             message = self._next_message()
         if message is not None:
             link.http2.send(message)
             link.flush()
         return not link.unsent
 
-    def wait(self, call: PipelinedCall, came: Mailbox[Any], timeout_s: float) -> bool:
+    def wait(self, call: PipelinedCall, mailbox: Mailbox[Any], timeout_s: float) -> bool:
         if self._reader is not call:
-            return came.wait(timeout_s)
+            return mailbox.wait(timeout_s)
         until = boot_time() + timeout_s
         if self._nesting.inside:
-            self._read_in_turn(call, came, min(until, self._turn_until))
+            self._read_inline(call, mailbox, min(until, self._inline_until))
         with self._lock:
             if self._reader is call:
                 self._reader = None
             if not self._thread_reads and self._window.expects_replies:
                 self._wake_sender()
-        return bool(came) or came.wait(until - boot_time())
+        return bool(mailbox) or mailbox.wait(until - boot_time())
 
-    def _read_in_turn(self, call: PipelinedCall, came: Mailbox[Any], until: float) -> None:
-        assert self._link is not None, "a turn begins on a connected stream"
-        poller, bell = select.poll(), self._bell_descriptor
+    def _read_inline(self, call: PipelinedCall, mailbox: Mailbox[Any], until: float) -> None:
+        assert self._link is not None, "inline I/O needs a connected stream"
+        poller, wakeup = select.poll(), self._wakeup_descriptor
         poller.register(self._link.descriptor, select.POLLIN)
-        poller.register(bell, select.POLLIN)
-        while not came and self._reader is call and (left_s := until - boot_time()) > 0:
+        poller.register(wakeup, select.POLLIN)
+        while not mailbox and self._reader is call and (left_s := until - boot_time()) > 0:
             for descriptor, _ in poller.poll(1_000 * left_s):
-                if descriptor == bell:
-                    _silence(self._bells[1])
-                elif not self._do_own_io(self._read_own_reply, call):
+                if descriptor == wakeup:
+                    _drain(self._wakeup_pair[1])
+                elif not self._run_inline(self._read_own_reply, call):
                     return
 
     def _read_own_reply(self, link: Link, call: PipelinedCall) -> bool:
-        # The stream's thread ends the turn before it sends another call.
+        # The stream's thread ends an inline read before it sends another call.
         if self._reader is not call:
             return False
-        self._is_torn = True
+        self._is_inconsistent = True
         link.receive()
         link.flush()
         if link.unsent:
@@ -220,28 +220,28 @@ class SocketStream(PipelineStream):
                 self._wake_sender()
         return True
 
-    def _do_own_io(self, step: Callable[[Link, PipelinedCall], bool], call: PipelinedCall) -> bool:
-        """Run a step of a turn, and return its result. Return False if the link is unavailable.
+    def _run_inline(self, step: Callable[[Link, PipelinedCall], bool], call: PipelinedCall) -> bool:
+        """Run a step of inline I/O, and return its result, or False if the link is unavailable.
 
-        A step sets `_is_torn` before its I/O, but only when it knows that no other call was sent.
+        A step sets `_is_inconsistent` before its I/O, but only if no other call was sent.
         """
         try:
             if not self._io.acquire(blocking=False):
                 return False
             link = self._link
             # A signal handler may have forked the process in the middle of this call.
-            if link is None or self.is_over or self._is_torn or self._pid != os.getpid():
+            if link is None or self.is_over or self._is_inconsistent or self._pid != os.getpid():
                 return False
             try:
                 result = step(link, call)
             except BaseException as error:
                 if (end := _end_of(error)) is None:
-                    if self._is_torn:
-                        self._end_torn()
+                    if self._is_inconsistent:
+                        self._end_interrupted()
                     raise
                 self._finish(end)
                 return False
-            self._is_torn = False
+            self._is_inconsistent = False
             return result
         finally:
             try:  # noqa: SIM105 - Ctrl-C could interrupt `suppress` before the release
@@ -249,7 +249,7 @@ class SocketStream(PipelineStream):
             except RuntimeError:  # Another thread holds the lock.
                 pass
 
-    def _end_torn(self) -> None:
+    def _end_interrupted(self) -> None:
         self.is_retired = True  # The node is not at fault.
         self._finish(CallFailed(grpc.StatusCode.UNAVAILABLE, "a signal interrupted the connection"))
 
@@ -268,13 +268,13 @@ class SocketStream(PipelineStream):
                 self._is_woken, self._reader = True, None
                 if self._link is not None:
                     self._link.close()
-                for each in self._bells:
+                for each in self._wakeup_pair:
                     each.close()
 
     def _connect(self) -> Link:
-        self._bells = socket.socketpair()
-        self._bell_descriptor = self._bells[1].fileno()
-        for each in self._bells:
+        self._wakeup_pair = socket.socketpair()
+        self._wakeup_descriptor = self._wakeup_pair[1].fileno()
+        for each in self._wakeup_pair:
             each.setblocking(False)
         link = self._dial(lambda: self.is_over)
         with self._io:
@@ -285,14 +285,14 @@ class SocketStream(PipelineStream):
         return link
 
     def _serve(self, link: Link) -> None:
-        poller, bell = select.poll(), self._bells[0]
-        poller.register(bell, select.POLLIN)
+        poller, wakeup = select.poll(), self._wakeup_pair[0]
+        poller.register(wakeup, select.POLLIN)
         ready: dict[int, int] = {}
         polled_at = boot_time()
         while True:
             with self._io:
-                if self._is_torn and not self.is_over:
-                    self._end_torn()
+                if self._is_inconsistent and not self.is_over:
+                    self._end_interrupted()
                 if self.is_over:
                     return
                 if link.descriptor in ready:
@@ -306,8 +306,8 @@ class SocketStream(PipelineStream):
             self._is_woken = True
             if events:
                 poller.unregister(link.descriptor)
-            if bell.fileno() in ready:
-                _silence(bell)
+            if wakeup.fileno() in ready:
+                _drain(wakeup)
 
     def _send_due(self, link: Link) -> tuple[int, float]:
         """Send what is due. Return the socket events to wait for, and the longest wait."""
@@ -318,7 +318,7 @@ class SocketStream(PipelineStream):
                 has_frames = bool(self._statuses) and self._serve_statuses(link)
                 is_held = self._held_at > link.heard_at
                 if self._reader is not None and not self._window.has_only(self._reader):
-                    self._end_turn()
+                    self._end_inline_read()
                 is_asking, self._is_question_due = self._is_question_due, False
                 message = self._next_message() if link.has_room and not is_held else None
                 if message is None and not (is_asking or has_frames):
@@ -332,7 +332,7 @@ class SocketStream(PipelineStream):
 
     def _serve_statuses(self, link: Link) -> bool:
         """Begin and end status requests, and return whether there were any. Needs the lock."""
-        self._end_turn()
+        self._end_inline_read()
         due = [each for each in self._statuses if each.is_over or not each.stream_id]
         for each in due:
             if each.is_over:
@@ -340,9 +340,9 @@ class SocketStream(PipelineStream):
                 link.http2.cancel(each.stream_id)
                 continue
             try:
-                each.stream_id = link.http2.ask_status(each.request, each.came.put)
+                each.stream_id = link.http2.ask_status(each.request, each.mailbox.put)
             except CallFailed as error:  # The server is shutting down, but may still answer calls.
-                each.came.put(error)
+                each.mailbox.put(error)
                 each.is_over = True
         return bool(due)
 
@@ -350,23 +350,25 @@ class SocketStream(PipelineStream):
         """Decide whether this thread reads the socket. Needs the stream's lock."""
         now, writes = boot_time(), select.POLLOUT * bool(link.unsent)
         is_needed = self._reader is None and (self._window.expects_replies or bool(self._statuses))
-        self._thread_reads = is_needed or now >= self._turn_until or self._asked_at > link.heard_at
+        self._thread_reads = (
+            is_needed or now >= self._inline_until or self._asked_at > link.heard_at
+        )
         if not self._thread_reads:
-            return writes, self._turn_until - now
-        self._end_turn()
+            return writes, self._inline_until - now
+        self._end_inline_read()
         if max(self._held_at, self._pinged_at) > link.heard_at:
             return select.POLLIN | writes, OVERDUE_S
         return select.POLLIN | writes, link.heard_at + KEEPALIVE_MS / 1_000 - now
 
-    def _end_turn(self) -> None:
+    def _end_inline_read(self) -> None:
         if self._reader is not None:
             self._reader = None
-            _ring(self._bells[0])
+            _notify(self._wakeup_pair[0])
 
     def _check_silence(self, link: Link, now: float) -> None:
         """Ping a quiet server as gRPC does. Raises CallFailed if the server does not respond.
 
-        `now` precedes the latest look at the socket, so a stall of this process does not count.
+        `now` precedes the latest poll of the socket, so a stall of this process does not count.
         """
         if not self._thread_reads:
             return
@@ -390,17 +392,17 @@ def _end_of(error: BaseException) -> CallFailed | None:
     return error if isinstance(error, CallFailed) else None
 
 
-def _ring(bell: socket.socket) -> None:
+def _notify(wakeup: socket.socket) -> None:
     try:
-        bell.send(b"!", NO_SIGNAL)
-    except OSError as error:  # The bell is full or closed.
+        wakeup.send(b"!", NO_SIGNAL)
+    except OSError as error:  # The socket is full or closed.
         if error.errno is None:
             raise
 
 
-def _silence(bell: socket.socket) -> None:
+def _drain(wakeup: socket.socket) -> None:
     try:
-        bell.recv(4_096)
-    except OSError as error:  # The bell is empty or closed.
+        wakeup.recv(4_096)
+    except OSError as error:  # The socket is empty or closed.
         if error.errno is None:
             raise

@@ -136,7 +136,7 @@ def test_an_interrupted_pipeline_leaves_no_hang_and_no_leak(start, stream_kind, 
 
     with Client(node.endpoint, timeout=LIMIT_S) as kv:
         for point in count():
-            for _ in range(3):  # The caller gets its turn.
+            for _ in range(3):  # The caller begins to do its I/O inline.
                 kv.update("done", actions.add(1))
             if not is_connected:
                 kv._caller.channels.main[node.endpoint].pipeline_stream.abort()
@@ -190,7 +190,7 @@ def test_signals_never_change_the_outcome_of_another_thread(start, interruptions
 
     def write():
         writes = 0
-        while not done.wait(chance.uniform(0, 0.15)) or not writes:  # Pauses allow a turn.
+        while not done.wait(chance.uniform(0, 0.15)) or not writes:  # Pauses allow inline I/O.
             kv.update("other", actions.add(1))
             writes += 1
         return writes
