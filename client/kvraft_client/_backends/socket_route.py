@@ -41,8 +41,8 @@ class SocketRoute:
         """Connect after a probe that took `probe_s` seconds. Raises OSError or CallFailed.
 
         Each later socket is a redial. It tries the addresses in random order, to pass an unfit
-        node. It must also reach the cluster of the latest probe, because a balancer may meanwhile
-        lead to a restored cluster, in which the client's session ID belongs to another client.
+        node. Every socket must reach the cluster of the latest probe, because a balancer may route
+        new connections to a restored cluster, where the client's session ID is another client's.
         """
         is_redial, self._is_redial = self._is_redial, True
         files = None if self._files is None else self._files.reread()
@@ -60,7 +60,7 @@ class SocketRoute:
             raise
         self._limit_s = CONNECT_MS / 1_000
         try:
-            if is_redial and cluster_id and _cluster_of(link, is_cancelled) not in (0, cluster_id):
+            if cluster_id and _cluster_of(link, is_cancelled) not in (0, cluster_id):
                 text = "a new connection to the endpoint has reached a different cluster"
                 raise CallFailed(grpc.StatusCode.UNAVAILABLE, text)  # noqa: TRY301 - closes the link
         except BaseException:

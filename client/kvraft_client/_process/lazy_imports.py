@@ -8,7 +8,6 @@ If another thread is importing a module during a fork, the child inherits that m
 without the thread that would release it. The child's first use of the module would then hang.
 """
 
-import gc
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -43,15 +42,9 @@ def prepare_calls(*of_backend: str) -> None:
     global _modules_when_prepared  # noqa: PLW0603 - a property of the process
     if _modules_when_prepared == (of_backend, len(sys.modules)):
         return  # Some programs create a client for each request.
-    was_collecting = gc.isenabled()
-    try:
-        gc.disable()  # Imports create many objects but hardly any garbage.
-        complete_lazy_imports()
-        for name in (*_OF_LIBRARIES, *of_backend):
-            import_module(name)
-    finally:
-        if was_collecting:
-            gc.enable()
+    complete_lazy_imports()
+    for name in (*_OF_LIBRARIES, *of_backend):
+        import_module(name)
     _modules_when_prepared = of_backend, len(sys.modules)
 
 

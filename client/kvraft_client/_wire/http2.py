@@ -6,7 +6,6 @@ libnghttp2 keeps the state of the connection. Only this module of the client imp
 from binascii import a2b_base64
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from functools import cache
 from typing import Any
 from urllib.parse import unquote
 
@@ -56,8 +55,8 @@ class _Responses:
                 _check_status(dict(event.headers))
             case ngh2.StreamClosed():
                 text = f"the stream ended with HTTP/2 error code {event.error_code}"
-                is_refused = event.error_code == ngh2.ErrorCode.REFUSED_STREAM
-                raise CallFailed(grpc.StatusCode.UNAVAILABLE, text, sent=not is_refused)
+                # Even REFUSED_STREAM proves nothing: a proxy may have forwarded the requests.
+                raise CallFailed(grpc.StatusCode.UNAVAILABLE, text)
 
     def _on_data(self, data: bytes) -> None:
         self._received[self._size : self._size + len(data)] = data
@@ -70,7 +69,6 @@ class _Responses:
                     text = f"a response is compressed, or larger than {self._max_bytes} bytes"
                     raise CallFailed(grpc.StatusCode.RESOURCE_EXHAUSTED, text)
                 if body + size > self._size:
-                    _keep_freed_memory(self._max_bytes)
                     break
                 try:
                     message = self._parse(view[body : body + size])
@@ -200,16 +198,6 @@ class Http2Pipeline:
                 self.is_greeted = True
             elif isinstance(event, ngh2.ConnectionClosed):
                 raise _broken(f"error code {event.error_code}")
-
-
-@cache
-def _keep_freed_memory(size: int) -> None:
-    """Allocate and free one untouched block, once a message has exceeded a frame.
-
-    glibc keeps freed memory up to twice the largest block that it has seen. Otherwise it would
-    return the memory of each large value to the system, and fault it in again for the next one.
-    """
-    bytes(size)
 
 
 def _framed(message: Message) -> bytes:

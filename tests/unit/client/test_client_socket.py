@@ -16,9 +16,12 @@ from kvraft_client import Client
 from kvraft_client._backends import socket_link, socket_route, socket_stream, threads
 from kvraft_client._config.connection import SLOW_LINK_OPTIONS, configure
 from kvraft_client._config.stream_choice import reason_for_grpcio
+from kvraft_client._wire.http2 import Http2Pipeline
 from kvraft_client._wire.pipeline import CallFailed
 from tests.harness.relay import Cut, Relay
 from tests.harness.waiting import LIMIT_S, until
+from tests.support.client.fake_members import FakeCluster
+from tests.support.net import raw_http2 as h2
 
 PLAIN = configure("n1:4379")
 GET = kv_pb2.GetRequest(key=b"k")
@@ -77,7 +80,7 @@ def test_the_debug_log_names_the_stream(start, stream_kind, caplog):
 @pytest.mark.usefixtures("patient")
 def test_a_lone_caller_reads_its_own_replies(start, monkeypatch):
     readers, deliver = [], socket_stream.SocketStream._deliver
-    monkeypatch.setattr(socket_stream, "TURN_S", LIMIT_S)
+    monkeypatch.setattr(socket_stream, "INLINE_S", LIMIT_S)
     monkeypatch.setattr(
         socket_stream.SocketStream,
         "_deliver",
@@ -88,8 +91,8 @@ def test_a_lone_caller_reads_its_own_replies(start, monkeypatch):
 
 
 @pytest.mark.usefixtures("patient")
-def test_a_second_caller_ends_the_turn_of_the_first(start, monkeypatch):
-    monkeypatch.setattr(socket_stream, "TURN_S", 10 * LIMIT_S)
+def test_a_second_caller_ends_the_inline_read_of_the_first(start, monkeypatch):
+    monkeypatch.setattr(socket_stream, "INLINE_S", 10 * LIMIT_S)
     monkeypatch.setattr("kvraft_client._backends.thread_pipeline.OVERDUE_S", 10 * LIMIT_S)
     node, go = start(), threading.Event()
     with Client(node.endpoint, timeout=10 * LIMIT_S) as kv:
@@ -167,3 +170,37 @@ def test_pings_end_an_idle_stream_whose_node_is_silent(start, open_stream, monke
         until(lambda: stream.is_over)
 
     assert stream._end.details() == "ping timeout"
+
+
+def test_a_sent_call_has_an_unknown_outcome_although_its_stream_is_refused():
+    """A proxy can send REFUSED_STREAM after it has forwarded a request."""
+    http2 = Http2Pipeline("n1:1", (), 1 << 20, tls=False)
+    http2.open(pytest.fail)
+    http2.send(kv_pb2.PipelineRequest(calls=[{"id": 1, "put": {"key": b"k"}}]))
+    http2.output()
+    refusal = h2.frame(h2.RESET, stream=1, payload=h2.REFUSED_STREAM.to_bytes(4))
+
+    with pytest.raises(CallFailed, match="error code 7") as raised:
+        http2.receive(h2.frame(h2.SETTINGS) + refusal)
+
+    assert raised.value.sent
+
+
+@pytest.mark.usefixtures("patient")
+def test_the_first_socket_sends_no_write_to_a_cluster_that_the_probe_did_not_reach(monkeypatch):
+    """A balancer keeps gRPC's connection, but routes new connections to another cluster."""
+    with ExitStack() as stack:
+        ours, other = FakeCluster(cluster_id=7), FakeCluster(cluster_id=8)
+        stack.callback(ours.stop)
+        stack.callback(other.stop)
+        node, stranger = ours.join("n1"), other.join("n1")
+        ports = iter([stranger.port])
+
+        def resolve(*_, **__):
+            return [(socket.AF_INET, 0, 0, "", ("127.0.0.1", next(ports, node.port)))]
+
+        monkeypatch.setattr(socket, "getaddrinfo", resolve)
+        kv = stack.enter_context(Client(node.endpoint, timeout=LIMIT_S, exactly_once=False))
+
+        assert kv.put("k", "v").version == 1
+        assert (len(node.named("Put")), stranger.named("Put")) == (1, [])
