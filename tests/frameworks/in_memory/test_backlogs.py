@@ -459,7 +459,7 @@ def test_a_worker_does_not_try_every_item_that_a_rival_has_completed(kv, other, 
     assert list(kv.list("q/")) == []
 
 
-def test_many_delayed_items_are_listed_rarely(store, kv):
+def test_many_delayed_items_are_listed_rarely(store, kv, monkeypatch):
     frozen = [store.now()]
     for page in range(20):
         ids = [f"{page}-{number}" for number in range(125)]
@@ -469,8 +469,10 @@ def test_many_delayed_items_are_listed_rarely(store, kv):
         queue = Queue(worker, "q")
         assert queue.work(fail) == 0
         kv.delete("q/held/7-7")
+        listed = count_listed(worker, monkeypatch)
         frozen[0] += 2
-        assert requests(worker, lambda: queue.work(fail)) == 1
+        assert queue.work(fail) == 0  # only a full listing notices a marker that was deleted
+        assert len(listed) < 500
         frozen[0] += 1
         assert queue.work(lambda _: None) == 1
 
