@@ -129,7 +129,7 @@ def names_in_signatures(text):
 @pytest.mark.parametrize("name_of_page", PAGES)
 def test_a_python_page_defines_or_links_every_name_in_its_signatures(name_of_page):
     text = page(name_of_page)
-    standard = {*dir(builtins), *typing.__all__, "Decimal", "Path", "datetime"}
+    standard = {*dir(builtins), *typing.__all__, "Decimal", "Path", "datetime", "timedelta"}
     standard |= {"AbstractContextManager", "Template"}
     headings = re.findall(r"^#+ (\w+)$", text, re.MULTILINE)
     links = re.findall(r"\[`(\w+)`\]\(python", text)

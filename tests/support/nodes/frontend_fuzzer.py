@@ -164,7 +164,7 @@ class Fuzzer:
         self.counts = Counter()
         for key, size in zip(KEYS, SIZES, strict=True):
             served.put(key, bytes(size))
-        served.node.open_backup = lambda: BytesBackup(bytes(600_000), 0, 0)
+        served.node.open_backup = lambda **_: BytesBackup(bytes(600_000), 0, 0)
 
     async def play(self, seed):
         """Send one conversation in random pieces, and read, stall or disconnect at random."""
