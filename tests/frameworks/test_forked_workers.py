@@ -14,6 +14,7 @@ import pytest
 
 from kvraft_client.testing import LocalCluster
 from tests.harness.cluster import Cluster
+from tests.harness.tiers import sampled
 from tests.harness.waiting import until
 
 APPLICATION = """
@@ -167,7 +168,9 @@ def is_fresh(value):
     return lambda answer: (answer["checkout"], answer["cut_off_s"]) == (value, 0)
 
 
-@pytest.mark.parametrize("server", SERVERS, indirect=True)
+@pytest.mark.parametrize(
+    "server", sampled(SERVERS, "uwsgi", "uwsgi-threaded-workers", "gunicorn-preload"), indirect=True
+)
 def test_every_worker_follows_the_settings_and_has_its_own_client(server, kv):
     server.ask_both(accept=is_fresh("on"))
     kv.put("shop/checkout", "off")

@@ -9,7 +9,6 @@ import pytest
 from kvraft_client import AlreadyHeld, LockWithdrawn, NoQuorum
 from kvraft_client._policy.locks import RELEASE_GIVE_UP_S
 from kvraft_client._policy.retry import RetrySettings
-from tests.harness.tiers import sampled
 from tests.support.client.simulated_cluster import shipped_cluster
 
 POINTS = 45
@@ -52,7 +51,8 @@ def test_a_candidate_waits_through_an_outage_and_logs_its_cause(cluster, caplog,
     assert cluster.result(campaign, 30.0).is_leader
 
 
-@pytest.mark.parametrize("ttl", sampled([10.0, 30.0], 10.0))
+@pytest.mark.parametrize("ttl", [10.0, 30.0])
+@pytest.mark.tier("release")
 def test_an_outage_at_any_point_of_a_campaign_only_delays_it(cluster, ttl):
     campaigns = []
     for point in range(1, POINTS + 1):

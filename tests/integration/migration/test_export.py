@@ -132,6 +132,7 @@ def test_what_etcd_cannot_hold_is_named(source, target):
     )
 
 
+@pytest.mark.tier("release")
 def test_an_export_that_is_killed_after_any_write_is_finished_later(monkeypatch):
     monkeypatch.setattr(copying, "OPERATIONS", 2)
     monkeypatch.setattr("kvraft.cli.data.migration.accounts.token_urlsafe", str)  # saves the hash
