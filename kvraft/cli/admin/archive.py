@@ -105,6 +105,10 @@ def restore(directory: Path, file: Any, *, at: Moment | None, as_json: bool) -> 
     """
     if as_json and not isinstance(file, Path):
         raise click.BadParameter("the backup and the JSON cannot share stdout: give a file name")
+    if isinstance(file, Path) and file.exists() and directory.resolve() in file.resolve().parents:
+        raise click.BadParameter(
+            f"the backup would replace {file}, which is inside the archive: give another file name"
+        )
     with archive_errors(), spinner("replaying the archive ..."):
         warn = cache(lambda text: print_stderr(f"warning: {text}"))
         timeline = only_timeline(OsDisk(), str(directory), warn)

@@ -31,6 +31,15 @@ def test_a_restore_names_its_state_on_stderr_if_the_backup_goes_to_stdout(kvraft
     assert kvraft("archive", "restore", str(archive), "-", "--json").exit_code == 1
 
 
+def test_a_restore_replaces_no_file_of_the_archive(kvraft, archive):
+    files = {path: path.read_bytes() for path in archive.rglob("*") if path.is_file()}
+
+    statuses = {kvraft("archive", "restore", str(archive), str(path)).exit_code for path in files}
+
+    assert statuses == {1}
+    assert {path: path.read_bytes() for path in files} == files
+
+
 def test_the_check_tells_a_gap_from_damage(kvraft, archive):
     done = kvraft("archive", "check", str(archive))
     assert (done.exit_code, done.stdout.count("restores "), done.stderr) == (2, 2, "")
