@@ -10,7 +10,7 @@ from kvraft_chaos.cluster.access import Access
 from kvraft_chaos.cluster.responders import Responders
 from kvraft_chaos.workloads.perform import Performer
 from kvraft_chaos.workloads.script import Answer, Call
-from kvraft_client import AsyncClient, Client, KvraftError
+from kvraft_client import AsyncClient, Client, Conflict, KvraftError
 
 SYNCHRONOUS = frozenset({"get", "put", "cas", "delete", "update", "txn"})
 """The operations that the synchronous client performs. Locks and leases stay on the event loop,
@@ -30,6 +30,9 @@ class _InThread:
     async def _call(self, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         try:
             result = await asyncio.to_thread(method, *arguments, **options)
+        except Conflict:  # The client raises this error after a successful call.
+            self._note(self._client._caller.served_by)
+            raise
         except KvraftError as error:
             if error.reason is not None:  # Only a node's own response has a reason.
                 self._note(error.endpoint)
