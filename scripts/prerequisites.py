@@ -74,7 +74,7 @@ TOXIPROXY = Prerequisite(
 OF_SUITES = (
     *programs(FROM_CI, "cc", "curl", "haproxy", "ip", "jq", "nginx", "ping", "ps"),
     *programs(FROM_CI, "prometheus", "promtool", "systemd-analyze"),
-    *programs(FROM_SYSTEM, "apt-get", "dpkg-deb", "openssl"),
+    *programs(FROM_SYSTEM, "apt-get", "dpkg-deb", "openssl", "rsync"),
     *programs("install util-linux", "flock", "mount", "nsenter", "setpriv", "setsid", "unshare"),
     *programs("install Node.js", "node", "npm", "npx"),
     *programs("install a JDK and Maven", "java", "javac", "mvn"),
