@@ -261,7 +261,8 @@ def main(kind: str, endpoint: str, *files: str) -> None:
         if threads == 1:
             report = repeat(partial(operations[workload], float(limit_s)), *times)
         else:
-            callers += [new_caller(b"%s/%d" % (OWN, it)) for it in range(len(callers), threads)]
+            # etcd would take the keys below `OWN/` for earlier requests of the lock `OWN`.
+            callers += [new_caller(b"%s-%d" % (OWN, it)) for it in range(len(callers), threads)]
             calls = [partial(getattr(each, workload), float(limit_s)) for each in callers]
             report = repeat_in_threads(calls, *times)
         print(json.dumps(report), flush=True)
