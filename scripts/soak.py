@@ -8,7 +8,6 @@ No part starts after the time has ended, but a running part finishes.
 
 import argparse
 import random
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -23,8 +22,8 @@ from scripts.parts import (
     Part,
     Result,
     campaigns,
-    environment_for,
-    exit_status,
+    collect,
+    files_of,
     pytest_part,
     run,
     select,
@@ -33,16 +32,6 @@ from scripts.parts import (
 
 POSITION = Path("build/soak/last-part")
 """Names the last finished part of the rotation, so that short runs also reach every part."""
-
-
-def long_test_files() -> list[str]:
-    listing = pytest_part("soak", "--collect-only", "-q", "tests", "chaos")
-    options = {"cwd": ROOT, "env": environment_for(listing), "capture_output": True, "text": True}
-    done = subprocess.run(listing.command, check=False, **options)
-    if done.returncode:
-        sys.exit(f"pytest cannot collect the long tests:\n{done.stdout}{done.stderr}")
-    tests = (line for line in done.stdout.splitlines() if "::" in line)
-    return sorted({test.partition("::")[0] for test in tests})
 
 
 def long_tests_of(file: str) -> Part:
@@ -89,14 +78,15 @@ def soak(
         is_interrupted = False
     ending = "interrupted" if is_interrupted else "finished"
     print(f"==== {ending}", *results, total(results), sep="\n")
-    return 1 if is_interrupted else exit_status(results)
+    states = {result.state for result in results}
+    return int(is_interrupted or "FAILED" in states or "passed" not in states)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m scripts.soak")
     parser.add_argument("minutes", type=float, help="start parts for this long")
     parser.add_argument("patterns", nargs="*", metavar="part", help="names or glob patterns")
-    options, files = parser.parse_args(), long_test_files()
+    options, files = parser.parse_args(), files_of(collect("soak", "tests", "chaos"))
     return soak(ROOT, lambda seed: parts_of(files, seed), options.patterns, options.minutes)
 
 

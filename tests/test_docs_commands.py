@@ -1,6 +1,5 @@
 """`make` and `python -m` as the pages show them: targets, parts, modules and options exist."""
 
-import fnmatch
 import re
 import shlex
 from importlib.util import find_spec
@@ -11,6 +10,7 @@ import pytest
 from benchmarks.catalog import NAMES
 from benchmarks.options import parse
 from scripts import release, soak
+from scripts.parts import select
 from tests.harness.paths import ROOT
 
 TARGETS = set(re.findall(r"^([a-z]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
@@ -22,7 +22,10 @@ TEST_FILES = [
     for top in ("tests", "chaos")
     for it in ROOT.glob(f"{top}/**/test_*.py")
 ]
-PARTS = {"release": release.parts_of("0.0.0"), "soak": soak.parts_of(TEST_FILES, seed=1)}
+PARTS = {
+    "release": release.parts_of("0.0.0", TEST_FILES, TEST_FILES),
+    "soak": soak.parts_of(TEST_FILES, seed=1),
+}
 
 
 def typed(program: str) -> list[str]:
@@ -40,7 +43,7 @@ def test_every_target_and_part_exists() -> None:
     for line in shown:
         target, patterns = line.split()[0], " ".join(re.findall(r'PART="?([^"]+)', line)).split()
         for pattern in patterns:
-            assert fnmatch.filter(PARTS.get(target, NAMES), pattern), line
+            assert select(PARTS.get(target, NAMES), [pattern]), line
 
 
 # tests/interop/test_grpc_guide.py runs protoc, whose options are not in Python source.
