@@ -93,6 +93,7 @@ nav:
           - reference/access-control.md
           - reference/helm-chart.md
           - reference/etcd-compatibility.md
+      - reference/earlier-releases.md
   - Internals:
       - ARCHITECTURE.md
       - membership-protocol.md
