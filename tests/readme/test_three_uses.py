@@ -15,7 +15,7 @@ def reader(tmp_path):
         yield made
 
 
-def test_launch_a_cluster_and_compare_and_set(reader):
+def test_launch_a_cluster_compare_and_set_and_undo(reader):
     output = reader.follow(section("README.md", "Launch a cluster"))
 
     roles = re.findall(r"^ n\d +\S+ +(\w+)", reader.run("kvraft status"), re.MULTILINE)
@@ -25,6 +25,8 @@ def test_launch_a_cluster_and_compare_and_set(reader):
         assert b"<html" in console.getresponse().read()
 
     reader.follow(section("README.md", "Compare-and-set over gRPC"))
+    reader.follow(section("README.md", "Undo a mistake"))
+    assert reader.run("kvraft get seat/14C --raw").strip() == "alice"
 
     reader.run("make down")
     assert [node.pid() for node in reader.cluster.nodes] == [None] * 3

@@ -11,18 +11,23 @@ import pytest
 from kvraft.formats.printable import time_text
 from tests.harness.cluster import Cluster
 from tests.harness.commands import captured
+from tests.support.manual.doc_examples import blocks
 from tests.support.manual.guide import Page, Shell
+from tests.support.manual.reader import section
 from tests.support.processes.archiver import ArchiverProcess
 from tests.support.processes.command_line import kvraft
 
 RUN, RESTORE = Page("backup.md").take("Continuous archive")
+(IN_README,) = blocks(section("README.md", "Undo a mistake"), "sh")
+README_RUN, README_RESTORE = IN_README.splitlines()
 (COPY,) = Page("reference/archive.md").take("Copying an archive")
 (UNIT,) = re.findall(r"```ini\n(.*?)```", Page("reference/archive.md").text, re.DOTALL)
 
 
 @pytest.mark.tier("release")
 def test_an_archive_is_checked_and_restored(tmp_path):
-    assert RUN.split()[-3:] == ["archive", "run", "archive"]
+    for command in RUN, README_RUN:
+        assert shlex.split(command, comments=True)[-3:] == ["archive", "run", "archive"]
     with Cluster(tmp_path, 1) as cluster, ArchiverProcess(cluster.start()) as archiver:
         archiver.catch_up()
         with cluster.client() as kv:
@@ -32,8 +37,11 @@ def test_an_archive_is_checked_and_restored(tmp_path):
             kv.put("seat", "mistake")
         archiver.stop()
 
-    Shell(tmp_path, {"2027-01-09T14:02+01:00": moment}).run(RESTORE)
-    assert kvraft("snapshot", "read", tmp_path / "backup.kvraft", "seat").stdout == "alice"
+    shell = Shell(tmp_path, {"2027-01-09T14:02+01:00": moment, "2027-01-09T14:02:30Z": moment})
+    for commands in RESTORE, README_RESTORE:
+        shell.run(commands)
+        assert kvraft("snapshot", "read", tmp_path / "backup.kvraft", "seat").stdout == "alice"
+        (tmp_path / "backup.kvraft").unlink()
 
 
 @pytest.mark.tier("release")
