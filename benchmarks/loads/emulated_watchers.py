@@ -29,7 +29,7 @@ from kvraft_client._backends.aio import QUIET_S, is_port_down
 from kvraft_client._policy.endpoints import Endpoints
 from kvraft_client._policy.failures import Effect, Failure
 from kvraft_client._policy.heartbeats import Origin, Pulses
-from kvraft_client._policy.outage import Finding, Outage, Turn, Turns
+from kvraft_client._policy.outage import CheckPermit, CheckSchedule, Finding, Outage
 from kvraft_client._policy.retry import Attempts
 from kvraft_client._policy.silence import BACKOFF_SHORT_S, POLL_S, STATUS_LIMIT_S, Doubt
 from kvraft_client._policy.watches import OUTAGE_S, WATCH_RETRY
@@ -41,7 +41,7 @@ FAILURES = (RefusedError, ConnectionError, TimeoutError)
 STARTING = asyncio.Semaphore(16)
 
 
-async def _own_turn() -> None:
+async def _own_iteration() -> None:
     """Wait for a loop iteration in which few other watchers start a request.
 
     Thousands of starts in one iteration would take seconds. All requests would then time out
@@ -73,7 +73,7 @@ class Watcher:
         endpoints, asked = self._endpoints, set()
         while True:
             await self._await_recovery()
-            await _own_turn()
+            await _own_iteration()
             address = self._attempts.endpoint(endpoints, now())
             is_ready = self._connection(address).is_ready
             try:
@@ -97,20 +97,24 @@ class Watcher:
 
     async def _await_recovery(self) -> None:
         """During an outage, check one endpoint at a time."""
-        outage, addresses, turns = self._outage, self._endpoints.addresses, Turns(self._outage)
+        outage, addresses, schedule = (
+            self._outage,
+            self._endpoints.addresses,
+            CheckSchedule(self._outage),
+        )
         while outage.is_on(addresses):
-            await _own_turn()
-            if turn := turns.take(now(), addresses, outage.unreached(addresses)):
-                turns.found(turn.address, await self._check(turn), now())
-                turns.finish(turn)
+            await _own_iteration()
+            if permit := schedule.take(now(), addresses, outage.unreached(addresses)):
+                schedule.found(permit.address, await self._check(permit), now())
+                schedule.finish(permit)
             if outage.failures:
-                await asyncio.sleep(turns.pause_s(now(), random()))
+                await asyncio.sleep(schedule.pause_s(now(), random()))
 
-    async def _check(self, turn: Turn) -> Finding:
+    async def _check(self, permit: CheckPermit) -> Finding:
         tls = self._tls is not None
-        if turn.checks_port and await is_port_down(turn.address, WATCH_RETRY.probe_s, tls=tls):
+        if permit.checks_port and await is_port_down(permit.address, WATCH_RETRY.probe_s, tls=tls):
             return Finding.DOWN
-        if not await self._probe(turn.address, WATCH_RETRY.probe_s * PROBE_PATIENCE):
+        if not await self._probe(permit.address, WATCH_RETRY.probe_s * PROBE_PATIENCE):
             return Finding.FAILED
         self._endpoints.expect_crowd(now())
         return Finding.SERVING
@@ -178,34 +182,34 @@ class Watcher:
         """Ask the node and the witnesses whenever a heartbeat is missed."""
         endpoints = self._endpoints
         while True:
-            pulse, heard_at = origin.pulse, max(origin.opened_at, origin.pulse.heard_at)
+            pulse, contact_at = origin.pulse, max(origin.opened_at, origin.pulse.contact_at)
             if pulse.node:
                 self._stretch = pulse.stretch
             quiet_s = pulse.quiet_s if pulse.node else POLL_S * self._stretch
-            due_at = endpoints.pace(address).due_at(heard_at, quiet_s)
-            due_at = min(due_at, heard_at + quiet_s + BACKOFF_SHORT_S)
+            due_at = endpoints.pace(address).due_at(contact_at, quiet_s)
+            due_at = min(due_at, contact_at + quiet_s + BACKOFF_SHORT_S)
             if due_at > now() or not (doubt := endpoints.doubt(address, "", pulse.term, now())):
                 await asyncio.sleep(max(due_at - now(), 0.01))
                 continue
             doubt.stretch = self._stretch
-            while not doubt.is_cleared(origin.pulse.heard_at):
-                await _own_turn()
+            while not doubt.is_cleared(origin.pulse.contact_at):
+                await _own_iteration()
                 doubt.asked(now())
                 busy = {key for key, it in self._questions.items() if not it.done()}
                 witness = doubt.witness(now(), endpoints.witnesses({address, *busy}))
                 for each in {address, witness or address} - busy:
-                    hear = self._hear(each, address, origin, doubt)
-                    self._questions[each] = asyncio.create_task(hear)
+                    collecting = self._collect_status(each, address, origin, doubt)
+                    self._questions[each] = asyncio.create_task(collecting)
                 await asyncio.sleep(doubt.pause_s(now()))
 
-    async def _hear(self, asked: str, address: str, origin: Origin, doubt: Doubt) -> None:
+    async def _collect_status(self, asked: str, address: str, origin: Origin, doubt: Doubt) -> None:
         sent_at = now()
         with suppress(*FAILURES):
             report = report_from(await self._status(asked, STATUS_LIMIT_S))
             judge = doubt.answered if asked == address else doubt.testified
             if asked == address and report.leader is not None:
-                origin.pulse.heard_at = now()
-            if judge(report, sent_at, now()) and not doubt.is_cleared(origin.pulse.heard_at):
+                origin.pulse.contact_at = now()
+            if judge(report, sent_at, now()) and not doubt.is_cleared(origin.pulse.contact_at):
                 doubt.clear()
                 self._endpoints.left(address, now())
                 self._connection(address).close()

@@ -31,7 +31,7 @@ from kvraft_client._process.telemetry import mark_as_background
 from kvraft_client._scheduling.background import WAIT_S, in_background
 from kvraft_client._scheduling.batch import Batch, Permit
 from kvraft_client._scheduling.dispatcher import Dispatcher, Host
-from kvraft_client._scheduling.identity import name_of
+from kvraft_client._scheduling.job_names import name_of
 from kvraft_client._scheduling.name_check import NameCheck
 from kvraft_client._scheduling.records import Schedule
 from kvraft_client._scheduling.timeline import NEVER

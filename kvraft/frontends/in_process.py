@@ -44,12 +44,12 @@ class InProcessCall:
         self._answer, self._open_with, self._metadata = answer, open_with, metadata
         self._loop = asyncio.get_running_loop()
         self._until = None if timeout_s is None else self._loop.time() + timeout_s
-        self._came: deque[bytes | None] = deque()
+        self._inbox: deque[bytes | None] = deque()
         self._news: asyncio.Future[None] | None = None
 
-    def came(self, data: bytes | None) -> None:
+    def on_request(self, data: bytes | None) -> None:
         """Queue a message from the client. None marks the end of the client's stream."""
-        self._came.append(data)
+        self._inbox.append(data)
         news, self._news = self._news, None
         if news is not None and not news.done():
             news.set_result(None)
@@ -82,10 +82,10 @@ class InProcessCall:
 
     async def _requests(self) -> AsyncIterator[Any]:
         while True:
-            while not self._came:
+            while not self._inbox:
                 self._news = self._loop.create_future()
                 await self._news
-            data = self._came.popleft()
+            data = self._inbox.popleft()
             if data is None:
                 return
             yield self._method.decode(data)

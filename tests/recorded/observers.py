@@ -112,8 +112,8 @@ class Observer:
                 running.cancel()
 
         served = self._closed.in_process_call(call.path, receive, metadata_of(call))
-        served.came(self._encoded(call))
-        served.came(None)
+        served.on_request(self._encoded(call))
+        served.on_request(None)
         return responses, await (running := asyncio.create_task(served.run()))
 
     async def over_http(self, call):

@@ -122,7 +122,7 @@ class _HttpCall(AioCall):
         try:
             async with asyncio.timeout(timeout_s), aclosing(answers):
                 async for message in answers:
-                    self.heard(message.SerializeToString())
+                    self.on_response(message.SerializeToString())
         except CallFailed as error:
             end = error
         except TimeoutError:

@@ -21,7 +21,7 @@ from kvraft_chaos.workloads.perform import CALL_SECONDS, key_of
 from kvraft_chaos.workloads.script import Answer, Call, Script
 from kvraft_client import Outcome
 from kvraft_client._wire import rpc
-from kvraft_client._wire.responses import failure_from
+from kvraft_client._wire.grpc_errors import failure_from
 
 PAUSE_SECONDS = (0.15, 0.35)
 """The range of a probe's pause between calls. A probe calls at least once before an isolated leader

@@ -25,8 +25,8 @@ from kvraft.v1 import kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
 from kvraft_chaos.cluster.observer import NodeError
 from kvraft_chaos.run.probes import TTL_MS
 from kvraft_client._policy.failures import Effect
+from kvraft_client._wire.grpc_errors import failure_from
 from kvraft_client._wire.pipeline import DETAILS_KEY, CallFailed
-from kvraft_client._wire.responses import failure_from
 
 Metadata = tuple[tuple[str, str], ...]
 

@@ -26,7 +26,7 @@ from kvraft.core.format.commands import (
 from kvraft.core.format.conditions import Condition
 from kvraft.core.format.results import Replayed, Resolved, Result, SessionResult
 from kvraft_client._policy.failures import Effect, Outcome
-from kvraft_client._policy.identity import REOPENINGS, SessionIdentity, Sessions, Ticket
+from kvraft_client._policy.request_ids import REOPENINGS, SessionIdentity, Sessions, Ticket
 from kvraft_sim.cluster.applied_log import MutationTally, PendingMutation, first_told
 from kvraft_sim.cluster.client_process import RESEND_S, Answered, ClientProcess, Failed
 from kvraft_sim.cluster.handlers import MutationResult, identified, mutate

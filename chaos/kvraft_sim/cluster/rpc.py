@@ -183,7 +183,7 @@ class SimulatedCall(AioCall):
                 # connection.
                 self._down.send(self._reset)
             else:
-                self._at_node(lambda served: served.came(data))
+                self._at_node(lambda served: served.on_request(data))
 
         self._up.send(arrive)
 
@@ -251,7 +251,7 @@ class SimulatedCall(AioCall):
         if self._world.network.loses(self._link):
             self._world.network.reset(self._link.client, self._link.node)
         else:
-            self._down.send(lambda: self.heard(data))
+            self._down.send(lambda: self.on_response(data))
 
     def answered(self, end: BaseException | None) -> None:
         """Send the call's final status to the client after the node's handler has finished."""
@@ -269,7 +269,7 @@ class _Served:
                 services, call.path, self._answer, timeout_s=timeout_s, metadata=call.metadata
             )
         )
-        self.came = self._served.came
+        self.on_request = self._served.on_request
         """Handles a message from the client. None means that the client has finished sending."""
         self._task = loop.run(lambda: loop.create_task(self._run()))
         self._task.add_done_callback(_raise_failure)

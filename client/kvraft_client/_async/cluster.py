@@ -48,7 +48,7 @@ lazy from kvraft_client._results.cluster import (
     NodeWarning,
     SnapshotInfo,
     StateHash,
-    strangers,
+    foreign_endpoints,
 )
 
 
@@ -70,10 +70,10 @@ class ClusterMethods:
         """
         with telemetry.of_call(STATUS.path, self._caller.config.cluster):
             found = await self._statuses(self._caller.limit_s(timeout) if timeout else 0.0)
-        strange = strangers(found)
+        foreign = foreign_endpoints(found)
         return [
-            _with_warning(each, ClientWarningCode.OTHER_CLUSTER, strange[each.endpoint])
-            if each.endpoint in strange
+            _with_warning(each, ClientWarningCode.OTHER_CLUSTER, foreign[each.endpoint])
+            if each.endpoint in foreign
             else each
             for each in found
         ]
@@ -108,8 +108,8 @@ class ClusterMethods:
             NodeHash(each.node, each.index, each.revision, each.digest)
             for each in answer.result.hashes
         )
-        strange = strangers(await self._statuses(min(limit_s, STATUS_TIMEOUT_S)))
-        return StateHash(hashes, tuple(answer.result.missing), tuple(strange.values()))
+        foreign = foreign_endpoints(await self._statuses(min(limit_s, STATUS_TIMEOUT_S)))
+        return StateHash(hashes, tuple(answer.result.missing), tuple(foreign.values()))
 
     async def members(
         self, *, consistency: Consistency = "linearizable", timeout: float | None = None

@@ -15,8 +15,9 @@ from kvraft_client._policy.margins import Margins, TimeLimit
 from kvraft_client._policy.turns import CROWD, TURN_S, Turn, rival_pause_s, turn_wait_s
 from kvraft_client._results.keys import Entry
 from kvraft_client._wire.fences import FenceLike, check_fence_given
+from kvraft_client._wire.quoting import current_value
 from kvraft_client._wire.requests import ECHO_BYTES, NOT_GIVEN, Data, NotGiven, as_bytes, as_key
-from kvraft_client._wire.responses import optional_entry, standing
+from kvraft_client._wire.responses import optional_entry
 from kvraft_client._wire.rpc import COMPARE_AND_SET
 from kvraft_client.errors import (
     Conflict,
@@ -399,7 +400,7 @@ class Modification:
             if response.released:
                 turn.end(now)
         if is_hot:
-            turns.hot.heat(self._key, now)
+            turns.hot.note_contention(self._key, now)
 
     def end_idle_turn(self) -> None:
         """Release the client's turn if no other caller is going to use it."""
@@ -555,7 +556,7 @@ class Modification:
         if self._attempts >= self._max_attempts:
             raise Conflict(
                 f"could not modify {self._key!r}: all {self._attempts} attempts had a conflict "
-                f"({REMEDY}); {standing(self._entry)}",
+                f"({REMEDY}); {current_value(self._entry)}",
                 current=self._entry,
             )
 

@@ -175,7 +175,7 @@ class AsyncOnce(ProcessLocal):
     async def _begin(self) -> None:
         found = await self._client.get(self.marker)
         if not await self._may_run(found):
-            await self._look(found)
+            await self._find_obstacle(found)
             return
         await self.lock.__aenter__()
         hold = self.lock._current_hold
@@ -202,7 +202,7 @@ class AsyncOnce(ProcessLocal):
             raise
         if not self._due:
             await self.lock.__aexit__(None, None, None)
-            await self._look(found)
+            await self._find_obstacle(found)
 
     async def _record_start(self, found: Entry | None) -> None:
         try:
@@ -334,7 +334,7 @@ class AsyncOnce(ProcessLocal):
         # function shares the job's record in the store, but does not take the job's lock.
         return not mark.lock or await state_of(self._client, marker) != "running"
 
-    async def _look(self, marker: Entry | None) -> None:
+    async def _find_obstacle(self, marker: Entry | None) -> None:
         """Find out why the job should not run, and store the reason in `state`. Log a warning if an
         earlier run failed or crashed.
         """

@@ -11,10 +11,10 @@ from math import inf
 from kvraft_client._async.optional_tasks import OptionalTasks
 from kvraft_client._backends import aio as backend
 from kvraft_client._backends.client_state import ClientState
-from kvraft_client._backends.outage_checks import SharedTurns, turns_for
+from kvraft_client._backends.outage_checks import SharedSchedule, schedule_for
 from kvraft_client._policy.failures import Failure
 from kvraft_client._policy.links import SLOW_REQUEST_S
-from kvraft_client._policy.outage import Finding, Outage, Turn
+from kvraft_client._policy.outage import CheckPermit, Finding, Outage
 from kvraft_client._policy.retry import Attempts
 from kvraft_client._process.uwsgi import is_uwsgi_master
 
@@ -34,8 +34,8 @@ class Recovery:
     """Pauses one client's calls during an outage, while a background task checks the endpoints.
 
     The checks run in a task of their own, so that they do not depend on the timeouts of the calls.
-    The task runs only while calls are waiting. The clients of a process take turns to check
-    endpoints. Each client's task polls for its turn, so no client ever depends on another client's
+    The task runs only while calls are waiting. The clients of a process share the checks of
+    endpoints. Each client's task polls for a permit, so no client ever depends on another client's
     thread or event loop to wake it.
     """
 
@@ -54,10 +54,10 @@ class Recovery:
         self.outage = Outage()
         """The client's recent failures. Protected by the Caller's lock, like the other attributes.
         """
-        self._turns: SharedTurns | None = None
+        self._schedule: SharedSchedule | None = None
         self._waiting: dict[backend.Event, None] = {}
         """One event for each waiting call, in order of arrival."""
-        self._is_wanted = self._had_turn = False
+        self._is_wanted = self._has_checked = False
         self._slow_check_at = -inf
         self._tasks = OptionalTasks(state, nesting, "kvraft recovery")
         self._checker: object | None = None
@@ -74,7 +74,7 @@ class Recovery:
         if self.outage.failures and self.outage.is_on(self._state.addresses):
             self._state.endpoints.expect_crowd(self._state.now())
         self.outage.failures.clear()
-        self._turns = None
+        self._schedule = None
         self.wake()
 
     def wake(self) -> None:
@@ -111,10 +111,10 @@ class Recovery:
         outage, the client polls at most once after each of its endpoint checks.
         """
         with self._state.lock:
-            had_turn, self._had_turn = self._had_turn, False
+            has_checked, self._has_checked = self._has_checked, False
             is_checked = self.outage.is_on(self._state.addresses) and self._want_checks()
         self._tasks.start()
-        return is_checked and self._checker is not None and not had_turn
+        return is_checked and self._checker is not None and not has_checked
 
     async def stop(self) -> None:
         """Wake the waiting calls of a closed client, and wait briefly for the task to exit."""
@@ -130,27 +130,31 @@ class Recovery:
         self._is_wanted = True
         self._tasks.reap()
         if self._checker is None:
-            turns = self._turns = self._turns or turns_for(self._state.config, self.outage)
+            schedule = self._schedule = self._schedule or schedule_for(
+                self._state.config, self.outage
+            )
             checker = object()
-            self._tasks.add(partial(self._run, turns, checker), partial(self._retire, checker))
+            self._tasks.add(partial(self._run, schedule, checker), partial(self._retire, checker))
             self._checker = checker
         return True
 
-    async def _run(self, turns: SharedTurns, checker: object) -> None:
-        with turns.lock:
-            turns.clients += 1
+    async def _run(self, schedule: SharedSchedule, checker: object) -> None:
+        with schedule.lock:
+            schedule.clients += 1
         try:
             while self._should_continue(checker):
-                await self._ask_for_turn(turns)
+                await self._ask_for_permit(schedule)
                 if self.outage.failures:
-                    await self._tasks.sleep(turns.pause_s(self._state.now(), self._state.uniform()))
+                    await self._tasks.sleep(
+                        schedule.pause_s(self._state.now(), self._state.uniform())
+                    )
         except Exception:
             with self._state.lock:
                 self.served()
             raise
         finally:
-            with turns.lock:
-                turns.clients -= 1
+            with schedule.lock:
+                schedule.clients -= 1
 
     def _should_continue(self, checker: object) -> bool:
         """Return whether the background task should keep checking the endpoints. It should if the
@@ -171,45 +175,45 @@ class Recovery:
             self._checker = None
             self.wake()
 
-    async def _ask_for_turn(self, turns: SharedTurns) -> None:
+    async def _ask_for_permit(self, schedule: SharedSchedule) -> None:
         with self._state.lock:
             addresses = self._state.addresses
             unreached = self.outage.unreached(addresses)
         # A channel without a connection would keep reconnecting, and fail every call meanwhile.
         for address in unreached:
             await self._disconnect(address)
-        with turns.lock:
-            turn = turns.take(self._state.now(), addresses, unreached)
-        if turn is None:
+        with schedule.lock:
+            permit = schedule.take(self._state.now(), addresses, unreached)
+        if permit is None:
             return
         try:
-            await self._use(turns, turn)
+            await self._use(schedule, permit)
         finally:
-            self._had_turn = True
-            with turns.lock:
-                turns.finish(turn)
+            self._has_checked = True
+            with schedule.lock:
+                schedule.finish(permit)
 
-    async def _use(self, turns: SharedTurns, turn: Turn) -> None:
+    async def _use(self, schedule: SharedSchedule, permit: CheckPermit) -> None:
         def report(address: str, finding: Finding) -> None:
-            with turns.lock:
-                turns.found(address, finding, self._state.now())
+            with schedule.lock:
+                schedule.found(address, finding, self._state.now())
 
         config, begun = self._state.config, self._state.now()
         is_due = begun >= max(self.outage.first_at, self._slow_check_at) + SLOW_CHECK_PAUSE_S
         least_s = SLOW_REQUEST_S if is_due or self._state.endpoints.links.is_distant else 0.0
         port_s = max(least_s, config.retry.probe_s)
         # A custom network may not connect to the endpoint's address, for example with a proxy.
-        checks_port = turn.checks_port and config.network is None
+        checks_port = permit.checks_port and config.network is None
         tls = config.credentials is not None
-        if checks_port and await backend.is_port_down(turn.address, port_s, tls=tls):
+        if checks_port and await backend.is_port_down(permit.address, port_s, tls=tls):
             finding = Finding.DOWN
         else:
-            finding = await self._check(turn.address, least_s)
+            finding = await self._check(permit.address, least_s)
         if least_s and self._state.now() > begun + config.retry.probe_s:  # Refusals cost nothing.
             self._slow_check_at = self._state.now()
-        report(turn.address, finding)
+        report(permit.address, finding)
         # Also check the leader, so that the other clients connect to the leader directly.
-        if finding is Finding.SERVING and (leader := self._state.preferred) != turn.address:
+        if finding is Finding.SERVING and (leader := self._state.preferred) != permit.address:
             report(leader, await self._check(leader, least_s))
 
     async def _check(self, address: str, least_s: float) -> Finding:

@@ -44,7 +44,7 @@ class Streams:
     @property
     def pulse(self) -> Pulse:
         """The record with the node's latest message."""
-        return max((it.pulse for it in self.origins), key=lambda it: it.heard_at, default=Pulse())
+        return max((it.pulse for it in self.origins), key=lambda it: it.contact_at, default=Pulse())
 
     @property
     def is_awaited(self) -> bool:
@@ -55,7 +55,7 @@ class Streams:
         """Return the streams that were open at that time, and have never received a message."""
 
         def is_late(origin: Origin) -> bool:
-            return origin.opened_at <= then and origin.is_read and origin.pulse.heard_at == -inf
+            return origin.opened_at <= then and origin.is_read and origin.pulse.contact_at == -inf
 
         pipeline = self.pipeline if self.pipeline and is_late(self.pipeline.origin) else None
         return Streams([each for each in self.followed if is_late(each.origin)], pipeline)
@@ -87,7 +87,9 @@ class Routes:
         for address, (number, origin) in list(self._newest.items()):
             if number not in self._followed:
                 del self._newest[address]
-                if origin.pulse.heard_at == -inf and endpoints.is_quiet(address, origin.opened_at):
+                if origin.pulse.contact_at == -inf and endpoints.is_quiet(
+                    address, origin.opened_at
+                ):
                     found.append(self.of(address, origin))
         return found
 
@@ -119,6 +121,6 @@ class Routes:
     def streams(self, route: Route) -> Streams:
         return self.all().get(route, Streams())
 
-    def heard_at(self, route: Route, streams: Streams) -> float:
+    def contact_at(self, route: Route, streams: Streams) -> float:
         """Return the time of the latest message from a route's own node."""
-        return max(streams.pulse.heard_at, self._state.endpoints.heard_from(*route))
+        return max(streams.pulse.contact_at, self._state.endpoints.last_contact(*route))

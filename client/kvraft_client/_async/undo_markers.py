@@ -11,7 +11,7 @@ from hashlib import blake2b
 from kvraft.v1 import kv_pb2, lease_pb2, session_pb2
 from kvraft_client._async.caller import Caller
 from kvraft_client._async.leases import Leases
-from kvraft_client._policy.identity import KEY_KEPT_S
+from kvraft_client._policy.request_ids import KEY_KEPT_S
 from kvraft_client._wire.rpc import LIST_LEASES, RESOLVE
 from kvraft_client.errors import Exhausted, LeaseNotFound, PermissionDenied
 

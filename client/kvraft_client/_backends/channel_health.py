@@ -21,7 +21,7 @@ class ChannelHealth:
         self.is_working = False
         """Whether a response has arrived, and the connection has not failed since."""
 
-    def heard(self) -> None:
+    def on_response(self) -> None:
         """Record that a response was received."""
         self._lost_at, self.is_working = None, True
 

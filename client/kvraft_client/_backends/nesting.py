@@ -56,7 +56,7 @@ class Nesting(threading.local):
         """
         self._callers.add(stream)
 
-    def heard(self, stream: object) -> None:
+    def on_response(self, stream: object) -> None:
         """Record that a new stream has received its first message or has closed."""
         self._callers.discard(stream)
 

@@ -39,7 +39,7 @@ class Link:
         """Begin to connect."""
         self._tls, self.http2 = tls, http2
         self.unsent = memoryview(b"")
-        self.heard_at = self.begun_at = boot_time()
+        self.contact_at = self.begun_at = boot_time()
         self._socket = made = socket.socket(family)
         self.descriptor = made.fileno()
         try:
@@ -91,7 +91,7 @@ class Link:
             return
         if not data:
             raise ConnectionResetError(errno.ECONNRESET, "Socket closed")
-        self.heard_at = boot_time()
+        self.contact_at = boot_time()
         if self._tls is None or (data := self._tls.decrypt(data)):
             self.http2.receive(data)
 

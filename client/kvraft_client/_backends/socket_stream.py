@@ -117,7 +117,7 @@ class SocketStream(PipelineStream):
         answer = asked.mailbox.popleft() if asked.mailbox else late(sent=True)
         if isinstance(answer, Exception):
             raise answer
-        self._health.heard()
+        self._health.on_response()
         return answer
 
     def _finish(self, end: CallFailed) -> None:
@@ -129,7 +129,7 @@ class SocketStream(PipelineStream):
     @property
     def is_silent(self) -> bool:
         link = self._link
-        return link is not None and link.heard_at < self._asked_at <= boot_time() - STATUS_DUE_S
+        return link is not None and link.contact_at < self._asked_at <= boot_time() - STATUS_DUE_S
 
     def on_overdue(self) -> None:
         self._ask(OVERDUE_S / 2)
@@ -145,9 +145,9 @@ class SocketStream(PipelineStream):
         it has.
         """
         with self._lock:
-            if (link := self._link) is None or (now := boot_time()) < link.heard_at + quiet_s:
+            if (link := self._link) is None or (now := boot_time()) < link.contact_at + quiet_s:
                 return False
-            if self._asked_at <= link.heard_at:
+            if self._asked_at <= link.contact_at:
                 self._asked_at, self._is_question_due = now, True
                 self._wake_sender()
             return True
@@ -172,7 +172,7 @@ class SocketStream(PipelineStream):
                 self._concurrent_until = now + INLINE_S
             # The thread sends the calls of concurrent callers together, and reads their replies.
             is_shared = now < self._concurrent_until or bool(self._statuses)
-            if is_shared or self._held_at > link.heard_at or not link.has_room:
+            if is_shared or self._held_at > link.contact_at or not link.has_room:
                 return False
             self._inline_until = now + INLINE_S
             self._reader = None if self._thread_reads else call
@@ -281,7 +281,7 @@ class SocketStream(PipelineStream):
             self._link = link
             link.http2.open(self._deliver)
         self.origin.opened_at, self.origin.is_read = self._now(), True
-        self._health.heard()
+        self._health.on_response()
         return link
 
     def _serve(self, link: Link) -> None:
@@ -316,7 +316,7 @@ class SocketStream(PipelineStream):
         while True:
             with self._lock:
                 has_frames = bool(self._statuses) and self._serve_statuses(link)
-                is_held = self._held_at > link.heard_at
+                is_held = self._held_at > link.contact_at
                 if self._reader is not None and not self._window.has_only(self._reader):
                     self._end_inline_read()
                 is_asking, self._is_question_due = self._is_question_due, False
@@ -351,14 +351,14 @@ class SocketStream(PipelineStream):
         now, writes = boot_time(), select.POLLOUT * bool(link.unsent)
         is_needed = self._reader is None and (self._window.expects_replies or bool(self._statuses))
         self._thread_reads = (
-            is_needed or now >= self._inline_until or self._asked_at > link.heard_at
+            is_needed or now >= self._inline_until or self._asked_at > link.contact_at
         )
         if not self._thread_reads:
             return writes, self._inline_until - now
         self._end_inline_read()
-        if max(self._held_at, self._pinged_at) > link.heard_at:
+        if max(self._held_at, self._pinged_at) > link.contact_at:
             return select.POLLIN | writes, OVERDUE_S
-        return select.POLLIN | writes, link.heard_at + KEEPALIVE_MS / 1_000 - now
+        return select.POLLIN | writes, link.contact_at + KEEPALIVE_MS / 1_000 - now
 
     def _end_inline_read(self) -> None:
         if self._reader is not None:
@@ -372,14 +372,14 @@ class SocketStream(PipelineStream):
         """
         if not self._thread_reads:
             return
-        if self._pinged_at <= link.heard_at <= boot_time() - KEEPALIVE_MS / 1_000:
+        if self._pinged_at <= link.contact_at <= boot_time() - KEEPALIVE_MS / 1_000:
             self._pinged_at = boot_time()
             link.http2.ping()
         with self._lock:
             # On a slow link, the acknowledgement may be queued behind a large request.
-            is_unverified = link.heard_at < self._held_at < now - VERIFY_S
+            is_unverified = link.contact_at < self._held_at < now - VERIFY_S
             is_unverified = is_unverified and not self._window.has_sent_calls
-        if is_unverified or link.heard_at < self._pinged_at < now - PING_TIMEOUT_MS / 1_000:
+        if is_unverified or link.contact_at < self._pinged_at < now - PING_TIMEOUT_MS / 1_000:
             raise CallFailed(grpc.StatusCode.UNAVAILABLE, "ping timeout")
 
 

@@ -46,27 +46,27 @@ def is_hint(failure: Failure) -> bool:
     return failure.has(Trait.MEMBERS)
 
 
-def to_check(given: Sequence[str], used: Names, heard: MemberReport) -> list[str]:
+def to_check(given: Sequence[str], used: Names, reported: MemberReport) -> list[str]:
     """Return the addresses to probe, in order to learn which node listens at each of them.
 
     If some member is unreachable, the addresses from the client's configuration are included.
     """
-    if heard.confirmed is None:
-        return [each for each in dict.fromkeys((*given, *heard.hearsay)) if not used.get(each)]
-    reached = _of_members(given, used, heard.confirmed)
-    is_missing = heard.confirmed.keys() - reached.values()
-    wanted = (*(given if is_missing else ()), *heard.confirmed.values())
+    if reported.confirmed is None:
+        return [each for each in dict.fromkeys((*given, *reported.hearsay)) if not used.get(each)]
+    reached = _of_members(given, used, reported.confirmed)
+    is_missing = reported.confirmed.keys() - reached.values()
+    wanted = (*(given if is_missing else ()), *reported.confirmed.values())
     return [each for each in dict.fromkeys(wanted) if each and each not in reached]
 
 
-def to_use(given: Sequence[str], used: Names, heard: MemberReport, checked: Names) -> Names:
+def to_use(given: Sequence[str], used: Names, reported: MemberReport, checked: Names) -> Names:
     """Return the endpoints that the client should use from now on. The result is never empty.
     `checked` holds the addresses that have just responded to a status request.
     """
     every = {**used, **checked}
-    if heard.confirmed is None:
+    if reported.confirmed is None:
         return every
-    return _of_members(given, every, heard.confirmed) or every
+    return _of_members(given, every, reported.confirmed) or every
 
 
 def _of_members(given: Sequence[str], names: Names, members: Mapping[str, str]) -> Names:

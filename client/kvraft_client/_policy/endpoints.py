@@ -40,7 +40,7 @@ class _EndpointState:
     """The time of the latest failure. It counts only while `failures` is not 0."""
     avoid_until: float = 0.0
     asked_at: float = float("-inf")
-    heard_at: float = float("-inf")
+    contact_at: float = float("-inf")
     cluster_id: int = 0
     """The cluster ID that the endpoint last reported, or 0 if it has reported none."""
     has_left: bool = False
@@ -153,7 +153,7 @@ class Endpoints:
         known = self._known[address]
         if not ready or known.name is None:
             return True
-        if mutation and now - known.heard_at > self._quiet_s:
+        if mutation and now - known.contact_at > self._quiet_s:
             return True
         if now >= known.redials.due_at or (known.failures and known.redials.is_suspect):
             return True
@@ -176,7 +176,7 @@ class Endpoints:
         known = self._known[address]
         known.failures = 0
         known.avoid_until = 0.0
-        known.heard_at, known.term = now, term
+        known.contact_at, known.term = now, term
         self._current = address
         if node:
             known.named_at = now
@@ -217,17 +217,17 @@ class Endpoints:
         for each in self._known.values():
             each.pace.spare(now)
 
-    def heard_from(self, address: str, node: str) -> float:
+    def last_contact(self, address: str, node: str) -> float:
         """Return the time of an endpoint's latest response, or -inf unless it came from `node`."""
         known = self._known[address]
         if known.name != node:
             return float("-inf")
-        return known.named_at if known.is_shared else known.heard_at  # An error names no node.
+        return known.named_at if known.is_shared else known.contact_at  # An error names no node.
 
     def is_quiet(self, address: str, since: float) -> bool:
         """Return whether an endpoint with one node has neither responded nor failed for a time."""
         known = self._known[address]
-        return not known.is_shared and max(known.heard_at, known.failed_at) < since
+        return not known.is_shared and max(known.contact_at, known.failed_at) < since
 
     def doubt(self, address: str, node: str, term: int, now: float) -> Doubt | None:
         """Return a new check of a node, by default of the endpoint's latest. Return None if its
@@ -251,9 +251,9 @@ class Endpoints:
         known.avoid_until = now + COOL_DOWN_MAX_S
         known.redials.suspect(now, len(self.addresses))
 
-    def heard(self, address: str, now: float) -> None:
+    def on_response(self, address: str, now: float) -> None:
         """Record that the node at an endpoint responded, even if with an error."""
-        self._known[address].heard_at = now
+        self._known[address].contact_at = now
 
     def is_of(self, address: str, cluster_id: int) -> bool:
         """Record an endpoint's cluster ID, and return whether the client may use the endpoint.
@@ -287,7 +287,7 @@ class Endpoints:
         self._term, self.leader = 0, None
         return True
 
-    def strangers(self) -> str:
+    def foreign_endpoints(self) -> str:
         """Return a message that names the endpoints of other clusters, or "" if there are none."""
         every = self._known.items()
         own = [address for address, each in every if each.cluster_id == self.cluster_id]
@@ -328,7 +328,7 @@ class Endpoints:
         if failure.reason is None:
             self.failed(failure.endpoint, now, random())
             return
-        self.heard(failure.endpoint, now)
+        self.on_response(failure.endpoint, now)
         if failure.has(Trait.REDIRECTS):
             self.refused(failure.endpoint, failure.leader)
 
@@ -352,6 +352,6 @@ class Endpoints:
             known.failures += 1
             pause = min(COOL_DOWN_MAX_S, COOL_DOWN_FIRST_S * 2.0 ** min(known.failures - 1, 10))
             known.avoid_until = now + pause * (0.5 + jitter / 2)
-        known.heard_at, known.failed_at = float("-inf"), now
+        known.contact_at, known.failed_at = float("-inf"), now
         if known.name == self.leader:
             self.leader = None

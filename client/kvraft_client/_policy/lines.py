@@ -25,7 +25,7 @@ class Contender:
     key: bytes
     takes_turn: bool = False
     wake: Callable[[], None] | None = None
-    """Set while the contender waits for its admission."""
+    """Set while the contender waits in the line."""
     stalls_at: float = inf
     """When an admitted contender loses its place. It may be waiting for a lock of one behind it."""
 

@@ -3,7 +3,7 @@
 A failed gRPC connection attempt costs milliseconds of processor time. If every call of every client
 kept retrying during an outage, a few hundred clients would saturate the machine, and their attempts
 would still time out after the nodes have returned. The calls therefore wait, while the clients of a
-process take turns to check one endpoint at a time.
+process share the work, and check one endpoint at a time.
 """
 
 from collections.abc import Collection, Sequence
@@ -105,12 +105,12 @@ class CleanupDeadline:
         self._failed_at, self._responses = now, responses
 
 
-# -- The turns that the clients of one process share
+# -- The schedule of checks that the clients of one process share
 
 
-TURN_MIN_S = 0.05
+CHECK_PAUSE_MIN_S = 0.05
 """Time between a process's endpoint checks at the start of an outage."""
-TURN_MAX_S = 0.4
+CHECK_PAUSE_MAX_S = 0.4
 """Time between a process's endpoint checks in a long outage. Most of these checks are cheap,
 because they only probe the port with a plain socket (a port check).
 """
@@ -120,19 +120,19 @@ although gRPC reaches no node there, for example because a proxy is listening.
 """
 SLOWEST_AFTER_S = 5.0
 """Duration of an outage after which the pauses between endpoint checks and between gRPC connection
-attempts reach `TURN_MAX_S` and `DIAL_PAUSE_MAX_S`.
+attempts reach `CHECK_PAUSE_MAX_S` and `DIAL_PAUSE_MAX_S`.
 """
 DOWN_MAX_S = 20.0
 """Time after which gRPC tries to connect although all ports seem down. gRPC has its own resolver,
 and may reach a node that the port check does not find.
 """
-TURNS_AT_ONCE = 8
+CHECKS_AT_ONCE = 8
 """Maximum number of concurrent endpoint checks by the clients of a process. When the nodes return,
 this limit makes the clients reconnect only as fast as the process and the nodes can complete the
 connections.
 """
-TURN_EXPIRY_S = 3.0
-"""Time after which an unfinished endpoint check no longer counts toward `TURNS_AT_ONCE`, because
+PERMIT_EXPIRY_S = 3.0
+"""Time after which an unfinished endpoint check no longer counts toward `CHECKS_AT_ONCE`, because
 the event loop of the checking client may be blocked.
 """
 POLL_PER_CLIENT_S = 0.008
@@ -161,7 +161,7 @@ _RESPONDING = (Finding.NO_QUORUM, Finding.SERVING)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Turn:
+class CheckPermit:
     """Permission for one client to check the health of one endpoint during an outage."""
 
     address: str
@@ -172,7 +172,7 @@ class Turn:
     taken_at: float
 
 
-class Turns:
+class CheckSchedule:
     """Limits the health checks of the clients that have the same endpoints. Not thread-safe."""
 
     def __init__(self, outage: Outage) -> None:
@@ -185,28 +185,30 @@ class Turns:
         """The result of each endpoint's latest check, ordered from the oldest check to the newest.
         """
         self._taken_at: dict[str, float] = {}
-        self._running: set[Turn] = set()
+        self._running: set[CheckPermit] = set()
         self._changed_at = outage.first_at
         """The start of the outage, or the last time at which a node returned or lost its quorum."""
         self._due_at = -inf
         self._dial_due_at = self._dialed_at = outage.last_at
 
-    def take(self, now: float, addresses: Sequence[str], unreached: Collection[str]) -> Turn | None:
+    def take(
+        self, now: float, addresses: Sequence[str], unreached: Collection[str]
+    ) -> CheckPermit | None:
         """Give a client permission to check one endpoint, or return None if the client must ask
         again after `pause_s`.
 
         `unreached` are the client's endpoints at which it has not reached a node.
         """
-        self._running = {each for each in self._running if now - each.taken_at < TURN_EXPIRY_S}
-        if len(self._running) >= TURNS_AT_ONCE:
+        self._running = {each for each in self._running if now - each.taken_at < PERMIT_EXPIRY_S}
+        if len(self._running) >= CHECKS_AT_ONCE:
             return None
         address = self._promising(now, addresses, unreached) or self._next(now, addresses)
         if address is None:
             return None
         is_down = self._findings.get(address) not in _RESPONDING
-        turn = Turn(address, is_down and now - self._dialed_at < DOWN_MAX_S, now)
-        self._running.add(turn)
-        return turn
+        permit = CheckPermit(address, is_down and now - self._dialed_at < DOWN_MAX_S, now)
+        self._running.add(permit)
+        return permit
 
     def _promising(
         self, now: float, addresses: Sequence[str], unreached: Collection[str]
@@ -234,7 +236,7 @@ class Turns:
         if not due:
             return None
         address = min(due, key=lambda each: self._taken_at.get(each, -inf))
-        self._taken_at[address], self._due_at = now, now + self._grown(now, TURN_MAX_S)
+        self._taken_at[address], self._due_at = now, now + self._grown(now, CHECK_PAUSE_MAX_S)
         if self._findings.get(address) is Finding.FAILED:
             # Unused time is saved up, so that a call after a long pause tries every endpoint.
             pause_s = self._grown(now, DIAL_PAUSE_MAX_S)
@@ -252,9 +254,9 @@ class Turns:
             self._changed_at = now
         self._findings[address] = finding
 
-    def finish(self, turn: Turn) -> None:
+    def finish(self, permit: CheckPermit) -> None:
         """Record that a client has finished its endpoint check."""
-        self._running.discard(turn)
+        self._running.discard(permit)
 
     def pause_s(self, now: float, uniform: float) -> float:
         """Return the seconds after which a client should ask again for permission to check an
@@ -262,11 +264,11 @@ class Turns:
         """
         jitter = 1 + uniform / 2
         shared_s = aligned(self.clients * POLL_PER_CLIENT_S * jitter, now)
-        return max(self._grown(now, TURN_MAX_S) * jitter, shared_s)
+        return max(self._grown(now, CHECK_PAUSE_MAX_S) * jitter, shared_s)
 
     def _grown(self, now: float, longest_s: float) -> float:
         """Return a pause that grows with the outage's duration, up to `longest_s`, so that clients
         notice the end of a short outage promptly.
         """
         share = min(1.0, (now - self._changed_at) / SLOWEST_AFTER_S)
-        return max(TURN_MIN_S, longest_s * share**2)
+        return max(CHECK_PAUSE_MIN_S, longest_s * share**2)

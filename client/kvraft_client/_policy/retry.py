@@ -158,7 +158,7 @@ class Attempts:
         logged in since then, a retry will carry a newer token.
         """
         self.has_queued = self._has_stalled = False
-        """`has_queued` says whether the call has waited for its admission."""
+        """`has_queued` says whether the call has waited for the call limit."""
         self.due_at = inf
         """The time at which the request in flight times out, which may be a probe or a login."""
         self._unreached: dict[str, Failure] = {}
@@ -263,7 +263,7 @@ class Attempts:
 
     def excuses(self, failure: Failure, now: float) -> bool:
         """Return whether the client has caused the timeout of an attempt: either the wait for
-        admission has left too little time, or the client has stalled.
+        the call limit has left too little time, or the client has stalled.
 
         Only one stall of a call counts, so that a client that is always late leaves a dead node.
         """

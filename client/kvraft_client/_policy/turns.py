@@ -88,7 +88,7 @@ class HotKeys:
         self.until.pop(key, None)
         return False
 
-    def heat(self, key: bytes, now: float) -> None:
+    def note_contention(self, key: bytes, now: float) -> None:
         """Record that other clients write a key."""
         if now >= max(self._refused_until, self._misses.get(key, _NO_MISSES).races_until):
             self.until.pop(key, None)

@@ -4,7 +4,7 @@ import logging
 from threading import RLock
 from typing import Any
 
-from kvraft_client._scheduling.identity import (
+from kvraft_client._scheduling.job_names import (
     describe,
     has_dated_name,
     has_unstable_name,

@@ -20,7 +20,7 @@ from typing import Any
 from urllib.parse import quote
 
 from kvraft_client import operations, shared
-from kvraft_client._policy.identity import Identity
+from kvraft_client._policy.request_ids import Identity
 from kvraft_client._records.needed_grants import add_grants, of_records, of_runs_locks
 from kvraft_client._records.run_records import ended, marker_of
 from kvraft_client._results.keys import Entry

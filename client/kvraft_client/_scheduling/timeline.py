@@ -17,7 +17,7 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any
 
 from kvraft_client._scheduling.batch import Batch, Permit
-from kvraft_client._scheduling.identity import describe, has_id, name_of, recurs
+from kvraft_client._scheduling.job_names import describe, has_id, name_of, recurs
 from kvraft_client._scheduling.records import CLOCKS_S, Record, State
 from kvraft_client.errors import InvalidRequest
 

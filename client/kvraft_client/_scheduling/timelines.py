@@ -8,7 +8,7 @@ from enum import Enum, auto
 from typing import Any
 
 from kvraft_client._scheduling.batch import Permit
-from kvraft_client._scheduling.identity import (
+from kvraft_client._scheduling.job_names import (
     can_share_record,
     is_chosen,
     name_of,

@@ -119,10 +119,10 @@ class Discovery:
         cluster_id = monitor.state.cluster_id
         if not cluster_id:
             return
-        heard = self._report(monitor, cluster_id, down)
+        reported = self._report(monitor, cluster_id, down)
         with monitor.state.lock:
             asked = [
-                it for it in policy.to_check(given, endpoints.names(), heard) if it not in down
+                it for it in policy.to_check(given, endpoints.names(), reported) if it not in down
             ]
         questions = [partial(_name_at, monitor, each, cluster_id) for each in asked]
         names = backend.gather(questions) if questions else []
@@ -130,7 +130,7 @@ class Discovery:
         with monitor.state.lock:
             before = endpoints.addresses
             if monitor.state.cluster_id == cluster_id:
-                endpoints.use(policy.to_use(given, endpoints.names(), heard, checked))
+                endpoints.use(policy.to_use(given, endpoints.names(), reported, checked))
             now = endpoints.addresses
         if now != before:
             _LOG.info("the endpoints in use are now %s", ", ".join(now))
@@ -149,12 +149,12 @@ class Discovery:
         with monitor.state.lock:
             listed, self._listed = list(self._listed), {}
         try:
-            heard = self._ask_for_members(monitor, cluster_id, down)
-            if heard.confirmed is None:
+            reported = self._ask_for_members(monitor, cluster_id, down)
+            if reported.confirmed is None:
                 with monitor.state.lock:
-                    return policy.MemberReport(hearsay=[*heard.hearsay, *listed, *self._listed])
-            listed = list(heard.confirmed.values())
-            return heard
+                    return policy.MemberReport(hearsay=[*reported.hearsay, *listed, *self._listed])
+            listed = list(reported.confirmed.values())
+            return reported
         finally:
             self._remember(listed, cluster_id)
 

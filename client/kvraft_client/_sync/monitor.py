@@ -20,12 +20,12 @@ from kvraft_client._sync.redial import NodeSearch
 from kvraft_client._backends.client_state import ClientState
 from kvraft_client._policy.failures import OLDER_NODE, OTHER_CLUSTER, Failure
 from kvraft_client._process import telemetry
-from kvraft_client._wire.responses import failure_from
+from kvraft_client._wire.grpc_errors import failure_from
 from kvraft_client._wire.rpc import STATUS, Method
 
 _LOG = logging.getLogger("kvraft_client")
 
-_NOT_HEARD = frozenset({"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"})
+_NO_RESPONSE = frozenset({"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"})
 """The gRPC status codes that mean that no node responded to a probe."""
 
 
@@ -55,7 +55,7 @@ class EndpointMonitor:
         self.state, self.channels, self._login = state, channels, login
         self.probes = SharedAttempts(state, self._send_probe)
         self.recovery = Recovery(state, channels.nesting, self.probe, self._disconnect)
-        self._strangers = ""  # The last logged warning about endpoints of other clusters.
+        self._foreign = ""  # The last logged warning about endpoints of other clusters.
         self.responses = 0
         """The number of successful responses to calls, without probes."""
 
@@ -83,7 +83,7 @@ class EndpointMonitor:
                 status = self.channels.get(address).unary(STATUS, request, limit_s)
         except grpc.RpcError as error:
             failure = failure_from(error, address, sent=False)
-            if failure.code in _NOT_HEARD or failure.reason == OTHER_CLUSTER:
+            if failure.code in _NO_RESPONSE or failure.reason == OTHER_CLUSTER:
                 raise AttemptError(failure) from error
             # The node is reachable, although it rejected the status request.
             self.learn(address, kv_pb2.ResponseHeader())
@@ -112,7 +112,7 @@ class EndpointMonitor:
             if source is not Source.CHECK:
                 self.recovery.failed(failure, now)
             elif failure.reason is not None:  # The node is alive, and has rejected the request.
-                state.endpoints.heard(failure.endpoint, now)
+                state.endpoints.on_response(failure.endpoint, now)
             if source is Source.CALL:
                 state.endpoints.attempt_failed(failure, now, state.uniform)
 
@@ -154,12 +154,12 @@ class EndpointMonitor:
                 if sent and self.recovery.outage.failures:
                     self.recovery.served()
                 return
-            strangers, before = self.state.endpoints.strangers(), self._strangers
-            self._strangers = strangers
-        if strangers != before:
-            _LOG.warning("ignoring endpoints: %s", strangers)
+            foreign, before = self.state.endpoints.foreign_endpoints(), self._foreign
+            self._foreign = foreign
+        if foreign != before:
+            _LOG.warning("ignoring endpoints: %s", foreign)
         text = (
-            f"{strangers}: list the endpoints of only one cluster. If the cluster was recreated, "
+            f"{foreign}: list the endpoints of only one cluster. If the cluster was recreated, "
             "create a new client"
         )
         failure = Failure("UNAVAILABLE", text, address, sent=sent, reason=OTHER_CLUSTER)

@@ -176,7 +176,7 @@ class Once(ProcessLocal):
     def _begin(self) -> None:
         found = self._client.get(self.marker)
         if not self._may_run(found):
-            self._look(found)
+            self._find_obstacle(found)
             return
         self.lock.__enter__()
         hold = self.lock._current_hold
@@ -203,7 +203,7 @@ class Once(ProcessLocal):
             raise
         if not self._due:
             self.lock.__exit__(None, None, None)
-            self._look(found)
+            self._find_obstacle(found)
 
     def _record_start(self, found: Entry | None) -> None:
         try:
@@ -335,7 +335,7 @@ class Once(ProcessLocal):
         # function shares the job's record in the store, but does not take the job's lock.
         return not mark.lock or state_of(self._client, marker) != "running"
 
-    def _look(self, marker: Entry | None) -> None:
+    def _find_obstacle(self, marker: Entry | None) -> None:
         """Find out why the job should not run, and store the reason in `state`. Log a warning if an
         earlier run failed or crashed.
         """

@@ -143,7 +143,7 @@ class Reruns:
         with caller.lock:
             ahead = turns.lines.ahead(place)
             if ahead >= CROWD or turns.hot.is_contended(self._runs):
-                turns.hot.heat(key, caller.now())
+                turns.hot.note_contention(key, caller.now())
             place.takes_turn = bool(reads) and turns.hot.suits_transactions(key, caller.now())
         self._reach_front(turns, place, error)
         if place.takes_turn:
@@ -193,7 +193,9 @@ class Reruns:
         wait_s = turn_wait_s(limit_s, 0.0, 0.0)
         with caller.lock:
             begun = caller.now()
-            turns.hot.heat(key, begun)  # The key may have cooled down during the wait in the line.
+            turns.hot.note_contention(
+                key, begun
+            )  # The key may have cooled down during the wait in the line.
             if not turns.hot.suits_transactions(key, begun):
                 return False
             place.stalls_at = begun + wait_s + RESPONSE_S + TURN_S

@@ -2,7 +2,7 @@
 
 from asyncio import CancelledError
 
-from kvraft_client._policy.identity import Identity
+from kvraft_client._policy.request_ids import Identity
 from kvraft_client.errors import UNKNOWN, KvraftError, OutcomeUnknown
 
 

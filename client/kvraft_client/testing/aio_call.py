@@ -18,7 +18,7 @@ class AioCall(ABC):
 
     def __init__(self, loop: Any, encode: Codec, decode: Codec) -> None:
         self._loop, self.encode, self._decode = loop, encode, decode
-        self._came: deque[Any] = deque()
+        self._inbox: deque[Any] = deque()
         self._news: asyncio.Future[None] | None = None
         self._end: BaseException | None = None
         self.is_over = False
@@ -40,18 +40,18 @@ class AioCall(ABC):
         """
         del callback
 
-    def heard(self, data: Any) -> None:
+    def on_response(self, data: Any) -> None:
         """Queue a response message from the node for `read`."""
         if not self.is_over:
-            self._came.append(data)
-            self._tell()
+            self._inbox.append(data)
+            self._wake()
 
     def ended(self, why: BaseException | None) -> None:
         """Finish the call with the error `why`, or successfully if `why` is None."""
         self.is_over, self._end = True, why
-        self._tell()
+        self._wake()
 
-    def _tell(self) -> None:
+    def _wake(self) -> None:
         news, self._news = self._news, None
         if news is not None and not news.done():
             news.set_result(None)
@@ -67,7 +67,7 @@ class AioCall(ABC):
 
     async def read(self) -> Any:
         """Return the next message, or EOF."""
-        while not self._came:
+        while not self._inbox:
             if self._end is not None:
                 raise self._end
             if self.is_over:
@@ -78,7 +78,7 @@ class AioCall(ABC):
             except asyncio.CancelledError:
                 self.cancel()
                 raise
-        return self._decode(self._came.popleft())
+        return self._decode(self._inbox.popleft())
 
     async def __aiter__(self) -> AsyncIterator[Any]:
         while (message := await self.read()) is not grpc.aio.EOF:

@@ -22,7 +22,7 @@ from kvraft_client.testing.aio_call import AioCall, Codec
 class Served(Protocol):
     """The server side of a call."""
 
-    def came(self, data: bytes | None) -> None:
+    def on_request(self, data: bytes | None) -> None:
         """Handle a request message. None means that the client has closed the request stream."""
 
     async def run(self) -> Any:
@@ -52,17 +52,17 @@ class Line:
         channel: Channel,
         path: str,
         *,
-        heard: Callable[[bytes], object],
+        on_response: Callable[[bytes], object],
         opened: Callable[[Any], object],
         ended: Callable[[BaseException | None], object],
     ) -> None:
         """Set the call's callbacks, which run on the store's thread.
 
-        `heard` receives each response message, and `opened` receives the initial metadata. `ended`
-        receives the call's error, or None on success.
+        `on_response` receives each response message, and `opened` receives the initial metadata.
+        `ended` receives the call's error, or None on success.
         """
         self.channel, self._store, self._path = channel, channel.store, path
-        self._heard, self._opened, self._tell_end = heard, opened, ended
+        self._on_response, self._opened, self._on_end = on_response, opened, ended
         self._served: Served | None = None
         self._task: asyncio.Task[Any] | None = None
         self._is_over = False
@@ -75,16 +75,14 @@ class Line:
             raise ValueError("the channel is closed")  # same error as a real gRPC channel
         if self._store.is_cut:
             self._is_over = True
-            self._tell_end(
-                CallFailed(grpc.StatusCode.UNAVAILABLE, "Connection refused", sent=False)
-            )
+            self._on_end(CallFailed(grpc.StatusCode.UNAVAILABLE, "Connection refused", sent=False))
             return False
         self._store._soon(lambda: self._serve(timeout_s, metadata or ()))
         return True
 
     def send(self, data: bytes | None) -> None:
         """Send a request message, or close the request stream if the argument is None."""
-        self._store._soon(lambda: None if self._served is None else self._served.came(data))
+        self._store._soon(lambda: None if self._served is None else self._served.on_request(data))
 
     def stop(self, why: BaseException) -> None:
         """Abort the call from the client's side with the given error."""
@@ -94,7 +92,11 @@ class Line:
         if self._is_over:
             return
         self._served = served = self._store._serve(
-            self._path, self._heard, timeout_s=timeout_s, metadata=metadata, open_with=self._opened
+            self._path,
+            self._on_response,
+            timeout_s=timeout_s,
+            metadata=metadata,
+            open_with=self._opened,
         )
         self._store._lines.add(self)
         self._task = asyncio.create_task(served.run())
@@ -116,7 +118,7 @@ class Line:
             self._store._lines.discard(self)
             if self._task is not None:
                 self._task.cancel()
-            self._tell_end(why)
+            self._on_end(why)
 
 
 class Channel:
@@ -151,12 +153,12 @@ class ThreadCall:
 
     def __init__(self, channel: Channel, path: str, encode: Codec, decode: Codec) -> None:
         self._encode, self._decode = encode, decode
-        self._came: SimpleQueue[Any] = SimpleQueue()
+        self._inbox: SimpleQueue[Any] = SimpleQueue()
         self._metadata: Future[Any] = Future()
         self.line = Line(
             channel,
             path,
-            heard=self._came.put,
+            on_response=self._inbox.put,
             opened=self._metadata.set_result,
             ended=self._ended,
         )
@@ -164,7 +166,7 @@ class ThreadCall:
     def _ended(self, why: BaseException | None) -> None:
         if not self._metadata.done():
             self._metadata.set_result(())
-        self._came.put(StopIteration() if why is None else why)
+        self._inbox.put(StopIteration() if why is None else why)
 
     def send(self, message: Any) -> None:
         """Send a request message, or close the request stream if the argument is None."""
@@ -174,11 +176,11 @@ class ThreadCall:
         return self
 
     def __next__(self) -> Any:
-        came = self._came.get()
-        if isinstance(came, BaseException):
-            self._came.put(came)  # requeue the error, so that later reads raise it too
-            raise came
-        return self._decode(came)
+        received = self._inbox.get()
+        if isinstance(received, BaseException):
+            self._inbox.put(received)  # requeue the error, so that later reads raise it too
+            raise received
+        return self._decode(received)
 
     def result(self) -> Any:
         """Return the response of a unary call."""
@@ -250,7 +252,7 @@ class TaskCall(AioCall):
         self.line = Line(
             channel,
             path,
-            heard=here(self.heard),
+            on_response=here(self.on_response),
             opened=here(self._opened),
             ended=here(self.ended),
         )

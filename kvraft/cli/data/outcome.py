@@ -12,7 +12,7 @@ from kvraft.cli.ui.exit_status import printing_result
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
 from kvraft.cli.ui.output import entry_json, print_entries, print_json
 from kvraft.formats.printable import printable
-from kvraft_client._policy.identity import Identity, KeyIdentity, SessionIdentity
+from kvraft_client._policy.request_ids import Identity, KeyIdentity, SessionIdentity
 from kvraft_client._results.outcomes import Applied, Fate, Refused
 lazy from kvraft_client._wire.requests import key_identity
 

@@ -22,7 +22,7 @@ from kvraft_client._arguments.misuse import MisleadingUse
 lazy from kvraft.formats.pem import without_keys
 lazy from kvraft.installation import extra_advice
 lazy from kvraft_client import Client
-lazy from kvraft_client._policy.identity import Identity, KeyIdentity
+lazy from kvraft_client._policy.request_ids import Identity, KeyIdentity
 
 INTERRUPTED = 130
 """The exit status that shells use for a command interrupted by Ctrl-C."""

@@ -15,7 +15,7 @@ import pytest
 
 from kvraft_client import AsyncClient, Client, KvraftError, actions
 from kvraft_client._backends import standby
-from kvraft_client._sync.admission import Admission
+from kvraft_client._sync.call_limit import CallLimit
 from tests.harness.waiting import LIMIT_S, until
 
 STARTERS = {"leases.py", "standby.py"}
@@ -224,16 +224,16 @@ def test_no_slot_of_the_admission_leaks_wherever_a_call_was_interrupted(
     kv, monkeypatch, call, must_wait
 ):
     if must_wait:
-        monkeypatch.setattr(Admission, "enter", lambda *_: False)
-    admission = kv._caller._reads if call == "get" else kv._caller.sessionless
+        monkeypatch.setattr(CallLimit, "enter", lambda *_: False)
+    call_limit = kv._caller._reads if call == "get" else kv._caller.sessionless
     for point in count():
-        with ExitStack() as held, interrupted(point, {"admission.py"}) as hit:
+        with ExitStack() as held, interrupted(point, {"call_limit.py"}) as hit:
             if call == "get":
                 kv.get("k")
             else:
                 held.enter_context(kv.lock(f"job/{point}", ttl=300))
-        assert not admission.admitted, hit
-        assert not admission._waiting, hit
+        assert not call_limit.admitted, hit
+        assert not call_limit._waiting, hit
         if not hit:
             break
     assert point > 1

@@ -92,7 +92,7 @@ def test_clients_on_several_threads_and_loops_share_their_checks(start, port, en
         writes += [pool.submit(kv.put, "k", "v") for kv in sync[1:]]
         writes += [pool.submit(asyncio.run, write_with_five()) for _ in range(2)]
         until(lambda: sum(map(is_held, sync + others)) == 15 and seen.count("port") >= 5)
-        shared = {kv._caller.recovery._turns for kv in sync + others}
+        shared = {kv._caller.recovery._schedule for kv in sync + others}
         dials = seen.count("dial")
         node = start(port=port)
         for each in writes:

@@ -28,7 +28,7 @@ from kvraft_client import Client, InvalidRequest
 from kvraft_client import operations as op
 from kvraft_client._scheduling.batch import Permit
 from kvraft_client._scheduling.dispatcher import Dispatcher
-from kvraft_client._scheduling.identity import describe
+from kvraft_client._scheduling.job_names import describe
 from kvraft_client._scheduling.records import Schedule
 from kvraft_client._scheduling.timeline import Timeline
 from kvraft_client.apscheduler import AsyncIOOnceExecutor, OnceExecutor, name_of

@@ -19,7 +19,7 @@ from apscheduler.triggers.cron import CronTrigger
 
 from kvraft_client._scheduling.arguments import OBJECTS_MAX
 from kvraft_client._scheduling.batch import Permit
-from kvraft_client._scheduling.identity import describe
+from kvraft_client._scheduling.job_names import describe
 from kvraft_client._scheduling.timeline import Timeline
 from kvraft_client._scheduling.timelines import Change, Notice, Timelines
 from kvraft_client.apscheduler import OnceExecutor, name_of

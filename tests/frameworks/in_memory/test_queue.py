@@ -7,7 +7,7 @@ import pytest
 
 from kvraft_client import Client, InvalidRequest, KeyReused, actions, operations
 from kvraft_client.recipes import Bookings, Queue
-from kvraft_client.recipes._sync import queue_backlog
+from kvraft_client.recipes._sync import queue_view
 from tests.harness.waiting import until
 
 
@@ -50,8 +50,8 @@ def test_one_worker_takes_the_oldest_first(queue):
 def test_steady_items_starve_neither_an_older_item_nor_a_retry(node, kv, monkeypatch):
     """Each attempt takes a second and adds an item, so the queue outlasts every listing."""
     queue, taken, ahead = Queue(kv, "mails", pause=1.0, ttl=60.0), [], 3
-    monkeypatch.setattr(queue_backlog, "PAGE_MIN", 2)
-    monkeypatch.setattr(queue_backlog, "now", lambda _: len(taken))
+    monkeypatch.setattr(queue_view, "PAGE_MIN", 2)
+    monkeypatch.setattr(queue_view, "now", lambda _: len(taken))
 
     def handle(body):
         queue.add(b"%d" % (ahead + len(taken)))

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from kvraft_client import AsyncClient, Unavailable
-from kvraft_client._async.admission import ADMITTED_MAX
+from kvraft_client._async.call_limit import ADMITTED_MAX
 from tests.harness.waiting import LIMIT_S, eventually
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.tier("release")]

@@ -88,8 +88,8 @@ class FakeStore:
 
         async def serve():
             call = self._node.serve(path_of(method), answers.put)
-            call.came(request.SerializeToString())
-            call.came(None)
+            call.on_request(request.SerializeToString())
+            call.on_request(None)
             if getattr(request, "wait_ms", 0):
                 _loop().call_later(request.wait_ms / 1000, self._end_wait, request.key)
             return await call.run()

@@ -180,8 +180,8 @@ class ClosedNode:
     async def call_in_process(self, path, request, metadata) -> Reply:
         responses = asyncio.Queue()
         call = self.in_process_call(path, responses.put_nowait, metadata.items())
-        call.came(request.SerializeToString())
-        call.came(None)
+        call.on_request(request.SerializeToString())
+        call.on_request(None)
         running = asyncio.create_task(call.run())
         running.add_done_callback(lambda _: responses.put_nowait(None))
         first = await responses.get()

@@ -22,7 +22,7 @@ TIMEOUT = Failure("DEADLINE_EXCEEDED", "no response in time", "a:1", sent=True)
 def node(start, monkeypatch, patient):
     """A node that holds its first two reads and writes, which are all that a client admits."""
     for kind in ("_sync", "_async"):
-        monkeypatch.setattr(f"kvraft_client.{kind}.admission.ADMITTED_MAX", 2)
+        monkeypatch.setattr(f"kvraft_client.{kind}.call_limit.ADMITTED_MAX", 2)
     node = start()
     node.answers = threading.Event()
     for method in ("Get", "Put"):
@@ -49,9 +49,9 @@ async def test_a_burst_waits_in_the_client_but_keepalives_do_not(node, method):
         node.answers.set()
         await asyncio.gather(burst[0], burst[2], *burst[4:])
         assert {each.key for each in node.named(method)} == {b"%d" % it for it in range(8)} - {b"3"}
-        for admission in kv._caller._reads, kv._caller.sessionless:
-            assert not admission.admitted
-            assert not admission._waiting
+        for call_limit in kv._caller._reads, kv._caller.sessionless:
+            assert not call_limit.admitted
+            assert not call_limit._waiting
 
 
 @pytest.mark.asyncio
@@ -85,13 +85,13 @@ async def test_a_burst_of_lock_calls_waits_in_the_client(node, method):
             pass
 
     async with AsyncClient(node.endpoint, timeout=LIMIT_S) as kv:
-        admission = kv._caller.sessionless if method == "Acquire" else kv._caller._others
+        call_limit = kv._caller.sessionless if method == "Acquire" else kv._caller._others
         burst = asyncio.gather(*map(hold, "abcde"))
-        await eventually(lambda: len(admission._waiting) == 3)
+        await eventually(lambda: len(call_limit._waiting) == 3)
         assert len(node.named(method)) <= 2
         node.answers.set()
         await burst
-        assert not admission.admitted
+        assert not call_limit.admitted
 
 
 @pytest.mark.asyncio

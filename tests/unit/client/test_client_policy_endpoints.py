@@ -188,7 +188,7 @@ def test_a_failed_endpoint_is_probed_before_a_mutation():
 
 def test_a_refusal_shows_that_the_endpoint_works():
     endpoints = known(leader="na")
-    endpoints.heard("a:1", 3.0)
+    endpoints.on_response("a:1", 3.0)
 
     assert not endpoints.wants_probe("a:1", 4.0, ready=True, mutation=True)
 

@@ -5,7 +5,7 @@ import pytest
 from kvraft_client._policy.contention import conflict_pause
 from kvraft_client._policy.endpoints import Endpoints
 from kvraft_client._policy.failures import Effect, Failure, Outcome
-from kvraft_client._policy.identity import SessionIdentity, Sessions, SessionWindow
+from kvraft_client._policy.request_ids import SessionIdentity, Sessions, SessionWindow
 from kvraft_client._policy.retry import OWN_TRIES, Attempts, RetryBudget, RetrySettings
 
 

@@ -177,12 +177,12 @@ def test_turns_are_listed_apart_from_locks(node, rival):
 def test_keys_cool_down_and_their_number_is_bounded():
     hot = HotKeys()
     for number in range(turns.HOT_KEYS_MAX + 1):
-        hot.heat(b"%d" % number, 0.0)
+        hot.note_contention(b"%d" % number, 0.0)
     assert (hot.is_hot(b"0", 1.0), hot.is_hot(b"1", 1.0)) == (False, True)
     assert (hot.is_hot(b"1", turns.HOT_S), hot.until) == (False, {})
     hot.refused(100.0)
     for now in (100.0, 100.0 + turns.REFUSED_S):
-        hot.heat(b"k", now)
+        hot.note_contention(b"k", now)
         assert hot.is_hot(b"k", now) == (now > 100.0)
 
 
@@ -192,7 +192,7 @@ def test_a_client_that_misses_most_turns_on_a_key_races_for_a_while_on_that_key_
     def is_hot_after(*misses, key=b"k", now=0.0):
         for has_missed in misses:
             hot.waited(key, now, has_missed=has_missed)
-        hot.heat(key, now)
+        hot.note_contention(key, now)
         return hot.is_hot(key, now)
 
     assert is_hot_after(*[True, False] * 20)
@@ -221,7 +221,7 @@ def test_a_function_that_has_outlasted_a_turn_takes_none_in_the_next_call(node, 
 def test_contention_is_mild_if_turns_change_keys_and_find_few_callers(keys, is_useful, is_mild):
     hot = HotKeys()
     for number in range(10):
-        hot.heat(key := b"%d" % (number % keys), 0.0)
+        hot.note_contention(key := b"%d" % (number % keys), 0.0)
         goes_on = hot.granted(key, is_useful=is_useful)
     usual = goes_on, hot.is_hot(key, 0.0), hot.is_contended(turns.HOT_LOSSES), hot.joins(0.5)
     assert usual == (not is_mild,) * 4

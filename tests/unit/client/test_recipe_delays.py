@@ -6,7 +6,7 @@ import pytest
 
 from kvraft_client import InvalidRequest, operations
 from kvraft_client.recipes import Queue
-from kvraft_client.recipes._sync import queue_backlog
+from kvraft_client.recipes._sync import queue_view
 
 
 @pytest.fixture
@@ -138,8 +138,8 @@ def test_an_operation_that_is_applied_again_does_not_replace_its_claim(kv, queue
 def test_among_many_delayed_items_the_due_ones_are_found_without_a_full_sweep(
     kv, queue, after, monkeypatch
 ):
-    monkeypatch.setattr(queue_backlog, "SWEPT_PER_S", 0.001)
-    monkeypatch.setattr(queue_backlog, "FRONT_PAGE", 2)
+    monkeypatch.setattr(queue_view, "SWEPT_PER_S", 0.001)
+    monkeypatch.setattr(queue_view, "FRONT_PAGE", 2)
     kv.txn(then=[queue.item("far", delay=900) for _ in range(6)])
     assert after(0) == []
     kv.txn(then=[queue.item("near", delay=60) for _ in range(5)])
@@ -150,8 +150,8 @@ def test_among_many_delayed_items_the_due_ones_are_found_without_a_full_sweep(
 def test_among_many_delayed_items_a_due_one_is_found_wherever_its_id_sorts(
     kv, queue, after, monkeypatch
 ):
-    monkeypatch.setattr(queue_backlog, "SWEPT_PER_S", 0.001)
-    monkeypatch.setattr(queue_backlog, "FRONT_PAGE", 2)
+    monkeypatch.setattr(queue_view, "SWEPT_PER_S", 0.001)
+    monkeypatch.setattr(queue_view, "FRONT_PAGE", 2)
     kv.txn(then=[queue.item("far", delay=900) for _ in range(6)])
     assert after(0) == []
     kv.txn(then=[queue.item(name, name, delay=s) for name, s in (("z", 60), ("y", 120))])
@@ -159,14 +159,14 @@ def test_among_many_delayed_items_a_due_one_is_found_wherever_its_id_sorts(
 
 
 def test_an_idle_worker_lists_many_delayed_items_only_if_one_is_due(kv, queue, store, monkeypatch):
-    monkeypatch.setattr(queue_backlog, "SWEPT_PER_S", 0.1)
+    monkeypatch.setattr(queue_view, "SWEPT_PER_S", 0.1)
     kv.txn(then=[queue.item("far", delay=900) for _ in range(6)])
-    backlog, listings = queue._backlog, []
-    assert not backlog.sweep_if_due()
+    view, listings = queue._view, []
+    assert not view.sweep_if_due()
     with monkeypatch.context() as patches:
         patches.setattr(kv, "list", lambda *given, **_: listings.append(given) or [])
         store.advance(100)
-        assert (backlog.sweep_if_due(), listings) == (False, [])
+        assert (view.sweep_if_due(), listings) == (False, [])
     kv.txn(then=[operations.put("q/away/z/0", "due"), operations.put("q/held/orphan", "")])
     store.advance(250)
-    assert backlog.sweep_if_due()
+    assert view.sweep_if_due()

@@ -17,7 +17,7 @@ from kvraft_client.errors import (
 )
 from kvraft_client.recipes._async.outages import AsyncOutages, lacks_space
 from kvraft_client.recipes._async.queue_attempt import AsyncAttempt
-from kvraft_client.recipes._async.queue_backlog import AsyncBacklog
+from kvraft_client.recipes._async.queue_view import AsyncQueueView
 from kvraft_client.recipes.effects import StopOn
 from kvraft_client.recipes.queue_keys import Layout
 
@@ -37,14 +37,14 @@ class AsyncWorker:
         self,
         kv: AsyncClient,
         layout: Layout,
-        backlog: AsyncBacklog,
+        view: AsyncQueueView,
         outages: AsyncOutages,
         handle: Callable[[Any], object],
         *,
         with_item: bool,
         stop_on: StopOn = (),
     ) -> None:
-        self._kv, self._layout, self._backlog, self._outages = kv, layout, backlog, outages
+        self._kv, self._layout, self._view, self._outages = kv, layout, view, outages
         self._handle, self._with_item, self._stop_on = handle, with_item, stop_on
         self._lease: AsyncLease | None = None
         self._attempts: deque[AsyncAttempt] = deque()
@@ -60,7 +60,7 @@ class AsyncWorker:
             while self._done < limit and not self._must_stop():
                 results = sum(each.failure is None for each in self._attempts)
                 may_take = results < min(UNRECORDED_MAX, limit - self._done)
-                if may_take and await self._backlog.has_candidates():
+                if may_take and await self._view.has_candidates():
                     await self._process_next()
                 elif results and self._refusal is not None:
                     await self._outages.pause_or_raise(self._refusal)
@@ -82,24 +82,24 @@ class AsyncWorker:
         return self._outages.is_stopped or (self._lease is not None and self._lease.lost.is_set())
 
     async def _process_next(self) -> None:
-        key = self._backlog.pop()
+        key = self._view.pop()
         if key is None:
             return
         item = await self._kv.get(key)
         if item is None:
-            self._backlog.note_collision()
+            self._view.note_collision()
             return
         attempt = AsyncAttempt(self._kv, self._layout, self._outages, item)
         if any(each.item_id == attempt.item_id for each in self._attempts):
-            self._backlog.block(key)
+            self._view.block(key)
             return
         self._attempts.append(attempt)
         if not await self._claim(attempt, item):
             await self._end(attempt)
             if await self._is_unchanged(item):
-                self._backlog.block(key)
+                self._view.block(key)
             else:
-                self._backlog.note_collision()
+                self._view.note_collision()
             return
         if self._with_item:
             await attempt.process_item(self._handle, self._lease, self._stop_on)
@@ -108,7 +108,7 @@ class AsyncWorker:
         if await self._record(attempt):
             await self._record_waiting()
         else:
-            self._backlog.pause(attempt.item_id, attempt.number)
+            self._view.pause(attempt.item_id, attempt.number)
 
     async def _claim(self, attempt: AsyncAttempt, item: Entry) -> bool:
         """Take an item, or else prepare to process it in place. Return False if it is in use."""
@@ -117,7 +117,7 @@ class AsyncWorker:
                 # The loss of the lease is harmless, because each commit checks the item's owner.
                 lease = self._kv.lease(ttl=self._layout.ttl, raise_on_loss=False)
                 self._lease = await lease.__aenter__()
-        if self._backlog.is_full and not await self._lock(attempt):
+        if self._view.is_full and not await self._lock(attempt):
             return False
         if self._lease is not None:
             try:
@@ -125,7 +125,7 @@ class AsyncWorker:
             except Exhausted as error:
                 if not lacks_space(error):
                     raise
-        self._backlog.note_full()
+        self._view.note_full()
         return (
             await self._lock(attempt)
             and await self._kv.get(self._layout.held(attempt.item_id)) is None
@@ -140,7 +140,7 @@ class AsyncWorker:
                 lock = self._kv.lock(name, lease=self._lease, ttl=ttl, wait=0)
                 attempt.lock = await lock.acquire()
             except LockTimeout, AlreadyHeld:
-                self._backlog.note_full()
+                self._view.note_full()
                 return False
             except PermissionDenied:  # a worker needs only the rights to read and write
                 self._may_lock = False
@@ -162,8 +162,8 @@ class AsyncWorker:
             self._refusal = error
             return False
         if attempt.is_in_place:
-            self._backlog.note_full()  # other workers' handlers may take longer than this one
-        self._backlog.resume(attempt.item_id)
+            self._view.note_full()  # other workers' handlers may take longer than this one
+        self._view.resume(attempt.item_id)
         await self._end(attempt)
         return True
 
@@ -177,7 +177,7 @@ class AsyncWorker:
         """Free the failed items whose retry is due, and those beyond `UNRECORDED_MAX`."""
         failed = [each for each in self._attempts if each.failure is not None]
         for index, attempt in enumerate(failed):
-            if index >= UNRECORDED_MAX or not self._backlog.is_paused(attempt.item_id):
+            if index >= UNRECORDED_MAX or not self._view.is_paused(attempt.item_id):
                 await attempt.abandon()
                 await self._end(attempt)
 

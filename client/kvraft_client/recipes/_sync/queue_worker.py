@@ -18,7 +18,7 @@ from kvraft_client.errors import (
 )
 from kvraft_client.recipes._sync.outages import Outages, lacks_space
 from kvraft_client.recipes._sync.queue_attempt import Attempt
-from kvraft_client.recipes._sync.queue_backlog import Backlog
+from kvraft_client.recipes._sync.queue_view import QueueView
 from kvraft_client.recipes.effects import StopOn
 from kvraft_client.recipes.queue_keys import Layout
 
@@ -38,14 +38,14 @@ class Worker:
         self,
         kv: Client,
         layout: Layout,
-        backlog: Backlog,
+        view: QueueView,
         outages: Outages,
         handle: Callable[[Any], object],
         *,
         with_item: bool,
         stop_on: StopOn = (),
     ) -> None:
-        self._kv, self._layout, self._backlog, self._outages = kv, layout, backlog, outages
+        self._kv, self._layout, self._view, self._outages = kv, layout, view, outages
         self._handle, self._with_item, self._stop_on = handle, with_item, stop_on
         self._lease: Lease | None = None
         self._attempts: deque[Attempt] = deque()
@@ -61,7 +61,7 @@ class Worker:
             while self._done < limit and not self._must_stop():
                 results = sum(each.failure is None for each in self._attempts)
                 may_take = results < min(UNRECORDED_MAX, limit - self._done)
-                if may_take and self._backlog.has_candidates():
+                if may_take and self._view.has_candidates():
                     self._process_next()
                 elif results and self._refusal is not None:
                     self._outages.pause_or_raise(self._refusal)
@@ -83,24 +83,24 @@ class Worker:
         return self._outages.is_stopped or (self._lease is not None and self._lease.lost.is_set())
 
     def _process_next(self) -> None:
-        key = self._backlog.pop()
+        key = self._view.pop()
         if key is None:
             return
         item = self._kv.get(key)
         if item is None:
-            self._backlog.note_collision()
+            self._view.note_collision()
             return
         attempt = Attempt(self._kv, self._layout, self._outages, item)
         if any(each.item_id == attempt.item_id for each in self._attempts):
-            self._backlog.block(key)
+            self._view.block(key)
             return
         self._attempts.append(attempt)
         if not self._claim(attempt, item):
             self._end(attempt)
             if self._is_unchanged(item):
-                self._backlog.block(key)
+                self._view.block(key)
             else:
-                self._backlog.note_collision()
+                self._view.note_collision()
             return
         if self._with_item:
             attempt.process_item(self._handle, self._lease, self._stop_on)
@@ -109,7 +109,7 @@ class Worker:
         if self._record(attempt):
             self._record_waiting()
         else:
-            self._backlog.pause(attempt.item_id, attempt.number)
+            self._view.pause(attempt.item_id, attempt.number)
 
     def _claim(self, attempt: Attempt, item: Entry) -> bool:
         """Take an item, or else prepare to process it in place. Return False if it is in use."""
@@ -118,7 +118,7 @@ class Worker:
                 # The loss of the lease is harmless, because each commit checks the item's owner.
                 lease = self._kv.lease(ttl=self._layout.ttl, raise_on_loss=False)
                 self._lease = lease.__enter__()
-        if self._backlog.is_full and not self._lock(attempt):
+        if self._view.is_full and not self._lock(attempt):
             return False
         if self._lease is not None:
             try:
@@ -126,7 +126,7 @@ class Worker:
             except Exhausted as error:
                 if not lacks_space(error):
                     raise
-        self._backlog.note_full()
+        self._view.note_full()
         return (
             self._lock(attempt)
             and self._kv.get(self._layout.held(attempt.item_id)) is None
@@ -141,7 +141,7 @@ class Worker:
                 lock = self._kv.lock(name, lease=self._lease, ttl=ttl, wait=0)
                 attempt.lock = lock.acquire()
             except LockTimeout, AlreadyHeld:
-                self._backlog.note_full()
+                self._view.note_full()
                 return False
             except PermissionDenied:  # a worker needs only the rights to read and write
                 self._may_lock = False
@@ -163,8 +163,8 @@ class Worker:
             self._refusal = error
             return False
         if attempt.is_in_place:
-            self._backlog.note_full()  # other workers' handlers may take longer than this one
-        self._backlog.resume(attempt.item_id)
+            self._view.note_full()  # other workers' handlers may take longer than this one
+        self._view.resume(attempt.item_id)
         self._end(attempt)
         return True
 
@@ -178,7 +178,7 @@ class Worker:
         """Free the failed items whose retry is due, and those beyond `UNRECORDED_MAX`."""
         failed = [each for each in self._attempts if each.failure is not None]
         for index, attempt in enumerate(failed):
-            if index >= UNRECORDED_MAX or not self._backlog.is_paused(attempt.item_id):
+            if index >= UNRECORDED_MAX or not self._view.is_paused(attempt.item_id):
                 attempt.abandon()
                 self._end(attempt)
 

@@ -13,8 +13,9 @@ from kvraft.v1 import kv_pb2, lock_pb2, watch_pb2
 from kvraft_client import conditions
 from kvraft_client._text.syntax import format_condition
 from kvraft_client._wire import rpc
+from kvraft_client._wire.grpc_errors import failure_from
 from kvraft_client._wire.pipeline import CallFailed
-from kvraft_client._wire.responses import failure_from, shown
+from kvraft_client._wire.quoting import shown
 from kvraft_client.testing.races.source import Line
 
 STEPS_MAX = 200

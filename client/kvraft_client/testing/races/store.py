@@ -16,7 +16,7 @@ from kvraft_client._backends import runtime
 from kvraft_client._process.telemetry import is_background
 from kvraft_client._records.run_records import MARKER_PREFIX
 from kvraft_client._wire.pipeline import CallFailed
-from kvraft_client._wire.responses import shown
+from kvraft_client._wire.quoting import shown
 from kvraft_client._wire.rpc import ACQUIRE, GRANT, KEEP_ALIVE, WATCH, Method
 from kvraft_client.testing.races.loop import Loop
 from kvraft_client.testing.races.scheduler import Actor, Scheduler
@@ -149,8 +149,8 @@ class Store:
             call.receive(response)
 
         served = self._node.serve(call.method.path, answer, metadata=call.metadata)
-        served.came(call.data)
-        served.came(None)
+        served.on_request(call.data)
+        served.on_request(None)
         end = await served.run()
         call.receive(end and CallFailed(end.code, end.details, end.trailer))
 

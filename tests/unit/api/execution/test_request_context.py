@@ -50,8 +50,8 @@ def spy_on(services: Services) -> dict[str, RequestContext]:
 async def in_process(services: Services, metadata):
     path = "/kvraft.v1.KVService/Put"
     call = InProcessCall(services, path, lambda _: None, timeout_s=20, metadata=metadata)
-    call.came(PUT.SerializeToString())
-    call.came(None)
+    call.on_request(PUT.SerializeToString())
+    call.on_request(None)
     return await call.run()
 
 

@@ -25,8 +25,8 @@ from kvraft_client import AsyncClient, Exhausted
 from kvraft_client._config.connection import CHANNEL_OPTIONS
 from kvraft_client._policy.failures import Effect
 from kvraft_client._policy.retry import RetrySettings
+from kvraft_client._wire.grpc_errors import failure_from
 from kvraft_client._wire.pipeline import CallFailed
-from kvraft_client._wire.responses import failure_from
 from tests.support.nodes.grpc_wire import Frontend, Wire, failing
 from tests.support.nodes.pipeline_stream import Pipe, get
 from tests.support.nodes.scripted_node import ScriptedNode

@@ -40,7 +40,7 @@ FULL_S = 10.0
 """Time for which a queue counts as full after the last sign of it."""
 
 
-class AsyncBacklog:
+class AsyncQueueView:
     """One process's view of a queue's items. Several workers may share the object.
 
     The view is only a hint: every change of an item is conditional on the item's revision.

@@ -112,7 +112,7 @@ class SessionWindow:
         self._next = 1
         self.first_unacked = 1
         """The lowest sequence number whose outcome the client does not know yet."""
-        self._told = 1
+        self._acknowledged = 1
         self._step = window // ACKS_A_WINDOW
         self._open: set[int] = set()
         self._unresolved: set[int] = set()
@@ -135,11 +135,11 @@ class SessionWindow:
     def take(self) -> Ticket:
         """Return the next request ID."""
         sequence, first = self._next, self.first_unacked
-        if first - self._told >= self._step or not self._open:
-            self._told = first
+        if first - self._acknowledged >= self._step or not self._open:
+            self._acknowledged = first
         self._next += 1
         self._open.add(sequence)
-        return Ticket(self.session_id, sequence, self._told)
+        return Ticket(self.session_id, sequence, self._acknowledged)
 
     def settled(self, sequence: int) -> None:
         """Record that the client knows a mutation's outcome, so that the store may discard its

@@ -1,4 +1,4 @@
-# Generated from _async/admission.py by scripts/generate_sync_client.py: do not edit.
+# Generated from _async/call_limit.py by scripts/generate_sync_client.py: do not edit.
 """Limits the number of calls that a client works on at once. The others wait in order of arrival.
 
 Without a limit, starting a burst of calls could take longer than the timeout of their attempts. All
@@ -16,7 +16,7 @@ delay keepalives.
 """
 
 
-class Admission:
+class CallLimit:
     """The admitted and the waiting calls of one kind. Any hashable object can stand for a call.
 
     No lock is taken unless a call waits, so racing threads can slightly exceed the limit.

@@ -15,7 +15,7 @@ delay keepalives.
 """
 
 
-class Admission:
+class CallLimit:
     """The admitted and the waiting calls of one kind. Any hashable object can stand for a call.
 
     No lock is taken unless a call waits, so racing threads can slightly exceed the limit.

@@ -1,4 +1,4 @@
-# Generated from _async/queue_backlog.py by scripts/generate_sync_client.py: do not edit.
+# Generated from _async/queue_view.py by scripts/generate_sync_client.py: do not edit.
 """Finds the items of a queue that a worker can take, and requeues the items that are due."""
 
 from collections import deque
@@ -41,7 +41,7 @@ FULL_S = 10.0
 """Time for which a queue counts as full after the last sign of it."""
 
 
-class Backlog:
+class QueueView:
     """One process's view of a queue's items. Several workers may share the object.
 
     The view is only a hint: every change of an item is conditional on the item's revision.
