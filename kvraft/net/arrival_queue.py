@@ -59,9 +59,9 @@ class ArrivalQueue[T]:
         return waiting.pop(connection, None) is not None
 
     def _run(self) -> bool:
-        turns = self._batch()
-        while self and turns > 0:
-            turns -= self._serve_next()
+        remaining = self._batch()
+        while self and remaining > 0:
+            remaining -= self._serve_next()
             if self._scheduler.should_yield():
                 break
         return bool(self)
@@ -72,5 +72,5 @@ class ArrivalQueue[T]:
         waited_s = monotonic() - next(iter(self._new.values()))
         overtakes = waited_s >= OVERLOAD_S and self._overtaking.is_allowed
         if is_served := self._serve(self._new.popitem(last=overtakes)[0]):
-            self._overtaking.on_turn(was_oldest=not overtakes)
+            self._overtaking.on_served(was_oldest=not overtakes)
         return is_served

@@ -57,7 +57,7 @@ class Retiring(Protocol):
         """Finish the work in progress soon, and close the connection."""
 
 
-class Admission(Protocol):
+class ConnectionLimit(Protocol):
     """Decides which connections to admit or evict. File descriptors identify the connections."""
 
     @property
@@ -137,7 +137,7 @@ class ClientListener:
         tls: Certificates | None = None,
         alpn: Sequence[str] = (),
         is_reviewed: Callable[[asyncio.BaseProtocol], bool] = lambda _: True,
-        admission: Admission | None = None,
+        connection_limit: ConnectionLimit | None = None,
     ) -> None:
         """Create a listener that is not open yet.
 
@@ -146,14 +146,14 @@ class ClientListener:
         including those in the TLS handshake, for which a client has `handshake_s` seconds. `alpn`
         lists the application protocols in order of preference. If a connection's client certificate
         is no longer accepted, the connection is closed gracefully, provided that `is_reviewed`
-        returns True for its protocol. Without an `admission`, a full listener refuses every new
-        connection.
+        returns True for its protocol. Without a `connection_limit`, a full listener refuses every
+        new connection.
         """
         self._use = use
         self._connect = connect
         self._scheduler = scheduler
         self._limit = limit
-        self._admission = admission
+        self._connection_limit = connection_limit
         self._handshake_s = handshake_s
         self._tls = tls
         self._alpn = tuple(alpn)
@@ -175,7 +175,7 @@ class ClientListener:
             )
             for is_over_share, priority in ((False, Priority.HANDSHAKE), (True, Priority.STRANGER))
         }
-        """The connections without TLS that wait for time, by `Admission.is_over_share`."""
+        """The connections without TLS that wait for time, by `ConnectionLimit.is_over_share`."""
         self._reviewing: asyncio.Task[None] | None = None
         self._sockets: set[_Socket] = set()
         self._evicted: set[_Socket] = set()
@@ -193,7 +193,7 @@ class ClientListener:
 
     def usage(self) -> tuple[int, int]:
         """Return the number of connections that cannot be evicted, and the connection limit."""
-        strangers = 0 if self._admission is None else self._admission.strangers
+        strangers = 0 if self._connection_limit is None else self._connection_limit.strangers
         return len(self._sockets) - strangers, self._limit
 
     async def open(self, host: str, port: int) -> str:
@@ -250,8 +250,10 @@ class ClientListener:
             return
         self._sockets.add(sock)
         if self._acceptor is None:
-            admission = self._admission
-            is_over_share = admission is not None and admission.is_over_share(sock.fileno())
+            connection_limit = self._connection_limit
+            is_over_share = connection_limit is not None and connection_limit.is_over_share(
+                sock.fileno()
+            )
             if (queue := self._plain_queues[is_over_share]) or not self._scheduler.has_time():
                 queue.add(sock)
                 return
@@ -283,13 +285,13 @@ class ClientListener:
 
     def _has_room(self, sock: _Socket) -> bool:
         is_full = len(self._sockets) >= self._limit
-        if self._admission is None:
+        if self._connection_limit is None:
             return not is_full
         address = ""
         with suppress(OSError):  # the client has disconnected
             address = "{}:{}".format(*sock.getpeername())
         evict = partial(self._evict, sock)
-        return self._admission.admit(sock.fileno(), address, evict, is_full=is_full)
+        return self._connection_limit.admit(sock.fileno(), address, evict, is_full=is_full)
 
     def _evict(self, sock: _Socket) -> None:
         """Close a connection. One that has no transport yet is closed once it has one."""
@@ -307,10 +309,10 @@ class ClientListener:
         Evicted clients reconnect together, and other clients would time out behind them. The queue
         of the evicted clients has the ordinary priority, because a user can be evicted too.
         """
-        if self._admission is not None:
-            if self._admission.is_over_share(sock.fileno()):
+        if self._connection_limit is not None:
+            if self._connection_limit.is_over_share(sock.fileno()):
                 return self._over_share_queue
-            if self._admission.is_returning(sock.fileno()):
+            if self._connection_limit.is_returning(sock.fileno()):
                 return self._returning_queue
         return self._ordinary_queue
 
@@ -335,8 +337,8 @@ class ClientListener:
                 transport.abort()
 
     def _forget(self, sock: _Socket) -> None:
-        if sock in self._sockets and self._admission is not None:
-            self._admission.forget(sock.fileno())
+        if sock in self._sockets and self._connection_limit is not None:
+            self._connection_limit.forget(sock.fileno())
         self._sockets.discard(sock)
         self._evicted.discard(sock)
         self._verified.pop(sock, None)

@@ -15,5 +15,5 @@ class Overtaking:
         """Whether the next turn may go to another entry than the oldest."""
         return self._count < self._most
 
-    def on_turn(self, *, was_oldest: bool) -> None:
+    def on_served(self, *, was_oldest: bool) -> None:
         self._count = 0 if was_oldest else self._count + 1

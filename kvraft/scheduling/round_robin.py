@@ -32,7 +32,7 @@ class RoundRobin[T]:
         """Return the item whose turn is next. The queue must not be empty."""
         return next(iter(next(iter(self._lines.values()))))
 
-    def end_turn(self) -> None:
+    def rotate(self) -> None:
         """Move the connection whose turn is next behind all others."""
         self._lines.move_to_end(next(iter(self._lines)))
 

@@ -265,11 +265,11 @@ class Scheduler:
     # -- Coroutines
 
     async def pause(self, priority: Priority | None = None) -> None:
-        """Wait for a `turn` if the running task has used up its slice."""
+        """Wait for the `next_slice` if the running task has used up its slice."""
         if self.should_yield():
-            await self.turn(priority)
+            await self.next_slice(priority)
 
-    async def turn(self, priority: Priority | None = None) -> None:
+    async def next_slice(self, priority: Priority | None = None) -> None:
         """Wait for a time slice in a later iteration. The slice ends when the task next waits.
 
         Without a `priority`, a handler waits in the class that `pace` would choose.
@@ -324,12 +324,12 @@ class Scheduler:
         it ends, and no memory budget counts that memory.
         """
         is_over_share = origin.is_over_share
-        own, awaits_turn = Handler(origin), False
+        own, awaits_slice = Handler(origin), False
         error: BaseException | None = None
         try:
             while True:
                 try:
-                    if awaits_turn and error is None:
+                    if awaits_slice and error is None:
                         pass
                     elif is_over_share():
                         yield from self._wait(Priority.STRANGER, origin).__await__()
@@ -341,7 +341,7 @@ class Scheduler:
                 except asyncio.CancelledError as cancelled:
                     error = cancelled
                     continue
-                began = self._clock() if awaits_turn else self._since
+                began = self._clock() if awaits_slice else self._since
                 self.handler = own
                 try:
                     awaited = handler.send(None) if error is None else handler.throw(error)
@@ -349,7 +349,7 @@ class Scheduler:
                     result: T = end.value
                     return result
                 finally:
-                    error, awaits_turn = None, self._running is None
+                    error, awaits_slice = None, self._running is None
                     self.handler = self._no_handler
                     self._switch(None)
                     self._record_step(own, self._since - began)

@@ -231,7 +231,7 @@ async def test_tasks_take_turns_in_order_within_their_share(is_paced: bool) -> N
     tasks = Tasks()
 
     async def read(number: int) -> None:
-        await tasks.scheduler.turn(Priority.BULK)
+        await tasks.scheduler.next_slice(Priority.BULK)
         tasks.work(MS, number)
 
     async def serve(number: int) -> None:
@@ -300,7 +300,7 @@ async def test_a_handler_that_was_interrupted_does_not_wait_for_all_handlers_of_
         tasks.work(300 * MS)
         before = tasks.now
         for _ in range(20):
-            await tasks.scheduler.turn()
+            await tasks.scheduler.next_slice()
         return tasks.now - before
 
     await asyncio.sleep(0)
@@ -316,7 +316,7 @@ async def test_the_tasks_of_connections_alternate_and_each_connection_keeps_its_
     tasks = Tasks()
 
     async def read(connection: str, number: int) -> None:
-        await tasks.scheduler.turn(Priority.BULK)
+        await tasks.scheduler.next_slice(Priority.BULK)
         tasks.work(MS, (connection, number))
 
     async def serve(connection: str, number: int) -> None:
@@ -347,7 +347,7 @@ async def test_a_turn_without_a_priority_has_the_class_of_its_handler(
 
     async def handler() -> None:
         tasks.work(step_s)
-        await tasks.scheduler.turn()
+        await tasks.scheduler.next_slice()
 
     await tasks.scheduler.pace(handler(), origin)
 
@@ -371,11 +371,11 @@ async def test_lease_renewals_do_not_starve_another_call_of_their_connection() -
 
     async def renew(connection: str) -> None:
         for _ in range(50):
-            await tasks.scheduler.turn()
+            await tasks.scheduler.next_slice()
             tasks.work(25 * MS, connection)
 
     async def put() -> None:
-        await tasks.scheduler.turn(Priority.LIGHT)
+        await tasks.scheduler.next_slice(Priority.LIGHT)
         tasks.work(MS, "put")
 
     await asyncio.gather(
@@ -397,7 +397,7 @@ async def test_steps_and_tasks_of_one_class_do_not_starve_each_other() -> None:
 
     async def task() -> None:
         for _ in range(20):
-            await tasks.scheduler.turn(Priority.BULK)
+            await tasks.scheduler.next_slice(Priority.BULK)
             tasks.work(7 * MS, "task")
 
     step()
@@ -426,7 +426,7 @@ async def test_a_handler_that_is_cancelled_while_it_waits_cleans_up_and_leaves_t
 
     async def handler() -> None:
         try:
-            await tasks.scheduler.turn(Priority.LIGHT)
+            await tasks.scheduler.next_slice(Priority.LIGHT)
         finally:
             ended.append(True)
 
@@ -449,7 +449,7 @@ async def test_heavy_handlers_that_are_cancelled_together_do_not_block_their_cla
     async def handler() -> None:
         while True:
             tasks.work(7 * MS)
-            await tasks.scheduler.turn(Priority.HEAVY)
+            await tasks.scheduler.next_slice(Priority.HEAVY)
 
     async def serve() -> None:
         await tasks.scheduler.pace(handler())

@@ -302,7 +302,7 @@ def _json(proxies: list[Proxy]) -> list[dict[str, Any]]:
 START_SECONDS = 10.0
 """Timeout for starting or stopping the server thread."""
 
-TURNS_TO_CLOSE = 5
+ITERATIONS_TO_CLOSE = 5
 """Event loop iterations needed to close a connection that is accepted during shutdown."""
 
 
@@ -329,7 +329,7 @@ async def serve(
         api.close()
         for writer in list(writers):
             writer.transport.abort()
-        for _ in range(TURNS_TO_CLOSE):
+        for _ in range(ITERATIONS_TO_CLOSE):
             await asyncio.sleep(0)
 
 

@@ -26,7 +26,7 @@ class SimulatedLoop:
         self._is_over = False
         self.after_callback: Callable[[], object] | None = None
         """Called after each callback, so that a test can inject a fault at an exact point."""
-        self._backlog: list[asyncio.Handle] | None = None
+        self._postponed: list[asyncio.Handle] | None = None
         """Callbacks that became due while the process was paused. None while the process is
         running.
         """
@@ -137,17 +137,17 @@ class SimulatedLoop:
 
     def pause(self) -> None:
         """Suspend the process, as SIGSTOP does."""
-        self._backlog = self._backlog or []
+        self._postponed = self._postponed or []
 
     def resume(self) -> None:
         """Resume the process, and run the callbacks that became due during the pause."""
-        backlog, self._backlog = self._backlog, None
-        for handle in backlog or ():
+        postponed, self._postponed = self._postponed, None
+        for handle in postponed or ():
             self._after(0.0, partial(self._run, handle))
 
     def _run(self, handle: asyncio.Handle) -> None:
-        if self._backlog is not None:
-            self._backlog.append(handle)
+        if self._postponed is not None:
+            self._postponed.append(handle)
         elif not (self._is_over or handle.cancelled()):
             self.run(handle._run)  # noqa: SLF001
             if self.after_callback is not None:

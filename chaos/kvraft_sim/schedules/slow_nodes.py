@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from kvraft.consensus.interface import NotHandedOver
 from kvraft.consensus.log.journal import Journal
-from kvraft.consensus.raft.backlog import Backlog
+from kvraft.consensus.raft.deferred_appends import DeferredAppends
 from kvraft.consensus.raft.elections import Elections
 from kvraft.consensus.raft.replication import Proposals
 from kvraft.consensus.raft.succession import Succession
@@ -162,7 +162,7 @@ def leader_outruns_its_disk() -> Patch:
 @mutant(a_slow_disk_fills_no_followers_memory, "too-much-unsynced")
 def follower_accepts_every_append() -> Patch:
     """Bug: a follower accepts entries however many of them wait for its disk or for `apply`."""
-    return replaced(Backlog, "is_full", lambda _: False)
+    return replaced(DeferredAppends, "is_full", lambda _: False)
 
 
 @mutant(a_slow_apply_fills_no_followers_memory, "too-much-unapplied")

@@ -179,7 +179,7 @@ class _Hasher:
             oldest = next(iter(self._jobs))
             if not (self._running or self._overtaking.is_allowed):
                 job = oldest
-            self._overtaking.on_turn(was_oldest=job is oldest)
+            self._overtaking.on_served(was_oldest=job is oldest)
             del self._jobs[job]
             task = asyncio.create_task(_fulfil(job.token, partial(self._hash_and_share, job)))
             self._running[task] = job.is_suspect()
@@ -296,7 +296,7 @@ class Passwords:
         while queue:
             oldest = next(iter(queue))
             attempt = next(reversed(queue)) if overtaking.is_allowed else oldest
-            overtaking.on_turn(was_oldest=attempt is oldest)
+            overtaking.on_served(was_oldest=attempt is oldest)
             del queue[attempt]
             await _fulfil(attempt.token, partial(self._check, attempt))
         del self._queues[label]

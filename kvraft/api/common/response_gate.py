@@ -23,7 +23,7 @@ SLOW_REVIEWS: Final = 120
 
 
 @dataclass(slots=True, eq=False)
-class _Turn:
+class _Reservation:
     size: int
     connection: str
     reviews: int = 0
@@ -35,43 +35,43 @@ class ResponseGate:
 
     def __init__(self, budget: BufferBudget, scheduler: Scheduler) -> None:
         self._budget, self._scheduler = budget, scheduler
-        self._waiting: RoundRobin[_Turn] = RoundRobin()
-        self._admitted: set[_Turn] = set()
+        self._waiting: RoundRobin[_Reservation] = RoundRobin()
+        self._admitted: set[_Reservation] = set()
         self._admitted_bytes = 0
         self._reviewing = Job(scheduler, Priority.BULK, self._review)
 
     @asynccontextmanager
-    async def turn(self, size: int) -> AsyncIterator[None]:
+    async def reserve(self, size: int) -> AsyncIterator[None]:
         """Wait for room for a response of `size` bytes. The body builds and sends the response."""
-        turn = _Turn(size, self._scheduler.origin.connection)
-        self._waiting.add(turn.connection, turn)
+        reservation = _Reservation(size, self._scheduler.origin.connection)
+        self._waiting.add(reservation.connection, reservation)
         try:
             self._admit()
-            await turn.admitted.wait()
+            await reservation.admitted.wait()
             yield
         finally:
-            if not turn.admitted.is_set():
-                self._waiting.remove(turn.connection, turn)
-            self._release(turn)
+            if not reservation.admitted.is_set():
+                self._waiting.remove(reservation.connection, reservation)
+            self._release(reservation)
             self._admit()
 
     def _admit(self) -> None:
         room = self._budget.limit // GATE_SHARE
         while self._waiting:
-            turn = self._waiting.peek()
-            if self._admitted and self._admitted_bytes + turn.size > room:
+            reservation = self._waiting.peek()
+            if self._admitted and self._admitted_bytes + reservation.size > room:
                 self._reviewing.wake_in(REVIEW_S)
                 return
-            self._waiting.end_turn()
-            self._waiting.remove(turn.connection, turn)
-            self._admitted.add(turn)
-            self._admitted_bytes += turn.size
-            turn.admitted.set()
+            self._waiting.rotate()
+            self._waiting.remove(reservation.connection, reservation)
+            self._admitted.add(reservation)
+            self._admitted_bytes += reservation.size
+            reservation.admitted.set()
 
-    def _release(self, turn: _Turn) -> None:
-        if turn in self._admitted:
-            self._admitted.remove(turn)
-            self._admitted_bytes -= turn.size
+    def _release(self, reservation: _Reservation) -> None:
+        if reservation in self._admitted:
+            self._admitted.remove(reservation)
+            self._admitted_bytes -= reservation.size
 
     def _review(self) -> bool:
         """Stop waiting for slow clients, unless further responses would evict one that is reading.
@@ -80,9 +80,9 @@ class ResponseGate:
         """
         budget = self._budget
         has_room = budget.used - budget.stalled_bytes() <= budget.limit // 2
-        for turn in list(self._admitted):
-            if turn.reviews >= (1 if has_room else SLOW_REVIEWS):
-                self._release(turn)
-            turn.reviews += 1
+        for reservation in list(self._admitted):
+            if reservation.reviews >= (1 if has_room else SLOW_REVIEWS):
+                self._release(reservation)
+            reservation.reviews += 1
         self._admit()
         return False

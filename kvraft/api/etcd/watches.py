@@ -234,7 +234,7 @@ class WatchStream:
                 self._on_news(watch_id)
                 return
             if self._scheduler.should_yield():
-                await self._scheduler.turn(Priority.BULK)
+                await self._scheduler.next_slice(Priority.BULK)
         self._owes_progress = False
         await self._respond(NO_WATCH, revision)
 
@@ -325,7 +325,7 @@ class WatchStream:
         size = message.size if message.rest is None else self._calls.limits.largest_etcd_response()
         if watch.creation.fragment:
             size = min(size, self._calls.limits.reply_bytes)
-        async with self._gate.turn(size) if size > SMALL_BYTES else _AT_ONCE:
+        async with self._gate.reserve(size) if size > SMALL_BYTES else _AT_ONCE:
             for revision, changes in groups:
                 if watch_id in self._watches:  # a revision that is too large ends the watch
                     await self._send_revisions(watch_id, watch, revision, changes, message.rest)

@@ -349,7 +349,7 @@ class Strangers:
 
 
 class ListenerAllowance:
-    """The strangers' allowance at one listener (`kvraft.net.client_listener.Admission`)."""
+    """The strangers' allowance at one listener (`kvraft.net.client_listener.ConnectionLimit`)."""
 
     def __init__(self, strangers: Strangers, allowance: Allowance) -> None:
         self._strangers, self._allowance = strangers, allowance

@@ -65,7 +65,7 @@ class Archiving:
         began_ms = node.unix_ms()  # the barrier covers every write acknowledged before now
         await self._calls.view(context, lambda _: None)
         while node.is_applying:  # the index and the revision belong together only between entries
-            await self._calls.gateway.scheduler.turn(Priority.BULK)
+            await self._calls.gateway.scheduler.next_slice(Priority.BULK)
         last, after = store.index, request.after_index
         response = ReadLogResponse(
             after_index=last, is_complete=True, unix_ms=max(began_ms, store.entry_unix_ms)

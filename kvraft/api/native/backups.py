@@ -88,7 +88,7 @@ class Backups:
 
     async def _open_view(self, *, with_history: bool) -> BackupView:
         while (view := self._node.open_backup(with_history=with_history)) is None:
-            await self._calls.gateway.scheduler.turn(Priority.BULK)
+            await self._calls.gateway.scheduler.next_slice(Priority.BULK)
         if isinstance(view, RequestFailure):
             raise failure_error(view)
         return view

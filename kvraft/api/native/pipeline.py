@@ -284,7 +284,7 @@ class PipelineStream:
     async def _pause(self) -> None:
         """Let other work run in the middle of a message, and wait while the node is overloaded."""
         if len(self._open) < self._allowance():
-            await self._scheduler.turn()
+            await self._scheduler.next_slice()
         while len(self._open) >= self._allowance():
             self._unanswered.update()
             self._room.clear()

@@ -143,10 +143,10 @@ class WatchService:
                     beat = watch_pb2.WatchResponse(heartbeat=self._heartbeats.take(beats))
                     await send(beat.SerializeToString())
                 if watcher.is_behind:  # thousands of streams can open at once, each with a task
-                    await self._gateway.scheduler.turn(Priority.BULK)
+                    await self._gateway.scheduler.next_slice(Priority.BULK)
                 message = watcher.take()
                 if message is not None and message.size > SMALL_BYTES:
-                    async with self._gate.turn(message.size):
+                    async with self._gate.reserve(message.size):
                         await send(self._response(message, previous=spec.previous))
                 elif message is not None:
                     await send(self._response(message, previous=spec.previous))

@@ -121,8 +121,8 @@ def _data_of(hello: Hello, name: str) -> str | None:
     return None
 
 
-def members_changed(stranger: Hello) -> Problem:
+def members_changed(claimant: Hello) -> Problem:
     """Return the warning that the cluster has a member which this node's settings do not list."""
-    such_as = f", such as {stranger.address}" if stranger.address else ""
-    cluster_id = f"{stranger.cluster_id:016x}"
-    return Code.MEMBERS_CHANGED.of(peer=stranger.name, cluster_id=cluster_id, detail=such_as)
+    such_as = f", such as {claimant.address}" if claimant.address else ""
+    cluster_id = f"{claimant.cluster_id:016x}"
+    return Code.MEMBERS_CHANGED.of(peer=claimant.name, cluster_id=cluster_id, detail=such_as)

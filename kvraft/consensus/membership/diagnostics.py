@@ -135,8 +135,8 @@ class Diagnostics:
             if refusal.is_about(name, Code.NOT_A_MEMBER):
                 return [Code.NOT_ADDED.of(node=name, address=addresses.own or "HOST:PORT")]
             return [refusal.after(f"{name} is refused by {ANY_MEMBER}, at {addresses.join}: ")]
-        if (stranger := self._bootstrap.claims.newest) is not None:
-            return [members_changed(stranger).after(f"{name} has no data, and ")]
+        if (claimant := self._bootstrap.claims.newest) is not None:
+            return [members_changed(claimant).after(f"{name} has no data, and ")]
         if not addresses.join:
             return self._bootstrap.unlisted(mine)
         return self._one_way() or [Code.JOIN_UNREACHABLE.of(node=name, address=addresses.join)]

@@ -47,7 +47,7 @@ class Nghttp2Server:
             tls=tls,
             alpn=ALPN,
             is_reviewed=lambda protocol: close_expired or _serves_http(protocol),
-            admission=services.strangers.listener("client", services.limits.connections),
+            connection_limit=services.strangers.listener("client", services.limits.connections),
         )
         services.capacity.add(lambda: {"client_connections": self.listener.usage()})
 

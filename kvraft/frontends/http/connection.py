@@ -170,7 +170,7 @@ class Connection(asyncio.Protocol):
         """Whether a response is complete, and the next request has not begun to arrive."""
         self._is_parsing = False
         """Whether the parser has received a part of the next request."""
-        self._is_turn_due = self._is_paused = self._is_at_eof = False
+        self._is_scheduled = self._is_paused = self._is_at_eof = False
         self._is_cancelled_by_eof = False
         """Whether the end of the input cancels the current request."""
         self._is_last = False
@@ -290,9 +290,9 @@ class Connection(asyncio.Protocol):
 
     def _advance(self) -> None:
         """Parse the waiting input, unless a request is being served or waits for its turn."""
-        is_free = self._task is None and not (self._is_turn_due or self._is_closing)
+        is_free = self._task is None and not (self._is_scheduled or self._is_closing)
         if is_free and (self._unparsed or self._is_at_eof):
-            self._read_in_turn()
+            self._parse_or_schedule()
         self._settle()
 
     def _settle(self) -> None:
@@ -302,13 +302,13 @@ class Connection(asyncio.Protocol):
         thus notices a disconnect during a long request. After the end of the input, a resumed
         transport would report that end again.
         """
-        has_enough = self._is_turn_due or len(self._unparsed) >= HEAVY_BYTES
+        has_enough = self._is_scheduled or len(self._unparsed) >= HEAVY_BYTES
         if (is_paused := has_enough and not self._is_at_eof) != self._is_paused:
             self._is_paused = is_paused
             (self._transport.pause_reading if is_paused else self._transport.resume_reading)()
         self._charge()
 
-    def _read_in_turn(self) -> None:
+    def _parse_or_schedule(self) -> None:
         """Parse the input now or when the scheduler has time. Unauthenticated clients have separate
         priority classes, so they never use the time of authenticated users.
         """
@@ -318,21 +318,21 @@ class Connection(asyncio.Protocol):
             return
         if priority is Priority.LIGHT and len(self._unparsed) >= HEAVY_BYTES:
             priority = Priority.HEAVY
-        self._wait_for_turn(priority)
+        self._schedule_parsing(priority)
 
     def _priority(self, of_user: Priority) -> Priority:
         if not self._reservation.is_stranger:
             return of_user
         return Priority.STRANGER if self._reservation.is_over_share() else Priority.HANDSHAKE
 
-    def _wait_for_turn(self, priority: Priority) -> None:
-        self._is_turn_due = True
+    def _schedule_parsing(self, priority: Priority) -> None:
+        self._is_scheduled = True
         self._end_after(None)  # the wait for the node does not count against the client
         left_s = self._timer_at - self._loop.time()
-        self._scheduler.soon(priority, partial(self._take_turn, left_s))
+        self._scheduler.soon(priority, partial(self._parse_scheduled, left_s))
 
-    def _take_turn(self, left_s: float) -> None:
-        self._is_turn_due = False
+    def _parse_scheduled(self, left_s: float) -> None:
+        self._is_scheduled = False
         if not self._transport.is_closing():
             self._end_after(left_s)
             self._read()
@@ -342,7 +342,7 @@ class Connection(asyncio.Protocol):
         """Parse the waiting input, up to the end of a request or of the time slice."""
         while self._parse(self._next_input()) and (self._unparsed or self._is_at_eof):
             if self._scheduler.should_yield():
-                self._wait_for_turn(self._priority(Priority.HEAVY))
+                self._schedule_parsing(self._priority(Priority.HEAVY))
                 return
 
     def _next_input(self) -> bytes:

@@ -25,7 +25,7 @@ async def blocks_of(
         return deque((b"".join(pieces),))
     blocks, block, total = deque[bytes](), bytearray(), 0
     hold(size)
-    await scheduler.turn(Priority.BULK)
+    await scheduler.next_slice(Priority.BULK)
     for piece in pieces:
         block += piece
         if len(block) >= BLOCK_BYTES:
@@ -33,7 +33,7 @@ async def blocks_of(
             total, block = total + len(block), bytearray()
         if scheduler.should_yield():
             hold(max(total + len(block), size))
-            await scheduler.turn(Priority.BULK)
+            await scheduler.next_slice(Priority.BULK)
     if block:
         blocks.append(bytes(block))
     return blocks

@@ -249,7 +249,7 @@ class HttpServer:
             handshake_s=handshake_s,
             tls=tls,
             alpn=("http/1.1",),
-            admission=self._services.strangers.listener(use.lower(), limit),
+            connection_limit=self._services.strangers.listener(use.lower(), limit),
         )
         address = await listener.open(*at)
         self._listeners.append(listener)

@@ -123,7 +123,7 @@ class Watches:
 
         async def tell(data: bytes) -> None:
             if len(data) > SMALL_BYTES:
-                await gateway.scheduler.turn(Priority.BULK)
+                await gateway.scheduler.next_slice(Priority.BULK)
             await write(_text(data))
 
         try:

@@ -217,7 +217,7 @@ class LeaderPolicy:
         self._cause = Cause.LEADER_WAIT
         self.behind = 0
         """Number of commands in the last proposed entry; 0 if the queue was empty afterwards."""
-        self._backlog_since = inf
+        self._queueing_since = inf
         self._update_room()
 
     def admits(self, ahead: int, deadline: float) -> bool:
@@ -258,8 +258,8 @@ class LeaderPolicy:
         """Count the calls that have received one of `rejections` without asking the queue."""
         self._rejected[self._cause] += count
 
-    def on_proposed(self, now: float, commands: int, *, is_backlog: bool) -> None:
-        """Note an entry of so many commands. `is_backlog` says whether others are still queued.
+    def on_proposed(self, now: float, commands: int, *, is_queueing: bool) -> None:
+        """Note an entry of so many commands. `is_queueing` says whether others are still queued.
 
         Without a backlog before or after the entry, it is enough to set `proposed_at`.
         """
@@ -267,19 +267,19 @@ class LeaderPolicy:
             self._rate.add(min(now - self.proposed_at, self._wait_s), self.behind)
             self.command_s = self._rate.write_s
         self.proposed_at = now
-        if is_backlog:
-            self.behind, self._backlog_since = commands, min(self._backlog_since, now)
+        if is_queueing:
+            self.behind, self._queueing_since = commands, min(self._queueing_since, now)
             self._update_room()
         else:
             self.on_empty()
 
     def on_empty(self) -> None:
-        self.behind, self._backlog_since = 0, inf
+        self.behind, self._queueing_since = 0, inf
         self._update_room()
 
     def _update_room(self) -> None:
         room = int(self._wait_s / self.command_s)
-        if self.proposed_at - self._backlog_since < self._wait_s:
+        if self.proposed_at - self._queueing_since < self._wait_s:
             room = max(room, self._limits.queue_burst)
         self.room = min(room, self._limits.queue_commands)
         """Queue length from which only `admits_share` admits new commands."""

@@ -243,8 +243,8 @@ class Batcher:
             return
         while (self._first or self._queue) and self.may_propose():
             delay, policy, queued = self._delay, self._policy, len(self._queue)
-            is_backlog = policy.behind or self.queue_bytes >= self._limits.batch_bytes
-            if delay.is_active and not (self._first or is_backlog) and delay.holds(now, queued):
+            is_queueing = policy.behind or self.queue_bytes >= self._limits.batch_bytes
+            if delay.is_active and not (self._first or is_queueing) and delay.holds(now, queued):
                 return
             costs = self._costs([each.costs for each in self._in_flight])
             batch, cost = self._take(now, costs)
@@ -258,7 +258,7 @@ class Batcher:
             self._may_gather = not is_left
             if batch:
                 if is_left or policy.behind:
-                    policy.on_proposed(now, len(batch), is_backlog=is_left)
+                    policy.on_proposed(now, len(batch), is_queueing=is_left)
                 policy.proposed_at = now
                 self._propose(stamp_ms, batch, now, costs, cost)
 

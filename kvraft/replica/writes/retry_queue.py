@@ -44,7 +44,7 @@ class RetryQueue:
         self._limits = limits
         self.waiting: OrderedDict[Retried, int] = OrderedDict()
         """The waiting requests, oldest first, with the bytes that count toward the limit."""
-        self._turns: RoundRobin[Retried] = RoundRobin()
+        self._round_robin: RoundRobin[Retried] = RoundRobin()
         self._deadlines: Deadlines[Retried] = Deadlines()
         self._bytes = 0
         self._resume_at = -inf
@@ -64,7 +64,7 @@ class RetryQueue:
             return
         self.waiting[request] = counted = 0 if request.is_followed_up else request.size
         self.waiting.move_to_end(request, last=not first)
-        self._turns.add(request.connection, request, first=first)
+        self._round_robin.add(request.connection, request, first=first)
         self._deadlines.add(request)
         self._bytes += counted
 
@@ -72,14 +72,14 @@ class RetryQueue:
         """Remove a request, if it is queued."""
         if request in self.waiting:
             self._bytes -= self.waiting.pop(request)
-            self._turns.remove(request.connection, request)
+            self._round_robin.remove(request.connection, request)
             self._deadlines.discard(request)
         if not self.waiting:
             self._cause = _LATE
 
     def ahead_of(self, connection: str) -> int:
         """Return how many requests would be attempted before a new one of a connection."""
-        return min(len(self.waiting), self._turns.ahead_of(connection))
+        return min(len(self.waiting), self._round_robin.ahead_of(connection))
 
     def pause(self, now: float, cause: RequestFailure | None) -> None:
         """Make no attempt for a short time. `cause` is the error of the last attempt, if any."""
@@ -103,8 +103,8 @@ class RetryQueue:
         while self.waiting and now >= self._resume_at and most > 0:
             if count <= 0 or size <= 0:
                 return True
-            request = self._turns.peek()
-            self._turns.end_turn()
+            request = self._round_robin.peek()
+            self._round_robin.rotate()
             count, size = count - 1, size - request.size
             self.remove(request)
             if request.deadline <= now:

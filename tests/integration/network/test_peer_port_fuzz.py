@@ -168,7 +168,7 @@ async def test_strangers_cannot_use_up_all_connections():
         for reader, writer in idle[:22]:
             assert await rest_of(reader, writer, b"", eof=False) == b""
         assert b.counters["handshakes_evicted"] == 22
-        assert len(b.transport._acceptor._strangers) == 8
+        assert len(b.transport._acceptor._handshaking) == 8
         a.transport.reset("b", "dial again through the crowd")
         await b.saw.until(lambda: b.saw.count("in up", "a") == 2)
         await a.saw.until(lambda: a.saw.count("out up", "b") == 2)
@@ -177,7 +177,7 @@ async def test_strangers_cannot_use_up_all_connections():
 
 async def test_closing_the_listener_ends_connections_of_strangers():
     async with pair() as (_, b), stranger(b) as (reader, writer):
-        while not b.transport._acceptor._strangers:
+        while not b.transport._acceptor._handshaking:
             await asyncio.sleep(0)
         await b.transport.close()
         assert await rest_of(reader, writer, b"", eof=False) == b""

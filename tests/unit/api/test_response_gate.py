@@ -25,9 +25,9 @@ async def test_a_response_waits_only_while_it_would_evict_a_reader(unsent, is_re
     loop, holder = ManualLoop(), Mock()
     budget = BufferBudget(8 * MIB, lambda: loop.now)
     gate = ResponseGate(budget, loop.scheduler)
-    async with gate.turn(unsent), AsyncExitStack() as stack:
+    async with gate.reserve(unsent), AsyncExitStack() as stack:
         budget.record(holder, unsent)
-        waiting = asyncio.create_task(stack.enter_async_context(gate.turn(MIB)))
+        waiting = asyncio.create_task(stack.enter_async_context(gate.reserve(MIB)))
         await asyncio.sleep(0)
         while not waiting.done() and loop.now < 60:
             loop.now += REVIEW_S
@@ -49,7 +49,7 @@ async def test_a_connection_with_many_steady_streams_does_not_hold_up_another(fl
 
     async def respond(connection, size):
         loop.scheduler.handler = Handler(Origin(connection))
-        async with gate.turn(size):
+        async with gate.reserve(size):
             order.append(connection)
             await asyncio.sleep(0)
 

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from kvraft_chaos.toxiproxy.proxy import Proxy, split_address
-from kvraft_chaos.toxiproxy.server import TURNS_TO_CLOSE
+from kvraft_chaos.toxiproxy.server import ITERATIONS_TO_CLOSE
 
 
 @pytest.mark.asyncio
@@ -23,7 +23,7 @@ async def test_a_proxy_stopped_while_accepting_leaves_no_connection(turns):
         for _ in range(turns):
             await asyncio.sleep(0)
         proxy.stop()
-        for _ in range(TURNS_TO_CLOSE):
+        for _ in range(ITERATIONS_TO_CLOSE):
             await asyncio.sleep(0)
         assert not proxy.connections
         client.settimeout(5)

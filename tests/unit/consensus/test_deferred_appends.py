@@ -7,7 +7,7 @@ import pytest
 
 from kvraft.consensus.log.journal import Entry, memory_bytes
 from kvraft.consensus.messages import Append
-from kvraft.consensus.raft.backlog import Backlog
+from kvraft.consensus.raft.deferred_appends import DeferredAppends
 from kvraft.consensus.settings import Flow
 
 ENTRIES = (Entry(b"command", 1, 1),)
@@ -24,11 +24,11 @@ def test_steady_appends_do_not_overtake_a_deferred_append(arrivals):
         unsynced_bytes=flow.backlog_bytes, commit=0, memory_between=lambda *_: 0
     )
     shared = SimpleNamespace(flow=flow, journal=journal, syncobj=SimpleNamespace(applied=0))
-    backlog, sequences, arrived_at, handled_at = Backlog(shared), count(), {}, {}
+    deferred_appends, sequences, arrived_at, handled_at = DeferredAppends(shared), count(), {}, {}
 
     def arrive(syncs):
         arrived_at[sequence := next(sequences)] = syncs
-        assert backlog.defers("A", Append(1, sequence, 0, 0, 0, ENTRIES))
+        assert deferred_appends.defers("A", Append(1, sequence, 0, 0, 0, ENTRIES))
 
     for _ in range(ROOM):
         arrive(0)
@@ -36,7 +36,7 @@ def test_steady_appends_do_not_overtake_a_deferred_append(arrivals):
         journal.unsynced_bytes -= APPEND_BYTES
         for _ in range(arrivals):  # these appends find room, but must leave it to the older ones
             arrive(syncs)
-        handled_at[backlog.take().append.sequence] = syncs
+        handled_at[deferred_appends.take().append.sequence] = syncs
         journal.unsynced_bytes += APPEND_BYTES
 
     assert list(handled_at) == sorted(handled_at)

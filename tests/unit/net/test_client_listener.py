@@ -14,7 +14,7 @@ import pytest
 import trustme
 
 from kvraft.net import client_listener
-from kvraft.net.client_listener import FEW, Admission, ClientListener
+from kvraft.net.client_listener import FEW, ClientListener, ConnectionLimit
 from kvraft.net.protocol_switch import ALPN, ProtocolSwitch
 from kvraft.net.tls import Certificates, ClientAuth, TlsFiles
 from kvraft.net.tls_transport import RECEIVE_BYTES, RECORD_BYTES
@@ -405,16 +405,16 @@ async def test_a_queued_client_holds_little_memory_and_none_after_it_left(tls):
 
 
 async def test_a_new_client_does_not_wait_for_the_handshakes_of_evicted_clients(tls, monkeypatch):
-    loop, admission = ManualLoop(), Mock(Admission)
+    loop, connection_limit = ManualLoop(), Mock(ConnectionLimit)
     monkeypatch.setattr(loop.scheduler, "should_yield", lambda: True)
-    admission.is_over_share.return_value = False
-    async with listening(tls, scheduler=loop.scheduler, admission=admission) as port:
+    connection_limit.is_over_share.return_value = False
+    async with listening(tls, scheduler=loop.scheduler, connection_limit=connection_limit) as port:
         sockets = []
         for is_returning in True, True, True, False:
-            admission.is_returning.return_value = is_returning
+            connection_limit.is_returning.return_value = is_returning
             await (client := TlsClient(port)).hello()
             sockets.append(client.sock)
-            await eventually(lambda: admission.is_over_share.call_count == len(sockets))
+            await eventually(lambda: connection_limit.is_over_share.call_count == len(sockets))
         loop.iterate()
         await eventually(lambda: select(sockets, (), (), 0)[0] == [sockets[0], sockets[-1]])
 
@@ -463,25 +463,25 @@ async def test_a_queued_connection_is_dropped_only_if_its_client_has_closed_it(
 
 
 async def test_a_busy_listener_delays_connections_and_closes_them_if_evicted_or_closed(monkeypatch):
-    scheduler, admission = ManualLoop().scheduler, Mock(Admission)
+    scheduler, connection_limit = ManualLoop().scheduler, Mock(ConnectionLimit)
     monkeypatch.setattr(scheduler, "has_time", lambda: False)
-    admission.is_over_share.return_value = False
-    async with listening(scheduler=scheduler, admission=admission) as port:
+    connection_limit.is_over_share.return_value = False
+    async with listening(scheduler=scheduler, connection_limit=connection_limit) as port:
         evicted, waiting = port.dial(), port.dial()
         await eventually(lambda: port.listener.connections == 2)
-        _, _, evict = admission.admit.call_args_list[0].args
+        _, _, evict = connection_limit.admit.call_args_list[0].args
         evict()
         assert await receive(evicted) == b""
         await port.listener.close()
         assert await receive(waiting) == b""
-        assert (port.protocols, admission.forget.call_count) == ([], 2)
+        assert (port.protocols, connection_limit.forget.call_count) == ([], 2)
 
 
 async def test_a_new_client_does_not_wait_for_the_connections_of_a_crowded_address(monkeypatch):
-    loop, admission = ManualLoop(), Mock(Admission)
+    loop, connection_limit = ManualLoop(), Mock(ConnectionLimit)
     monkeypatch.setattr(loop.scheduler, "has_time", lambda: False)
-    admission.is_over_share.side_effect = [*[True] * 2 * FEW, False]
-    async with listening(scheduler=loop.scheduler, admission=admission) as port:
+    connection_limit.is_over_share.side_effect = [*[True] * 2 * FEW, False]
+    async with listening(scheduler=loop.scheduler, connection_limit=connection_limit) as port:
         for _ in range(2 * FEW):
             port.dial()
         port.dial().send(b"user")

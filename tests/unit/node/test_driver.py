@@ -111,7 +111,7 @@ def test_a_stopped_node_does_no_more_background_work():
 async def test_a_stopped_node_still_lets_waiting_handlers_end():
     """The process cannot exit until all of its tasks have ended."""
     driver = driver_on(asyncio.get_running_loop())
-    waiting = asyncio.create_task(driver.scheduler.turn(Priority.LIGHT))
+    waiting = asyncio.create_task(driver.scheduler.next_slice(Priority.LIGHT))
 
     driver.stop()
 

@@ -67,14 +67,14 @@ def test_a_burst_admits_no_write_that_would_be_dropped_after_it(
 def test_the_leader_measures_its_drain_rate_only_during_a_backlog():
     policy, now = Admission(LIMITS).leader, 100.0
     for _ in range(50):
-        policy.on_proposed(now, 100, is_backlog=True)
+        policy.on_proposed(now, 100, is_queueing=True)
         now += 0.1
     assert policy.command_s == pytest.approx(0.001, rel=0.01)
     assert policy.room == pytest.approx(300, rel=0.01)
-    policy.on_proposed(now, 100, is_backlog=False)
+    policy.on_proposed(now, 100, is_queueing=False)
     assert policy.room == LIMITS.queue_burst
     before = policy.command_s
     for _ in range(50):
         now += 1.0
-        policy.on_proposed(now, 1, is_backlog=False)
+        policy.on_proposed(now, 1, is_queueing=False)
     assert policy.command_s == before

@@ -20,14 +20,14 @@ NESTED_KEYS = 32 * NESTED_OPERATIONS
 
 
 def revision_batches(puts: Iterable[Step], max_keys: int) -> Iterator[list[Step]]:
-    """Group puts that are sorted by `turn`, and keep those of one turn together.
+    """Group puts that are sorted by `rank`, and keep those of one rank together.
 
-    A turn that exceeds the limits of a request is divided into batches of its own.
+    A rank that exceeds the limits of a request is divided into batches of its own.
     """
     batch: list[Step] = []
     total = 0
-    for _, turn in groupby(puts, attrgetter("turn")):
-        parts = list(_parts(turn))
+    for _, rank in groupby(puts, attrgetter("rank")):
+        parts = list(_parts(rank))
         steps, size = parts[0]
         if batch and (len(parts) > 1 or len(batch) + len(steps) > max_keys or total + size > BYTES):
             yield batch
@@ -41,10 +41,10 @@ def revision_batches(puts: Iterable[Step], max_keys: int) -> Iterator[list[Step]
         yield batch
 
 
-def _parts(turn: Iterable[Step]) -> Iterator[tuple[list[Step], int]]:
+def _parts(rank: Iterable[Step]) -> Iterator[tuple[list[Step], int]]:
     part: list[Step] = []
     total = 0
-    for step in turn:
+    for step in rank:
         size = step.size - len(step.key)
         if part and (len(part) == TIED_KEYS or total + size > TIED_BYTES):
             yield part, total
@@ -55,9 +55,9 @@ def _parts(turn: Iterable[Step]) -> Iterator[tuple[list[Step], int]]:
 
 
 def untied(puts: Iterable[Step]) -> Iterator[Step]:
-    """Yield the puts that do not fit into the first request of their turn."""
-    for _, turn in groupby(puts, attrgetter("turn")):
-        for part, _ in list(_parts(turn))[1:]:
+    """Yield the puts that do not fit into the first request of their rank."""
+    for _, rank in groupby(puts, attrgetter("rank")):
+        for part, _ in list(_parts(rank))[1:]:
             yield from part
 
 

@@ -55,8 +55,8 @@ class Step(NamedTuple):
     target: Entry | None
     kind: Kind
     action: Action
-    turn: int = 0
-    """Orders the writes: a step with a higher `turn` must get a later revision."""
+    rank: int = 0
+    """Orders the writes: a step with a higher `rank` must get a later revision."""
 
     @property
     def writes(self) -> bool:
@@ -68,9 +68,9 @@ class Step(NamedTuple):
         return 2 * len(self.key) + (0 if self.source is None else self.source.size)
 
     def without_values(self) -> Step:
-        key, source, target, kind, action, turn = self
+        key, source, target, kind, action, rank = self
         source, target = (each and each.without_value() for each in (source, target))
-        return Step(key, source, target, kind, action, turn)
+        return Step(key, source, target, kind, action, rank)
 
 
 class Comparison:
@@ -225,22 +225,22 @@ class Comparison:
         Starting at the first missing or misplaced key, each creation revision gets a transaction of
         its own. Otherwise a lock's waiter could become a second holder.
         """
-        newest, turn = self.ambiguous_revision, 0
+        newest, rank = self.ambiguous_revision, 0
         for _, group in groupby(sorted(queue, key=_CREATION), _CREATION):
             tied = list(group)
             created = [each.target.create_revision if each.target else 0 for each in tied]
-            if not turn and min(created) > newest:
+            if not rank and min(created) > newest:
                 newest = max(created)
                 yield from tied
             else:
-                turn += 1
-                yield from (self._created_again(each, turn) for each in tied)
+                rank += 1
+                yield from (self._created_again(each, rank) for each in tied)
 
-    def _created_again(self, step: Step, turn: int) -> Step:
+    def _created_again(self, step: Step, rank: int) -> Step:
         if step.target is None:
-            return step._replace(turn=turn)
+            return step._replace(rank=rank)
         if step.writes or self.reorders_any or self.journal.has_written(step.target):
-            return step._replace(action=Action.RECREATE, turn=turn)
+            return step._replace(action=Action.RECREATE, rank=rank)
         action = _action(keeps=self.choices.skip_existing, may_write=False)
         return step._replace(kind=Kind.DIFFERENT, action=action)
 

@@ -85,18 +85,18 @@ class Copier:
         puts = plan.writes[plan.deletes :]
         values = comparison.source.values(each.source for each in puts if each.source)
         with progress("copying", len(gone) + len(puts)) as advance:
-            self._transact((it._replace(source=None, turn=0) for it in gone), values, advance)
+            self._transact((it._replace(source=None, rank=0) for it in gone), values, advance)
             if comparison.order is Order.REVISIONS:
                 self._import(puts, values, advance)
             else:
-                steps = (it._replace(target=None) if it.turn else it for it in puts)
+                steps = (it._replace(target=None) if it.rank else it for it in puts)
                 self._transact(steps, values, advance)
 
     def _transact(
         self, steps: Iterable[Step], values: Iterator[bytes], advance: Callable[[], None]
     ) -> None:
-        for turn, tied in groupby(steps, attrgetter("turn")):
-            keeps_ties = turn and self._comparison.order is Order.CREATION
+        for rank, tied in groupby(steps, attrgetter("rank")):
+            keeps_ties = rank and self._comparison.order is Order.CREATION
             for batch in batches(
                 ((it, it.size) for it in tied), NESTED_KEYS if keeps_ties else OPERATIONS
             ):
@@ -108,13 +108,13 @@ class Copier:
     ) -> None:
         journal = self._comparison.journal
         mapped = journal.revisions.end
-        if any(each.target and each.turn <= mapped for each in puts):
+        if any(each.target and each.rank <= mapped for each in puts):
             return  # the last write of a killed run has outdated the plan
         for batch in revision_batches(puts, IMPORTED_AT_ONCE):
-            is_untied = mapped < batch[0].turn <= journal.revisions.end
+            is_untied = mapped < batch[0].rank <= journal.revisions.end
             request = import_request(batch, values, journal.revisions, is_untied=is_untied)
             self._is_writing = True
-            is_written = journal.import_keys(request, batch[-1].turn)
+            is_written = journal.import_keys(request, batch[-1].rank)
             self._count(batch, advance, is_written=is_written)
             if not is_written:
                 return  # later keys must not overtake this batch

@@ -65,14 +65,14 @@ class Plan:
         self.set_back = Keys()
         """The keys that another client has written, and whose version this pass would lower."""
         self.writes: list[Step] = []
-        """The steps that write, without values: the deletions, and then the puts by `turn`."""
+        """The steps that write, without values: the deletions, and then the puts by `rank`."""
         with progress(label, comparison.source.count) as advance:
             for step in comparison.steps(advance):
                 self._add(step)
-        self.writes.sort(key=lambda step: (step.source is not None, step.turn))
+        self.writes.sort(key=lambda step: (step.source is not None, step.rank))
         if comparison.order is Order.REVISIONS:
             end = comparison.journal.revisions.end
-            for step in untied(each for each in self.writes if each.turn > end):
+            for step in untied(each for each in self.writes if each.rank > end):
                 self.untied.add(step.key)
                 self.split.add(step.key)
 
@@ -142,9 +142,9 @@ def make_plan(comparison: Comparison, label: str) -> Plan:
             continue
         if comparison.order is not Order.REVISIONS or plan.is_refused:
             return plan
-        late = [each for each in plan.writes if each.source and each.turn <= revisions.end]
+        late = [each for each in plan.writes if each.source and each.rank <= revisions.end]
         if late and not plan.is_target_in_use():
             late = [each for each in late if each.target is not None]
         if not late:
             return plan
-        revisions.truncate(late[0].turn - 1)
+        revisions.truncate(late[0].rank - 1)

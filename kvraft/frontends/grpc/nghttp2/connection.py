@@ -1,12 +1,11 @@
 """One client connection: passes its socket's input to the engine, and opens and closes its streams.
 
-`Backlog` holds the input that has to wait, `Output` sends, and `Lifetime` pings and closes.
+`UnparsedInput` holds the input that has to wait, `Output` sends, and `Lifetime` pings and closes.
 """
 
 import asyncio
 from typing import Final, NamedTuple, cast
 
-from kvraft.frontends.grpc.nghttp2.backlog import SLICE_BYTES, Backlog
 from kvraft.frontends.grpc.nghttp2.calls import Client, Router, is_grpc, timeout_of
 from kvraft.frontends.grpc.nghttp2.engine import Headers
 from kvraft.frontends.grpc.nghttp2.flushing import Flusher
@@ -16,6 +15,7 @@ from kvraft.frontends.grpc.nghttp2.output import FAIR_SHARE_STREAMS, Output
 from kvraft.frontends.grpc.nghttp2.pending_error import fail_when_silent
 from kvraft.frontends.grpc.nghttp2.shedding import Arrival, Rejection
 from kvraft.frontends.grpc.nghttp2.stream import Stream
+from kvraft.frontends.grpc.nghttp2.unparsed_input import SLICE_BYTES, UnparsedInput
 from kvraft.frontends.grpc.status import NOT_GRPC, TOO_MANY_CALLS
 from kvraft.frontends.metadata import certificate_of
 from kvraft.net.protocol_switch import Connect
@@ -81,7 +81,7 @@ class Connection(asyncio.BufferedProtocol):
         )
         self.engine, self._streams = output.engine, output.streams
         self._lifetime = Lifetime(output, router.services.limits)
-        self._backlog = Backlog(self._parse, output, self._lifetime, router)
+        self._unparsed = UnparsedInput(self._parse, output, self._lifetime, router)
         self.on_ping, self.on_pong = output.on_ping, self._lifetime.on_pong
         self._connections.add(self)
         output.flush_soon()
@@ -94,8 +94,8 @@ class Connection(asyncio.BufferedProtocol):
         self._lifetime.on_lost()
 
     def get_buffer(self, _sizehint: int, /) -> memoryview:
-        if self._backlog.parts:
-            return self._buffer if self._backlog.reads_ahead() else self._buffer[:SLICE_BYTES]
+        if self._unparsed.parts:
+            return self._buffer if self._unparsed.reads_ahead() else self._buffer[:SLICE_BYTES]
         if self._output.is_full or self._caller.reservation.is_stranger:
             return self._buffer[:SLICE_BYTES]
         return self._buffer if self._scheduler.has_time() else self._buffer[:SLICE_BYTES]
@@ -107,11 +107,11 @@ class Connection(asyncio.BufferedProtocol):
         arrival, data = (now, self._policy.writes), self._buffer[:nbytes]
         while data and not output.is_closed:
             if (
-                self._backlog.parts
+                self._unparsed.parts
                 or (reservation.is_stranger and reservation.is_over_share())
                 or not scheduler.has_time()
             ):
-                self._backlog.add(data, arrival)
+                self._unparsed.add(data, arrival)
                 return
             scheduler.run(Priority.LIGHT, self._parse, data[:SLICE_BYTES], arrival)
             data = data[SLICE_BYTES:]
@@ -122,8 +122,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def eof_received(self) -> bool:
         """Keep the transport open until the waiting input has been parsed."""
-        self._backlog.is_at_eof = True
-        return bool(self._backlog.parts)
+        self._unparsed.is_at_eof = True
+        return bool(self._unparsed.parts)
 
     def pause_writing(self) -> None:
         self._output.is_full = True
@@ -131,7 +131,7 @@ class Connection(asyncio.BufferedProtocol):
     def resume_writing(self) -> None:
         self._lifetime.heard_at, self._lifetime.pinged_at = self._loop.time(), None
         self._output.on_drained()
-        if not self._backlog.parts:
+        if not self._unparsed.parts:
             self._transport.resume_reading()
 
     # -- The events of the engine
@@ -221,7 +221,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def on_finished(self) -> None:
         self.end()
-        if self._backlog.is_at_eof:  # the transport reads no more, so it would not notice a reset
+        if self._unparsed.is_at_eof:  # the transport reads no more, so it would not notice a reset
             self._lifetime.on_input_ended()
         else:
             self._lifetime.on_finished()
@@ -246,7 +246,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def check(self, now: float) -> None:
         """Ping a silent client, disconnect a dead one, and end the calls past their deadline."""
-        self._lifetime.check(now, has_input=bool(self._backlog.parts))
+        self._lifetime.check(now, has_input=bool(self._unparsed.parts))
         streams = () if self._output.is_closed else self._streams.values()
         for stream in [each for each in streams if each.deadline and each.expires_at() < now]:
             stream.expire_soon()
@@ -265,7 +265,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def end(self) -> None:
         if not self._output.is_closed:
-            self._backlog.close()
+            self._unparsed.close()
             self._output.close()
             if self._scheduler.has_time():
                 self._scheduler.run(Priority.LIGHT, self._close_streams)

@@ -70,18 +70,18 @@ async def test_evictions_close_only_their_own_descriptors_and_hold_few_of_them()
     """If the listener closed an evicted socket itself, libuv would close the descriptor again,
     which by then belongs to a newer connection.
     """
-    admission, limit = OldestFirst(), 160
-    async with listening(admission=admission, limit=limit) as port:
+    connection_limit, limit = OldestFirst(), 160
+    async with listening(connection_limit=connection_limit, limit=limit) as port:
         old = [port.dial() for _ in range(limit)]
         await eventually(lambda: len(port.protocols) == limit and port.accepted())
         new = [port.dial() for _ in range(limit)]
         files = open_files()
-        await eventually(lambda: admission.admitted == 2 * limit)
+        await eventually(lambda: connection_limit.admitted == 2 * limit)
         assert {await receive(sock) for sock in old} == {b""}
         for sock in new:
             await send(sock, b"x")
         await eventually(lambda: [it.received for it in port.protocols[limit:]] == [b"x"] * limit)
-        assert admission.most_files <= files + EVICTED
+        assert connection_limit.most_files <= files + EVICTED
 
 
 async def test_a_late_response_to_a_lost_http_connection_is_dropped():

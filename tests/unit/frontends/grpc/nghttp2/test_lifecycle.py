@@ -176,11 +176,11 @@ async def test_a_preface_that_waits_for_the_node_does_not_time_out(monkeypatch):
         turns = []
         with monkeypatch.context() as busy:
             busy.setattr(connection._scheduler, "has_time", lambda: False)
-            busy.setattr(connection._backlog, "_wait_for_turn", lambda **_: turns.append(1))
+            busy.setattr(connection._unparsed, "_schedule_parsing", lambda **_: turns.append(1))
             client.send(h2.opening()[4:], gets([1]))
             await eventually(lambda: turns)
         connection.check(asyncio.get_running_loop().time() + 11)
-        connection._backlog._parse_all()
+        connection._unparsed._parse_all()
         assert (await client.reply(1)).status == 0
 
 

@@ -1,7 +1,7 @@
 """Lets the nodes write their snapshots one after the other.
 
 All nodes apply the same log, so their snapshots fall due together. Writing one slows a node down,
-and the nodes may share a disk or a processor. The turns are only advice: if a message is lost, two
+and the nodes may share a disk or a processor. The order is only advice: if a message is lost, two
 snapshots overlap, and no peer can delay a snapshot for longer than the log's limit allows.
 """
 
@@ -12,7 +12,7 @@ from kvraft.replica.limits import SNAPSHOT_DELAY_SHARE, ReplicaLimits
 from kvraft.replica.peer_messages import WritingSnapshot, encode
 
 
-class SnapshotTurns:
+class SnapshotStaggering:
     """Announces this node's snapshots, and delays a due snapshot while a peer writes one."""
 
     def __init__(self, consensus: Consensus, limits: ReplicaLimits, name: str) -> None:
@@ -28,8 +28,8 @@ class SnapshotTurns:
         rank = sum(peer < self._name for peer in peers)
         most_growth = due_bytes // SNAPSHOT_DELAY_SHARE * (rank + 1) // (len(peers) + 1)
         pause_s = rank * self._limits.snapshot_turn_ms / 1000
-        turn_at = max(due_at, self._peer_writes_until) + pause_s
-        return now >= turn_at or log_bytes - size >= most_growth
+        starts_at = max(due_at, self._peer_writes_until) + pause_s
+        return now >= starts_at or log_bytes - size >= most_growth
 
     def stop_waiting(self) -> None:
         """Note that no snapshot is due any longer."""

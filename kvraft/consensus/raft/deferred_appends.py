@@ -24,7 +24,7 @@ class Deferred(NamedTuple):
     size: int
 
 
-class Backlog:
+class DeferredAppends:
     """Defers a leader's appends, and reports a node that lags in applying."""
 
     def __init__(self, shared: Shared) -> None:

@@ -1,4 +1,4 @@
-"""The input of one connection that has been read, and waits for its turn to be parsed."""
+"""The input of one connection that has been read, and waits to be parsed."""
 
 from collections.abc import Callable
 from typing import Final
@@ -17,12 +17,12 @@ OVER_SHARE_SLICE_BYTES: Final = 512
 """Replaces `SLICE_BYTES` for an unauthenticated client whose address exceeds its fair share,
 because the scheduler gives such clients little time.
 """
-BACKLOG_PARTS: Final = 1_024
+PARTS_MAX: Final = 1_024
 """A connection stops reading ahead when the data of this many socket reads is waiting to be parsed.
 """
 
 
-class Backlog:
+class UnparsedInput:
     """Queues input while the node has no time for it, and parses it in a class of clients."""
 
     def __init__(
@@ -40,14 +40,14 @@ class Backlog:
         self._heavy_steps = router.heavy_steps
         self.parts: list[tuple[bytes, Arrival]] = []
         """The data of each socket read, with its arrival."""
-        self._is_turn_due = self.is_at_eof = False
+        self._is_scheduled = self.is_at_eof = False
 
     def add(self, data: memoryview, arrival: Arrival) -> None:
         """Queue input to be parsed later. The size of the first queued chunk decides whether the
         connection is scheduled as a light or a heavy client.
         """
-        if not self._is_turn_due:
-            self._wait_for_turn(is_heavy=len(data) >= SLICE_BYTES)
+        if not self._is_scheduled:
+            self._schedule_parsing(is_heavy=len(data) >= SLICE_BYTES)
         self.parts.append((bytes(data), arrival))
         self._shedder.on_queued(self, len(data))
         if self._caller.renews:
@@ -59,11 +59,11 @@ class Backlog:
         """Return whether to keep reading the socket while earlier input is unparsed, so that the
         node can measure how long writes wait.
         """
-        has_room = self._shedder.has_room and len(self.parts) < BACKLOG_PARTS
+        has_room = self._shedder.has_room and len(self.parts) < PARTS_MAX
         return self._caller.writes and has_room and self._output.is_reading_user()
 
-    def _wait_for_turn(self, *, is_heavy: bool) -> None:
-        self._is_turn_due = True
+    def _schedule_parsing(self, *, is_heavy: bool) -> None:
+        self._is_scheduled = True
         if self._caller.reservation.is_over_share():
             self._scheduler.soon(Priority.STRANGER, self._parse_all)
         elif is_heavy or self._output.is_heavy():
@@ -78,15 +78,15 @@ class Backlog:
         if sum([len(data) for data, _ in self.parts]) < SLICE_BYTES:
             self._parse_all()
         else:
-            self._wait_for_turn(is_heavy=True)
+            self._schedule_parsing(is_heavy=True)
 
     def _parse_all(self) -> None:
-        self._is_turn_due = False
+        self._is_scheduled = False
         while self.parts:
             is_over_share = self._caller.reservation.is_over_share()
             self._parse_first(OVER_SHARE_SLICE_BYTES if is_over_share else SLICE_BYTES)
             if self.parts and self._scheduler.should_yield():
-                self._wait_for_turn(is_heavy=True)
+                self._schedule_parsing(is_heavy=True)
                 return
 
     def parse_arrived_before(self, time: float) -> bool:
@@ -98,11 +98,11 @@ class Backlog:
         return arrived_at < time
 
     def _parse_first(self, size: int) -> None:
-        """Parse the first part of the backlog, or its first `size` bytes."""
+        """Parse the first part of the input, or its first `size` bytes."""
         data, arrival = self.parts.pop(0)
         if len(data) > size:
             self.parts.insert(0, (data[size:], arrival))
-        assert self._parse is not None, "a closed backlog is empty"
+        assert self._parse is not None, "a closed connection has no input"
         self._parse(data[:size], arrival)
         self._shedder.on_parsed(self, min(len(data), size))
         may_read = self.reads_ahead() if self.parts else not self._output.is_full
