@@ -100,11 +100,11 @@ class HigherTerm(Message):
 class Heartbeat(Message):
     """A leader's heartbeat.
 
-    `heard` is the number of the last heartbeat for which the leader received this follower's ack.
+    `last_acked` is the number of the last heartbeat whose ack from this follower has arrived.
     """
 
     number: int
-    heard: int
+    last_acked: int
     commit: int
 
 

@@ -435,7 +435,7 @@ class LoadedLockRequests:
             )
         self._last_request = request_id
         known = self.lock_requests.id_of(record.key) is not None
-        if known or not (record.key and _is_asked_well(record) and self._is_timed_well(record)):
+        if known or not (record.key and _has_valid_names(record) and self._is_timed_well(record)):
             raise CodecError(
                 f"corrupt snapshot: lock request {request_id} is invalid or duplicated"
             )
@@ -486,7 +486,7 @@ class LoadedLockRequests:
             raise CodecError(f"corrupt snapshot: two lock requests claim to own lease {lease_id}")
 
 
-def _is_asked_well(record: LockRequest) -> bool:
+def _has_valid_names(record: LockRequest) -> bool:
     names = record.names
     ordered = all(low < high for low, high in zip((b"", *names), names, strict=False))
     single = len(names) == 1 or record.mode == LockMode.EXCLUSIVE

@@ -47,18 +47,18 @@ def metadata_of(config: ServerConfig) -> NodeMetadata:
         return NodeMetadata()
 
 
-def other_members(name: str, known: Collection[str], heard: Mapping[str, Hello]) -> list[str]:
+def other_members(name: str, known: Collection[str], hellos: Mapping[str, Hello]) -> list[str]:
     """Return the other members' names, from the newest member list that any peer has reported.
 
     If no peer has reported a list, use `known`, the names that this node knows locally.
     """
-    configured = [each for each in heard.values() if each.is_configured]
+    configured = [each for each in hellos.values() if each.is_configured]
     newest = max(configured, key=lambda each: each.members_index, default=None)
     return sorted({*(known if newest is None else newest.members)} - {name})
 
 
 def obstacles(
-    directory: DamagedDirectory, others: Collection[str], heard: Mapping[str, Hello]
+    directory: DamagedDirectory, others: Collection[str], hellos: Mapping[str, Hello]
 ) -> Iterator[str]:
     """Yield each reason why this node must not discard its damaged data yet."""
     if is_set_aside(Path(directory.path).name):
@@ -70,15 +70,15 @@ def obstacles(
             f"the disk needs {(directory.lacks_bytes >> 20) + 1} MiB more free space for a second "
             "copy of the data"
         )
-    voters = [name for name in others if not is_learner(name, heard)]
+    voters = [name for name in others if not is_learner(name, hellos)]
     for name in voters:
-        if why := _no_voter(heard.get(name)):
+        if why := _no_voter(hellos.get(name)):
             yield f"{name} {why}"
     if len(voters) < 2:
         yield "the other members do not form a quorum without this node"
-    if len({directory.cluster_id, *(each.cluster_id for each in heard.values())} - {0}) > 1:
+    if len({directory.cluster_id, *(each.cluster_id for each in hellos.values())} - {0}) > 1:
         yield "the responding members belong to another cluster"
-    shown = [each.committed.log_index for each in heard.values() if each.committed]
+    shown = [each.committed.log_index for each in hellos.values() if each.committed]
     if max(shown, default=0) < directory.committed_index:
         yield (
             f"no other member reports entry {directory.committed_index}, which this node had "
@@ -86,15 +86,15 @@ def obstacles(
         )
 
 
-def is_learner(name: str, heard: Mapping[str, Hello]) -> bool:
+def is_learner(name: str, hellos: Mapping[str, Hello]) -> bool:
     """Return whether a member is a learner, according to all responding members that list it.
 
     If any of them lists the member as a voter, it counts as a voter, because the others may not
     have received the log entry that promoted it.
     """
-    if name in heard and heard[name].is_learner:
+    if name in hellos and hellos[name].is_learner:
         return True
-    listing = [each for each in heard.values() if each.is_configured and name in each.members]
+    listing = [each for each in hellos.values() if each.is_configured and name in each.members]
     return bool(listing) and all(name in each.learners for each in listing)
 
 
@@ -131,18 +131,18 @@ class _PeerProbe:
             members=dict.fromkeys((config.name, *self._known), 0),
             cluster_name=config.cluster,
         )
-        self.heard: dict[str, Hello] = {}
+        self.hellos: dict[str, Hello] = {}
         self._reached_at: dict[str, str] = {}
         self.news = asyncio.Event()
         for peer in self.others():
             self._dial(peer)
 
     def others(self) -> list[str]:
-        return other_members(self._hello.name, self._known, self.heard)
+        return other_members(self._hello.name, self._known, self.hellos)
 
     def member(self) -> Address | None:
         """Return the address of a reachable voter through which this node can join, or None."""
-        found = (name for name, it in self.heard.items() if it.is_configured and not it.is_learner)
+        found = (name for name, it in self.hellos.items() if it.is_configured and not it.is_learner)
         return next((read_address(self._reached_at[name]) for name in found), None)
 
     def _dial(self, peer: str) -> None:
@@ -161,17 +161,17 @@ class _PeerProbe:
         return None
 
     def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
-        self.heard[peer], self._reached_at[peer] = ack, address
+        self.hellos[peer], self._reached_at[peer] = ack, address
         self.news.set()
 
     def on_inbound_up(self, peer: str, hello: Hello) -> None:
         """When a peer of the same cluster connects, open a connection to it to learn its state."""
-        if peer in self.heard:
+        if peer in self.hellos:
             return
         if hello.cluster_id and any(
-            hello.cluster_id == it.cluster_id for it in self.heard.values()
+            hello.cluster_id == it.cluster_id for it in self.hellos.values()
         ):
-            self._book.hear(peer, hello.address)
+            self._book.learn(peer, hello.address)
             self._dial(peer)
 
     def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
@@ -197,11 +197,11 @@ async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -
         await transport.start(probe)
         with suppress(TimeoutError):
             async with asyncio.timeout(PROBE_TIMEOUT_S):
-                while any(obstacles(directory, probe.others(), probe.heard)):
+                while any(obstacles(directory, probe.others(), probe.hellos)):
                     await probe.news.wait()
                     probe.news.clear()
         await transport.close()
-        if why := next(obstacles(directory, probe.others(), probe.heard), None):
+        if why := next(obstacles(directory, probe.others(), probe.hellos), None):
             raise StorageError(f"{damage}; the node cannot rejoin now, because {why}", LEFT_ADVICE)
         folder = directory.set_aside()
     logger.warning(

@@ -59,7 +59,7 @@ class CertificateReloader:
 
     async def run(self, scheduler: Scheduler) -> None:
         """Poll the TLS files until cancelled."""
-        self._tell()
+        self._log_problems()
         outdated: list[Problem] = []
         while self._used:
             logged, outdated = outdated, [*self._outdated()]
@@ -70,12 +70,12 @@ class CertificateReloader:
             for each in self._used.values():
                 if await _reloaded(each.refresh):
                     logger.info("reloaded the TLS certificate %s with its key and CA", each)
-                    self._tell()
+                    self._log_problems()
                 if each.revocations is not None and await _reloaded(each.refresh_lists):
                     await _close_revoked(each.revocations, scheduler)
-                    self._tell()
+                    self._log_problems()
 
-    def _tell(self) -> None:
+    def _log_problems(self) -> None:
         for problem in self._due():
             logger.warning("%s", problem)
 

@@ -88,7 +88,7 @@ class _FileWatch:
 
     def __init__(self, *paths: str) -> None:
         self._paths = paths
-        self._used = self._seen = self._told = _versions(paths)
+        self._used = self._seen = self._reported = _versions(paths)
         self.trouble: str | None = None
 
     def poll(self, load: Callable[[], None]) -> bool:
@@ -109,9 +109,9 @@ class _FileWatch:
             load()
         except TlsError as error:
             self.trouble = str(error)
-            if self._told == self._seen:
+            if self._reported == self._seen:
                 return False
-            self._told = self._seen
+            self._reported = self._seen
             raise
         self._used, self.trouble = self._seen, None
         return True

@@ -58,7 +58,7 @@ resident. This rule leaves out the stacks of threads.
 """
 
 
-def return_what_is_free(factor: int = 1) -> None:
+def release_freed_memory(factor: int = 1) -> None:
     """Make the allocator return freed memory to the OS promptly. Call this early at startup.
 
     A larger `factor` lets the allocator keep larger buffers for reuse.
@@ -109,7 +109,7 @@ class Allocator:
         """Follow the use and the limit of memory. Call this at least once a second."""
         if is_memory_ample(used, limit) != self._is_ample:
             self._is_ample = not self._is_ample
-            return_what_is_free(AMPLE_FACTOR if self._is_ample else 1)
+            release_freed_memory(AMPLE_FACTOR if self._is_ample else 1)
         if not self._has_been_ample:
             self._has_been_ample, self._least_used = self._is_ample, used
             return

@@ -52,7 +52,7 @@ class Diagnostics:
             upgrade_waits_for=waits_for(self._node.consensus, store, NEWEST_VERSION),
             problems=self.problems(),
             state_limit_bytes=self._space.state_limit,
-            heard=self._reports.heard(self._node.now()),
+            peer_reports=self._reports.peer_reports(self._node.now()),
             learners_wait_for=self.waits(),
             counters={**consensus.counters, **self._counters()},
         )

@@ -127,7 +127,7 @@ class LogWriter:
 
     def _when_done[T](self, worker: Worker, call: Call[T], done: Callable[[T], None]) -> None:
         """Pass the result of the worker's newest call to `done` on the event loop."""
-        worker.call(partial(self._tell, self._finish, call, done))
+        worker.call(partial(self._post, self._finish, call, done))
 
     # The following two methods run on the other threads.
 
@@ -137,7 +137,7 @@ class LogWriter:
         durable = self._wal.write(batch)
         return durable, (time.monotonic() - began) * 1000
 
-    def _tell(self, callback: Callable[..., None], *arguments: object) -> None:
+    def _post(self, callback: Callable[..., None], *arguments: object) -> None:
         try:
             self._call_soon_threadsafe(callback, *arguments)
         except RuntimeError:

@@ -133,7 +133,7 @@ class AccessFrontend:
             if waiter.is_closed:
                 return
             if isinstance(ended, RequestFailure) and ended.reason in DENIALS:
-                if waiter.standing is None:
+                if waiter.acquisition is None:
                     self._checks.command_refused(asking, command, ended.reason)
                 else:
                     self._checks.refused(asking, asking.local, ended.reason)

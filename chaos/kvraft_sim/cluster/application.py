@@ -181,10 +181,10 @@ class Ledger:
         elif not state.cluster_id:
             state.cluster_id = command.identity
             state.disks.update(command.members)
-        self._tell_members()
+        self._print_members()
         return True
 
-    def _tell_members(self) -> None:
+    def _print_members(self) -> None:
         if self._engine is not None and self.state.cluster_id:
             disks = {name: disk_id for name, disk_id in self.state.disks.items() if disk_id}
             self._engine.set_members(self.state.cluster_id, disks, self.version)
@@ -199,7 +199,7 @@ class Ledger:
         assert loading.state.index <= index
         self.state = loading.state
         self.applied_from = index
-        self._tell_members()
+        self._print_members()
 
     def on_leading(self, term: int) -> None:
         """Record the term in which this node became leader. If the cluster is new, bootstrap it

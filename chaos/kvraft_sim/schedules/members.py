@@ -831,7 +831,7 @@ def empty_node_dialled_back() -> Patch:
     """Bug: any node that claims a member's name can change that member's address."""
 
     def believing(self: PeerSet, hello: Hello) -> None:
-        self._book.hear(hello.name, hello.address)
+        self._book.learn(hello.name, hello.address)
         self._dial(hello.name)
 
     return replaced(PeerSet, "on_dialled_by", believing)

@@ -218,7 +218,7 @@ class Passwords:
         self._cost = cost
         self._hasher = _Hasher()
         self._secret = secrets.token_bytes(KEY_BYTES)
-        self._nobody = Password(self._new_salt(), b"")
+        self._dummy_password = Password(self._new_salt(), b"")
         self._tokens: dict[bytes, bytes] = {}
         """The tokens of recent successful logins and of new passwords, by their fingerprints."""
         self._regulars: dict[tuple[str, bytes], None] = {}
@@ -259,7 +259,7 @@ class Passwords:
             source,
             hashlib.sha256(name.encode()).digest(),
             password.encode()[: PASSWORD_BYTES + 1],
-            stored or self._nobody,
+            stored or self._dummy_password,
             _recent(self._unproven, source) * PENALTY_S - monotonic(),
             asyncio.get_running_loop().create_future(),
         )

@@ -40,7 +40,7 @@ class Urls(NamedTuple):
     http: str = ""
 
 
-async def _nobody(_address: str) -> None:
+async def _no_contact(_address: str) -> None:
     """The default for `MemberDirectory.waiting_at`. It returns None, because a node without a
     network cannot contact other nodes.
     """
@@ -52,7 +52,7 @@ class MemberDirectory:
 
     urls: Callable[[], Mapping[str, Urls]] = dict
     """Returns the URLs of the members, by name."""
-    waiting_at: Callable[[str], Awaitable[str | None]] = _nobody
+    waiting_at: Callable[[str], Awaitable[str | None]] = _no_contact
     """Returns the name of the node that waits with `--join` at a peer address, or None."""
 
 

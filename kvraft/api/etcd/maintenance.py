@@ -43,8 +43,8 @@ def lacks_space(status: NodeStatus) -> bool:
     """Return whether the leader rejects writes that add data, as far as this node knows."""
     if 0 < status.state_limit_bytes <= status.state_bytes:
         return True
-    heard = status.heard.get(status.consensus.leader or "")
-    problems = status.problems if heard is None else heard.report.problems
+    latest = status.peer_reports.get(status.consensus.leader or "")
+    problems = status.problems if latest is None else latest.report.problems
     codes = Code.MEMORY_LIMIT, Code.LEADER_DISK_LOW, Code.QUORUM_DISK_LOW
     return any(each.code in codes for each in problems)
 

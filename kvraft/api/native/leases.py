@@ -22,7 +22,7 @@ from kvraft.core.view import StoreView
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import lease_pb2
 
-_NOBODY = Owner(0, "")
+_NO_OWNER = Owner(0, "")
 
 
 class LeaseService:
@@ -92,7 +92,7 @@ class LeaseService:
                     after = lease.lease_id
                     if is_filtered and not visible.sees_lease(store, after):
                         continue
-                    owner = store.lease_user(after) or _NOBODY
+                    owner = store.lease_user(after) or _NO_OWNER
                     if user and owner.name != user:
                         continue
                     if len(response.leases) == limit:

@@ -270,15 +270,15 @@ class LockService:
     ) -> bool:
         if waiter.ended is not None:
             self.calls.result_of(response.header, waiter.ended, AcquireResult)  # raises CallError
-        standing = waiter.take()
-        assert standing is not None, "a response is written only after a change"
+        acquisition = waiter.take()
+        assert acquisition is not None, "a response is written only after a change"
         gateway = self._gateway
         gateway.fill_header(response.header, max(waiter.revision, gateway.revision))
-        fill_acquisition(response, standing, gateway.apply_limits.attach_ms)
+        fill_acquisition(response, acquisition, gateway.apply_limits.attach_ms)
         if waiter.command.mode is LockMode.TURN and response.HasField("granted"):
             response.granted.attach_ms = TURN_MS
             response.granted.has_rival = gateway.has_rival(waiter.command.names[0])
-        is_last = standing.standing is not LockRequestState.QUEUED
+        is_last = acquisition.standing is not LockRequestState.QUEUED
         if is_last:
             # Mark the result as delivered now: the client may get it even if the send fails.
             waiter.finish()

@@ -78,13 +78,13 @@ class _Failures:
     def __init__(self, task: str) -> None:
         self._task, self.count = task, 0
         self._kind: object = None
-        self._told_at = -inf
+        self._reported_at = -inf
 
     def failed(self, error: Exception) -> None:
         self.count += 1
         reason = getattr(error, "reason", None)
-        if (type(error), reason) != self._kind or time.monotonic() >= self._told_at + REPEAT_S:
-            self._kind, self._told_at = (type(error), reason), time.monotonic()
+        if (type(error), reason) != self._kind or time.monotonic() >= self._reported_at + REPEAT_S:
+            self._kind, self._reported_at = (type(error), reason), time.monotonic()
             print_stderr(f"warning: cannot {self._task}, and will try again: {_cause(error)}")
 
     def succeeded(self) -> None:

@@ -115,8 +115,8 @@ def start(
         if proxied and (restarted := [node.name for node in running if node in started]):
             click.echo(f"stopped {', '.join(restarted)} to add proxies; the data stays", err=True)
         names = ", ".join(each.name for each in started) or "nothing (all nodes were running)"
-        told = f"started {names} in {time.monotonic() - begun:.2f} s\n{_addresses(cluster)}"
-        click.echo(told, err=True)
+        message = f"started {names} in {time.monotonic() - begun:.2f} s\n{_addresses(cluster)}"
+        click.echo(message, err=True)
         for warning in warnings:
             click.echo(f"warning: {warning}", err=True)
         if proxied and not warnings:
@@ -138,8 +138,8 @@ def _reporting_stopped(cluster: LocalCluster) -> Iterator[None]:
 
     def report(cause: str, nodes: Sequence[LocalNode]) -> None:
         if names := ", ".join(node.name for node in nodes if node.pid() is None):
-            told = f"{cause}, and has left {names} stopped; the data stays for the next start"
-            click.echo(f"kvraft cluster: {told}", err=True)
+            message = f"{cause}, and has left {names} stopped; the data stays for the next start"
+            click.echo(f"kvraft cluster: {message}", err=True)
 
     running = cluster.running_nodes()
     try:
@@ -386,12 +386,12 @@ def _print_side(title: str, side: Side) -> None:
 
 
 def _addresses(cluster: LocalCluster) -> str:
-    told = f"endpoints {cluster.endpoints}\nconsole   {_http(cluster)}"
+    message = f"endpoints {cluster.endpoints}\nconsole   {_http(cluster)}"
     if cluster.proxy_port is not None:
-        told += f"\ntoxiproxy {cluster.proxy_url} with the links n1-to-n2, n2-to-n1 and so on"
+        message += f"\ntoxiproxy {cluster.proxy_url} with the links n1-to-n2, n2-to-n1 and so on"
     if os.environ.get(ENDPOINTS_VARIABLE, DEFAULT_ENDPOINTS) == cluster.endpoints:
-        return told
-    return f"{told}\nfor other commands: export {ENDPOINTS_VARIABLE}={cluster.endpoints}"
+        return message
+    return f"{message}\nfor other commands: export {ENDPOINTS_VARIABLE}={cluster.endpoints}"
 
 
 def _http(cluster: LocalCluster) -> str:

@@ -22,7 +22,7 @@ def bootstrap_after_dns(
     kv: Client, statuses: Sequence[NodeStatus], without: Sequence[str], *, timeout: float | None
 ) -> None:
     """Bootstrap the cluster. If that is refused while a host name does not resolve, retry."""
-    end, told = time.monotonic() + WAIT_S, set[str]()
+    end, reported = time.monotonic() + WAIT_S, set[str]()
     before = _obstacles(statuses, without)
     while True:
         try:
@@ -37,9 +37,9 @@ def bootstrap_after_dns(
         else:
             return
         for obstacle in after:
-            if obstacle not in told:
+            if obstacle not in reported:
                 print_stderr(f"waiting for up to {WAIT_S:g} s: {obstacle}")
-        before, told = after, {*told, *after}
+        before, reported = after, {*reported, *after}
         time.sleep(POLL_S)
 
 

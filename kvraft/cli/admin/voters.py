@@ -12,7 +12,7 @@ READ_S = 2.0
 """Time in which a voter that has caught up completes a linearizable read."""
 
 
-def members_told(nodes: Iterable[NodeStatus]) -> NodeStatus | None:
+def best_informed(nodes: Iterable[NodeStatus]) -> NodeStatus | None:
     """Return the node with the most recent member list, or None if no node has a list."""
     knowing = (node for node in nodes if node.voters)
     return max(
@@ -43,7 +43,7 @@ def voter_problem(
     peer's old address.
     `nodes` are the statuses of all members, and `connect` opens a client for one endpoint.
     """
-    informed = members_told(nodes)
+    informed = best_informed(nodes)
     cause = certificate_problem(nodes)
     because = f" ({cause})" if cause else ""
     if informed is None:

@@ -27,7 +27,7 @@ from kvraft.cli.ui.arguments import (
 from kvraft.cli.ui.exit_status import failure
 from kvraft.cli.ui.moments import moment_option
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
-from kvraft.cli.ui.output import entry_json, print_entries, print_json, print_lines, tell_if_old
+from kvraft.cli.ui.output import entry_json, print_entries, print_json, print_lines, warn_if_stale
 from kvraft.formats.printable import printable
 from kvraft_client._results.keys import Entry
 from kvraft_client._text.moments import Moment, moment_text
@@ -91,7 +91,7 @@ def get(
         )
         entry, more = _with_ttl(kv, read) if show_ttl else (read(), {})
         if serializable:
-            tell_if_old(kv)
+            warn_if_stale(kv)
     if settings.as_json and not raw:
         fields = entry_json(entry)
         print_json(fields and fields | more)
@@ -201,7 +201,7 @@ def list_entries(
             keys = as_range(under, prefix_end(bytes_of(under))) if under else as_range(start, end)
             options["revision"] = kv._revision_at(keys, at)  # noqa: SLF001
         if serializable:
-            tell_if_old(kv)
+            warn_if_stale(kv)
         if count:
             number = kv.count(under, **options)
             if settings.as_json:

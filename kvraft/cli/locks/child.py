@@ -88,7 +88,7 @@ class Child:
         reads, writes = os.pipe()
         os.set_blocking(writes, False)
         before = signal.set_wakeup_fd(writes, warn_on_full_buffer=False)
-        threading.Thread(target=self._tell_end, args=(writes,), daemon=True).start()
+        threading.Thread(target=self._report_exit, args=(writes,), daemon=True).start()
         try:
             while True:
                 status = self._process.returncode  # first, because Ctrl-C may have caused the exit
@@ -111,7 +111,7 @@ class Child:
                 return False
         return self._witness.is_unsignalled(number)
 
-    def _tell_end(self, pipe: int) -> None:
+    def _report_exit(self, pipe: int) -> None:
         require_unix()
         while True:  # also reap adopted orphans, which would otherwise remain zombies
             pid, status = os.wait()

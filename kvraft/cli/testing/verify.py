@@ -75,8 +75,8 @@ def verify(history: Path, *, model: Model, initial: str | None, as_json: bool) -
         worst = chaos_module("checkers.verdict").worst(verdicts)
         unanswered = sum(1 if each.type == "invoke" else -1 for each in events)
         if as_json:
-            told = [each.as_json() for each in findings]
-            verdict = {"verdict": worst.value, "model": model.value, "findings": told}
+            documents = [each.as_json() for each in findings]
+            verdict = {"verdict": worst.value, "model": model.value, "findings": documents}
             print_json({**verdict, "not_judged": strange, "unanswered": unanswered})
         else:
             click.echo(worst.value)

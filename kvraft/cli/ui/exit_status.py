@@ -78,19 +78,19 @@ def missing_extra(module: str, extras: str) -> str:
 
 def note(text: str) -> None:
     """Warn about usage that is allowed but probably unintended."""
-    _tell(f"note: {text}", 0)
+    _report(f"note: {text}", 0)
 
 
 @contextmanager
 def noting() -> Iterator[None]:
     """Print each distinct MisleadingUse warning from the client as a note."""
-    told: set[str] = set()
+    printed: set[str] = set()
 
     def show(message: Any, category: type[Warning], *where: Any) -> None:
         if category is not MisleadingUse:
             before(message, category, *where)
-        elif str(message) not in told:
-            told.add(str(message))
+        elif str(message) not in printed:
+            printed.add(str(message))
             note(str(message))
 
     with warnings.catch_warnings():
@@ -111,7 +111,7 @@ def printing_result(done: str) -> Iterator[None]:
         _print_no_more()
     except OSError as error:
         _print_no_more()
-        _tell(f"{done}, but printing the result failed: {error.strerror}", 0)
+        _report(f"{done}, but printing the result failed: {error.strerror}", 0)
     except KeyboardInterrupt as error:
         raise failure(f"interrupted, but {done}", INTERRUPTED) from error
 
@@ -131,7 +131,7 @@ def asking(kv: Client, question: str) -> Iterator[None]:
 def interrupted(error: KeyboardInterrupt) -> Exit:
     """Handle Ctrl-C. If a write was awaiting its response, report that its outcome is unknown."""
     if hasattr(error, "identity"):
-        _tell(f"interrupted, outcome unknown: {_advice(error)}", INTERRUPTED)
+        _report(f"interrupted, outcome unknown: {_advice(error)}", INTERRUPTED)
     return Exit(INTERRUPTED)
 
 
@@ -148,18 +148,18 @@ def _print_no_more() -> None:
 def _status_of(error: Any) -> int | None:
     """Print an error and return its exit status, or return None for an unexpected error."""
     if isinstance(error, OSError | UnicodeEncodeError):  # file names can contain invalid UTF-8
-        return _tell(f"error: {error}", 1)
+        return _report(f"error: {error}", 1)
     if isinstance(error, click.ClickException):
-        return _tell(_usage(error), _usage_status(error))
+        return _report(_usage(error), _usage_status(error))
     if not hasattr(error, "outcome"):
         return None
     if error.outcome == "UNKNOWN":
-        return _tell(f"outcome unknown: {error.why or error} ({_advice(error)})", 3)
+        return _report(f"outcome unknown: {error.why or error} ({_advice(error)})", 3)
     if hasattr(error, "position"):  # a syntax error, whose message has several lines
-        told = "\n".join(map(printable, str(error).split("\n")))
-        click.echo(f"kvraft: error: {told}", err=True)
+        lines = "\n".join(map(printable, str(error).split("\n")))
+        click.echo(f"kvraft: error: {lines}", err=True)
         return 1
-    return _tell(f"error: {error}{getattr(error, 'credential_advice', '')}", 1)
+    return _report(f"error: {error}{getattr(error, 'credential_advice', '')}", 1)
 
 
 def _advice(error: Any) -> str:
@@ -216,6 +216,6 @@ def _usage_status(error: click.ClickException) -> int:
     return 1
 
 
-def _tell(text: str, status: int) -> int:
+def _report(text: str, status: int) -> int:
     print_stderr(" ".join(text.split()))
     return status

@@ -42,7 +42,7 @@ class AddressBook:
         """The peers whose address in `--peers` has just changed, and is not in the log yet."""
         self.recorded: Mapping[str, str] = {}
         """The members' addresses as recorded in the log, including this node's address."""
-        self._heard: dict[str, str] = {}
+        self._reported: dict[str, str] = {}
         self._chosen: dict[str, str] = {}
 
     def record(self, addresses: Mapping[str, str]) -> None:
@@ -65,14 +65,14 @@ class AddressBook:
             candidates = self._candidates(peer)
             self._chosen[peer] = candidates[(candidates.index(address) + 1) % len(candidates)]
 
-    def hear(self, peer: str, address: str) -> None:
+    def learn(self, peer: str, address: str) -> None:
         """Remember an address that a node reported for a peer. A new address is dialled next."""
-        if address and address != self._heard.get(peer):
-            self._heard[peer] = self._chosen[peer] = address
+        if address and address != self._reported.get(peer):
+            self._reported[peer] = self._chosen[peer] = address
 
     def forget(self, peer: str) -> None:
         """Discard a peer's reported address, because its name may be reused by a new member."""
-        self._heard.pop(peer, None)
+        self._reported.pop(peer, None)
         self._chosen.pop(peer, None)
 
     def known(self) -> list[str]:
@@ -118,7 +118,7 @@ class AddressBook:
         if peer in settings.dial:
             return [settings.dial[peer]]
         recorded = None if self.is_elsewhere() else self.recorded.get(peer)
-        found = (self._heard.get(peer), settings.peers.get(peer), recorded)
+        found = (self._reported.get(peer), settings.peers.get(peer), recorded)
         return [*dict.fromkeys(filter(None, found))]
 
     def is_elsewhere(self) -> bool:

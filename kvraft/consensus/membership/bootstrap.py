@@ -43,37 +43,37 @@ class BootstrapCheck:
         """
         if self._claimed(mine):
             return None
-        heard = self._heard()
-        for hello in heard.values():
+        hellos = self._hellos()
+        for hello in hellos.values():
             counted = hello.members.get(mine.name) == mine.disk_id
             if counted and not (mine.rejoining and hello.cluster_id) and not self._has_others(mine):
                 return InitialMembers(hello.members, mine.origin or hello.origin)
-        is_minority = not self._shared.configuration.is_quorum({mine.name, *heard})
+        is_minority = not self._shared.configuration.is_quorum({mine.name, *hellos})
         if self.obstacles(mine, without) or (without is not None and is_minority):
             return None
-        disks = {peer: heard[peer].disk_id if peer in heard else 0 for peer in self._shared.peers}
-        origins = {mine.origin, *(hello.origin for hello in heard.values())}
+        disks = {peer: hellos[peer].disk_id if peer in hellos else 0 for peer in self._shared.peers}
+        origins = {mine.origin, *(hello.origin for hello in hellos.values())}
         return InitialMembers({**disks, mine.name: mine.disk_id}, max(origins))
 
     def obstacles(self, mine: Hello, without: Collection[str] | None = None) -> list[Problem]:
         """Return the problems that prevent this node from bootstrapping a cluster."""
         if unlisted := self.unlisted(mine):
             return unlisted
-        heard, refusals = self._heard(), self._links.refusals()
+        hellos, refusals = self._hellos(), self._links.refusals()
         found = []
         for peer in self._shared.peers:
-            hello = heard.get(peer) or self._links[peer].seen
+            hello = hellos.get(peer) or self._links[peer].seen
             if hello is not None and (data := _data_of(hello, mine.name)):
                 code = Code.RESTORE_CLUSTER_EXISTS if mine.origin else Code.CLUSTER_EXISTS
                 found.append(code.of(peer=peer, detail=data))
             elif peer in refusals:
                 found.append(refusals[peer])
-            elif peer not in heard and peer not in (without or ()):
+            elif peer not in hellos and peer not in (without or ()):
                 code = Code.RESTORE_MEMBER_ABSENT if mine.origin else Code.MEMBER_ABSENT
                 found.append(code.of(peer=peer))
         found += self._claimed(mine)
-        if without is None and not any(hello.origin for hello in (mine, *heard.values())):
-            back = sorted(hello.name for hello in (mine, *heard.values()) if hello.rejoining)
+        if without is None and not any(hello.origin for hello in (mine, *hellos.values())):
+            back = sorted(hello.name for hello in (mine, *hellos.values()) if hello.rejoining)
             if back:
                 found.append(Code.MEMBERS_AWAIT_DATA.of(members=", ".join(back)))
         if not found and without is None and self.claims.must_listen(mine):
@@ -106,7 +106,7 @@ class BootstrapCheck:
         others = [one for one in self._links.seen() if one.members.get(mine.name) != mine.disk_id]
         return any(_data_of(one, mine.name) for one in others)
 
-    def _heard(self) -> dict[str, Hello]:
+    def _hellos(self) -> dict[str, Hello]:
         links = {peer: self._links[peer] for peer in self._shared.peers}
         return {peer: link.hello for peer, link in links.items() if link.up and link.hello}
 

@@ -53,7 +53,7 @@ class PeerSet:
         self._is_reached = False  # whether a peer has connected to our advertised address
         self._is_started = False
         self._join_at = 0.0
-        self._told: list[str] = []
+        self._logged_differences: list[str] = []
         self.poll_at = 0.0
 
     def start(self) -> None:
@@ -101,7 +101,7 @@ class PeerSet:
         is_recorded = hello.is_configured or self._configurations.is_recorded
         has_data = self._handshake.is_of_cluster(hello) and not hello.rejoining
         if is_recorded and has_data and not self._is_up(hello.name):
-            self._book.hear(hello.name, hello.address)
+            self._book.learn(hello.name, hello.address)
         self._dial(hello.name)
 
     def on_introduced(self, hello: Hello) -> None:
@@ -111,7 +111,7 @@ class PeerSet:
         self._handshake.reached(hello)
         if self._handshake.is_of_cluster(hello):
             self._book.forget(hello.name)
-            self._book.hear(hello.name, address)
+            self._book.learn(hello.name, address)
             self._unlisted.discard(hello.name)
             self._dial(hello.name)
             self._shared.runtime.dial_now(hello.name)
@@ -137,7 +137,7 @@ class PeerSet:
         if message.name == self._shared.name:
             self._is_reached |= message.address == self._settings.own
         elif message.name in self._dialled and not self._is_up(message.name):
-            self._book.hear(message.name, message.address)
+            self._book.learn(message.name, message.address)
             self._dial(message.name)
 
     def _is_up(self, peer: str) -> bool:
@@ -237,9 +237,9 @@ class PeerSet:
 
     def _warn_of_differences(self) -> None:
         found = self._book.differences()
-        if found and found != self._told:
+        if found and found != self._logged_differences:
             text = (
                 f"the settings differ from the cluster's member list, in which {'; '.join(found)}"
             )
             self._shared.runtime.event(text, warning=True)
-        self._told = found
+        self._logged_differences = found

@@ -21,7 +21,7 @@ class _Transfer:
     begun_at: float
     done: TransferDone
     is_urgent: bool
-    told: bool = False
+    has_sent_timeout_now: bool = False
     write_s: float = 0.0
     """The expected duration of each disk write for which the transfer waits."""
 
@@ -102,15 +102,21 @@ class Transfer:
         limit_s = timing.election_max_ms / 1000 + disk_s
         waited_ms = (now - transfer.begun_at - disk_s) * 1000
         if waited_ms > timing.election_max_ms:
-            missing = "did not take over" if transfer.told else "did not catch up"
+            missing = "did not take over" if transfer.has_sent_timeout_now else "did not catch up"
             why = f"{transfer.to} {missing} within {round(limit_s, 1) * 1000:.0f} ms"
             self.current = None
-            transfer.done(NotHandedOver(why, may_yet=transfer.told))
+            transfer.done(NotHandedOver(why, may_yet=transfer.has_sent_timeout_now))
             if leader is not None:
                 leader.proposals.release()
-        elif not transfer.told and leader and self._is_ready(transfer, leader, waited_ms):
-            transfer.told = self._links.send(transfer.to, TimeoutNow(self._shared.term))
-            self._elections.expect_successor(now + disk_s if transfer.told else now)
+        elif (
+            not transfer.has_sent_timeout_now
+            and leader
+            and self._is_ready(transfer, leader, waited_ms)
+        ):
+            transfer.has_sent_timeout_now = self._links.send(
+                transfer.to, TimeoutNow(self._shared.term)
+            )
+            self._elections.expect_successor(now + disk_s if transfer.has_sent_timeout_now else now)
 
     def _write_s(self, transfer: _Transfer, leader: LeaderState | None, now: float) -> float:
         """Estimate a disk write's duration. A hung or silent target must not prolong a transfer,

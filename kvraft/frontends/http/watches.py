@@ -121,7 +121,7 @@ class Watches:
                 lines = b"retry: %d\n" % again_ms + lines
             await request.write(lines)
 
-        async def tell(data: bytes) -> None:
+        async def send_event(data: bytes) -> None:
             if len(data) > SMALL_BYTES:
                 await gateway.scheduler.next_slice(Priority.BULK)
             await write(_text(data))
@@ -133,7 +133,7 @@ class Watches:
             wanted = _wanted(request, query)
             query.end()
             await self._require_seen(request, wanted.start_revision - 1)
-            await self._watch(wanted, self._context(request), tell)
+            await self._watch(wanted, self._context(request), send_event)
         except (CallError, HttpError) as error:
             # A browser's `EventSource` gives up on any status but 200 and hides the error from the
             # page, so send the error as an event.

@@ -21,7 +21,7 @@ from kvraft.replica.outcomes import (
     RequestFailure,
 )
 
-HEARD_ALL_S: Final = 3.0
+ALL_REPORTS_S: Final = 3.0
 """Time after startup within which a node receives a status report from every reachable member."""
 
 
@@ -112,6 +112,6 @@ class Enforcement:
     def _unconfirmed_problem(self, *, leads: bool) -> Problem | None:
         """Return the leader's warning about members that may not enforce access control yet."""
         node = self._node
-        has_heard = self._saw_switch or node.now() - self._started_at >= HEARD_ALL_S
-        members = self.unconfirmed_members() if leads and has_heard else ()
+        has_all_reports = self._saw_switch or node.now() - self._started_at >= ALL_REPORTS_S
+        members = self.unconfirmed_members() if leads and has_all_reports else ()
         return Code.ACCESS_UNCONFIRMED.of(members=", ".join(members)) if members else None

@@ -23,12 +23,15 @@ def growth_warnings(status: ConsensusStatus) -> list[Problem]:
 
 
 def unsafe_growth(
-    present: Configure, wanted: Configure, status: ConsensusStatus, heard: Mapping[str, PeerReport]
+    present: Configure,
+    wanted: Configure,
+    status: ConsensusStatus,
+    peer_reports: Mapping[str, PeerReport],
 ) -> RequestFailure | None:
     """Return an error if a change adds too many members while some member lacks `rejoin = true`."""
     sizes = {
         name: int(problem.fields["initial_members"])
-        for name, (_, report) in heard.items()
+        for name, (_, report) in peer_reports.items()
         for problem in report.problems
         if problem.code is Code.REJOIN_UNSET_AFTER_GROWTH
     }

@@ -51,7 +51,7 @@ class Waiter:
     is_tracked: bool = False
     """Whether the client's permission to lock is rechecked when access rights change."""
     _news: AcquireResult | None = None
-    standing: AcquireResult | None = None
+    acquisition: AcquireResult | None = None
     """State of the lock request as this node knows it; None before the first response."""
     ended: Answer | RequestFailure | None = None
     """The error that closed the stream, such as a rejected lock request; None if there is none."""
@@ -81,7 +81,7 @@ class Waiter:
     @property
     def is_queued(self) -> bool:
         """Whether the lock request is queued, as far as this node knows."""
-        return self.standing is not None and self.standing.standing is LockRequestState.QUEUED
+        return self.acquisition is not None and self.acquisition.standing is LockRequestState.QUEUED
 
     def lives_by_its_lease(self, attach_ms: int) -> bool:
         """Return whether the lock request needs no keepalives other than its lease's renewals.
@@ -101,11 +101,11 @@ class Waiter:
         news, self._news = self._news, None
         return news
 
-    def learn(self, standing: AcquireResult) -> bool:
+    def learn(self, acquisition: AcquireResult) -> bool:
         """Store the lock request's latest state, and return whether the state has changed."""
-        if standing == self.standing or self.ended is not None:
+        if acquisition == self.acquisition or self.ended is not None:
             return False
-        self.standing = self._news = standing
+        self.acquisition = self._news = acquisition
         return True
 
     def wake(self) -> None:
@@ -219,7 +219,7 @@ class PendingReleases:
         command = Release(waiter.key, end_lease=end_lease, unless_confirmed=True, of_turn=of_turn)
         give_up_at = now + self._store.limits.attach_ms / 1000
         release_at = self._probes.applied + self._grace_probes
-        unauthorized = waiter.permit if waiter.standing is None else None
+        unauthorized = waiter.permit if waiter.acquisition is None else None
         pending = _PendingRelease(command, waiter.index, release_at, give_up_at, unauthorized)
         self._drop(waiter.key)
         self.by_key[waiter.key] = pending
@@ -481,9 +481,9 @@ class LockHub:
     def _is_abandoned(self, waiter: Waiter) -> bool:
         if waiter.is_finished or waiter.ended is not None:
             return False
-        if waiter.standing is None:
+        if waiter.acquisition is None:
             return True  # no result has arrived yet, but the request may have been applied
-        is_over = waiter.standing.standing is LockRequestState.ENDED
+        is_over = waiter.acquisition.standing is LockRequestState.ENDED
         return waiter.has_entered and not is_over and waiter.asked_again <= waiter.index
 
     def _on_asked(self, key: bytes, index: int) -> None:
@@ -498,8 +498,8 @@ class LockHub:
         self._permits.check_now(waiter, store)
         if not waiter.is_tracked and waiter.is_queued:
             self._track(waiter)
-        standing = store.acquisition(waiter.key)
-        if standing is not None and waiter.learn(standing) and not waiter.is_due:
+        acquisition = store.acquisition(waiter.key)
+        if acquisition is not None and waiter.learn(acquisition) and not waiter.is_due:
             waiter.is_due = True
             self._to_wake.append(waiter)
 
@@ -560,7 +560,7 @@ class LockHub:
 
         longest_ms = self._store.limits.attach_ms
         standings = (
-            waiter.standing
+            waiter.acquisition
             for waiter in self._waiters
             if waiter.is_queued and not (waiter.ended or waiter.lives_by_its_lease(longest_ms))
         )

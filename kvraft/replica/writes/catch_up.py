@@ -80,7 +80,7 @@ class Throttle:
         """
         self._adjusted_at = -inf
         self._written = 0  # bytes written since the throttle was last adjusted
-        self._demand = 0.0  # the last unthrottled write rate, in bytes per second
+        self._unthrottled_rate = 0.0  # the last unthrottled write rate, in bytes per second
         self._rate: float | None = None  # allowed bytes per second; None if unthrottled
         self._slowed_periods = 0
         self._paid_at = -inf  # earliest time at which the throttle allows the next write
@@ -99,14 +99,14 @@ class Throttle:
         seconds, written = now - self._adjusted_at, self._written
         self._adjusted_at, self._written = now, 0
         if self._rate is None:
-            self._demand, self._slowed_periods = written / seconds, 0
+            self._unthrottled_rate, self._slowed_periods = written / seconds, 0
         rates = [
             self._rate_for((before[peer] - lacks + written) / seconds)
             for peer, lacks in self.lacking.items()
             if peer in before
         ]
         rate = min(rates, default=inf)
-        if rate < self._demand and self._slowed_periods < SLOWED_PERIODS:
+        if rate < self._unthrottled_rate and self._slowed_periods < SLOWED_PERIODS:
             self._rate, self._slowed_periods = rate, self._slowed_periods + 1
         else:
             self._release()
@@ -115,7 +115,7 @@ class Throttle:
         """Return the write rate limit for a lagging follower that receives `intake` bytes per
         second. Return infinity if even throttled writes would outpace the follower.
         """
-        rate = max(self._demand / 2, intake / WRITERS_SHARE)
+        rate = max(self._unthrottled_rate / 2, intake / WRITERS_SHARE)
         return rate if rate < intake else inf
 
     def admit(self, size: int, deadline: float, done: Done) -> Done | None:

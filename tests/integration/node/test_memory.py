@@ -154,7 +154,7 @@ class Info(ctypes.Structure):  # mallinfo(3); the fourth number counts mapped pi
 
 mallinfo = ctypes.CDLL(None).mallinfo
 mallinfo.restype = Info
-memory.return_what_is_free()
+memory.release_freed_memory()
 for size in (_SelectorTransport.max_size, 1 << 20):
     before = mallinfo().mapped
     piece = bytes(size)
@@ -169,7 +169,7 @@ for size in (_SelectorTransport.max_size, 1 << 20):
 def test_gaps_between_pieces_in_use_are_returned():
     program = """
 from kvraft.node import memory
-memory.return_what_is_free()
+memory.release_freed_memory()
 pieces = [bytes(10_000) for _ in range(5_000)]
 full = memory.resident_bytes()
 kept = pieces[::100]
@@ -190,7 +190,7 @@ def printed_with_allocator(program):
 import resource
 from kvraft.node import memory
 MIB = 1 << 20
-memory.return_what_is_free()
+memory.release_freed_memory()
 
 def adapt(limit):
     memory.ALLOCATOR.adapt(memory.resident_bytes(), limit)

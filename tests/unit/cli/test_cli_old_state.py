@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvraft.cli.ui.output import tell_if_old
+from kvraft.cli.ui.output import warn_if_stale
 from kvraft_client._results.cluster import NodeStatus, PeerStatus
 
 
@@ -24,7 +24,7 @@ def test_a_read_of_a_node_that_is_cut_off_says_since_when(capsys, ages_ms, told)
     down = NodeStatus("n4:1", error="UNAVAILABLE")
     line = f"kvraft: note: n1 has had no quorum {told}, so the result lacks later writes"
 
-    tell_if_old(SimpleNamespace(status=lambda: [cut_off, down]))
+    warn_if_stale(SimpleNamespace(status=lambda: [cut_off, down]))
     assert capsys.readouterr().err == f"{line}\n"
-    tell_if_old(SimpleNamespace(status=lambda: [cut_off, well, down]))
+    warn_if_stale(SimpleNamespace(status=lambda: [cut_off, well, down]))
     assert capsys.readouterr().err == f"{line} if this node served the read\n"

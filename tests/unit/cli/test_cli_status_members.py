@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvraft.cli.admin.status import members_told, print_nodes
+from kvraft.cli.admin.status import best_informed, print_nodes
 from kvraft.v1 import cluster_pb2
 from kvraft_client._results.cluster import NodeStatus
 from tests.support.client.fake_members import FakeCluster
@@ -65,8 +65,8 @@ def test_the_members_are_those_of_the_newest_log():
     leader = NodeStatus("c:1", term=4, last_index=60, voters=THREE, quorum_reachable=True)
     absent = NodeStatus("d:1", error="refused")
 
-    assert members_told([deposed, behind, leader, absent]) is leader
-    assert members_told([absent]) is None
+    assert best_informed([deposed, behind, leader, absent]) is leader
+    assert best_informed([absent]) is None
 
 
 @pytest.fixture

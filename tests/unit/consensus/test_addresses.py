@@ -27,17 +27,17 @@ def test_what_a_peer_says_comes_first_then_the_settings_then_the_log():
     book = book_of(Addresses("a:1", {"b": "b:0"}))
     assert (tried(book), tried(book, "c"), tried(book, "x")) == (["b:0", "b:1"], ["c:1"], [""])
 
-    book.hear("b", "b:2")
+    book.learn("b", "b:2")
     assert tried(book) == ["b:2", "b:0", "b:1"]
     book.failed("b", "b:2")
-    book.hear("b", "b:2")
+    book.learn("b", "b:2")
     assert book.address("b") == "b:0", "what has failed is not tried first again"
 
 
 def test_an_address_that_is_heard_during_a_failing_dial_is_tried_next():
     book = book_of(Addresses("a:1", {"b": "b:0"}))
     dialled = book.address("b")
-    book.hear("b", "b:2")
+    book.learn("b", "b:2")
     book.failed("b", dialled)
 
     assert book.address("b") == "b:2"
@@ -45,7 +45,7 @@ def test_an_address_that_is_heard_during_a_failing_dial_is_tried_next():
 
 def test_dial_stands_above_all():
     book = book_of(Addresses("a:1", {"b": "b:0"}, dial={"b": "proxy:1"}))
-    book.hear("b", "b:2")
+    book.learn("b", "b:2")
 
     assert tried(book) == ["proxy:1"]
 

@@ -201,7 +201,7 @@ def test_states_before_the_streams_own_request_are_not_reported(harness: LockHub
 def test_one_attach_keeps_all_waiting_places_alive(held: LockHubHarness) -> None:
     waiting = [held.begin(acquire(b"%d" % number)) for number in range(3)]
     held.begin(acquire(b"free", b"other"))
-    places = tuple(sorted(stream.standing.place for stream in waiting if stream.standing))
+    places = tuple(sorted(stream.acquisition.place for stream in waiting if stream.acquisition))
     held.tick(3.2)
     assert held.submitted() == []
     held.tick(0.2)
@@ -231,7 +231,7 @@ def test_places_whose_leases_are_renewed_need_no_attach(waiters: int) -> None:
     harness = LockHubHarness(ReplicaLimits())
     harness.apply(acquire(b"holder"), Confirm(b"holder"))
     waiting = [harness.begin(acquire(b"%d" % each, ttl_ms=10_000)) for each in range(waiters)]
-    leases = [stream.standing.lease_id for stream in waiting if stream.standing]
+    leases = [stream.acquisition.lease_id for stream in waiting if stream.acquisition]
     for _ in range(4):
         harness.tick(3.4)
         assert harness.submitted() == []

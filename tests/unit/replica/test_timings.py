@@ -105,7 +105,7 @@ def hashed(rig, **digests):
     rig.consensus.commit()
     while rig.replica._hashes.hashing:
         rig.tick(0.01)
-    (own,) = rig.replica._hashes._requests[marker.nonce].heard.values()
+    (own,) = rig.replica._hashes._requests[marker.nonce].hashes.values()
     for peer, digest in digests.items():
         report = HashReport(marker.nonce, own.index, own.revision, digest or own.digest)
         rig.replica.on_peer_message(peer, encode(report))

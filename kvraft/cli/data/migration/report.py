@@ -59,33 +59,33 @@ def as_json(
 def summary(comparison: Comparison, plan: Plan, accounts: Accounts, *, is_verified: bool) -> str:
     source, keys = comparison.source, count_of_keys(plan.source_keys)
     if is_verified:
-        told = [f"loaded {count_of_keys(plan.puts)}"]
+        parts = [f"loaded {count_of_keys(plan.puts)}"]
     elif comparison.choices.dry_run:
-        told = [f"would load {count_of_keys(plan.puts)}"]
+        parts = [f"would load {count_of_keys(plan.puts)}"]
     else:
-        told = ["loaded 0 keys"]
+        parts = ["loaded 0 keys"]
     if plan.same:
-        told.append(f"{plan.same} already present")
+        parts.append(f"{plan.same} already present")
     if plan.different:
         what = (
             "value, lease or version" if comparison.order is Order.REVISIONS else "value or lease"
         )
-        told.append(f"{plan.different.count} with a different {what} ({plan.different})")
+        parts.append(f"{plan.different.count} with a different {what} ({plan.different})")
     if plan.extra:
         fate = "deleted from" if is_verified and plan.deletes else "only in"
-        told.append(f"{plan.extra.count} {fate} {comparison.target.name} ({plan.extra})")
+        parts.append(f"{plan.extra.count} {fate} {comparison.target.name} ({plan.extra})")
     if comparison.expired:
-        told.append(f"{comparison.expired} left out because the lease has ended")
+        parts.append(f"{comparison.expired} left out because the lease has ended")
     if is_verified:
         properties = _properties(comparison, plan, accounts)
         names = ", ".join(name.replace("_", " ") for name, is_kept in properties.items() if is_kept)
         if accounts.extra and not accounts.problems:
             names += f" ({comparison.target.name} has additional rights)"
         return (
-            f"{', '.join(told)}; verified {count_of_keys(plan.same + plan.puts)} against "
+            f"{', '.join(parts)}; verified {count_of_keys(plan.same + plan.puts)} against "
             f"{source.name}'s revision {source.revision}: {names}"
         )
-    return f"{', '.join(told)}; {source.name} has {keys} at revision {source.revision}"
+    return f"{', '.join(parts)}; {source.name} has {keys} at revision {source.revision}"
 
 
 def listed(names: Sequence[str]) -> str:

@@ -102,7 +102,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         output, scheduler, reservation = self._output, self._scheduler, self._caller.reservation
-        self._lifetime.heard_at = now = self._loop.time()
+        self._lifetime.contact_at = now = self._loop.time()
         self._lifetime.pinged_at = None
         arrival, data = (now, self._policy.writes), self._buffer[:nbytes]
         while data and not output.is_closed:
@@ -129,7 +129,7 @@ class Connection(asyncio.BufferedProtocol):
         self._output.is_full = True
 
     def resume_writing(self) -> None:
-        self._lifetime.heard_at, self._lifetime.pinged_at = self._loop.time(), None
+        self._lifetime.contact_at, self._lifetime.pinged_at = self._loop.time(), None
         self._output.on_drained()
         if not self._unparsed.parts:
             self._transport.resume_reading()

@@ -22,7 +22,7 @@ class Lifetime:
     def __init__(self, output: Output, limits: ServiceLimits) -> None:
         self._output, self._transport, self._limits = output, output.transport, limits
         self._loop = asyncio.get_running_loop()
-        self._connected_at = self.heard_at = self._loop.time()
+        self._connected_at = self.contact_at = self._loop.time()
         self.pinged_at: float | None = None
         """When the node sent a ping, if it has not heard from the client since."""
         self.last_stream_id = 0
@@ -62,7 +62,7 @@ class Lifetime:
         elif self.pinged_at is not None:
             if self._is_dead(1000 * (now - self.pinged_at)):
                 self._output.abort()
-        elif now - self.heard_at > limits.keepalive_ms / 1000 and not has_input:
+        elif now - self.contact_at > limits.keepalive_ms / 1000 and not has_input:
             self.pinged_at = now
             self._output.engine.ping()
             self._output.flush_soon()

@@ -180,7 +180,7 @@ async def test_the_alarm_lasts_while_the_leader_lacks_space(http, monkeypatch):
     assert (await http.ask("GET", "/health")).json == {"health": "true", "reason": ""}
 
     full = Report(problems=(Code.LEADER_DISK_LOW.of(free_bytes=1, needed_bytes=2),))
-    status = replace(node.status(), heard={"n2": PeerReport(0, full)})
+    status = replace(node.status(), peer_reports={"n2": PeerReport(0, full)})
     monkeypatch.setattr(node, "status", lambda: status)
     assert (await alarm())["alarms"] == [{"memberID": (await ids(http))["n2"], "alarm": "NOSPACE"}]
     assert "alarms" not in await alarm(alarm="CORRUPT")
@@ -188,7 +188,9 @@ async def test_the_alarm_lasts_while_the_leader_lacks_space(http, monkeypatch):
     health = await http.ask("GET", "/health")
     assert (health.status, health.json["reason"]) == (503, "ALARM NOSPACE")
     assert (await http.ask("GET", "/health?exclude=CORRUPT&exclude=NOSPACE")).status == 200
-    assert maintenance.lacks_space(replace(status, heard={}, state_bytes=9, state_limit_bytes=9))
+    assert maintenance.lacks_space(
+        replace(status, peer_reports={}, state_bytes=9, state_limit_bytes=9)
+    )
 
 
 async def test_health_needs_a_leader_unless_it_is_serializable(http):

@@ -84,7 +84,7 @@ async def test_status_shows_everything_and_needs_no_quorum(wire: Wire) -> None:
 @pytest.mark.parametrize(("age_ms", "shown"), [(SILENT_MS, 1), (SILENT_MS + 1, 0)])
 async def test_status_omits_the_warnings_of_a_silent_peer(wire: Wire, age_ms, shown) -> None:
     heard = {"n2": PeerReport(age_ms, Report(problems=(DISK_LOW,)))}
-    status = replace(wire.node.status(), heard=heard)
+    status = replace(wire.node.status(), peer_reports=heard)
     wire.node.status = lambda: status
     peer = (await wire.cluster.Status(cluster_pb2.StatusRequest())).peers[0]
     assert (peer.connected, len(peer.problems), len(peer.warnings)) == (True, shown, shown)
